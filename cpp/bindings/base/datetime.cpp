@@ -34,6 +34,10 @@ bool has_plain_zone(PyObject* datetime) noexcept {
   return zone == Py_None || zone == PyDateTime_TimeZone_UTC;
 }
 
+bool has_fixed_offset(PyObject* datetime) noexcept {
+  return Py_TYPE(PyDateTime_DATE_GET_TZINFO(datetime)) == Py_TYPE(PyDateTime_TimeZone_UTC);
+}
+
 TimeRefusal read_datetime(PyObject* datetime, ZonedTime& out) {
   using namespace std::chrono;
   out.offset_s = 0;

@@ -12,6 +12,8 @@ namespace peercore::bindings {
 [[nodiscard]] bool is_datetime(PyObject* object) noexcept;
 /// Whether asking a datetime for its offset runs no Python code but datetime's own.
 [[nodiscard]] bool has_plain_zone(PyObject* datetime) noexcept;
+/// Whether its zone is a datetime.timezone.
+[[nodiscard]] bool has_fixed_offset(PyObject* datetime) noexcept;
 
 enum class TimeRefusal {
   none,

@@ -19,6 +19,8 @@ namespace peercore::bindings {
 /// simple functions (files without pybind11 compile much faster). Like all below, false with a Python error set.
 [[nodiscard]] bool register_raw(PyObject* module);
 
+[[nodiscard]] bool register_agent_records(PyObject* module);
+[[nodiscard]] bool register_agent_store(PyObject* module);
 [[nodiscard]] bool register_cbor(PyObject* module);
 [[nodiscard]] bool register_circuit_breaker(PyObject* module);
 [[nodiscard]] bool register_distributed_registry(PyObject* module);

@@ -42,26 +42,6 @@ pybind11::dict native_paths() {
   return paths;
 }
 
-// Python's own sys.getrefcount also counts what the interpreter holds for the call, which differs between versions.
-PyObject* references(PyObject* /*module*/, PyObject* const* arguments, Py_ssize_t count) {
-  if (count != 2) {
-    return PyErr_Format(PyExc_TypeError, "references() takes 2 arguments (%zd given)", count);
-  }
-  if (PyDict_Check(arguments[0])) {
-    PyObject* value = PyDict_GetItemWithError(arguments[0], arguments[1]);
-    if (value == nullptr && PyErr_Occurred() == nullptr) {
-      PyErr_SetObject(PyExc_KeyError, arguments[1]);
-    }
-    return value != nullptr ? PyLong_FromSsize_t(Py_REFCNT(value)) : nullptr;
-  }
-  const Ref value = Ref::steal(PyObject_GetAttr(arguments[0], arguments[1]));
-  return value ? PyLong_FromSsize_t(Py_REFCNT(value.get()) - 1) : nullptr;
-}
-
-PyMethodDef references_method = {"references", method(references), METH_FASTCALL,
-                                 "references(holder, name): how many references there are to a dict's value, or to an "
-                                 "attribute of anything else. Those of the call do not count."};
-
 }  // namespace
 
 void register_runtime(pybind11::module_& module) {
@@ -70,8 +50,6 @@ void register_runtime(pybind11::module_& module) {
   }
   module.add_object("NativeCoroutine", reinterpret_cast<PyObject*>(coroutine_type()));
   module.add_object("NativeMethod", reinterpret_cast<PyObject*>(native_method_type()));
-  module.add_object("references",
-                    pybind11::reinterpret_steal<pybind11::object>(PyCFunction_New(&references_method, nullptr)));
   module.def("build_info", build_info, "Return how this module was built: versions, compiler, linked libraries.");
   module.def("native_paths", native_paths, "Return the native operations by name, and whether a service uses each.");
 }

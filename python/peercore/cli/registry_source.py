@@ -18,8 +18,9 @@ from typing import Any, NamedTuple
 
 from peercore.base import text_files
 from peercore.registry import json_text
-from peercore.registry.journal import Change, Journal, replay
+from peercore.registry.change import Change
 from peercore.registry.service_info import MAX_CLOCK_SKEW_S, ServiceInfo, entry_problem, moment, text, texts
+from peercore.registry.shared_log import unsaved_changes
 
 DEFAULT_FILE = Path("data/agents/registry.json")
 MAX_FILE_BYTES = 256 * 2**20
@@ -84,7 +85,7 @@ def is_stream(path: Path) -> bool:
 
 def read(path: Path) -> Snapshot:
     """Return the agents in a file. Raises SourceError if it holds none of the three kinds, OSError."""
-    changes, _ = Journal(path).read()  # first: a save moves them to the file
+    changes = unsaved_changes(path)  # first: a save moves them to the file
     try:
         content = text_files.decode(_content(path))
         document = json.loads(content)
@@ -145,14 +146,14 @@ def _snapshot(kind: str, content: str, key: str, entries: list[Any]) -> Snapshot
 def _with_changes(snapshot: Snapshot, changes: list[Change]) -> Snapshot:
     """Add what running workers have not saved yet."""
     agents = {agent.entity_id: agent for agent in snapshot.agents}
-    affected = {change.entity_id for change in changes} & agents.keys()
-    for entity_id, info in replay(
-        changes, {each: ServiceInfo.from_dict(agents[each].record) for each in affected}
-    ).items():
-        if info is None:
-            agents.pop(entity_id, None)
-        else:
-            agents[entity_id] = _service(info.to_dict())
+    for change in changes:
+        listed = agents.get(change.entity_id)
+        known = None if listed is None else ServiceInfo.from_dict(listed.record)
+        after = change.applied_to(known)
+        if after is None:
+            agents.pop(change.entity_id, None)
+        elif after is not known:
+            agents[change.entity_id] = _service(after.to_dict())
     return Snapshot(snapshot.kind, list(agents.values()), snapshot.skipped)
 
 

@@ -13,9 +13,9 @@ from peercore.cli import registry_view as view
 from peercore.cli.failures import reader_watch
 from peercore.cli.queue_view import json_text
 from peercore.cli.registry_source import Agent, Filter, Snapshot, SourceError, is_stream, read
-from peercore.registry.journal import Journal
 from peercore.registry.registry_file import Stamp, stamp_of
 from peercore.registry.service_info import utc_now
+from peercore.registry.shared_log import unsaved_changes
 
 _CLEAR = "\x1b[H\x1b[2J\x1b[3J"
 
@@ -41,7 +41,7 @@ class Watch:
             found = stamp_of(self._path)
             if found is None:
                 self._seen, self._snapshot, self._problem = None, None, f"no such file: {self._path}"
-            elif found != self._seen or Journal(self._path).exists():
+            elif found != self._seen or unsaved_changes(self._path):
                 self._snapshot, self._problem = None, ""
                 self._snapshot = read(self._path)
                 self._seen = found

@@ -16,13 +16,13 @@ from pathlib import Path
 from statistics import median
 from typing import Any
 
+from peercore.base import shared_memory
 from peercore.bench import baseline
 from peercore.bench.child_environment import without_leak_check
 from peercore.bench.serving import tcp_listener
 from peercore.demo.http import Connection
 from peercore.demo.process import ProcessFailed, started
 from peercore.demo.stage import Stage
-from peercore.ratelimit.stores import SHM_FOLDER
 
 PLAIN, NATIVE = "plain Python", "peercore"
 WORKERS = 3
@@ -107,7 +107,7 @@ def play(stage: Stage) -> Switch:
     try:
         shared = _admitted(stage, f"{_RUN} --limiter-store shm://{store}")
     finally:
-        for file in Path(SHM_FOLDER).glob(f"peercore-{store}.*"):
+        for file in Path(shared_memory.FOLDER).glob(f"peercore-{store}.*"):
             file.unlink()
     return Switch(limiter, request_us, statuses, different, apart, shared)
 

@@ -7,11 +7,11 @@ import hashlib
 import itertools
 import os
 import re
-import stat
 import struct
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
+from peercore.base import shared_memory
 from peercore.base.url import REDIS_SCHEMES, scheme_of
 from peercore.base.variables import unquoted
 
@@ -19,7 +19,6 @@ if TYPE_CHECKING:
     from peercore.ratelimit.limiter import TokenBucketRateLimiter
 
 VARIABLE = "PEERCORE_LIMITER_STORE"
-SHM_FOLDER = "/dev/shm"
 
 _created: dict[str, Iterator[int]] = {}
 
@@ -66,21 +65,16 @@ def use_shared_memory(limiter: TokenBucketRateLimiter, url: str, name: str, capa
         shown = "" if "@" in store or "=" in store else f", got {store!r}"
         raise ValueError(f"the NAME in shm://NAME must be 1 to 200 letters, digits, '_', '.' and '-'{shown}")
     digest = hashlib.sha256(name.encode("utf-8", "surrogatepass")).hexdigest()[:32]
-    path = f"{SHM_FOLDER}/peercore-{store}.{digest}"
-    fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o600)
-    try:
-        status = os.fstat(fd)
-        # Anybody may create files in this folder, and who can write to ours decides what we admit.
-        if status.st_uid != os.geteuid() or status.st_mode & 0o077 or not stat.S_ISREG(status.st_mode):
-            raise PermissionError(f"{path} must be a file of this user with mode 0600: remove it, or use another NAME")
+    path = f"{shared_memory.FOLDER}/peercore-{store}.{digest}"
+    with shared_memory.private_file(path, advice="remove it, or use another NAME") as fd:
         fcntl.flock(fd, fcntl.LOCK_EX)
         try:
             limiter._use_shared_file(fd, capacity, struct.unpack("2Q", os.urandom(16)))
         except ValueError as error:
             raise ValueError(f"cannot use {path}: {error}. Remove the file, or use another NAME") from None
         except MemoryError:
-            raise OSError(f"cannot use {path}: {SHM_FOLDER} is full. Enlarge it, or lower max_buckets") from None
+            raise OSError(
+                f"cannot use {path}: {shared_memory.FOLDER} is full. Enlarge it, or lower max_buckets"
+            ) from None
         finally:
             fcntl.flock(fd, fcntl.LOCK_UN)  # closing would not do: the mapping keeps the file open
-    finally:
-        os.close(fd)

@@ -1,130 +1,54 @@
-"""The agents of a `ServiceRegistry` in memory, merged with the file that other processes write too."""
+"""The agents of a `ServiceRegistry`, merged with the file that other processes write too."""
 
 from __future__ import annotations
 
 import contextlib
 import json
 import logging
-import operator
-from collections.abc import Callable, Container, Mapping
-from dataclasses import dataclass, field
-from datetime import datetime, timedelta
+from collections.abc import Callable, Mapping
+from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
+from peercore import _core
 from peercore.base.atomic_file import DISK_FULL
 from peercore.base.logs import get_logger
-from peercore.registry.agent_index import AgentIndex
-from peercore.registry.journal import HEARTBEAT, START, Change, Journal, replay
-from peercore.registry.marked_lock import MarkedLock
+from peercore.registry.change import HEARTBEAT
+from peercore.registry.journal import Journal
+from peercore.registry.merge import merge
 from peercore.registry.registry_file import Document, RegistryFile, Stamp
-from peercore.registry.service_info import ServiceInfo, aware, copied, texts
+from peercore.registry.service_info import Record, ServiceInfo, entry_of
+from peercore.registry.shared_agents import SharedAgents
+from peercore.registry.shared_log import Guard, Kind
 
 if TYPE_CHECKING:
     from pathlib import Path
 
 logger = get_logger("services.registry")
 
-Record = dict[str, Any]
-_MAX_ATTEMPTS = 3  # times that a save starts again because a process that does not lock has written meanwhile
-_FIELDS = operator.attrgetter("entity_name", "endpoint", "capabilities", "registered_at", "solana_address")
-_ALIVE = timedelta(seconds=60)
+_MAX_ATTEMPTS = 3  # times that a read or a save starts again because another process has written meanwhile
 
 
-@dataclass
-class Changes:
-    """What the file of another process changes here: agents to take over by id, agents to drop, agents to keep."""
+class AgentTable(SharedAgents):
+    """Adds the file to the agents that workers share.
 
-    adopted: dict[str, ServiceInfo] = field(default_factory=dict)
-    heard: dict[str, datetime] = field(default_factory=dict)
-    """Agents that stay as they are here, with a later heartbeat."""
-    dropped: list[str] = field(default_factory=list)
-    kept: list[str] = field(default_factory=list)
-    """Not in the file, though they were: its writer may never have known them."""
-    overruled: list[str] = field(default_factory=list)
-    """Changed here and there: the change here stays."""
+    A save says in the log whether the new file holds anything that the log does not, so other workers seldom read it.
+    Writers without the log are known only by their versions of the file, which are merged. A save always merges the
+    file first, so that nothing depends on the log alone.
 
-
-def merge(
-    base: Mapping[str, Record],
-    ours: Mapping[str, ServiceInfo],
-    theirs: Document,
-    removed: Mapping[str, datetime],
-) -> Changes:
-    """Decide agent by agent, from what stood in the file before (`base`), what is here and what is in the file now.
-
-    Whatever only one side has changed stands, and so does the later heartbeat. Changed by both: the later registration,
-    else ours. removed: agents removed here, by id, with the time up to which a heartbeat in the file is no sign that
-    the agent has come back since. Agents missing there are dropped only if their writer knew of them (`theirs.merged`)
-    and did not wrongly take them for stale. No clock, no file; nothing passed in is changed.
-    """
-    changes = Changes()
-    for entity_id, info in theirs.services.items():
-        entry, mine = base.get(entity_id), ours.get(entity_id)
-        if entry is not None and entry == theirs.entries.get(entity_id):
-            continue
-        before = None if entry is None else ServiceInfo.from_dict(entry)
-        if info in (before, mine):
-            continue
-        if mine is None:
-            until = removed.get(entity_id)
-            if until is None or aware(info.last_heartbeat) > until:
-                changes.adopted[entity_id] = info
-            elif not _same_but_heartbeat(info, before):
-                changes.overruled.append(entity_id)
-        elif _same_but_heartbeat(info, before):
-            if info.last_heartbeat > aware(mine.last_heartbeat):
-                changes.heard[entity_id] = info.last_heartbeat
-        elif _same_but_heartbeat(mine, before) or info.registered_at > aware(mine.registered_at):
-            changes.adopted[entity_id] = _with_heartbeat(info, mine)
-        else:
-            changes.overruled.append(entity_id)
-    for entity_id, entry in base.items():
-        if entity_id not in ours or entity_id in theirs.services or theirs.merged is None:
-            continue
-        before, mine = ServiceInfo.from_dict(entry), ours[entity_id]
-        # One that the file showed alive was unregistered, not cleaned up: its last heartbeat must not bring it back.
-        unchanged = _same_but_heartbeat(mine, before) and aware(mine.last_heartbeat) - before.last_heartbeat < _ALIVE
-        (changes.dropped if theirs.merged and unchanged else changes.kept).append(entity_id)
-    return changes
-
-
-def _same_but_heartbeat(one: ServiceInfo, other: ServiceInfo | None) -> bool:
-    return other is not None and _FIELDS(one) == _FIELDS(other)
-
-
-def _with_heartbeat(info: ServiceInfo, mine: ServiceInfo) -> ServiceInfo:
-    if aware(mine.last_heartbeat) > aware(info.last_heartbeat):
-        info = copied(info)
-        info.last_heartbeat = mine.last_heartbeat
-    return info
-
-
-class AgentTable:
-    """The agents by id, in order of arrival, and their file.
-
-    `services` may be read by any thread under `lock`, and changed if `index` is told. `lock` is held while the journal
-    is used, but never while the file is. `load` and `save` are for one thread at a time; `refresh` may run beside them.
+    `lock` is never held while the file is read or written. `load` and `save` are for one thread at a time; everything
+    else may run beside them.
     """
 
     def __init__(self, path: Path, now: Callable[[], datetime], *, reject_naive: bool = False) -> None:
-        self.services: dict[str, ServiceInfo] = {}
-        self.index = AgentIndex(self.services)
-        self.lock = MarkedLock()
+        super().__init__(path.parent, now)
         self.unsaved = False
         """Whether a save was begun and none has succeeded since."""
         self.save_error: str | None = None
         self.disk_full = False
         """Whether the last save failed for lack of room."""
         self._file = RegistryFile(path, reject_naive=reject_naive)
-        self._journal = Journal(path)
-        self._position = START
-        self._now = now
-        self._removed: dict[str, datetime] = {}
-        self._base: dict[str, Record] = {}
-        """What the file and the journal say together."""
-        self._journaled: dict[str, Record] = {}
-        """The part of it that came from the journal since a save began."""
         self._seen: Stamp | None = None
+        """The last version of the file that was read or written here."""
         self._unreadable: list[Any] = []
         self._damage: str | None = None
         self._writing = False
@@ -134,91 +58,47 @@ class AgentTable:
         """Where the file is."""
         return self._file.path
 
-    # -- changing
+    def after_fork(self) -> None:
+        super().after_fork()
+        self._writing = False
+        self._file.after_fork()
 
-    def put(self, info: ServiceInfo) -> None:
-        """Take an agent in, in the place of the one with its id."""
-        with self.lock:
-            self._removed.pop(info.entity_id, None)
-            self.services[info.entity_id] = info
-            self.index.put(info.entity_id)
+    def catch_up(self) -> bool:
+        if not super().catch_up():
+            return False
+        if self.follows and self.file_is_due:
+            self.file_is_due = False
+            with contextlib.suppress(OSError):  # the next save reports it
+                for _ in range(_MAX_ATTEMPTS):
+                    if self._writing or not self._file.has_changed(self._known) or self._merge(self._seen):
+                        break
+        return True
 
-    def announce(self, change: Change, *, saved_later: bool) -> None:
-        """Tell other processes of a change that was made here, under the same hold of `lock`.
-
-        One that is saved before its call returns goes only into a journal that exists, whose lines it may undo.
-        """
-        if self._journal.append(change, create=saved_later) and change.agent is not None:
-            self._note_journaled(change.agent)
-
-    def _note_journaled(self, info: ServiceInfo) -> None:
-        self._base[info.entity_id] = self._journaled[info.entity_id] = info.to_dict()
-
-    def _follow_journal(self) -> None:
-        """Apply what others have announced since the last call. Needs `lock`."""
-        changes, self._position = self._journal.read(self._position, own=False)
-        for change in changes:
-            known, removed = self.services.get(change.entity_id), self._removed.get(change.entity_id)
-            if (after := change.applied_to(known)) is known:
-                continue
-            if after is None:
-                self.remove(change.entity_id, change.time)
-            elif known is not None and change.kind == HEARTBEAT:
-                known.last_heartbeat = change.time
-            elif removed is None or change.time > removed:
-                self.put(after)
-                self._note_journaled(after)
-
-    def _add_journal(self, found: Document) -> Container[str]:
-        """Complete a version of the file; return the ids that this affects. Needs `lock`, to miss no own change."""
-        after = replay(self._journal.read()[0], found.services)
-        for entity_id, info in after.items():
-            if info is None:
-                found.services.pop(entity_id, None)
-                found.entries.pop(entity_id, None)
-            else:
-                found.services[entity_id], found.entries[entity_id] = info, info.to_dict()
-        return after
-
-    def remove(self, entity_id: str, until: datetime) -> bool:
-        """Remove an agent; False if there is none. A heartbeat after `until` in the file is of a new registration."""
-        with self.lock:
-            if self.services.pop(entity_id, None) is None:
-                return False
-            self.index.removed(entity_id)
-            self._removed[entity_id] = until
-            return True
-
-    # -- the file
+    def log_has_unsaved_changes(self) -> bool:
+        """Whether changes wait in the log, such as those of a worker that was killed."""
+        return self.follows and bool(self._announced) and self.path.parent.is_dir()
 
     def load(self) -> None:
-        """Have what the file holds, and nothing else. What cannot be read is logged and left out."""
+        """Have what the file and the log hold, and nothing else. What cannot be read is logged and left out."""
+        last_saved, journal = self.last_saved(), Journal(self.path)  # first: a save moves their changes to the file
         try:
             found = self._file.read()
         except OSError as error:
             logger.error("%s cannot be read: %s. There are no agents until it can", self.path, error)
             found = Document()  # with the stamp of no file, so that the next save looks again
         with self.lock:
-            self._add_journal(found)
-            self.services.clear()
+            for each in (self.services, self.heard, self.backlog, self._announced, self._removed):
+                each.clear()
+            self.seek(last_saved)
+            self.read_log()
             self.services.update(found.services)
-            self.index.reset()
-            self._removed.clear()
             self._know(found)
+            # The file can be newer than what a killed worker has left.
+            for entity_id in self.heard.keys() & found.services.keys():
+                self._put(found.services[entity_id])
+            self._take_journal(journal)
+            self._follow_log(only_newer=True)
             self.unsaved = False
-
-    def refresh(self) -> None:
-        """Take over what other processes have changed since the last call. Waits for no writer, and raises nothing."""
-        if self._journal.exists() and not self.lock.mine():  # first: what has left it is in the file
-            with self.lock:
-                self._follow_journal()
-        seen = self._seen
-        if not self._file.has_changed(seen) or self._writing or self.lock.mine():
-            return
-        with contextlib.suppress(OSError):  # the next save reports it
-            self._merge(seen)
-            if self._file.has_changed(seen := self._seen):  # a save has taken lines from the journal meanwhile
-                self._merge(seen)
 
     def save(self) -> None:
         """Write all agents, with what others have written since the last read. `save_error` says if it failed.
@@ -236,85 +116,86 @@ class AgentTable:
             was_full, self.disk_full = self.disk_full, isinstance(error, OSError) and error.errno in DISK_FULL
             self.save_error = f"{type(error).__name__}: {error}"
             if not (was_full and self.disk_full):  # it is tried again every second
-                logger.error("Saving %d agents to %s failed: %s", len(self.services), self.path, self.save_error)
+                logger.error("Saving %d agents to %s failed: %s", len(self), self.path, self.save_error)
         else:
             self.unsaved, self.save_error, self.disk_full = False, None, False
 
     def _save(self) -> None:
+        journal = Journal(self.path)
+        if not self.follows:
+            with self.lock:  # what was saved comes from the file, and must not come from the log again
+                self.seek(last_saved := self.last_saved())
+                self._confirm(last_saved)
         for _ in range(_MAX_ATTEMPTS):
             self._writing = False
             while self._file.stamp() != (seen := self._seen) and not self._merge(seen):
-                pass  # `refresh` merged another version meanwhile
+                pass  # another version came meanwhile
             with self.lock:
                 self._writing = True
-                self._follow_journal()
-                self._journaled.clear()
-                services, removed, position = dict(self.services), dict(self._removed), self._position
-            base, refused = self._records(services)
-            known = [*base.values(), *(entry for entry in self._unreadable if not _is_of(entry, base))]
-            written = self._file.replace(_as_json(known, self._now()), self._seen, self._damage)
+                position = self._follow_log() if self.follows else 0
+                self._take_journal(journal)
+                services, removed = dict(self.services), dict(self._removed)
+                logged = self._base | {each: record for each, (_, record) in self._announced.items()}
+            records, refused = _entries(services, logged)
+            entries = [*records.values(), *(entry for entry in self._unreadable if not _is_of(entry, records))]
+            written = self._file.replace(_as_json(entries, self.now()), self._seen, self._damage)
             if written is not None:
                 break
         else:
             raise OSError(
                 f"{self.path} was replaced by another process during each of {_MAX_ATTEMPTS} attempts to save"
             )
+        versions = [self._seen, written] if self.follows and self._is_all_in(logged, records, services) else None
         with self.lock:
-            self._base, self._seen, self._damage = base | self._journaled, written, None
-            self._unreadable = known[len(base) :]
+            self._confirm(position)
+            self._know(Document(entries=records, unreadable=entries[len(records) :], stamp=written))
             for entity_id, until in removed.items():
                 if self._removed.get(entity_id) == until:
                     del self._removed[entity_id]
-        self._journal.discard(position)
+            self.append(Kind.SAVE, "", position, json.dumps(versions).encode(), Guard.NONE)
+        journal.discard()
         if refused:
             raise ValueError(f"all changes were saved but those of {'; '.join(refused)}")
 
-    def _records(self, services: dict[str, ServiceInfo]) -> tuple[dict[str, Record], list[str]]:
-        """Return the entries to write, and the agents with assigned values that could not be read again.
-
-        These keep the entry that they had.
-        """
-        records, refused = {}, []
-        for entity_id, info in services.items():
-            try:
-                texts(info.capabilities, "capabilities")
-                record = info.to_dict()
-                ServiceInfo.from_dict(record)
-            except (AttributeError, KeyError, TypeError, ValueError) as error:
-                refused.append(f"agent {entity_id!r}: {error}")
-                record = self._base.get(entity_id, {})
-            if record:
-                records[entity_id] = record
-        return records, refused
+    def _is_all_in(
+        self, logged: Mapping[str, Record | None], records: Mapping[str, Record], agents: Mapping[str, ServiceInfo]
+    ) -> bool:
+        """Whether `records` hold nothing but what the other workers know from the last version and the log."""
+        for entity_id, record in records.items():
+            known = logged.get(entity_id)
+            if known == record:
+                continue
+            heard = self.heard.get(entity_id)
+            if known is None or heard is None or {**known, "last_heartbeat": record["last_heartbeat"]} != record:
+                return False
+            if agents[entity_id].last_heartbeat is not heard and record["last_heartbeat"] > heard.isoformat():
+                return False
+        return sum(map(bool, logged.values())) == len(records)
 
     def _merge(self, seen: Stamp | None) -> bool:
-        """Take in the file, unless another thread has taken in a version since `seen`; whether it did."""
+        """Take in the file, unless another version has been taken in since `seen`, or written; whether it did."""
         theirs = self._file.read()
         with self.lock:
-            if self._seen != seen or self._writing:
+            if self.follows:
+                self._follow_log()
+            if self._seen != seen or self._writing or self._file.has_changed(theirs.stamp):
                 return False
-            in_journal = self._add_journal(theirs)
-            if self._file.has_changed(theirs.stamp):  # lines may have moved to a version that was not read
-                theirs.merged = None
-            changes = merge(self._base, self.services, theirs, self._removed)
+            changes = merge(self._base, self.services, theirs, self._removed, self._announced, self._saved_heartbeats)
             for entity_id in changes.dropped:
                 del self.services[entity_id]
-                self.index.removed(entity_id)
-            for entity_id, info in changes.adopted.items():
-                self.services[entity_id] = info
-                self.index.put(entity_id)
+            for info in changes.adopted.values():
+                self._put(info)
             for entity_id, heard in changes.heard.items():
                 self.services[entity_id].last_heartbeat = heard
             if theirs.merged is None:  # the next look decides about those that are missing
                 self._base = {**self._base, **theirs.entries}
             else:
                 self._know(theirs)
-            if theirs.merged:  # or a worker that never saves would collect the removals of the others
-                # A registration that is still in the journal may be read again, without our own line that undoes it.
+            if theirs.merged:
                 self._removed = {
                     each: until
                     for each, until in self._removed.items()
-                    if each in theirs.services or each in in_journal
+                    if each in theirs.services or each in self._announced
                 }
         for level, what, names in (
             (logging.INFO, "taken over from another process", changes.adopted),
@@ -326,15 +207,32 @@ class AgentTable:
                 logger.log(level, "%s: %d agents %s: %.500s", self.path, len(names), what, ", ".join(map(repr, names)))
         return True
 
-    def after_fork(self) -> None:
-        """Be usable in a forked child, whatever the parent's threads were doing."""
-        self.lock, self._writing = MarkedLock(), False
-        self._file.after_fork()
-        self._journal.new_writer()
+    def _take_journal(self, journal: Journal) -> None:
+        for change in filter(self._is_news, journal.changes):
+            if change.kind == HEARTBEAT:
+                self.services[change.entity_id].last_heartbeat = change.time
+            else:
+                self._apply(change)
 
     def _know(self, found: Document) -> None:
-        self._base = found.entries
-        self._seen, self._unreadable, self._damage = found.stamp, found.unreadable, found.damage
+        self._base, self._saved_heartbeats = found.entries, {}
+        self._seen = self._known = found.stamp
+        self._unreadable, self._damage = found.unreadable, found.damage
+
+
+def _entries(
+    agents: Mapping[str, ServiceInfo], before: Mapping[str, Record | None]
+) -> tuple[dict[str, Record], list[str]]:
+    """Return the entries to write, and the agents that have none. These keep the one that they had."""
+    records, refused = {}, []
+    for entity_id, info in agents.items():
+        try:
+            records[entity_id] = entry_of(info)
+        except (AttributeError, KeyError, TypeError, ValueError) as error:
+            refused.append(f"agent {entity_id!r}: {error}")
+            if record := before.get(entity_id):
+                records[entity_id] = record
+    return records, refused
 
 
 def _is_of(entry: Any, agents: Mapping[str, Record]) -> bool:
@@ -345,6 +243,7 @@ def _is_of(entry: Any, agents: Mapping[str, Record]) -> bool:
 def _as_json(services: list[Any], now: datetime) -> bytes:
     document = {"services": services, "saved_at": now.isoformat(), "count": len(services)}
     try:
-        return json.dumps(document, indent=2, ensure_ascii=False).encode("utf-8")
+        compact = json.dumps(document, separators=(",", ": "), ensure_ascii=False).encode("utf-8")
     except UnicodeEncodeError:  # half a surrogate pair, which only an escape can say
-        return json.dumps(document, indent=2).encode("ascii")
+        compact = json.dumps(document, separators=(",", ": ")).encode("ascii")
+    return _core.indented_json(compact)

@@ -63,8 +63,7 @@ class BackgroundSaves:
         self._save_lock = MarkedLock()
         self._waiting: list[_Request] = []
         self._thread: threading.Thread | None = None
-        self._heartbeats_unsaved = False
-        self._heartbeats_due = 0.0  # monotonic
+        self.heartbeats_unsaved = False
         self._save_cpu_s = 0.0
         self._timer: threading.Timer | None = None
 
@@ -75,16 +74,13 @@ class BackgroundSaves:
 
     # -- by a timer
 
-    def note_heartbeat(self) -> bool:
-        """Return whether the caller should save now. If not, a timer will. Needs the table's lock."""
-        self._heartbeats_unsaved = True
-        if self._timer is not None:
-            return False
-        now = time.monotonic()
-        due = max(now, self._heartbeats_due)
-        if due == now or self._start_timer(due - now):
-            self._heartbeats_due = due + self._interval()
-        return due == now
+    def note_heartbeat(self) -> None:
+        """Have a timer save the heartbeats. Needed only while `heartbeats_unsaved` is false."""
+        with self._table.lock:
+            self.heartbeats_unsaved = True
+            if self._timer is not None or self._start_timer(self._interval()):
+                return
+        self.submit(Task.SAVE)
 
     def _interval(self) -> float:
         return max(HEARTBEAT_SAVE_INTERVAL_S, _SAVE_TIMES * self._save_cpu_s)
@@ -107,7 +103,9 @@ class BackgroundSaves:
 
     def _has_heartbeats(self) -> bool:
         """Whether heartbeats wait to be saved. Those of a folder that was deleted are dropped."""
-        return self._heartbeats_unsaved and os.path.isdir(self.path.parent)
+        if self.heartbeats_unsaved and not os.path.isdir(self.path.parent):
+            self.heartbeats_unsaved = False
+        return self.heartbeats_unsaved
 
     def _waits_for_room(self) -> bool:
         return self._retries and self._table.unsaved and self._table.disk_full
@@ -166,7 +164,7 @@ class BackgroundSaves:
         """Do what is among `tasks`; whether the file has everything then, whatever others begin afterwards."""
         with self._save_lock:
             if Task.SAVE in tasks:
-                self._heartbeats_unsaved, began = False, time.thread_time()
+                self.heartbeats_unsaved, began = False, time.thread_time()
                 self._table.save()
                 self._save_cpu_s = time.thread_time() - began
             if Task.RELOAD in tasks:
@@ -198,7 +196,13 @@ class BackgroundSaves:
     def flush(self) -> bool:
         """Wait for the background, then save heartbeats and what failed; whether the file has everything."""
         self.wait()
-        return not (self._table.unsaved or self._has_heartbeats()) or self.save_now()
+        waiting = self._table.unsaved or self._has_heartbeats() or self._table.log_has_unsaved_changes()
+        return not waiting or self.save_now()
+
+    def close(self) -> None:
+        """Save what waits, and leave the shared log."""
+        self.flush()
+        self._table.close()
 
     def _inside(self) -> bool:
         return self._save_lock.mine() or self._table.lock.mine()
@@ -223,6 +227,6 @@ def _all() -> list[BackgroundSaves]:
 
 
 @atexit.register
-def _flush_all() -> None:
+def _close_all() -> None:
     for saves in _all():
-        saves.flush()
+        saves.close()

@@ -16,7 +16,8 @@ class MarkedLock:
     def __init__(self) -> None:
         self._lock = threading.RLock()
         self._marked: set[int] = set()  # threads inside
-        self._outermost: list[bool] = []  # of the lock's holder: whether that entry has set the mark
+        self.entries: list[bool] = []
+        """One for each time that the holder has taken the lock: whether that entry has set the mark."""
 
     def mine(self) -> bool:
         """Whether this thread is inside."""
@@ -32,12 +33,12 @@ class MarkedLock:
             if outermost:
                 self._marked.discard(thread)
             raise
-        self._outermost.append(outermost)
+        self.entries.append(outermost)
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        outermost = self._outermost.pop()
+        outermost = self.entries.pop()
         self._lock.release()
         if outermost:
             self._marked.discard(threading.get_ident())

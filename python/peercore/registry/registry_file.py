@@ -37,7 +37,9 @@ logger = get_logger("services.registry")
 
 LOCK_TIMEOUT_S = 10.0
 """How long a save waits for another process's save."""
-_LOCK_POLL_S = 0.01
+_LOCK_POLL_S = 0.002
+# `flock` is not fair: a process that saves without a break would keep the others out until their timeout.
+_TURN_S, _BREAK_S = 0.25, 0.01
 _STALE_TEMP_FILE_S = 60.0  # a temporary file of this age was left by a killed process
 _LOCKS_UNSUPPORTED = {errno.ENOLCK, errno.ENOSYS, errno.EOPNOTSUPP}
 _CLOSED = -1
@@ -90,6 +92,7 @@ class RegistryFile:
         self._reject_naive = reject_naive
         self._lock_fd = _CLOSED
         self._locked_by: int | None = None  # a thread
+        self._turn_ends = self._released_at = 0.0  # monotonic
         self._swept = False
         self._reported: list[str] = []
 
@@ -100,7 +103,7 @@ class RegistryFile:
         return stamp_of(self.path)
 
     def has_changed(self, seen: Stamp | None) -> bool:
-        """Whether there is a file, in another version than `seen`. Cheap enough for every query."""
+        """Whether there is a file, in another version than `seen`."""
         try:
             found = os.stat(self._encoded_path)
         except OSError:
@@ -145,6 +148,9 @@ class RegistryFile:
         entries = document.get("services", None if document else []) if isinstance(document, dict) else None
         if not isinstance(entries, list):
             raise ValueError("not a registry: an object with a list `services` is expected")
+        if (agents := _core.agents_of_entries(entries)) is not None:
+            self._reported = []
+            return Document(agents, dict(zip(agents, entries, strict=True)))
         found, problems = Document(), {}
         for place, entry in enumerate(entries):
             try:
@@ -182,7 +188,7 @@ class RegistryFile:
         """Keep other writers out. Raises TimeoutError when one does not finish, OSError if the disk fails."""
         self._lock_fd = os.open(self._lock_path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o666)
         try:
-            _wait_for_lock(self._lock_fd, self._lock_path)
+            self._take_turn()
             self._locked_by = threading.get_ident()
             yield
         finally:
@@ -191,7 +197,17 @@ class RegistryFile:
                 # Explicitly, not by closing: a child forked meanwhile has the file open as well.
                 fcntl.flock(self._lock_fd, fcntl.LOCK_UN)
             os.close(self._lock_fd)
-            self._lock_fd = _CLOSED
+            self._lock_fd, self._released_at = _CLOSED, time.monotonic()
+
+    def _take_turn(self) -> None:
+        """Take the lock. After a turn of saves, or one save that had to wait, first leave it free for a moment."""
+        now = time.monotonic()
+        break_left = self._released_at + _BREAK_S - now
+        if break_left <= 0 or now > self._turn_ends:
+            time.sleep(max(0, break_left))
+            self._turn_ends = now + _TURN_S
+        if _wait_for_lock(self._lock_fd, self._lock_path):
+            self._turn_ends = 0.0
 
     def after_fork(self) -> None:
         """Let go, in a forked child, of a lock that the parent held."""
@@ -309,19 +325,21 @@ def _as_text(stamp: Stamp) -> bytes:
     return f"{stamp.mtime_ns} {stamp.size} {stamp.inode}\n".encode()
 
 
-def _wait_for_lock(fd: int, path: Path) -> None:
-    deadline = time.monotonic() + LOCK_TIMEOUT_S
+def _wait_for_lock(fd: int, path: Path) -> bool:
+    """Return whether another process had it."""
+    deadline, waited = time.monotonic() + LOCK_TIMEOUT_S, False
     while True:
         try:
             fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
             if time.monotonic() >= deadline:
                 raise TimeoutError(f"another process has held {path} for {LOCK_TIMEOUT_S:g} s") from None
+            waited = True
             time.sleep(_LOCK_POLL_S)
         except OSError as error:
             if error.errno not in _LOCKS_UNSUPPORTED:
                 raise
             logger.warning("%s: this file system has no locks; other processes are noticed, not kept out", path)
-            return
+            return False
         else:
-            return
+            return waited

@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from datetime import datetime, timezone
 from typing import Any, Optional, TypeVar
 
+from peercore import _core
 from peercore.compat import check_compat
 
 MAX_CLOCK_SKEW_S = 60.0
@@ -19,6 +20,8 @@ _ISO_START = re.compile(r"\d{4}-?(\d\d-?\d\d|W\d\d-?\d)([Tt _]|$)")
 
 _from_iso = datetime.fromisoformat
 
+Record = dict[str, Any]
+"""An agent's entry in `registry.json`."""
 _Info = TypeVar("_Info", bound="ServiceInfo")
 
 
@@ -73,7 +76,7 @@ class ServiceInfo:
         Keys of others are ignored; a time without an offset is taken as UTC.
         """
         entity_id, name, endpoint = data["entity_id"], data["entity_name"], data["endpoint"]
-        if not type(entity_id) is type(name) is type(endpoint) is str:  # three calls less for each agent of a file
+        if not type(entity_id) is type(name) is type(endpoint) is str:  # three calls less for each agent
             for key in ("entity_id", "entity_name", "endpoint"):
                 text(data[key], key)
         address = data.get("solana_address")
@@ -88,6 +91,19 @@ class ServiceInfo:
         )
 
 
+_core.set_agent_class(ServiceInfo)
+
+
+def entry_of(info: ServiceInfo) -> Record:
+    """Return an agent's entry in the file. Raises an error if a caller has assigned what could not be read again."""
+    record = _core.entry_of_agent(info)
+    if record is None:
+        texts(info.capabilities, "capabilities")
+        record = info.to_dict()
+        ServiceInfo.from_dict(record)
+    return record
+
+
 def alive_at(info: ServiceInfo, now: datetime, timeout_s: float, max_clock_skew_s: float, v1_2: bool = False) -> bool:
     """Whether `info` is alive at the aware time `now`. See `ServiceInfo.is_alive`."""
     age = now - aware(info.last_heartbeat)
@@ -98,7 +114,11 @@ def alive_at(info: ServiceInfo, now: datetime, timeout_s: float, max_clock_skew_
 
 def copied(info: _Info) -> _Info:
     """Return a copy that shares nothing mutable with `info`; attributes that a caller has added are kept."""
-    twin = copy.copy(info)
+    if type(info) is ServiceInfo:  # `copy.copy` takes five times as long
+        twin = object.__new__(type(info))
+        twin.__dict__ = info.__dict__.copy()
+    else:
+        twin = copy.copy(info)
     twin.capabilities = list(info.capabilities)
     return twin
 

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import functools
 import math
 from collections.abc import Callable
-from datetime import datetime, timedelta, timezone
+from datetime import datetime, timezone
 from typing import Any, Optional
 
 from peercore.base.monitored import monitored
@@ -15,8 +14,7 @@ from peercore.base.paths import user_path
 from peercore.compat import check_compat
 from peercore.registry.agent_table import AgentTable
 from peercore.registry.background_saves import BackgroundSaves, Task, others_on
-from peercore.registry.journal import HEARTBEAT, REGISTERED, REMOVED, Change
-from peercore.registry.service_info import MAX_CLOCK_SKEW_S, ServiceInfo, alive_at, aware, copied, text, texts
+from peercore.registry.service_info import MAX_CLOCK_SKEW_S, ServiceInfo, alive_at, copied, text, texts
 
 DEFAULT_DATA_DIR = "data/agents"
 """Relative to the working folder, as in v1.2."""
@@ -32,9 +30,10 @@ class ServiceRegistry:
     fails is logged at ERROR and shows in `get_stats()["save_error"]` until one succeeds; the next change and the
     interpreter's end try again, and on a full disk so does a timer.
 
-    Worker processes may share the folder: every call first takes over what the others have changed. Of an agent that
-    two have changed at once the later registration stays. A v1.2 process takes over nothing: what it overwrites, this
-    one writes again with its next save, and what it removes comes back with it.
+    Worker processes may share the folder. They tell each other of changes and heartbeats through shared memory, and
+    every call first takes those over. What other processes write to the file is taken over within 0.1 s. A v1.2
+    process takes over nothing: what it overwrites, this one writes again with its next save, and what it removes comes
+    back with it.
 
     Parameters
     ----------
@@ -72,7 +71,7 @@ class ServiceRegistry:
         clock: Callable[[], float] | None = None,
         compat: str | None = None,
     ) -> None:
-        self._v1_2 = check_compat(compat)
+        v1_2 = check_compat(compat)
         if not 0 <= max_clock_skew < math.inf:
             raise ValueError(f"max_clock_skew must be a number of seconds, not negative, got {max_clock_skew!r}")
         if clock is not None and not callable(clock):
@@ -81,16 +80,23 @@ class ServiceRegistry:
 
         self.data_dir = Path(user_path("data_dir", data_dir or DEFAULT_DATA_DIR))
         self.data_file = self.data_dir / "registry.json"
-        self.auto_save = auto_save
         self.max_clock_skew = max_clock_skew
         self.copy_on_read = copy_on_read
-        self._now = functools.partial(datetime.now, timezone.utc) if clock is None else _time_of(clock)
+        now = functools.partial(datetime.now, timezone.utc) if clock is None else _time_of(clock)
         self.data_dir.mkdir(parents=True, exist_ok=True)
-        self._table = AgentTable(self.data_file.absolute(), self._now, reject_naive=reject_naive)
+        self._table = AgentTable(self.data_file.absolute(), now, reject_naive=reject_naive)
+        self._table.v1_2 = v1_2
         for other in others_on(self._table.path):
             other.wait()
         self._table.load()
         self._saves = BackgroundSaves(self._table, retries=auto_save)
+        self.auto_save = auto_save
+
+    def __setattr__(self, name: str, value: Any) -> None:
+        # No property, because `mock.patch.object` could not undo a change of one.
+        super().__setattr__(name, value)
+        if name == "auto_save" and hasattr(self, "_table"):
+            self._table.follows = bool(value)
 
     # -- changes
 
@@ -106,7 +112,7 @@ class ServiceRegistry:
 
         Raises TypeError, with nothing changed, for a value that is not of the type above.
         """
-        self._put(entity_id, name, endpoint, capabilities, solana_address, _on_event_loop())
+        self._put(entity_id, name, endpoint, capabilities, solana_address)
         self._changed()
         return True
 
@@ -119,38 +125,29 @@ class ServiceRegistry:
         solana_address: Optional[str] = None,  # noqa: UP045
     ) -> bool:
         """`register`, and wait until it is in the file: False if it could not be saved. Then it is in memory only."""
-        self._put(entity_id, name, endpoint, capabilities, solana_address, saved_later=False)
+        self._put(entity_id, name, endpoint, capabilities, solana_address)
         return await self._saved()
 
     def unregister(self, entity_id: str) -> bool:
         """Take an agent out; False if there is none of this id."""
-        self._refresh()
-        removed = self._remove(entity_id, self._now(), _on_event_loop())
+        removed = self._table.unregister(entity_id)
         if removed:
             self._changed()
         return removed
 
     async def unregister_async(self, entity_id: str) -> bool:
         """`unregister`, and wait until the file is written."""
-        self._refresh()
-        removed = self._remove(entity_id, self._now(), saved_later=False)
+        removed = self._table.unregister(entity_id)
         if removed:
             await self._saved()
         return removed
 
     def heartbeat(self, entity_id: str) -> bool:
         """Note that an agent is alive now; False if there is none of this id. In the file about a second later."""
-        self._refresh()
-        with self._table.lock:
-            info = self._table.services.get(entity_id)
-            if info is None:
-                return False
-            info.last_heartbeat = self._now()
-            save_now = self.auto_save and self._saves.note_heartbeat()
-            self._announce(Change(HEARTBEAT, entity_id, info.last_heartbeat), not save_now or _on_event_loop())
-        if save_now:
-            self._changed()
-        return True
+        found = self._table.heartbeat(entity_id)
+        if found and not self._saves.heartbeats_unsaved and self._table.follows:
+            self._saves.note_heartbeat()
+        return found
 
     async def heartbeat_async(self, entity_id: str) -> bool:
         """`heartbeat`; does not wait."""
@@ -158,40 +155,30 @@ class ServiceRegistry:
 
     def update_solana_address(self, entity_id: str, solana_address: str) -> bool:
         """Set an agent's address; False if there is no agent of this id. Raises TypeError for what is no text."""
-        found = self._set_address(entity_id, solana_address)
+        found = self._table.set_address(entity_id, solana_address)
         if found:
             self._changed()
         return found
 
     async def update_solana_address_async(self, entity_id: str, solana_address: str) -> bool:
         """`update_solana_address`, and wait until the file is written."""
-        found = self._set_address(entity_id, solana_address)
+        found = self._table.set_address(entity_id, solana_address)
         if found:
             await self._saved()
         return found
 
     def cleanup_stale(self, timeout_sec: int = 120) -> int:
         """Take out the agents without a heartbeat in the last `timeout_sec` seconds; how many those were."""
-        self._refresh()
-        with self._table.lock:
-            now = self._now()
-            stale = [info for info in self._table.services.values() if not self._is_alive(info, now, timeout_sec)]
-            # One that another process has heard since is in the file with a later heartbeat, and stays there.
-            removed = sum(self._remove(info.entity_id, aware(info.last_heartbeat), _on_event_loop()) for info in stale)
+        stale = self._select(False, timeout_sec)
+        removed = self._table.remove_stale(stale) if stale else 0
         if removed:
             self._changed()
         return removed
 
     def _put(
-        self,
-        entity_id: str,
-        name: str,
-        endpoint: str,
-        capabilities: list[str],
-        solana_address: str | None,
-        saved_later: bool,
+        self, entity_id: str, name: str, endpoint: str, capabilities: list[str], solana_address: str | None
     ) -> None:
-        now = self._now()
+        now = self._table.now()
         info = ServiceInfo(
             text(entity_id, "entity_id"),
             text(name, "name"),
@@ -201,107 +188,62 @@ class ServiceRegistry:
             now,
             None if solana_address is None else text(solana_address, "solana_address"),
         )
-        self._refresh()
-        with self._table.lock:
-            self._table.put(info)
-            self._announce(Change(REGISTERED, entity_id, now, info), saved_later)
-
-    def _remove(self, entity_id: str, until: datetime, saved_later: bool) -> bool:
-        with self._table.lock:
-            removed = self._table.remove(entity_id, until)
-            if removed:
-                self._announce(Change(REMOVED, entity_id, until), saved_later)
-            return removed
-
-    def _announce(self, change: Change, saved_later: bool) -> None:
-        if self.auto_save:
-            self._table.announce(change, saved_later=saved_later)
-
-    def _set_address(self, entity_id: str, solana_address: str) -> bool:
-        self._refresh()
-        with self._table.lock:
-            info = self._table.services.get(entity_id)
-            if info is None:
-                return False
-            info.solana_address = text(solana_address, "solana_address")
-            return True
+        self._table.register(info)
 
     # -- queries
 
     def find_by_id(self, entity_id: str) -> Optional[ServiceInfo]:  # noqa: UP045
         """Return a copy of an agent, alive or not; None if there is none of this id."""
-        self._refresh()
-        with self._table.lock:
-            info = self._table.services.get(entity_id)
-            return None if info is None else copied(info)
+        info = self._table.get(entity_id)
+        return None if info is None else copied(info)
 
     def find_by_capability(self, capability: str) -> list[ServiceInfo]:
         """Return the agents that can do `capability` and have been heard in the last 60 s, in order of arrival."""
-        self._refresh()
-        with self._table.lock:
-            return self._given_out(self._alive_of(self._table.index.find(capability)))
+        found = self._select(True, _ALIVE_S, capability)
+        return list(map(copied, found)) if self.copy_on_read else found
 
     def find_endpoints(self, capability: str) -> dict[str, str]:
-        """Return id -> endpoint of those that `find_by_capability` returns: faster, as no agent is handed out."""
-        self._refresh()
-        with self._table.lock:
-            found = self._alive_of(self._table.index.find(capability))
-            return {info.entity_id: info.endpoint for info in found}
+        """Return id -> endpoint of those that `find_by_capability` returns."""
+        return {info.entity_id: info.endpoint for info in self._select(True, _ALIVE_S, capability)}
 
     def list_all(self) -> list[ServiceInfo]:
         """Return all agents, alive or not, in order of arrival."""
-        self._refresh()
-        listed = self._table.index.listed
-        if listed is not None and not self.copy_on_read:
-            return listed.copy()
-        with self._table.lock:
-            return list(map(copied, self._table.services.values())) if self.copy_on_read else self._table.index.all()
+        return list(map(copied, self._table.all())) if self.copy_on_read else self._table.all()
 
     def list_alive(self, timeout_sec: int = 60) -> list[ServiceInfo]:
         """Return the agents heard in the last `timeout_sec` seconds, in order of arrival."""
-        self._refresh()
-        with self._table.lock:
-            return self._given_out(self._alive_of(list(self._table.services.values()), timeout_sec))
+        found = self._select(True, timeout_sec)
+        return list(map(copied, found)) if self.copy_on_read else found
 
     def get_stats(self) -> dict[str, Any]:
         """Return `total_agents`, `alive_agents`, `stale_agents` (int), `data_file` (str), `data_file_exists` (bool).
 
         And `save_error`: why the last save failed (str), None when it did not.
         """
-        self._refresh()
-        with self._table.lock:
-            agents = len(self._table.services)
-            alive = len(self._alive_of(list(self._table.services.values())))
+        stale = len(self._select(False, _ALIVE_S))
+        agents = max(stale, len(self._table))  # another thread may have removed some since
         return {
             "total_agents": agents,
-            "alive_agents": alive,
-            "stale_agents": agents - alive,
+            "alive_agents": agents - stale,
+            "stale_agents": stale,
             "data_file": str(self.data_file),
             "data_file_exists": self.data_file.exists(),
             "save_error": self._table.save_error,
         }
 
-    def _given_out(self, agents: list[ServiceInfo]) -> list[ServiceInfo]:
-        """What a caller gets of these agents."""
-        if self.copy_on_read:
-            return [copied(info) for info in agents]
-        self._table.index.given_out(agents)
-        return agents
-
-    def _alive_of(self, agents: list[ServiceInfo], timeout_sec: int = 60) -> list[ServiceInfo]:
-        """Those of `agents` that are alive now."""
-        now = self._now()
-        if not self._v1_2 and 0 <= timeout_sec < _MAX_AGE_S and 0 <= self.max_clock_skew <= _MAX_AGE_S:
-            since, until = now - timedelta(seconds=timeout_sec), now + timedelta(seconds=self.max_clock_skew)
-            # The fast path; a time without an offset, or an `is_alive` that is no method, raises.
-            with contextlib.suppress(TypeError, AttributeError):
-                if all(info.is_alive.__func__ is _OWN_IS_ALIVE for info in agents):  # type: ignore[attr-defined]
-                    return [info for info in agents if since < info.last_heartbeat <= until]
-        return [info for info in agents if self._is_alive(info, now, timeout_sec)]
+    def _select(self, alive: bool, timeout_sec: int, *capability: str) -> list[ServiceInfo]:
+        """Return the living agents or the stale ones; if a capability is given, those that have it."""
+        found = self._table.select(alive, timeout_sec, self.max_clock_skew, *capability)
+        if found is not None:
+            return found
+        # A caller has overridden `is_alive`, or assigned a value of another type.
+        now, agents = self._table.now(), self._table.all()
+        agents = [info for info in agents if not capability or capability[0] in info.capabilities]
+        return [info for info in agents if self._is_alive(info, now, timeout_sec) == alive]
 
     def _is_alive(self, info: ServiceInfo, now: datetime, timeout_sec: int) -> bool:
         if getattr(info.is_alive, "__func__", None) is _OWN_IS_ALIVE:
-            return alive_at(info, now, timeout_sec, self.max_clock_skew, self._v1_2)
+            return alive_at(info, now, timeout_sec, self.max_clock_skew, self._table.v1_2)
         return bool(info.is_alive(timeout_sec))  # an override, with no argument that v1.2 does not have
 
     # -- the file
@@ -317,7 +259,7 @@ class ServiceRegistry:
     async def reload(self) -> bool:
         """Forget all agents and read the file again, after what is being saved. Returns True.
 
-        What was not to be saved (`auto_save` False), or could not be, is gone then.
+        What was not to be saved (`auto_save` False) is gone then.
         """
         for other in others_on(self._table.path):
             await other.run(Task.WAIT)
@@ -330,10 +272,6 @@ class ServiceRegistry:
         Under `auto_save` False there are none. The interpreter does the same when it ends.
         """
         return self._saves.flush()
-
-    def _refresh(self) -> None:
-        if self.auto_save:
-            self._table.refresh()
 
     def _changed(self) -> None:
         if not self.auto_save:
@@ -351,7 +289,6 @@ class ServiceRegistry:
     @property
     def _services(self) -> dict[str, ServiceInfo]:
         """The agents by id, live."""
-        self._table.index.exposed()
         return self._table.services
 
     @property
@@ -361,12 +298,11 @@ class ServiceRegistry:
 
     def __repr__(self) -> str:
         failed = " save failed" if self._table.save_error is not None else ""
-        return f"<{type(self).__name__} agents={len(self._table.services)} file={str(self.data_file)!r}{failed}>"
+        return f"<{type(self).__name__} agents={len(self._table)} file={str(self.data_file)!r}{failed}>"
 
 
 _OWN_IS_ALIVE = ServiceInfo.is_alive
-_MAX_AGE_S = 1e9
-"""Longer durations could overflow a datetime."""
+_ALIVE_S = 60
 
 
 def _time_of(clock: Callable[[], float]) -> Callable[[], datetime]:

@@ -9,6 +9,7 @@ import pytest
 
 from peercore.node.handlers import Hold
 from peercore.onion.circuits import Kind
+from peercore.registry import shared_log
 
 ROOT = Path(__file__).resolve().parents[3]
 CORE = (ROOT / "cpp/include", ROOT / "cpp/src")
@@ -93,11 +94,17 @@ def enumerators(header: str, name: str) -> list[str]:
     text = (ROOT / "cpp/include/peercore" / header).read_text(encoding="utf-8")
     enum = re.search(rf"enum class {name}\b[^{{]*\{{(.*?)\}};", text, re.DOTALL)
     assert enum is not None
-    return re.findall(r"^\s*(\w+)\s*(?:=\s*\d+)?,", enum[1], re.MULTILINE)
+    return re.findall(r"(\w+)\s*(?:=\s*\d+\s*)?(?:,|$)", re.sub(r"//.*", "", enum[1]))
 
 
 @pytest.mark.parametrize(
-    ("header", "name", "repeated"), [("node/node.hpp", "Hold", Hold), ("onion/packet.hpp", "Kind", Kind)]
+    ("header", "name", "repeated"),
+    [
+        ("node/node.hpp", "Hold", Hold),
+        ("onion/packet.hpp", "Kind", Kind),
+        ("registry/change_log.hpp", "Kind", shared_log.Kind),
+        ("registry/change_log.hpp", "Guard", shared_log.Guard),
+    ],
 )
 def test_numbers_that_python_repeats_are_those_of_the_core(header: str, name: str, repeated: type) -> None:
     numbers = {number: known for known, number in vars(repeated).items() if known.isupper()}

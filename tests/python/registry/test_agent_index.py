@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import gc
 import random
+import weakref
+from datetime import datetime, timedelta
+from enum import Enum
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from peercore.registry.agent_index import AgentIndex
 from peercore.services.registry import ServiceInfo, ServiceRegistry
 
 SKILLS = ["a", "b", "c", "d"]
@@ -28,8 +30,9 @@ def found(registry: ServiceRegistry, skill: Any) -> list[str]:
     return [info.entity_id for info in registry.find_by_capability(skill)]
 
 
-def looked_through(registry: ServiceRegistry, skill: str) -> list[str]:
-    return [info.entity_id for info in registry._table.services.values() if skill in info.capabilities]
+def looked_through(registry: ServiceRegistry, order: dict[str, None], skill: str) -> list[str]:
+    """From copies, so that the index does not learn of it."""
+    return [info.entity_id for info in map(registry.find_by_id, order) if skill in info.capabilities]
 
 
 def test_a_change_of_an_agent_that_was_handed_out_is_seen(registry: ServiceRegistry) -> None:
@@ -61,25 +64,37 @@ def test_a_change_of_the_dict_itself_is_seen(registry: ServiceRegistry) -> None:
     assert found(registry, "a") == ["z", "x"]
 
 
-def test_only_dirty_agents_are_indexed_again(registry: ServiceRegistry, monkeypatch: pytest.MonkeyPatch) -> None:
-    for number in range(500):
-        register(registry, f"x{number}", SKILLS[number % 4])
-    held = registry.find_by_capability("a")[:3]
-    found(registry, "a")
-    looked_at: list[str] = []
-    reindex = AgentIndex._reindex
+def test_a_change_through_the_fields_of_an_agent_is_seen(registry: ServiceRegistry) -> None:
+    register(registry, "x", "a")
+    fields = vars(registry.list_alive()[0])
+    assert found(registry, "b") == []
+    fields["capabilities"] = ["b"]
+    assert found(registry, "b") == ["x"]
+    fields["last_heartbeat"] -= timedelta(seconds=61)
+    assert found(registry, "b") == []
 
-    def noting(self: AgentIndex, entity_id: str) -> None:
-        looked_at.append(entity_id)
-        reindex(self, entity_id)
 
-    monkeypatch.setattr(AgentIndex, "_reindex", noting)
-    found(registry, "b")
-    looked_at.clear()
-    found(registry, "z")
-    found(registry, "z")
-    assert set(looked_at) >= {info.entity_id for info in held}
-    assert looked_at[-3:] == [info.entity_id for info in held]
+def test_members_of_an_enum_and_subclasses_of_the_agent_keep_the_native_path(registry: ServiceRegistry) -> None:
+    class Skill(str, Enum):
+        A = "a"
+
+    class Mine(ServiceInfo):
+        pass
+
+    register(registry, "x", Skill.A)
+    registry._services["y"] = Mine("y", "Y", "http://y", ["a"], last_heartbeat=datetime.now().astimezone())
+    assert found(registry, "a") == found(registry, Skill.A) == ["x", "y"]
+    assert registry._table.select(True, 60, 60, Skill.A) is not None
+
+
+def test_a_registry_that_only_its_agents_refer_to_is_collected(tmp_path: Path) -> None:
+    registry = ServiceRegistry(str(tmp_path), auto_save=False)
+    register(registry, "x", "a")
+    registry.find_by_capability("a")[0].owner = registry
+    reference = weakref.ref(registry)
+    del registry
+    gc.collect()
+    assert reference() is None
 
 
 @pytest.mark.parametrize("strange", [7, ["a"], None])
@@ -95,13 +110,16 @@ def test_capabilities_that_are_no_text(registry: ServiceRegistry, strange: Any) 
 def test_agrees_with_a_look_at_everybody(registry: ServiceRegistry, seed: int) -> None:
     chance = random.Random(seed)
     held: list[Any] = []
+    order: dict[str, None] = {}
     for step in range(400):
         name = f"x{chance.randrange(12)}"
         act = chance.randrange(9)
         if act < 3:
             register(registry, name, *chance.sample(SKILLS, chance.randrange(4)))
+            order[name] = None
         elif act == 3:
             registry.unregister(name)
+            order.pop(name, None)
         elif act == 4:
             held += registry.find_by_capability(chance.choice(SKILLS))[:2]
         elif act == 5 and held:
@@ -113,4 +131,4 @@ def test_agrees_with_a_look_at_everybody(registry: ServiceRegistry, seed: int) -
         elif chance.random() < 0.2:
             held += registry._services.values()
         for skill in SKILLS:
-            assert found(registry, skill) == looked_through(registry, skill), (step, act)
+            assert found(registry, skill) == looked_through(registry, order, skill), (step, act)

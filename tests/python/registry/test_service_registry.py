@@ -330,7 +330,7 @@ def test_decision_registry_file_gets_heartbeats_with_few_writes(registry, clock,
     for _ in range(3):
         clock.now += 5
         registry.heartbeat("a")
-    assert saved() == at(5).isoformat()
+    assert saved() == at(0).isoformat()
     assert registry.flush()
     assert saved() == at(15).isoformat()
     registry._saves._timer.cancel()

@@ -17,7 +17,7 @@ import pytest
 from agents import Clock, add, at, ids, made, names, on_a_loop, record, stored, stored_ids, write
 
 from peercore.registry import registry_file
-from peercore.registry.agent_table import Changes, merge
+from peercore.registry.merge import Changes, merge
 from peercore.registry.registry_file import Document
 from peercore.services.registry import ServiceInfo
 
@@ -61,13 +61,16 @@ def test_what_others_add_is_taken_over(two, tmp_path):
     assert set(ids(one.list_all())) == set(stored_ids(tmp_path)) == {"a", "b", "c", "mine", "theirs", "more"}
 
 
-def test_what_others_remove_is_gone(two, tmp_path, caplog):
+@pytest.mark.parametrize("shares_memory", [True, False])
+def test_what_others_remove_is_gone(two, tmp_path, caplog, shares_memory):
     caplog.set_level(logging.INFO)
     one, other = two
+    if not shares_memory:
+        other._table.close()
     other.unregister("b")
     add(one, "d")
     assert stored_ids(tmp_path) == ids(one.list_all()) == ["a", "c", "d"]
-    assert "removed by another process: 'b'" in caplog.text
+    assert shares_memory or "removed by another process: 'b'" in caplog.text
 
 
 def test_what_others_change_is_taken_over_and_a_later_heartbeat_stays(two, clock, tmp_path):
@@ -146,8 +149,10 @@ def test_a_lookup_waits_for_no_writer_and_sees_its_removals_afterwards(two, tmp_
     file = registry_file.RegistryFile(tmp_path / "registry.json")
     with file.locked():
         write(tmp_path, record("a"), record("d"))
+        one._table.file_is_due = True
         assert ids(one.list_all()) == ["a", "b", "c", "d"]
         file._note_written(file.stamp())
+    one._table.file_is_due = True  # as it is ten times a second
     assert ids(one.list_all()) == ["a", "d"]
 
 

@@ -1,0 +1,250 @@
+#include "registry/agent_index.hpp"
+
+#include <chrono>
+#include <utility>
+
+#include "base/datetime.hpp"
+#include "base/dict_items.hpp"
+
+namespace peercore::bindings {
+namespace {
+
+PyObject* own_is_alive_ = nullptr;
+PyObject* is_alive_name_ = nullptr;
+PyObject* heartbeat_name_ = nullptr;
+PyObject* capabilities_name_ = nullptr;
+
+// An allocation could start a collection, whose finalizers run Python code and so let other threads in.
+class NoCollection {
+ public:
+  NoCollection() noexcept : was_enabled_(PyGC_Disable() != 0) {}
+  NoCollection(const NoCollection&) = delete;
+  NoCollection& operator=(const NoCollection&) = delete;
+  ~NoCollection() {
+    if (was_enabled_) {
+      PyGC_Enable();
+    }
+  }
+
+ private:
+  bool was_enabled_;
+};
+
+// Whether objects of this class keep the fields in their `__dict__`, and are alive by our rule.
+bool is_plain(PyTypeObject* type) noexcept {
+  return type->tp_getattro == PyObject_GenericGetAttr && lookup_in_type(type, is_alive_name_) == own_is_alive_ &&
+         lookup_in_type(type, heartbeat_name_) == nullptr && lookup_in_type(type, capabilities_name_) == nullptr;
+}
+
+bool is_alive(std::int64_t heartbeat_us, const AgentQuery& query) noexcept {
+  using namespace std::chrono;
+  const microseconds age(query.now_us - heartbeat_us);
+  if (query.by_seconds_of_the_day) {
+    return static_cast<double>(floor<seconds>(age - floor<days>(age)).count()) < query.timeout_s;
+  }
+  const double age_s = duration<double>(age).count();
+  return -query.max_clock_skew_s <= age_s && age_s < query.timeout_s;
+}
+
+}  // namespace
+
+std::optional<std::string_view> plain_text(PyObject* object) {
+  const bool is_text = PyUnicode_Check(object) && Py_TYPE(object)->tp_richcompare == PyUnicode_Type.tp_richcompare;
+  Py_ssize_t size = 0;
+  const char* const text = is_text ? PyUnicode_AsUTF8AndSize(object, &size) : nullptr;
+  return text != nullptr ? std::optional(std::string_view(text, static_cast<std::size_t>(size))) : std::nullopt;
+}
+
+bool AgentIndex::prepare(PyObject* is_alive) {
+  Py_XSETREF(own_is_alive_, Py_NewRef(is_alive));
+  is_alive_name_ = PyUnicode_InternFromString("is_alive");
+  heartbeat_name_ = PyUnicode_InternFromString("last_heartbeat");
+  capabilities_name_ = PyUnicode_InternFromString("capabilities");
+  return is_alive_name_ != nullptr && heartbeat_name_ != nullptr && capabilities_name_ != nullptr;
+}
+
+PyObject* AgentIndex::lend_all() {
+  all_are_lent_ = true;
+  return PyDict_Values(agents_.get());
+}
+
+PyObject* AgentIndex::select(const AgentQuery& query) {
+  std::vector<Ref> garbage;  // released last, since that may run Python code
+  const NoCollection no_collection;
+  if (dict_is_lent_) {
+    follow_dict(garbage);
+  }
+  plain_type_ = nullptr;
+  if (!collect(query)) {
+    PyErr_Clear();  // the scan in Python raises it again
+    Py_RETURN_NONE;
+  }
+  PyObject* const list = PyList_New(static_cast<Py_ssize_t>(found_.size()));
+  for (std::size_t i = 0; list != nullptr && i < found_.size(); ++i) {
+    PyList_SET_ITEM(list, static_cast<Py_ssize_t>(i), Py_NewRef(entries_[found_[i]].agent.get()));
+  }
+  return list;
+}
+
+bool AgentIndex::collect(const AgentQuery& query) {
+  found_.clear();
+  const auto consider = [&](Place place) {
+    if (!read_fields(entries_[place])) {
+      return false;
+    }
+    if (is_alive(entries_[place].heartbeat_us, query) == query.alive) {
+      found_.push_back(place);
+    }
+    return true;
+  };
+  if (!query.capability) {
+    for (Place place = 0; place < entries_.size(); ++place) {
+      if (entries_[place].agent && !consider(place)) {
+        return false;
+      }
+    }
+    all_are_lent_ = all_are_lent_ || query.alive;  // stale ones are only counted or removed
+    return true;
+  }
+  if (!reindex()) {
+    return false;
+  }
+  if (const registry::OrderedSlots* const places = index_.find(*query.capability)) {
+    for (const auto& item : places->items()) {
+      if (item.slot != registry::OrderedSlots::kErased && !consider(item.slot)) {
+        return false;
+      }
+    }
+  }
+  for (const Place place : found_) {
+    lend(place);
+  }
+  return true;
+}
+
+// A dict keeps the order of the keys that stay, and puts new ones at its end. So one pass over both finds the changes.
+void AgentIndex::follow_dict(std::vector<Ref>& garbage) {
+  const auto drop = [&](Place place) {
+    if (entries_[place].agent) {
+      index_under(place, {});
+      garbage.push_back(std::exchange(entries_[place].agent, Ref()));
+      garbage.push_back(std::exchange(entries_[place].id, Ref()));
+    }
+  };
+  const auto drop_from = [&](Place place) {
+    for (Place each = place; each < entries_.size(); ++each) {
+      drop(each);
+    }
+    entries_.resize(place);
+  };
+  if (entries_.size() > 2 * static_cast<std::size_t>(PyDict_GET_SIZE(agents_.get()))) {
+    drop_from(0);  // most places are empty
+  }
+  Place place = 0;
+  PyObject *id = nullptr, *agent = nullptr;
+  for (Py_ssize_t position = 0; next_item(agents_.get(), position, id, agent); ++place) {
+    for (; place < entries_.size() && entries_[place].id.get() != id; ++place) {
+      drop(place);
+    }
+    if (place == entries_.size()) {
+      entries_.push_back({.id = Ref::share(id), .agent = Ref::share(agent)});
+    } else if (entries_[place].agent.get() != agent) {
+      garbage.push_back(std::exchange(entries_[place].agent, Ref::share(agent)));
+    }
+  }
+  drop_from(place);
+  all_are_lent_ = true;
+  dict_is_lent_ = Py_REFCNT(agents_.get()) > 1;
+}
+
+void AgentIndex::lend(Place place) {
+  if (!entries_[place].is_lent) {
+    lent_.push_back(place);
+    entries_[place].is_lent = true;
+  }
+}
+
+void AgentIndex::index_under(Place place, std::string_view capabilities) {
+  std::string& indexed = entries_[place].indexed;
+  if (indexed != capabilities) {
+    index_.remove(crdt::TextList(indexed, 0), place);
+    indexed = capabilities;
+    index_.add(crdt::TextList(indexed, 0), place, place);
+  }
+}
+
+bool AgentIndex::reindex() {
+  if (all_are_lent_) {
+    lent_.clear();
+    for (Place place = 0; place < entries_.size(); ++place) {
+      entries_[place].is_lent = false;
+      if (entries_[place].agent) {
+        lend(place);
+      }
+    }
+    all_are_lent_ = false;
+  }
+  bool all_are_plain = true;
+  std::erase_if(lent_, [&](Place place) {
+    all_are_plain = all_are_plain && reindex(place);
+    return !entries_[place].is_lent;
+  });
+  return all_are_plain;
+}
+
+bool AgentIndex::reindex(Place place) {
+  Entry& entry = entries_[place];
+  const Ref fields = read_fields(entry);
+  if (!fields) {
+    return false;
+  }
+  scratch_.clear();
+  for (Py_ssize_t i = 0; i < PyList_GET_SIZE(entry.capabilities); ++i) {
+    const auto capability = plain_text(PyList_GET_ITEM(entry.capabilities, i));
+    if (!capability) {
+      return false;
+    }
+    crdt::TextList::append(scratch_, *capability);
+  }
+  index_under(place, scratch_);
+  // Ours are two references to the agent (the dict's and the entry's), two to its fields, and one to its list.
+  entry.is_lent = Py_REFCNT(entry.agent.get()) > 2 || Py_REFCNT(fields.get()) > 2 || Py_REFCNT(entry.capabilities) > 1;
+  return true;
+}
+
+// Brings the entry up to date. Returns the agent's `__dict__`, or null if the agent is not plain.
+Ref AgentIndex::read_fields(Entry& entry) {
+  if (PyTypeObject* const type = Py_TYPE(entry.agent.get()); type != plain_type_) {
+    if (!is_plain(type)) {
+      return {};
+    }
+    plain_type_ = type;
+  }
+  Ref fields = Ref::steal(PyObject_GenericGetDict(entry.agent.get(), nullptr));
+  if (!fields || (entry.version != 0 && entry.version == dict_version_tag(fields.get()))) {
+    return fields;
+  }
+  entry.version = 0;
+  PyObject* const heartbeat = PyDict_GetItemWithError(fields.get(), heartbeat_name_);
+  entry.capabilities = PyDict_GetItemWithError(fields.get(), capabilities_name_);
+  ZonedTime time;
+  if (heartbeat == nullptr || !is_datetime(heartbeat) || !has_fixed_offset(heartbeat) ||
+      read_datetime(heartbeat, time) != TimeRefusal::none || entry.capabilities == nullptr ||
+      !PyList_CheckExact(entry.capabilities) || PyDict_Contains(fields.get(), is_alive_name_) != 0) {
+    return {};
+  }
+  entry.heartbeat_us = time.us;
+  entry.version = dict_version_tag(fields.get());
+  return fields;
+}
+
+int AgentIndex::traverse(visitproc visit, void* arg) const {
+  Py_VISIT(agents_.get());
+  for (const Entry& entry : entries_) {
+    Py_VISIT(entry.id.get());
+    Py_VISIT(entry.agent.get());
+  }
+  return 0;
+}
+
+}  // namespace peercore::bindings

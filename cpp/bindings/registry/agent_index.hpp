@@ -1,0 +1,86 @@
+#pragma once
+
+#include <cstdint>
+#include <optional>
+#include <string>
+#include <string_view>
+#include <vector>
+
+#include "base/python_api.hpp"
+#include "peercore/registry/capability_index.hpp"
+
+namespace peercore::bindings {
+
+/// The UTF-8 of a str that compares as one, as the members of a StrEnum do. Else nothing, perhaps with an error set.
+[[nodiscard]] std::optional<std::string_view> plain_text(PyObject* object);
+
+/// Which agents a query wants.
+struct AgentQuery {
+  std::int64_t now_us = 0;
+  double timeout_s = 0;
+  double max_clock_skew_s = 0;
+  bool by_seconds_of_the_day = false;  ///< v1.2's rule, for which whole days do not count
+  bool alive = true;
+  std::optional<std::string_view> capability{};
+};
+
+/// Selects from the dict of a ServiceRegistry's agents, with the result that a scan in Python would give.
+///
+/// v1.2 hands out the agents themselves, plain dataclass objects, and even their dict, so callers may change them in
+/// place. An agent that a caller may still reference is "lent": its capabilities are read again for each query.
+/// Thread safety: the GIL. No Python code runs during a selection.
+class AgentIndex {
+ public:
+  /// `is_alive`: the method whose rule `select` follows. False with a Python error set.
+  [[nodiscard]] static bool prepare(PyObject* is_alive);
+
+  AgentIndex(Ref agents, const crypto::HashKey& hash_key) : agents_(std::move(agents)), index_(hash_key) {}
+
+  /// Borrowed, for a lookup whose result does not reach a caller.
+  [[nodiscard]] PyObject* agents() const noexcept { return agents_.get(); }
+  /// The same for somebody who may change the dict.
+  [[nodiscard]] PyObject* lend_dict() noexcept {
+    dict_is_lent_ = true;
+    return agents_.get();
+  }
+  /// A new list of all agents.
+  [[nodiscard]] PyObject* lend_all();
+  /// A new list in order of arrival. None if an agent has values or methods that only Python can judge.
+  [[nodiscard]] PyObject* select(const AgentQuery& query);
+
+  int traverse(visitproc visit, void* arg) const;
+
+ private:
+  using Place = std::uint32_t;
+  struct Entry {
+    Ref id;
+    Ref agent;  ///< null once it was removed
+    bool is_lent = false;
+    /// As long as the agent's `__dict__` has this version, the next two fields are true.
+    std::uint64_t version = 0;
+    std::int64_t heartbeat_us = 0;
+    PyObject* capabilities = nullptr;
+    /// The TextList under which it is in the index.
+    std::string indexed{};
+  };
+
+  void follow_dict(std::vector<Ref>& garbage);
+  void lend(Place place);
+  void index_under(Place place, std::string_view capabilities);
+  [[nodiscard]] bool reindex();
+  [[nodiscard]] bool reindex(Place place);
+  [[nodiscard]] Ref read_fields(Entry& entry);
+  [[nodiscard]] bool collect(const AgentQuery& query);
+
+  Ref agents_;
+  std::vector<Entry> entries_;
+  registry::CapabilityIndex index_;
+  std::vector<Place> lent_;
+  bool all_are_lent_ = false;
+  bool dict_is_lent_ = false;
+  PyTypeObject* plain_type_ = nullptr;  ///< checked during this selection
+  std::vector<Place> found_;
+  std::string scratch_;
+};
+
+}  // namespace peercore::bindings

@@ -1,0 +1,23 @@
+"""Files in shared memory, which the workers of one user map."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import stat
+from collections.abc import Iterator
+
+FOLDER = "/dev/shm"
+
+
+@contextlib.contextmanager
+def private_file(path: str, *, create: bool = True, advice: str = "remove it") -> Iterator[int]:
+    """Open a file there. Raises PermissionError if another user could write to it: anybody may create files there."""
+    fd = os.open(path, os.O_RDWR | os.O_NOFOLLOW | (os.O_CREAT if create else 0), 0o600)
+    try:
+        status = os.fstat(fd)
+        if status.st_uid != os.geteuid() or status.st_mode & 0o077 or not stat.S_ISREG(status.st_mode):
+            raise PermissionError(f"{path} must be a file of this user with mode 0600: {advice}")
+        yield fd
+    finally:
+        os.close(fd)

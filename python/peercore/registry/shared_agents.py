@@ -1,0 +1,218 @@
+"""The agents of a `ServiceRegistry` in memory, kept in step with those of the other workers through their log."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+from collections.abc import Callable, Iterable
+from datetime import datetime
+from typing import TYPE_CHECKING
+
+from peercore import _core
+from peercore.base.logs import get_logger
+from peercore.registry.change import ADDRESS, REGISTERED, REMOVED, Change
+from peercore.registry.marked_lock import MarkedLock
+from peercore.registry.merge import same_but_heartbeat
+from peercore.registry.registry_file import Stamp
+from peercore.registry.service_info import Record, ServiceInfo, aware, entry_of, text
+from peercore.registry.shared_log import Guard, Kind, LogFile, changes_in
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+logger = get_logger("services.registry")
+
+
+class SharedAgents(_core.AgentStore):
+    """The agents by id, in order of arrival. All workers of a folder apply their changes in the order of the log.
+
+    Thread-safe; `services` may be used only under `lock`.
+    """
+
+    services: dict[str, ServiceInfo]
+
+    def __init__(self, folder: Path, now: Callable[[], datetime]) -> None:
+        self._log: LogFile | None = None
+        self.lock = MarkedLock()
+        self.use(now, self.lock.entries)
+        self._removed: dict[str, datetime] = {}
+        """Agents that the file may still hold, with the last heartbeat that their removal covers."""
+        self._announced: dict[str, tuple[int, Record | None]] = {}
+        """What the log has made of an agent since the last save, with the number of the record."""
+        self._base: dict[str, Record] = {}
+        """What the file holds, but for `_saved_heartbeats`."""
+        self._saved_heartbeats: dict[str, datetime] = {}
+        self._known: Stamp | None = None
+        """The last version of the file whose content is known here, if only through the log."""
+        try:
+            self._log = LogFile(folder, self)
+        except (OSError, ValueError, MemoryError) as error:
+            logger.warning("%s: other workers see changes late, for lack of shared memory: %s", folder, error)
+
+    def close(self) -> None:
+        """Leave the log. From then on only the file connects this process with the others."""
+        log, self._log = self._log, None
+        if log is not None:
+            log.close(self)
+
+    __del__ = close
+
+    def after_fork(self) -> None:
+        """Be usable in a forked child, whatever the parent's threads were doing."""
+        self.lock = MarkedLock()
+        self.use(self.now, self.lock.entries)
+
+    # -- changes made here
+
+    def register(self, info: ServiceInfo) -> None:
+        """Take an agent in, in the place of the one with its id."""
+        self._refresh()
+        with self.lock:
+            self.heard.pop(info.entity_id, None)
+            self._put(info)
+            self._announce(Change(REGISTERED, info.entity_id, info.registered_at, entry_of(info)), Guard.NONE)
+
+    def unregister(self, entity_id: str) -> bool:
+        """Take an agent out; False if there is none."""
+        self._refresh()
+        return self._change(entity_id, lambda _: Change(REMOVED, entity_id, self.now()))
+
+    def set_address(self, entity_id: str, address: str) -> bool:
+        """Set an agent's address; False if there is no agent. Raises TypeError for what is no text."""
+
+        def decide(info: ServiceInfo) -> Change:
+            return Change(ADDRESS, entity_id, aware(info.registered_at), text(address, "solana_address"))
+
+        self._refresh()
+        return self._change(entity_id, decide)
+
+    def remove_stale(self, agents: Iterable[ServiceInfo]) -> int:
+        """Take out these agents, unless they are heard meanwhile; how many those were."""
+
+        def remove(entity_id: str, heard: datetime) -> bool:
+            removal = Change(REMOVED, entity_id, heard)
+            return self._change(
+                entity_id,
+                lambda info: removal if aware(info.last_heartbeat) <= heard else None,
+                Guard.CHANGES_AND_HEARTBEATS,
+            )
+
+        stale = [(info.entity_id, aware(info.last_heartbeat)) for info in agents]
+        self._refresh()
+        return sum(remove(*each) for each in stale)
+
+    def _change(
+        self, entity_id: str, decide: Callable[[ServiceInfo], Change | None], guard: Guard = Guard.CHANGES
+    ) -> bool:
+        """Make the change that `decide` returns for an agent. It decides again if another worker was faster."""
+        with self.lock:
+            while (info := self.services.get(entity_id)) is not None and (change := decide(info)) is not None:
+                if self._announce(change, guard):
+                    return True
+            return False
+
+    def _announce(self, change: Change, guard: Guard) -> bool:
+        """Tell the other workers of a change and apply it, unless the guard stops it. Needs `lock`."""
+        # A signal handler may have interrupted the reading of the log, whose order must be kept.
+        may_read = self.follows and len(self.lock.entries) == 1
+        accepted = not self.follows or self.append(
+            Kind.CHANGE, change.entity_id, 0, change.encoded(), guard if may_read else Guard.NONE
+        )
+        if accepted and change.kind != REGISTERED:
+            self._apply(change)
+        if may_read:
+            self._follow_log()
+        return accepted
+
+    def _apply(self, change: Change) -> None:
+        known = self.services.get(change.entity_id)
+        if change.kind == REGISTERED:
+            info = ServiceInfo.from_dict(change.value)
+            if not same_but_heartbeat(info, known):  # else it is this table's own change
+                self._put(info)
+        elif change.kind == REMOVED:
+            self.services.pop(change.entity_id, None)
+            self._removed[change.entity_id] = change.time
+        elif known is not None and change.kind == ADDRESS:
+            known.solana_address = change.value
+
+    def _put(self, info: ServiceInfo) -> None:
+        # The log's heartbeats are applied before its other records.
+        info.last_heartbeat = max(info.last_heartbeat, self.heard.get(info.entity_id, info.last_heartbeat), key=aware)
+        self._removed.pop(info.entity_id, None)
+        self.services[info.entity_id] = info
+
+    # -- changes made elsewhere
+
+    def catch_up(self) -> bool:
+        """Take over what others have changed. Returns False, with nothing done, if this thread has the lock."""
+        if self.lock.mine():
+            return False
+        with self.lock:
+            if self.follows:
+                self._follow_log()
+        return True
+
+    def _refresh(self) -> None:
+        if self.follows:
+            self.file_is_due = True
+            self.catch_up()
+
+    def _follow_log(self, *, only_newer: bool = False) -> int:
+        """Apply the log's new records; return the number of the last. Needs `lock`."""
+        position = self.read_log()
+        done = 0
+        try:
+            while done < len(self.backlog):
+                kind, number, value, body = self.backlog[done]
+                if kind == Kind.SAVE:
+                    self._note_save(value, body)
+                else:
+                    for change in changes_in(body):
+                        self._note_change(number, change, only_newer)
+                done += 1
+        finally:  # Ctrl-C must not lose the others
+            del self.backlog[:done]
+        return position
+
+    def _note_change(self, number: int, change: Change, only_newer: bool) -> None:
+        entity_id = change.entity_id
+        if only_newer and not self._is_news(change):
+            return
+        self._apply(change)
+        if change.kind != ADDRESS:
+            self._announced[entity_id] = number, change.value
+        elif before := self._announced.get(entity_id, (0, self._base.get(entity_id)))[1]:
+            self._announced[entity_id] = number, {**before, "solana_address": change.value}
+
+    def _note_save(self, last_saved: int, body: bytes) -> None:
+        """The file now has the records up to `last_saved`. The body names the version before it, and the new one."""
+        self._confirm(last_saved)
+        before = after = None
+        with contextlib.suppress(TypeError, ValueError):
+            before, after = (None if each is None else Stamp(*each) for each in json.loads(body))
+        if after is not None and self._known in (before, after):
+            self._known = after
+        else:
+            self.file_is_due = True
+
+    def _confirm(self, last_saved: int) -> None:
+        """Move what the log has said up to that record into the base."""
+        for entity_id, (number, record) in list(self._announced.items()):
+            if number > last_saved:
+                continue
+            del self._announced[entity_id]
+            if record is None:
+                self._base.pop(entity_id, None)
+                self._removed.pop(entity_id, None)
+            else:
+                self._base[entity_id] = record
+        if len(self.heard) > 2 * len(self):
+            for entity_id in self.heard.keys() - self.services.keys():
+                del self.heard[entity_id]
+        if last_saved:
+            self._saved_heartbeats = self.heard.copy()
+
+    def _is_news(self, change: Change) -> bool:
+        known, removed = self.services.get(change.entity_id), self._removed.get(change.entity_id)
+        return change.applied_to(known) is not known and (removed is None or change.time > removed)
