@@ -13,6 +13,7 @@ import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
+from urllib.parse import quote
 
 from peercore.bench.child_environment import without_preload
 
@@ -156,6 +157,28 @@ def mosquitto(host: str = "127.0.0.1") -> Iterator[Server]:
         (folder / "mosquitto.conf").write_text("\n".join([*settings, "max_inflight_messages 100", ""]))
         with Server([program("mosquitto"), "-c", "mosquitto.conf"], folder, port, f"mqtt://{host}:{port}") as server:
             yield server
+
+
+@contextmanager
+def coturn(*options: str, host: str = "127.0.0.1", user: str = "user", password: str = "secret") -> Iterator[Server]:
+    """Run coturn for STUN and TURN, by UDP and TCP on one port. With ``--cert`` and ``--pkey`` that takes TLS too."""
+    port = free_port()
+    command = [program("turnserver"), "-n", "--no-cli", "--no-dtls", "--no-rfc5780", "--relay-threads=0"]
+    command += ["--log-file=stdout", "--pidfile=pid", "--db=users", f"--listening-ip={host}", f"--relay-ip={host}"]
+    command += [f"--listening-port={port}", f"--tls-listening-port={port}", "--allow-loopback-peers"]
+    command += ["--lt-cred-mech", "--realm=tests", f"--user={user}:{password}", *options]
+    url = f"turn:{quote(user, safe='')}:{quote(password, safe='')}@{host}:{port}"
+
+    def responds() -> bool:
+        with socket.socket(type=socket.SOCK_DGRAM) as probe, suppress(OSError):
+            socket.create_connection((host, port)).close()
+            probe.settimeout(0.1)
+            probe.sendto(bytes.fromhex("0001 0000 2112a442") + bytes(12), (host, port))  # a binding request
+            return bool(probe.recv(1500))
+        return False
+
+    with temporary_folder() as folder, Server(command, folder, port, url, is_ready=responds) as server:
+        yield server
 
 
 @contextmanager

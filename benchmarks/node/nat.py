@@ -16,6 +16,7 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
+from benchmarks import servers
 from benchmarks.namespaces import Host, NoNamespaces, connect, hosts
 from peercore import Identity, Node, Relay
 from peercore.bench.node import NodeBench
@@ -24,6 +25,8 @@ from peercore.bench.report import Row
 _Result = TypeVar("_Result")
 
 ORDINARY, SYMMETRIC = "masquerade", "masquerade fully-random"
+DROPS, REJECTS, RESPONDS = "drop", "reject", "accept"
+"""What a router does with an unasked packet. Without a firewall its system responds, and its NAT notes the packet."""
 MIDDLE = "198.51.100.1"
 OUTSIDE = ("198.51.100.2", "203.0.113.2")
 INSIDE = ("192.168.1.2", "192.168.2.2")
@@ -31,19 +34,22 @@ INSIDE = ("192.168.1.2", "192.168.2.2")
 _CLONE_NEWNET = 0x40000000
 _DIRECT_WITHIN_S = 5.0
 _ROW = "direct within 5 s, through two ordinary NATs"
-# Unasked input must be dropped: a reset, or the mere entry that it leaves in the NAT's table, spoils the punch.
+_REJECTING_ROW = "direct within 5 s, through two NATs that reject unasked packets"
 _RULES = """
 flush ruleset
 table inet filter {{
     chain miniupnpd {{ }}
     chain prerouting_miniupnpd {{ }}
     chain postrouting_miniupnpd {{ }}
-    chain input {{ type filter hook input priority 0; iifname "wan*" ct state != established drop; }}
+    chain unasked {{
+        iifname != "wan*" return; ct state established return; {unasked}
+    }}
+    chain input {{ type filter hook input priority 0; jump unasked; }}
     chain forward {{
         type filter hook forward priority 0; jump miniupnpd; iifname "wan*" ct state != established drop
     }}
     chain prerouting {{ type nat hook prerouting priority -100; jump prerouting_miniupnpd; }}
-    chain postrouting {{ type nat hook postrouting priority 100; oifname "wan*" {}; }}
+    chain postrouting {{ type nat hook postrouting priority 100; oifname "wan*" {kind}; }}
 }}
 """
 
@@ -56,10 +62,11 @@ class Internet:
     routers: tuple[Host, Host]
     middle: Host
 
-    def set_nats(self, *kinds: str) -> None:
-        """Make each router `ORDINARY` or `SYMMETRIC`."""
+    def set_nats(self, *kinds: str, unasked: str = DROPS) -> None:
+        """Make each router `ORDINARY` or `SYMMETRIC`. A punch by TCP needs routers that drop what is unasked."""
+        verdict = "meta l4proto tcp reject with tcp reset; reject" if unasked == REJECTS else unasked
         for router, kind in zip(self.routers, kinds, strict=True):
-            router.run("nft -f -", _RULES.format(kind))
+            router.run("nft -f -", _RULES.format(kind=kind, unasked=verdict))
 
     def forward(self, on: bool) -> None:
         """Let the routers reach each other, or drop what they send. They still reach the middle."""
@@ -139,21 +146,30 @@ def relay_in(net: Internet, *allow: str) -> Relay:
         return Relay(f"tcp://{MIDDLE}:0", allow=allow)
 
 
+@contextmanager
+def coturn_in(net: Internet, *options: str) -> Iterator[servers.Server]:
+    """Run a STUN and TURN server in the middle."""
+    with ExitStack() as stack:
+        with entered(net.middle):
+            server = stack.enter_context(servers.coturn(*options, host=MIDDLE))
+        yield server
+
+
 async def _seconds_until_direct(node: Node, peer_id: str) -> float | None:
     begun = time.monotonic()
     await node.request(peer_id, "echo")
     while time.monotonic() < begun + _DIRECT_WITHIN_S:
-        if node.transports.get(peer_id) == "tcp":
+        if node.transports.get(peer_id) in ("tcp", "quic"):
             return time.monotonic() - begun if await node.request(peer_id, "echo", 7) == 7 else None
         await asyncio.sleep(0.001)
     return None
 
 
-def _trial(net: Internet, left: Machine, right: Machine) -> float | None:
+def _trial(net: Internet, left: Machine, right: Machine, **options: Any) -> float | None:
     identity = Identity.create()
     with ExitStack() as stack:
         relay = stack.enter_context(relay_in(net, identity.peer_id))
-        called, caller = Node(identity, None, relays=relay.addresses), Node(Identity.create(), None)
+        called, caller = Node(identity, relays=relay.addresses, **options), Node(Identity.create(), **options)
         called.on("echo", lambda message: message.payload)
         caller.add_peer(identity.peer_id, relay.addresses)
         stack.enter_context(right.running(called))
@@ -161,13 +177,29 @@ def _trial(net: Internet, left: Machine, right: Machine) -> float | None:
         return left.run(_seconds_until_direct(caller, identity.peer_id))
 
 
-def nat_rows(bench: NodeBench) -> list[Row]:
-    """Of ten new pairs of nodes, how many get a direct link; and the time from the first request."""
-    trials = bench.scale.pick(10, 2)
+def _row(name: str, trials: int, unasked: str) -> Row:
     try:
-        with internet() as net, Machine(net.hosts[0]) as left, Machine(net.hosts[1]) as right:
-            times = [taken for _ in range(trials) if (taken := _trial(net, left, right)) is not None]
+        with ExitStack() as stack:
+            net = stack.enter_context(internet())
+            net.set_nats(ORDINARY, ORDINARY, unasked=unasked)
+            left, right = (stack.enter_context(Machine(host)) for host in net.hosts)
+            options: dict[str, Any] = {"listen": None}
+            if unasked != DROPS:
+                server = stack.enter_context(coturn_in(net))
+                options = {"listen": "quic://0.0.0.0:0", "stun": f"stun:{MIDDLE}:{server.port}"}
+            times = [taken for _ in range(trials) if (taken := _trial(net, left, right, **options)) is not None]
     except NoNamespaces as error:
-        return [Row(_ROW, "of 10", absent="not measured", note=f"no network namespaces: {error}")]
+        return Row(name, "of 10", absent="not measured", note=f"no network namespaces: {error}")
+    except (FileNotFoundError, ModuleNotFoundError) as error:
+        return Row(name, "of 10", absent="not measured", note=str(error))
     note = f"median {1000 * statistics.median(times):.0f} ms after the first request" if times else ""
-    return [Row(_ROW, "of 10", ours=10 * len(times) / trials, note=note)]
+    return Row(name, "of 10", ours=10 * len(times) / trials, note=note)
+
+
+def nat_rows(bench: NodeBench) -> list[Row]:
+    """Of ten new pairs of nodes, how many get a direct link; and the time from the first request.
+
+    Behind routers that reject, the nodes listen on QUIC and have a STUN server.
+    """
+    trials = bench.scale.pick(10, 2)
+    return [_row(_ROW, trials, DROPS), _row(_REJECTING_ROW, trials, REJECTS)]

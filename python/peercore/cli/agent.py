@@ -41,11 +41,14 @@ from peercore.cli.node_options import (
     KeyFile,
     NetworkKey,
     Relays,
+    Stun,
+    Turn,
     check_node_address,
     checked_by,
     identity_in,
     network_key_in,
     node_arguments,
+    stun_and_turn,
 )
 from peercore.identity import check_peer_id
 
@@ -118,19 +121,21 @@ def serve(
     network_key: NetworkKey = None,
     roots: PassRoots = None,
     relays: Relays = None,
+    stun: Stun = None,
+    turn: Turn = None,
 ) -> None:
     """Put a stdio MCP server on the mesh.
 
     The first line has the node's id and addresses. Ctrl-C or SIGTERM ends it.
     """
-    program = program_in(command[0], "COMMAND")
+    program, servers = program_in(command[0], "COMMAND"), stun_and_turn(stun, turn, listen or [])
     if not allow and network_key is None and (relays or not all(map(is_local, listen or ()))):
         complain("agent serve", "other hosts could reach this node: say who may call with --allow PEER_ID (allow=)")
         raise typer.Exit(2)
     logging.basicConfig(format=f"{PROGRAM} agent serve: %(message)s")
 
     async def run() -> None:
-        end, arguments = termination(), node_arguments(identity, network_key, relays)
+        end, arguments = termination(), node_arguments(identity, network_key, relays) | servers
         node = P2PNode(address=listen or LOOPBACK, bootstrap_nodes=bootstrap, allow=allow or None, **arguments)
         node.register_agent(name, [program, *command[1:]], roots=roots)
         async with node:

@@ -19,7 +19,10 @@ from peercore.cli.node_options import (
     Listen,
     NetworkKey,
     Relays,
+    Stun,
+    Turn,
     listening_node,
+    stun_and_turn,
 )
 from peercore.mailbox.server import DEFAULT_MAX_BYTES, DEFAULT_MAX_MESSAGES, DEFAULT_TTL_S, Mailbox
 from peercore.node.errors import NodeError
@@ -54,16 +57,19 @@ def serve(
     ttl: Annotated[float, typer.Option(min=0.001, help="Seconds for which a message is kept.")] = DEFAULT_TTL_S,
     network_key: NetworkKey = None,
     relays: Relays = None,
+    stun: Stun = None,
+    turn: Turn = None,
 ) -> None:
     """Run a mailbox. The first line has its peer id and its addresses. Ctrl-C or SIGTERM ends it."""
     if not ttl < math.inf:
         raise typer.BadParameter(f"{ttl} is not a number of seconds", param_hint="--ttl")
+    servers = stun_and_turn(stun, turn, listen or [])
     with reported("mailbox", sqlite3.Error, NodeError):
         try:
             store = PersistentOfflineQueue(queue)
         except ValueError as error:
             raise typer.BadParameter(str(error), param_hint="QUEUE") from None
-        node = listening_node(identity, network_key, listen, relays)
+        node = listening_node(identity, network_key, listen, relays, **servers)
         run_async(
             _serve(node, store, identity is None, allow=allow, max_messages=max_messages, max_bytes=max_bytes, ttl=ttl)
         )

@@ -37,7 +37,7 @@ from peercore.cli.mesh_options import (
     table_of,
 )
 from peercore.cli.node import print_json, run_async, termination
-from peercore.cli.node_options import ADDRESSES, NetworkKey, checked_by
+from peercore.cli.node_options import ADDRESSES, NetworkKey, Stun, Turn, checked_by, stun_and_turn
 from peercore.mesh.delegated import DelegatedMesh
 from peercore.mesh.gateway.catalog import Catalog
 from peercore.mesh.member_list import Member, logger
@@ -98,6 +98,8 @@ def up(
     config: Annotated[Texts, option("FILE", "An MCP host's configuration, whose servers to offer.")] = None,
     listen: Annotated[Texts, option("ADDRESS", "Default: all interfaces, at a remembered port.", ADDRESSES)] = None,
     advertise: Annotated[Texts, option("ADDRESS", "An outside address, as behind Docker.", ADDRESSES)] = None,
+    stun: Stun = None,
+    turn: Turn = None,
     hub: Annotated[bool, typer.Option("--hub", help="Relay and keep mail for others, and admit fleets.")] = False,
     push_origin: Annotated[
         Texts, option("ORIGIN", "A push service by which this hub may wake members.", checked_by(read_origin))
@@ -117,6 +119,7 @@ def up(
     servers = _servers_in(serve or [])
     options: dict[str, Any] = {"create": create, "advertise": advertise or None, "hub": hub, "region": region}
     options["push_origins"] = push_origin
+    options |= stun_and_turn(stun, turn, None)
     mesh = open_mesh(Mesh, home, join, network_key, name=name, **options | ({"listen": listen} if listen else {}))
 
     async def run() -> None:

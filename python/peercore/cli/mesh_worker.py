@@ -13,7 +13,7 @@ import typer
 
 from peercore.cli.mesh_options import Home, Join, Name, Text, Texts, argument, open_mesh, option, run_until, stay_up
 from peercore.cli.node import run_async, termination
-from peercore.cli.node_options import ADDRESSES, NetworkKey
+from peercore.cli.node_options import ADDRESSES, NetworkKey, Stun, Turn, stun_and_turn
 from peercore.mesh.mesh import Mesh
 from peercore.tasks import Task
 
@@ -26,6 +26,8 @@ def worker(
     allow: Annotated[Texts, option("NAME", "A member that may submit. Default: all.")] = None,
     listen: Annotated[Texts, option("ADDRESS", "Default: all interfaces, at a remembered port.", ADDRESSES)] = None,
     advertise: Annotated[Texts, option("ADDRESS", "An outside address, as behind Docker.", ADDRESSES)] = None,
+    stun: Stun = None,
+    turn: Turn = None,
     region: Annotated[Text, option("TEXT", "For a submitter's where=.")] = None,
     join: Join = None,
     name: Name = None,
@@ -38,6 +40,7 @@ def worker(
     """
     labels, kinds = dict(map(_label_in, label or [])), _task_classes(module)
     options: dict[str, Any] = {"name": name, "labels": labels, "advertise": advertise or None, "region": region}
+    options |= stun_and_turn(stun, turn, None)
     mesh = open_mesh(Mesh, home, join, network_key, **options | ({"listen": listen} if listen else {}))
 
     async def run() -> None:

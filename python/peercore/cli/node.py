@@ -14,6 +14,7 @@ import statistics
 import sys
 import time
 from collections.abc import Coroutine, Iterator
+from itertools import filterfalse
 from pathlib import Path
 from typing import Annotated, Any, Optional
 
@@ -33,16 +34,20 @@ from peercore.cli.node_options import (
     Listen,
     NetworkKey,
     Relays,
+    Stun,
+    Turn,
     checked_by,
     dialling_node,
     identity_in,
     listening_node,
+    stun_and_turn,
 )
 from peercore.identity import check_peer_id
 from peercore.metrics import Monitor
 from peercore.node.errors import NodeError, RequestFailed
 from peercore.node.nat import check as nat
 from peercore.node.nat.relay_client import Observation, check_address
+from peercore.node.nat.servers import StunServer, read_stun
 
 _EPILOG = f"""\b
 Addresses are tcp://host:port (port 0: any that is free), tls://, ws://, wss://, unix:///path, pipe://NAMESPACE/NAME,
@@ -58,6 +63,7 @@ Examples:
   {PROGRAM} node relay 5f1c…=tcp://10.0.0.2:7400 --listen tcp://0.0.0.0:7500
   {PROGRAM} node relay --allow 5f1c… --listen tcp://0.0.0.0:7500
   {PROGRAM} node check relay://192.0.2.1:7500 --identity node.pem
+  {PROGRAM} node check stun:192.0.2.1:3478 stun:192.0.2.2:3478
 """
 
 app = new_app(
@@ -76,6 +82,10 @@ def _check_known_peer(word: str) -> None:
         raise ValueError(f"{without_credentials(word)!r} is not PEER_ID=ADDRESS")
     check_peer_id(peer_id)
     _core.Node.check_address(address)
+
+
+def _is_stun(word: str) -> bool:
+    return word.strip().lower().startswith("stun")
 
 
 Address = Annotated[str, typer.Argument(help="Where the peer listens.", show_default=False, callback=ADDRESSES)]
@@ -104,13 +114,16 @@ def node(
     ] = None,
     network_key: NetworkKey = None,
     relays: Relays = None,
+    stun: Stun = None,
+    turn: Turn = None,
 ) -> None:
     """Run a node that prints every message as a line of JSON and echoes the payload of requests.
 
     The first line has its peer id and its addresses. Ctrl-C ends it.
     """
-    if runs_alone(context, listen, identity, status_for, network_key, relays):
-        run_async(_serve(listening_node(identity, network_key, listen, relays), status_for or []))
+    if runs_alone(context, listen, identity, status_for, network_key, relays, stun, turn):
+        servers = stun_and_turn(stun, turn, listen or [])
+        run_async(_serve(listening_node(identity, network_key, listen, relays, **servers), status_for or []))
 
 
 @app.command()
@@ -176,22 +189,28 @@ def relay(
 
 @app.command()
 def check(
-    relays: Annotated[
+    servers: Annotated[
         list[str],
         typer.Argument(
-            metavar="RELAY...",
-            help="relay://host:port. A second makes the result surer.",
+            metavar="SERVER...",
+            help="relay://host:port, of which a second makes the result surer; or two of stun:HOST:PORT.",
             show_default=False,
-            callback=checked_by(check_address),
+            callback=checked_by(lambda word: read_stun(word) if _is_stun(word) else check_address(word)),
         ),
     ],
     identity: KeyFile = None,
 ) -> None:
-    """Print this host's outside address, as a relay sees it, and what it means for direct links.
+    """Print this host's outside address, as relays or STUN servers see it, and what it means for direct links.
 
     With --identity, also whether the relay grants that key a reservation.
     """
-    run_async(_check(relays, identity))
+    stun, relays = [read_stun(each) for each in servers if _is_stun(each)], list(filterfalse(_is_stun, servers))
+    if identity is not None and not relays:
+        raise typer.BadParameter("only a relay grants reservations: name one", param_hint="--identity")
+    if stun:
+        run_async(_check_by_stun(stun))
+    if relays:
+        run_async(_check(relays, identity))
 
 
 def runs_alone(context: typer.Context, *options: Any) -> bool:
@@ -301,6 +320,11 @@ async def _relay(listen: list[str], peers: dict[str, str], allow: list[str]) -> 
     with Relay(listen, peers, allow=allow) as running:
         print_json({"addresses": running.addresses})
         await end.wait()
+
+
+async def _check_by_stun(servers: list[StunServer]) -> None:
+    seen = await nat.observe_by_stun(servers)
+    typer.echo(f"outside address for UDP: {seen[0].outside}\n{nat.meaning(seen)}")
 
 
 async def _check(relays: list[str], key_file: Path | None) -> None:

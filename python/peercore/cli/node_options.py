@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 from collections.abc import Callable
 from pathlib import Path
@@ -13,8 +14,11 @@ from peercore import Identity, Node
 from peercore.base.logs import printable
 from peercore.base.paths import user_path
 from peercore.base.text_files import read_text
+from peercore.base.url import scheme_of
+from peercore.base.variables import unquoted
 from peercore.identity import check_peer_id
 from peercore.node.nat.relay_client import check_address
+from peercore.node.nat.servers import read_all, read_stun, read_turn
 from peercore.transports.host import Host
 from peercore.transports.schemes import Transports
 
@@ -67,6 +71,43 @@ Relays = Annotated[
         callback=checked_by(check_address),
     ),
 ]
+Stun = Annotated[
+    Optional[list[str]],  # noqa: UP045
+    typer.Option(
+        metavar="SERVER",
+        help="stun:HOST:PORT, which tells this node its outside address for QUIC; may be given several times.",
+        show_default=False,
+        callback=checked_by(read_stun),
+    ),
+]
+Turn = Annotated[
+    Optional[list[str]],  # noqa: UP045
+    typer.Option(
+        metavar="SERVER",
+        help="turn:USER:PASSWORD@HOST:PORT, which carries links that cannot be direct; may be given several times. "
+        "Default: PEERCORE_TURN, which keeps the password out of the list of processes.",
+        show_default=False,
+        callback=checked_by(read_turn),
+    ),
+]
+
+
+def stun_and_turn(stun: list[str] | None, turn: list[str] | None, listen: list[str] | None) -> dict[str, Any]:
+    """Return these keywords of a Node or Mesh. Raises typer.BadParameter.
+
+    `listen` is a node's, which must have QUIC for them. None stands for a mesh, which adds that itself.
+    """
+    inherited = unquoted(os.environ.pop("PEERCORE_TURN", "")).split()  # taken out, so that no server inherits it
+    if listen is not None and not any(scheme_of(each.strip()) == "quic" for each in listen):
+        if stun or turn:
+            hint = "--stun" if stun else "--turn"
+            raise typer.BadParameter("it serves a QUIC listener: add --listen quic://0.0.0.0:0", param_hint=hint)
+        return {}
+    try:
+        read_all(turn or inherited, read_turn)
+    except ValueError as error:
+        raise typer.BadParameter(str(error), param_hint="PEERCORE_TURN") from None
+    return {"stun": stun, "turn": turn or inherited}
 
 
 def node_arguments(identity: Path | None, network_key: Path | None, relays: list[str] | None = None) -> dict[str, Any]:

@@ -18,10 +18,13 @@ from peercore.cli.node_options import (
     Listen,
     NetworkKey,
     Relays,
+    Stun,
+    Turn,
     check_node_address,
     checked_by,
     dialling_node,
     listening_node,
+    stun_and_turn,
 )
 from peercore.node.errors import Unconfirmed
 from peercore.topics import TopicMessage, Topics
@@ -80,13 +83,16 @@ def sub(
     identity: KeyFile = None,
     network_key: NetworkKey = None,
     relays: Relays = None,
+    stun: Stun = None,
+    turn: Turn = None,
 ) -> None:
     """Print every message that matches as a line of JSON.
 
     The first line has the peer id and the addresses. Ctrl-C or SIGTERM ends it.
     """
     _check(check_filter, filter, "FILTER")
-    run_async(_subscribe(listening_node(identity, network_key, listen, relays), join or [], filter, qos, count))
+    node = listening_node(identity, network_key, listen, relays, **stun_and_turn(stun, turn, listen or []))
+    run_async(_subscribe(node, join or [], filter, qos, count))
 
 
 def _check(check: Callable[[str], None], text: str, name: str) -> None:

@@ -13,8 +13,10 @@ from peercore.base.race import first_success
 from peercore.base.url import parse_url, scheme_of
 from peercore.base.waiting import is_set_within, wait_for
 from peercore.members import Entry, Members
+from peercore.node.nat.hole_punch import HolePunch
 from peercore.node.nat.relay_client import RelayClient, check_address
 from peercore.node.nat.reservation import Reservation
+from peercore.node.nat.udp_addresses import serve_stun
 from peercore.node.protocol import Protocol
 
 if TYPE_CHECKING:
@@ -35,7 +37,7 @@ _FIRST_ATTEMPT_S = 3.0
 
 
 class Hubs(Protocol):
-    """Makes a hub's node a relay. On any other member, holds reservations at the two nearest hubs."""
+    """Makes a hub's node a relay and a STUN server. Any other member holds reservations at the two nearest hubs."""
 
     def __init__(self, node: Node, member_list: MemberList, is_hub: bool) -> None:
         super().__init__(node)
@@ -47,6 +49,8 @@ class Hubs(Protocol):
         self._replaced = 0
         if is_hub:
             self._members.set_section(SECTION, True)
+        for hole_punch in self.attached(HolePunch):
+            hole_punch.stun_port_at = self._stun_port_at
 
     def nearest(self) -> list[str]:
         """Return the peer ids of up to two other living hubs."""
@@ -70,6 +74,7 @@ class Hubs(Protocol):
         """Follow the list of members."""
         if self._is_hub:
             self.serve_as_relay()
+            serve_stun(self.node)
             if not relay_addresses(self.node.addresses):
                 logger.warning("This hub cannot relay, because it listens at no tcp:// address")
         self._stop_watching = self._member_list.watch(self._on_member)
@@ -89,6 +94,14 @@ class Hubs(Protocol):
         if entry is None or set(entry.addresses).isdisjoint(relay_addresses(self._members.own.addresses)):
             return []
         return relay_addresses(self.advertised_addresses())[-1:]
+
+    def _stun_port_at(self, relay: str) -> int | None:
+        """Return the QUIC port of the hub that relays at an address: the one it names for that host, else the same."""
+        where = parse_url(relay)
+        for hub in self._hubs.values():
+            if relay in relay_addresses(hub.addresses) and (ports := _quic_ports(hub.addresses)):
+                return ports.get(where.host, where.port)
+        return None
 
     def _on_member(self, member: Member) -> None:
         peer_id = member.peer_id
@@ -187,6 +200,16 @@ def relay_addresses(addresses: Iterable[str]) -> list[str]:
             if scheme_of(address) == "tcp" and parse_url(address).host.encode("idna"):
                 found.append(check_address("relay" + address[len("tcp") :]))
     return found[:_MAX_TRIED]
+
+
+def _quic_ports(addresses: Iterable[str]) -> dict[str, int]:
+    ports = {}
+    for address in addresses:
+        with suppress(ValueError):
+            if scheme_of(address) == "quic":
+                url = parse_url(address)
+                ports[url.host] = url.port
+    return ports
 
 
 async def first_to_respond(addresses: list[str]) -> tuple[str, float]:

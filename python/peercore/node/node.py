@@ -84,6 +84,10 @@ class Node(_core.NodeCalls):
         ``relay://host:port`` addresses at which to keep a reservation, so that peers reach this node behind a NAT.
     upnp
         Ask the router for a port that leads to this node, even if `listen` has none for it. Needs the extra ``upnp``.
+    stun, turn
+        Servers for a node that listens on ``quic://``. ``stun:HOST:PORT`` adds the outside address to `addresses`.
+        ``turn:USER:PASSWORD@HOST:PORT`` carries links that would stay on a relay; also with ``?transport=tcp``, or as
+        ``turns:`` for TLS. User and password are percent-encoded.
     queue_policy, max_queue_bytes, queue
         When a peer's send queue is full, "block" makes senders wait, "error" raises SendQueueFull, and "spill" stores
         messages, also those for absent peers, in `queue`: a PersistentOfflineQueue for this node alone.
@@ -143,6 +147,8 @@ class Node(_core.NodeCalls):
         network_key: bytes | None = None,
         relays: str | Iterable[str] | None = None,
         upnp: bool = False,
+        stun: str | Iterable[str] | None = None,
+        turn: str | Iterable[str] | None = None,
         max_bandwidth: float | None = None,
         shared_compression: bool = False,
     ) -> None:
@@ -193,7 +199,9 @@ class Node(_core.NodeCalls):
         self._ways = Ways(host, allow, self._protocols)
         self._link_callbacks: list[Callable[[str, bool], object]] = []
         self._linked: set[str] = set()  # as last reported to them
-        self._traversal = Traversal(self, relays, read_flag("upnp", upnp))
+        self._traversal = Traversal(self, relays, read_flag("upnp", upnp), stun, turn)
+        if self._listen:
+            self._traversal.check(self._listen)
 
     # -- lifecycle
 
@@ -203,7 +211,7 @@ class Node(_core.NodeCalls):
         Raises
         ------
         OSError, ValueError, ImportError
-            An address cannot be listened on; it is bad, or of an unknown scheme; its scheme, or `upnp`, needs an extra.
+            An address cannot be listened on; it is bad, or of an unknown scheme; a scheme or option needs an extra.
         """
         if self._has_outlived_its_loop():
             await self.stop()

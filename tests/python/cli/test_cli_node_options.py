@@ -1,4 +1,4 @@
-"""`--network-key` and `--relay`, which the commands share."""
+"""`--network-key`, `--relay`, `--stun` and `--turn`, which the commands share."""
 
 import asyncio
 import json
@@ -84,6 +84,13 @@ def test_a_command_is_reached_through_its_relay(server, own):
         ("node --relay tcp://127.0.0.1:1 --identity new.pem", "relay://"),
         ("node --network-key own.pem --identity new.pem", "64 hex digits"),
         (f"node {PRIVATE} ping tcp://127.0.0.1:1", "behind it"),
+        ("node --stun stun:127.0.0.1 --identity new.pem", "add --listen quic://"),
+        ("topic sub news --turn turn:u:p@127.0.0.1 --identity new.pem", "add --listen quic://"),
+        ("mailbox serve mail.db --stun 127.0.0.1 --identity new.pem", "expected stun:HOST:PORT"),
+        ("agent serve echo --turn turn:127.0.0.1 --identity new.pem -- cat", "expected turn:USER:PASSWORD"),
+        ("mesh up --turn turn:127.0.0.1 --home new", "expected turn:USER:PASSWORD"),
+        ("mesh worker jobs --stun stun://127.0.0.1 --home new", "expected stun:HOST:PORT"),
+        ("node check stun:127.0.0.1 --identity new.pem", "only a relay grants reservations"),
         ("agent serve echo --relay relay://127.0.0.1:1 --identity new.pem -- cat", "--allow"),
     ],
 )

@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 from waiting import until
 
+from benchmarks.node.nat import Machine, internet, relay_in
 from peercore import Identity, Node, Relay
 from peercore.node import Protocol
 from tests.python.release import mesh_member
@@ -95,6 +96,45 @@ async def test_a_released_node_calls_a_reservation_and_gets_no_offer(release):
                 release, "send", relay.addresses[0], "ask", "--request", "--peer-id", key.peer_id
             )
             assert json.loads((await old.communicate())[0]) == ["relay", None]
+
+
+_PUNCHER = """
+import asyncio, sys
+from peercore import Identity, Node
+
+async def main(key, relay, peer_id):
+    async with Node(Identity.load_or_create(key), None, relays=None if peer_id else relay) as node:
+        node.on("scheme", lambda message: node.transports[message.sender])
+        if peer_id:
+            await node.dial(relay, peer_id)
+        print(flush=True)
+        await asyncio.to_thread(sys.stdin.read)
+
+asyncio.run(main(*sys.argv[1:]))
+"""
+
+
+@pytest.mark.parametrize("release", ["0.6.0"], indirect=True)
+@pytest.mark.parametrize("old_calls", [True, False])
+def test_a_released_node_and_one_on_quic_punch_by_tcp(release, old_calls, namespaces, tmp_path):
+    old, own = Identity.load_or_create(tmp_path / "old.pem"), Identity.create()
+
+    async def ask():
+        if not old_calls:
+            await node.dial(relay.addresses[0], old.peer_id)
+        await until(lambda: node.transports == {old.peer_id: "tcp"})
+        return await node.request(old.peer_id, "scheme")
+
+    with internet() as net, relay_in(net, old.peer_id, own.peer_id) as relay, Machine(net.hosts[0]) as machine:
+        node = Node(own, "quic://0.0.0.0:0", relays=relay.addresses)
+        words = [sys.executable, "-c", _PUNCHER, str(tmp_path / "old.pem"), *relay.addresses, own.peer_id * old_calls]
+        pipes, environment = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}, {"PYTHONPATH": str(release)}
+        with machine.running(node):
+            machine.run(until(lambda: relay.addresses[0] in node.addresses))
+            with subprocess.Popen(net.hosts[1].command(*words), env=os.environ | environment, **pipes) as process:
+                process.stdout.readline()
+                machine.run(until(lambda: relay.get_stats()["reservations"] == 2 - old_calls))
+                assert machine.run(ask()) == "tcp"
 
 
 async def test_a_released_node_reaches_a_relaying_node_and_those_behind_it(release):

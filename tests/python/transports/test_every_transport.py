@@ -19,7 +19,10 @@ from waiting import until
 
 from benchmarks import servers
 from peercore import Node, Relay
+from peercore.base.url import parse_url
+from peercore.node import Protocol
 from peercore.node.errors import WrongPeerError
+from peercore.node.nat.udp_addresses import TurnAddress
 from peercore.transports import Host, Stream
 
 MEDIA: dict[str, Any] = {}
@@ -79,6 +82,13 @@ async def relay(folder: Path) -> AsyncIterator[str]:
 async def reservation(folder: Path) -> AsyncIterator[str]:
     with Relay(allow=[identity(2).peer_id]) as started:
         yield started.addresses[0]
+
+
+@medium
+async def turn(folder: Path) -> AsyncIterator[str]:
+    pytest.importorskip("aioice", reason="it needs Python 3.11")
+    with servers.coturn() as server:
+        yield server.url
 
 
 @medium
@@ -145,6 +155,15 @@ def cutting_what_is_accepted(host: Host, stack: contextlib.AsyncExitStack) -> Ca
     return cut
 
 
+async def opened_turn_address(node: Node) -> str:
+    """Return the node's address at its TURN server, open to this host. Nodes do not punch on loopback."""
+    (client,) = Protocol(node).attached(TurnAddress)
+    await until(lambda: client.allocation)
+    client.allocation.sendto(b"\0", parse_url(node.addresses[0])[2:4])
+    await until(lambda: node.get_stats()["quic_stray_datagrams"])
+    return f"quic://{client.allocation.address}"
+
+
 @pytest.fixture
 async def way(
     scheme: str, tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch
@@ -153,11 +172,15 @@ async def way(
     monkeypatch.setenv("PEERCORE_PIPE_BASE", str(folder))
     async with contextlib.AsyncExitStack() as stack:
         where = await stack.enter_async_context(MEDIA[scheme](folder))
-        right = Node(identity(2), None, relays=where) if scheme == "reservation" else Node(identity(2), where)
+        options = {
+            "reservation": {"listen": None, "relays": where},
+            "turn": {"listen": "quic://127.0.0.1:0", "turn": where},
+        }
+        right = Node(identity(2), **options.get(scheme, {"listen": where}))
         await stack.enter_async_context(right)
         await until(lambda: right.addresses)
         right.on("echo", lambda message: message.payload)
-        address = right.addresses[0]
+        address = await opened_turn_address(right) if scheme == "turn" else right.addresses[0]
         if address.startswith(("tcp:", "tls:", "unix:")):
             proxy = await stack.enter_async_context(proxy_to(address))
             address, cut = proxy.address, proxy.cut
@@ -184,7 +207,7 @@ async def test_messages_of_any_size_go_both_ways_and_the_scheme_is_reported(way:
         payload = os.urandom(size)
         assert await left.request(right.peer_id, "echo", payload) == payload
     scheme = "relay" if way.scheme == "reservation" else way.scheme
-    assert left.transports == {right.peer_id: scheme}
+    assert left.transports == {right.peer_id: "quic" if scheme == "turn" else scheme}
     assert right.transports == {left.peer_id: "tcp" if way.scheme == "relay" else scheme}
     assert dict(left.peers) == {right.peer_id: way.address}
     await left.stop()

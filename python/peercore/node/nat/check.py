@@ -1,28 +1,35 @@
-"""What kind of NAT is between this host and a relay."""
+"""What kind of NAT is between this host and a relay or a STUN server."""
 
 from __future__ import annotations
 
 import socket
 import struct
+import time
+from collections import Counter
 from collections.abc import Sequence
 
 from peercore.base.url import parse_url
 from peercore.base.waiting import wait_for
 from peercore.identity import Identity
 from peercore.node.nat.relay_client import IpPort, Observation, RelayClient
+from peercore.node.nat.servers import StunServer
+from peercore.transports.host import Host
 
 NO_NAT = "no NAT: peers can dial this host, unless a firewall is in the way"
 ORDINARY = "an ordinary NAT: direct links should work"
 SYMMETRIC = "a symmetric NAT: the relay is needed"
+UNKNOWN = "a NAT, whose kind shows only if you name a second STUN server"
 
 _TIMEOUT_S = 5.0
 _SAMPLES = 3
 
 
 def meaning(observations: Sequence[Observation]) -> str:
-    """Return what it means that relays saw connections from one local port at these outside addresses."""
+    """Return what it means that servers saw one local port at these outside addresses."""
     if all(seen.outside == seen.local for seen in observations):
         return NO_NAT
+    if len(observations) == 1:
+        return UNKNOWN
     return ORDINARY if len({seen.outside for seen in observations}) == 1 else SYMMETRIC
 
 
@@ -41,6 +48,26 @@ async def observe(address: str, local: IpPort | None) -> list[Observation]:
             # A reset frees the pair of ports at once, here and in the NAT.
             relay.connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
     return observations
+
+
+async def observe_by_stun(servers: Sequence[StunServer]) -> list[Observation]:
+    """Ask each server from one UDP port; two names of one server count once. Raises ConnectionError."""
+    from peercore.node.nat import stun
+    from peercore.transports.quic import Endpoint, routes
+
+    seen: dict[IpPort, Observation] = {}
+    server, endpoint = servers[0], Endpoint(Host("", 0, ""), Counter(), listens=False)
+    try:
+        endpoint.bind((routes.source_toward(str((await stun.resolve(server, "::")).ip)), 0))
+        for server in servers:
+            to, begun = await stun.resolve(server, endpoint.address[0]), time.monotonic()
+            outside = await stun.ask(endpoint, to)
+            seen[to] = Observation(IpPort.of(endpoint.address), to, outside, time.monotonic() - begun)
+    except OSError as error:
+        raise ConnectionError(f"{server}: {error}") from None
+    finally:
+        endpoint.close()
+    return list(seen.values())
 
 
 async def try_reservation(address: str, identity: Identity) -> None:

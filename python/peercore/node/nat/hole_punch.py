@@ -1,24 +1,28 @@
-"""Moving a relayed link to a direct connection by a simultaneous TCP open, after libp2p's DCUtR.
+"""Moving a relayed link to a direct connection, after libp2p's DCUtR.
 
 The node that was called through its reservation makes an offer over the link, and the caller responds with its own.
-Each offer is the address at which the relay has seen a new local port; both nodes then dial the other's from that port.
+Each offer has the address at which the relay has seen a new local port; both nodes then dial the other's from that
+port, which is a simultaneous TCP open. If both listen on QUIC, they punch over UDP meanwhile (`udp_punch`).
 """
 
 from __future__ import annotations
 
 import asyncio
-import ipaddress
 import math
 import socket
 import time
-from contextlib import suppress
+from collections.abc import Awaitable, Callable
+from contextlib import AbstractContextManager, nullcontext, suppress
+from itertools import starmap
 from typing import TYPE_CHECKING, Any
 
 from peercore.base.backoff import backoff_delay
 from peercore.base.logs import get_logger
 from peercore.base.waiting import wait_for
 from peercore.node.errors import NodeError
+from peercore.node.nat.offers import Offer, read_offer, tcp_targets, udp_targets, write_offer
 from peercore.node.nat.relay_client import IpPort, Observation, RelayClient, connect, shared_socket
+from peercore.node.nat.udp_punch import Probing, Side, own_side
 from peercore.node.protocol import Protocol
 
 if TYPE_CHECKING:
@@ -30,34 +34,16 @@ OFFER = "peercore.punch"
 _OPEN_TIMEOUT_S = 2.5
 """Long enough for the kernel to repeat a SYN that came too early."""
 _SIGNAL_TIMEOUT_S = 5.0
-_MAX_ROUND_TRIP_S = 1.0
+_LOCAL_HEAD_START_S = 0.25
+"""Or the two nodes might each take another of two connections."""
+_TCP_HEAD_START_S = 0.05
+_FIRST_PROBE_S = 0.3
+"""How much longer than the round trip the caller waits for a probe, before it sends its own."""
 _MAX_PUNCHING = 32
 _MIN_INTERVAL_S = 0.5
 """Between two attempts with one peer, and for which an attempt counts after its end."""
 _STABLE_S = 30.0
-_FIRST_UNPRIVILEGED_PORT = 1024
-_PRIVATE = [
-    ipaddress.ip_network(each)
-    for each in ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10", "fc00::/7")
-]
 _FAILURES = (OSError, ValueError, NodeError, asyncio.TimeoutError)
-
-
-def may_dial(target: IpPort, seen: Observation) -> bool:
-    """Return whether to dial an address that a peer has named, and that a relay may have made up.
-
-    Never this host or a well-known port; this host's own network, or a private one, only if the relay is in one too.
-    """
-    ip, local = target.ip, seen.local.ip
-    if ip.version != local.version or ip == local or target.port < _FIRST_UNPRIVILEGED_PORT:
-        return False
-    if ip.is_loopback or ip.is_link_local or ip.is_multicast or ip.is_reserved or ip.packed[0] == 0:
-        return False
-    own = ipaddress.ip_network((local, 24 if ip.version == 4 else 64), strict=False)
-    return all(
-        any(seen.relay.ip in each for each in networks) or not any(ip in each for each in networks)
-        for networks in ([own], _PRIVATE)
-    )
 
 
 def retry_delay(attempts: int) -> float:
@@ -66,10 +52,17 @@ def retry_delay(attempts: int) -> float:
 
 
 class HolePunch(Protocol):
-    """Every node responds to offers; one with a reservation also makes them, to peers that called through a relay."""
+    """Every node responds to offers; one with a reservation also makes them, to peers that called through a relay.
+
+    Attributes
+    ----------
+    stun_port_at
+        Returns the UDP port at which a relay's host responds to STUN, or None.
+    """
 
     def __init__(self, node: Node) -> None:
         super().__init__(node)
+        self.stun_port_at: Callable[[str], int | None] = lambda relay: None
         self._makes_offers = False
         self._punching: set[str] = set()
         self._retries: dict[str, tuple[int, float]] = {}  # peer id -> attempts, and the time of the next
@@ -116,6 +109,19 @@ class HolePunch(Protocol):
         if self.running:
             self.call_later(_MIN_INTERVAL_S, lambda: self._punching.discard(peer_id))
 
+    def _is_relayed(self, peer_id: str) -> bool:
+        return self.relay_to_punch_through(peer_id) is not None
+
+    async def _own_side(self, relay: str, seen: Observation) -> Side | None:
+        port = self.stun_port_at(relay)
+        return await own_side(self, seen, IpPort(seen.relay.ip, port) if port else None)
+
+    async def _try_all(self, peer_id: str, *ways: Awaitable[None]) -> None:
+        """Let each way run to its end, since TCP replaces QUIC. Raises the first failure if the link has not moved."""
+        for outcome in await asyncio.gather(*ways, return_exceptions=True):
+            if outcome is not None and (not isinstance(outcome, _FAILURES) or self._is_relayed(peer_id)):
+                raise outcome
+
     # -- the node that was called
 
     def _offer_if_due(self, peer_id: str) -> None:
@@ -133,17 +139,27 @@ class HolePunch(Protocol):
                         self._retries[peer_id] = 0, math.inf
                     return
                 with _listener(relay, seen) as listener:
-                    offer = {"address": str(seen.outside), "round_trip": seen.round_trip}
+                    own = await self._own_side(address, seen)
+                    offer = write_offer(seen, own.offer if own else None)
                     theirs = await self.node.request(
                         peer_id, OFFER, offer, timeout=_SIGNAL_TIMEOUT_S, priority="urgent"
                     )
                     if theirs is not None:
-                        target = _vetted(read_offer(theirs)[0], seen)
-                        self.node.transport_host.accept(await _open(listener, seen.local, target), "tcp")
+                        await self._be_called(peer_id, listener, seen, own, read_offer(theirs))
         except _FAILURES as error:
             _log_failure(peer_id, error)
         finally:
             self._end(peer_id)
+
+    async def _be_called(
+        self, peer_id: str, listener: socket.socket, seen: Observation, own: Side | None, theirs: Offer
+    ) -> None:
+        async def by_tcp() -> None:
+            self.node.transport_host.accept(await _open(listener, seen, theirs), "tcp")
+
+        with _probing(own, theirs, seen) as probing:
+            by_udp = [probing.probe(lambda: self._is_relayed(peer_id))] if probing else []
+            await self._try_all(peer_id, by_tcp(), *by_udp)
 
     # -- the caller
 
@@ -160,36 +176,54 @@ class HolePunch(Protocol):
         self, peer_id: str, address: str, offer: object, response: asyncio.Future[dict[str, Any] | None]
     ) -> None:
         try:
-            target, round_trip = read_offer(offer)
+            theirs = read_offer(offer)
             with RelayClient() as relay:
                 seen = await wait_for(relay.observe(address), _SIGNAL_TIMEOUT_S)
-                _vetted(target, seen)
-                with _listener(relay, seen) as listener:
-                    response.set_result({"address": str(seen.outside), "round_trip": seen.round_trip})
-                    await asyncio.sleep((round_trip + seen.round_trip) / 2)  # until the peer has it, and dials too
-                    direct = await _open(listener, seen.local, target)
-            await self.node.transport_host.connect(direct, "tcp", peer_id)
+                own = await self._own_side(address, seen) if theirs.udp else None
+                if own is None:
+                    _vetted(theirs, seen)
+                with _listener(relay, seen) as listener, _probing(own, theirs, seen) as probing:
+                    if probing:
+                        probing.open_own_nat()
+                    response.set_result(write_offer(seen, own.offer if own else None))
+                    await self._call(peer_id, listener, seen, probing, theirs)
         except _FAILURES as error:
             _log_failure(peer_id, error)
         finally:
             self._end(peer_id)
 
+    async def _call(
+        self, peer_id: str, listener: socket.socket, seen: Observation, probing: Probing | None, theirs: Offer
+    ) -> None:
+        host, moving, round_trip = self.node.transport_host, asyncio.Lock(), theirs.round_trip + seen.round_trip
 
-def read_offer(offer: object) -> tuple[IpPort, float]:
-    """Return a peer's outside address and its round trip to the relay. Raises ValueError."""
-    if (
-        not isinstance(offer, dict)
-        or not isinstance(seconds := offer.get("round_trip"), int | float)
-        or not seconds >= 0
-    ):
-        raise ValueError("expected an offer with an address and a round trip")
-    return IpPort.parse(offer.get("address")), min(seconds, _MAX_ROUND_TRIP_S)
+        async def by_tcp() -> None:
+            await asyncio.sleep(round_trip / 2)  # until the peer has the response, and dials too
+            with await _open(listener, seen, theirs) as direct:
+                async with moving:
+                    await host.connect(direct, "tcp", peer_id)
+
+        async def by_udp(probing: Probing) -> None:
+            if path := await probing.first_open(round_trip + _FIRST_PROBE_S, lambda: self._is_relayed(peer_id)):
+                await asyncio.sleep(round_trip / 2 + _TCP_HEAD_START_S)
+                async with moving:
+                    if self._is_relayed(peer_id):
+                        stream = await wait_for(path.endpoint.dial(path.target), _SIGNAL_TIMEOUT_S)
+                        await host.connect(stream, path.scheme, peer_id)
+
+        await self._try_all(peer_id, *([by_udp(probing)] if probing else []), by_tcp())
 
 
-def _vetted(target: IpPort, seen: Observation) -> IpPort:
-    if not may_dial(target, seen):
-        raise ValueError(f"its address {target} is internal, or has a well-known port")
-    return target
+def _probing(own: Side | None, theirs: Offer, seen: Observation) -> AbstractContextManager[Probing | None]:
+    if own is None or theirs.udp is None:
+        return nullcontext()
+    return Probing(own, udp_targets(theirs.udp, theirs, seen), theirs.udp.token)
+
+
+def _vetted(theirs: Offer, seen: Observation) -> list[IpPort]:
+    if not (targets := tcp_targets(theirs, seen)):
+        raise ValueError(f"its address {theirs.outside} is internal, or has a well-known port")
+    return targets
 
 
 def _listener(relay: RelayClient, seen: Observation) -> socket.socket:
@@ -203,13 +237,18 @@ def _listener(relay: RelayClient, seen: Observation) -> socket.socket:
     return listener
 
 
-async def _open(listener: socket.socket, local: IpPort, target: IpPort) -> socket.socket:
-    """Return the first connection with the target, whoever made it. Raises TimeoutError."""
+async def _open(listener: socket.socket, seen: Observation, theirs: Offer) -> socket.socket:
+    """Return the first TCP connection with the peer, whoever made it. Raises TimeoutError or ValueError."""
+    targets = _vetted(theirs, seen)
+
+    async def dial(place: int, target: IpPort) -> socket.socket:
+        await asyncio.sleep(place * _LOCAL_HEAD_START_S)
+        return await connect(listener.family, target.name, seen.local)
 
     async def accept() -> socket.socket:
         while True:
             accepted, source = await asyncio.get_running_loop().sock_accept(listener)
-            if IpPort.of(source).ip == target.ip:  # a symmetric NAT changes the port
+            if IpPort.of(source).ip in [each.ip for each in targets]:  # a symmetric NAT changes the port
                 return accepted
             accepted.close()
 
@@ -222,7 +261,7 @@ async def _open(listener: socket.socket, local: IpPort, target: IpPort) -> socke
                 first.set_result(made)
 
     first: asyncio.Future[socket.socket] = asyncio.get_running_loop().create_future()
-    tasks = [asyncio.ensure_future(each) for each in (connect(listener.family, target.name, local), accept())]
+    tasks = [asyncio.ensure_future(each) for each in (*starmap(dial, enumerate(targets)), accept())]
     for task in tasks:
         task.add_done_callback(on_done)
     try:

@@ -54,6 +54,11 @@ class IpPort(NamedTuple):
         """As sockets take it."""
         return str(self.ip), self.port
 
+    @property
+    def family(self) -> int:
+        """Of a socket for it."""
+        return socket.AF_INET if self.ip.version == 4 else socket.AF_INET6
+
     def __str__(self) -> str:
         return f"{self.ip}:{self.port}" if self.ip.version == 4 else f"[{self.ip}]:{self.port}"
 
@@ -124,7 +129,7 @@ class RelayClient:
         if not url.host:
             self._socket = await connect(socket.AF_UNIX, url.rest)
             return
-        family = socket.AF_UNSPEC if local is None else socket.AF_INET if local.ip.version == 4 else socket.AF_INET6
+        family = socket.AF_UNSPEC if local is None else local.family
         try:  # without a thread, if it is no name
             found = socket.getaddrinfo(url.host, url.port, family, socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST)
         except socket.gaierror:

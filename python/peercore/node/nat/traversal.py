@@ -7,14 +7,19 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
+from peercore.base.url import scheme_of
 from peercore.base.waiting import wait_for
 from peercore.node.nat.hole_punch import HolePunch
 from peercore.node.nat.relay_client import check_address
 from peercore.node.nat.reservation import Reservation
+from peercore.node.nat.servers import read_all, read_stun, read_turn
+from peercore.node.nat.udp_addresses import StunAddress, TurnAddress
 
 if TYPE_CHECKING:
     from peercore.node.nat.upnp import PortMapping
     from peercore.node.node import Node
+
+Addresses = str | Iterable[str] | None
 
 _START_TIMEOUT_S = 1.0
 _START_TIMEOUT_WITH_UPNP_S = 2.0  # the search for the router alone takes a second
@@ -23,10 +28,12 @@ _START_TIMEOUT_WITH_UPNP_S = 2.0  # the search for the router alone takes a seco
 class Traversal:
     """Attaches them to a new node. Raises TypeError or ValueError for a bad address."""
 
-    def __init__(self, node: Node, relays: str | Iterable[str] | None, upnp: bool) -> None:
-        given = relays if isinstance(relays, Iterable) and not isinstance(relays, str | bytes) else [relays]
-        addresses = dict.fromkeys(map(check_address, given)) if relays is not None else {}
-        self._holders: list[Reservation | PortMapping] = [Reservation(node, address) for address in addresses]
+    def __init__(self, node: Node, relays: Addresses, upnp: bool, stun: Addresses, turn: Addresses) -> None:
+        self._holders: list[Reservation | PortMapping | StunAddress | TurnAddress] = [
+            *(Reservation(node, address) for address in read_all(relays, check_address)),
+            *(StunAddress(node, server) for server in read_all(stun, read_stun)),
+            *(TurnAddress(node, server) for server in read_all(turn, read_turn)),
+        ]
         self._timeout = _START_TIMEOUT_WITH_UPNP_S if upnp else _START_TIMEOUT_S
         if upnp:
             from peercore.node.nat.upnp import PortMapping
@@ -35,8 +42,14 @@ class Traversal:
         for protocol in (HolePunch(node), *self._holders):
             protocol.attach()
 
+    def check(self, listen: list[str]) -> None:
+        """Raise ValueError if there are STUN or TURN servers, and none of these addresses is QUIC's."""
+        has_servers = any(isinstance(each, StunAddress | TurnAddress) for each in self._holders)
+        if has_servers and "quic" not in map(scheme_of, listen):
+            raise ValueError('stun= and turn= serve a QUIC listener: add one to listen, such as "quic://0.0.0.0:0"')
+
     async def first_attempts(self) -> None:
-        """Wait briefly, so that `Node.addresses` is complete after the start if relays and router respond."""
+        """Wait briefly, so that `Node.addresses` is complete after the start if the servers and the router respond."""
 
         async def all_tried() -> None:
             for holder in self._holders:

@@ -1,0 +1,176 @@
+"""The addresses that a node's QUIC endpoint gets from STUN and TURN servers, and a hub's own STUN server."""
+
+from __future__ import annotations
+
+import asyncio
+import importlib
+import importlib.util
+import ipaddress
+import time
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING
+
+from peercore.base.attempts import Attempts
+from peercore.base.logs import get_logger
+from peercore.base.waiting import wait_for
+from peercore.node.nat.relay_client import IpPort
+from peercore.node.nat.servers import StunServer, TurnServer
+from peercore.node.protocol import Protocol
+
+if TYPE_CHECKING:
+    from peercore.node.nat.turn import Allocation
+    from peercore.node.node import Node
+    from peercore.transports.quic import Endpoint
+
+logger = get_logger("peercore.node")
+
+ASK_INTERVAL_S = 20.0
+"""NATs forget a UDP mapping after 30 s."""
+_FIRST_RETRY_S, _MAX_RETRY_S = 0.5, 15.0
+
+
+def has_stun() -> bool:
+    """Return whether aioice is installed, without its slow import."""
+    return importlib.util.find_spec("aioice") is not None
+
+
+def outward_endpoint(node: Node) -> Endpoint | None:
+    """Return the node's QUIC listener that is likeliest to reach other hosts."""
+
+    def rank(endpoint: Endpoint) -> tuple[bool, bool]:
+        return not endpoint.is_wildcard, ipaddress.ip_address(endpoint.address[0]).is_loopback
+
+    return min(node.transport_host.quic_endpoints, key=rank, default=None)
+
+
+class _ServerClient(Protocol):
+    """Keeps an address from one server, and warns once of each reason why it has none.
+
+    Attributes
+    ----------
+    tried
+        Set when the first attempt since the start has ended.
+    """
+
+    def __init__(self, node: Node, server: StunServer | TurnServer) -> None:
+        super().__init__(node)
+        self.tried = asyncio.Event()
+        self._name = str(server)
+
+    def on_start(self) -> None:
+        """Raises ModuleNotFoundError without the extra."""
+        importlib.import_module("peercore.node.nat.stun")
+        self.tried = asyncio.Event()
+        if (endpoint := outward_endpoint(self.node)) is None:
+            logger.warning("%s is not used, because this node does not listen on QUIC", self._name)
+            self.tried.set()
+        else:
+            self.spawn(self._keep(endpoint))
+
+    async def _keep(self, endpoint: Endpoint) -> None:
+        logged = ""
+        async for attempt in Attempts(_FIRST_RETRY_S, _MAX_RETRY_S, stable_s=_MAX_RETRY_S):
+            begun = time.monotonic()
+            try:
+                await self._hold(endpoint, attempt)
+            except (OSError, asyncio.TimeoutError) as error:
+                reason = "connection refused" if isinstance(error, ConnectionRefusedError) else str(error)
+                if reason != logged or time.monotonic() - begun > _MAX_RETRY_S:  # it had worked in between
+                    shown = reason or "it does not respond"
+                    logger.warning("No address from %s, which is tried again: %s", self._name, shown)
+                logged = reason
+            self.tried.set()
+
+    async def _hold(self, endpoint: Endpoint, attempt: Attempts) -> None:
+        """Get the address, and keep it until that fails with OSError or TimeoutError."""
+        raise NotImplementedError
+
+
+class StunAddress(_ServerClient):
+    """What one STUN server sees. `Node.addresses` has the result of the first server that responds.
+
+    Attributes
+    ----------
+    server, outside
+        The server's IP address and its last response. None while it does not respond.
+    """
+
+    def __init__(self, node: Node, server: StunServer) -> None:
+        super().__init__(node, server)
+        self.server: IpPort | None = None
+        self.outside: IpPort | None = None
+        self._server = server
+        self._published = ""
+
+    async def _hold(self, endpoint: Endpoint, attempt: Attempts) -> None:
+        from peercore.node.nat import stun
+
+        try:
+            server = await stun.resolve(self._server, endpoint.address[0])
+            while True:
+                self.outside, self.server = await stun.ask(endpoint, server), server
+                self._publish()
+                attempt.succeeded()
+                self.tried.set()
+                await asyncio.sleep(ASK_INTERVAL_S)
+        finally:
+            self.outside = self.server = None
+            self._publish()
+
+    def _publish(self) -> None:
+        """Only one address, since behind a symmetric NAT each server sees another, and none is of use."""
+        host, clients = self.node.transport_host, self.attached(StunAddress)
+        first = next((each for each in clients if each.outside), None)
+        for each in clients:
+            if each._published and (each is not first or each._published != f"quic://{each.outside}"):
+                host.remove_address(each._published)
+                each._published = ""
+        if first and (address := f"quic://{first.outside}") not in self.node.addresses:  # as the listener's own may be
+            host.add_address(address)
+            first._published = address
+
+
+class TurnAddress(_ServerClient):
+    """An allocation at one TURN server. Its address only goes into offers, since the server passes no strangers.
+
+    Attributes
+    ----------
+    allocation, endpoint
+        The allocation, and the QUIC endpoint on it. None while there is none.
+    """
+
+    def __init__(self, node: Node, server: TurnServer) -> None:
+        super().__init__(node, server)
+        self.allocation: Allocation | None = None
+        self.endpoint: Endpoint | None = None
+        self._server = server
+
+    def node_stats(self) -> dict[str, int]:
+        """Return how many TURN servers hold an allocation for the node."""
+        return {"turn_allocations": sum(each.allocation is not None for each in self.attached(TurnAddress))}
+
+    async def _hold(self, endpoint: Endpoint, attempt: Attempts) -> None:
+        from peercore.node.nat.turn import Allocation
+
+        allocation = Allocation(self._server, relayed := endpoint.sibling("turn"))
+        try:
+            await wait_for(allocation.open(), self.node.transport_host.connection_timeout)
+            self.allocation, self.endpoint = allocation, relayed
+            attempt.succeeded()
+            self.tried.set()
+            await allocation.keep()
+        finally:
+            self.allocation = self.endpoint = None
+            relayed.close()
+            await allocation.release()
+
+
+def serve_stun(node: Node) -> None:
+    """Respond to STUN on the node's QUIC ports, until it stops. Does nothing without aioice."""
+    if node.transport_host.quic_endpoints:
+        with suppress(ModuleNotFoundError):
+            from peercore.node.nat import stun
+
+            for endpoint in node.transport_host.quic_endpoints:
+                endpoint.add_handler(partial(stun.respond, endpoint))

@@ -1,0 +1,139 @@
+"""The UDP half of an attempt at a direct link: this node's addresses, and probes until one path is open.
+
+The node that was called probes first. The caller has only opened its own NAT by then, and dials where a probe has
+come from.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import time
+from collections.abc import Callable
+from contextlib import ExitStack, suppress
+from functools import partial
+from typing import TYPE_CHECKING, NamedTuple
+
+from peercore.base.waiting import is_set_within, wait_for
+from peercore.node.nat.offers import TOKEN_BYTES, UdpOffer, UdpTargets
+from peercore.node.nat.relay_client import IpPort, Observation
+from peercore.node.nat.udp_addresses import StunAddress, TurnAddress, has_stun, outward_endpoint
+
+if TYPE_CHECKING:
+    from peercore.node.protocol import Protocol
+    from peercore.transports.quic import Address, Endpoint
+
+PROBE_FOR_S = 4.0
+TURN_AFTER_S = 1.0
+"""A link does not leave a TURN server that works, so the direct paths come first."""
+_PROBE_INTERVAL_S = 0.2
+_STUN_TIMEOUT_S = 0.7  # for one retransmission
+_MAX_PATHS = 8
+_PAST_OWN_NAT_HOPS = 2
+_PROBE = bytes.fromhex("0011 0000 2112a442")
+"""A STUN binding indication, whose transaction id is the receiver's token."""
+
+
+class Side(NamedTuple):
+    """This node's part: its offer, its QUIC endpoint, and the one at a TURN server."""
+
+    offer: UdpOffer
+    endpoint: Endpoint
+    relayed: Endpoint | None
+
+
+class Path(NamedTuple):
+    """From an endpoint to an address. `scheme` is "turn" if either is at a TURN server, else "quic"."""
+
+    endpoint: Endpoint
+    target: Address
+    scheme: str
+
+
+async def own_side(protocol: Protocol, seen: Observation, hub: IpPort | None) -> Side | None:
+    """Return this node's part, or None if it does not listen on QUIC. `hub` is a STUN server in place of `stun=`."""
+    if (endpoint := outward_endpoint(protocol.node)) is None:
+        return None
+    ip, port = endpoint.address
+    local = IpPort(seen.local.ip, port) if endpoint.is_wildcard else IpPort.of((ip.partition("%")[0], port))
+    known = next((each for each in protocol.attached(StunAddress) if each.outside), None)
+    outside = (known and known.outside) or IpPort(seen.outside.ip, port)  # most NATs keep the port if they can
+    if (server := known.server if known else hub) is not None and has_stun():
+        from peercore.node.nat import stun
+
+        with suppress(ConnectionError, asyncio.TimeoutError):  # ask anew, since the host may just have moved
+            outside = await wait_for(stun.ask(endpoint, server), _STUN_TIMEOUT_S + seen.round_trip)
+    token = os.urandom(TOKEN_BYTES)
+    for turn in protocol.attached(TurnAddress):
+        if turn.allocation is not None:
+            turn.allocation.renew_now()  # so that a forgotten one spoils only this attempt
+            return Side(UdpOffer(outside, local, turn.allocation.address, token), endpoint, turn.endpoint)
+    return Side(UdpOffer(outside, local, None, token), endpoint, None)
+
+
+class Probing:
+    """Probes all paths between two nodes, and hears the peer's probes while the context lasts."""
+
+    def __init__(self, own: Side, targets: UdpTargets, peer_token: bytes) -> None:
+        self._own, self._relayed = own, targets.turn and targets.turn.name
+        self._expected, self._probe = _PROBE + own.offer.token, _PROBE + peer_token
+        self._paths = [Path(own.endpoint, each.name, "quic") for each in targets.direct]
+        if self._relayed:
+            self._paths.append(Path(own.endpoint, self._relayed, "turn"))
+        if own.relayed is not None:
+            self._paths += [Path(own.relayed, each.name, "turn") for each in (targets.outside, targets.turn) if each]
+        self._open: list[Path] = []
+        self._heard = asyncio.Event()
+        self._undo = ExitStack()
+
+    def open_own_nat(self) -> None:
+        """Send probes that expire on the way.
+
+        One that reached a NAT before its side had sent could leave an entry there, which makes that side use
+        another port.
+        """
+        for path in self._paths:
+            if path.scheme == "quic":
+                path.endpoint.send(self._probe, path.target, hops=_PAST_OWN_NAT_HOPS)
+
+    async def first_open(self, listen_for_s: float, is_needed: Callable[[], bool]) -> Path | None:
+        """Return the path of the peer's first probe, if one comes. This side begins to probe after `listen_for_s`."""
+        if not await is_set_within(self._heard, listen_for_s):
+            await self.probe(lambda: is_needed() and not self._open)
+        return self._open[0] if self._open else None
+
+    async def probe(self, is_needed: Callable[[], bool]) -> None:
+        """Probe for a few seconds, while that is needed."""
+        begun = time.monotonic()
+        while self._paths and is_needed() and (elapsed := time.monotonic() - begun) < PROBE_FOR_S:
+            for path in self._paths:
+                if path.scheme == "quic" or elapsed >= TURN_AFTER_S:
+                    path.endpoint.send(self._probe, path.target)
+            self._heard.clear()
+            await is_set_within(self._heard, _PROBE_INTERVAL_S)
+
+    def _on_datagram(self, endpoint: Endpoint, data: bytes, source: Address) -> bool:
+        if data != self._expected:
+            return False
+        # A symmetric NAT changes the port. The IP address must be one that was vetted.
+        near = [each for each in self._paths if each.endpoint is endpoint and each.target[0] == source[0]]
+        if near and len(self._open) < _MAX_PATHS:
+            path = next((each for each in near if each.target == source), near[0]._replace(target=source))
+            if path not in self._paths:
+                self._paths.append(path)
+            if path not in self._open:
+                self._open.append(path)
+                self._heard.set()
+        return True
+
+    def __enter__(self) -> Probing:
+        for endpoint in filter(None, (self._own.endpoint, self._own.relayed)):
+            endpoint.add_handler(handler := partial(self._on_datagram, endpoint))
+            self._undo.callback(endpoint.remove_handler, handler)
+        if self._relayed:
+            self._own.endpoint.scheme_of_source[self._relayed] = "turn"
+            self._undo.callback(self._own.endpoint.scheme_of_source.pop, self._relayed, None)
+        return self
+
+    def __exit__(self, *exception: object) -> None:
+        self._undo.close()
