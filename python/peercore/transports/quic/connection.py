@@ -340,7 +340,8 @@ class Connection:
     def _watch_in(self, delay: float | None, check: Callable[..., None] | None = None, *arguments: float) -> None:
         if self._watchdog is not None:
             self._watchdog.cancel()
-        self._watchdog = None if delay is None else self._loop.call_later(delay, check or self._watch, *arguments)
+        callback: Callable[..., None] = check or self._watch
+        self._watchdog = None if delay is None else self._loop.call_later(delay, callback, *arguments)
 
     def _watch(self) -> None:
         """UDP has no reset, so a dialer finds out by silence that the listener has moved or restarted."""
