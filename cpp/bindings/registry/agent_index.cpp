@@ -65,7 +65,22 @@ bool AgentIndex::prepare(PyObject* is_alive) {
 
 PyObject* AgentIndex::lend_all() {
   all_are_lent_ = true;
-  return PyDict_Values(agents_.get());
+  std::vector<Ref> garbage;
+  const NoCollection no_collection;
+  if (dict_is_lent_ && Py_REFCNT(agents_.get()) == 1) {
+    follow_dict(garbage);
+  }
+  if (dict_is_lent_) {
+    return PyDict_Values(agents_.get());
+  }
+  PyObject* const list = PyList_New(PyDict_GET_SIZE(agents_.get()));  // filled faster than from the dict
+  Py_ssize_t size = 0;
+  for (auto entry = entries_.begin(); list != nullptr && entry != entries_.end(); ++entry) {
+    if (entry->agent) {
+      PyList_SET_ITEM(list, size++, Py_NewRef(entry->agent.get()));
+    }
+  }
+  return list;
 }
 
 PyObject* AgentIndex::select(const AgentQuery& query) {
