@@ -16,7 +16,6 @@ namespace {
 
 using Appended = ChangeLog::Appended;
 using Guard = ChangeLog::Guard;
-using Kind = ChangeLog::Kind;
 using Lines = std::vector<std::string>;
 
 class ChangeLogTest : public ::testing::Test {
@@ -32,19 +31,21 @@ class ChangeLogTest : public ::testing::Test {
     return log.append({.id = id, .value = time}, guard);
   }
   static Appended change(ChangeLog& log, std::string_view id, std::string_view body, Guard guard = Guard::none) {
-    return log.append({.kind = Kind::change, .id = id, .body = body}, guard);
+    return log.append({.kind = ChangeLog::Kind::change, .id = id, .body = body}, guard);
   }
   static Appended save(ChangeLog& log) {
     std::ignore = read(log);
-    return log.append({.kind = Kind::save, .value = static_cast<std::int64_t>(log.position()), .body = "file"},
-                      Guard::none);
+    return log.append(
+        {.kind = ChangeLog::Kind::save, .value = static_cast<std::int64_t>(log.position()), .body = "file"},
+        Guard::none);
   }
   static Lines read(ChangeLog& log) {
     std::string buffer;
     Lines lines;
     for (const auto& record : log.read(buffer)) {
-      const std::string what = record.kind == Kind::change ? std::string(record.body) : std::to_string(record.value);
-      lines.push_back((record.kind == Kind::save ? "saved" : std::string(record.id)) + " " + what);
+      const std::string what =
+          record.kind == ChangeLog::Kind::change ? std::string(record.body) : std::to_string(record.value);
+      lines.push_back((record.kind == ChangeLog::Kind::save ? "saved" : std::string(record.id)) + " " + what);
     }
     return lines;
   }
@@ -111,7 +112,7 @@ TEST_F(ChangeLogTest, AReaderIsToldWhenItHasMissedSavedRecords) {
   std::string buffer;
   const auto records = idle.read(buffer);
   ASSERT_EQ(records.size(), 2U);
-  EXPECT_EQ(records[0].kind, Kind::save);
+  EXPECT_EQ(records[0].kind, ChangeLog::Kind::save);
   EXPECT_EQ(records[0].value, 1);
   EXPECT_EQ(records[0].body, "");
 }
