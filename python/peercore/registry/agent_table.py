@@ -87,7 +87,7 @@ class AgentTable(SharedAgents):
             logger.error("%s cannot be read: %s. There are no agents until it can", self.path, error)
             found = Document()  # with the stamp of no file, so that the next save looks again
         with self.lock:
-            for each in (self.services, self.heard, self.backlog, self._announced, self._removed):
+            for each in (self.services, self.heard, self.backlog, self._announced, self._addresses, self._removed):
                 each.clear()
             self.seek(last_saved)
             self.read_log()
@@ -97,7 +97,7 @@ class AgentTable(SharedAgents):
             for entity_id in self.heard.keys() & found.services.keys():
                 self._put(found.services[entity_id])
             self._take_journal(journal)
-            self._follow_log(only_newer=True)
+            self._follow_log(only_newer=not self._log_continues(found.stamp))
             self.unsaved = False
 
     def save(self) -> None:

@@ -39,6 +39,8 @@ class SharedAgents(_core.AgentStore):
         """Agents that the file may still hold, with the last heartbeat that their removal covers."""
         self._announced: dict[str, tuple[int, Record | None]] = {}
         """What the log has made of an agent since the last save, with the number of the record."""
+        self._addresses: dict[str, tuple[int, Change]] = {}
+        """The log's unsaved addresses, with their numbers. The agent's registration may come later, from the file."""
         self._base: dict[str, Record] = {}
         """What the file holds, but for `_saved_heartbeats`."""
         self._saved_heartbeats: dict[str, datetime] = {}
@@ -69,6 +71,7 @@ class SharedAgents(_core.AgentStore):
         self._refresh()
         with self.lock:
             self.heard.pop(info.entity_id, None)
+            self._addresses.pop(info.entity_id, None)
             self._put(info)
             self._announce(Change(REGISTERED, info.entity_id, info.registered_at, entry_of(info)), Guard.NONE)
 
@@ -126,6 +129,7 @@ class SharedAgents(_core.AgentStore):
 
     def _apply(self, change: Change) -> None:
         known = self.services.get(change.entity_id)
+        self._addresses.pop(change.entity_id, None)
         if change.kind == REGISTERED:
             info = ServiceInfo.from_dict(change.value)
             if not same_but_heartbeat(info, known):  # else it is this table's own change
@@ -139,6 +143,8 @@ class SharedAgents(_core.AgentStore):
     def _put(self, info: ServiceInfo) -> None:
         # The log's heartbeats are applied before its other records.
         info.last_heartbeat = max(info.last_heartbeat, self.heard.get(info.entity_id, info.last_heartbeat), key=aware)
+        if (unsaved := self._addresses.get(info.entity_id)) and unsaved[1].time == aware(info.registered_at):
+            info.solana_address = unsaved[1].value
         self._removed.pop(info.entity_id, None)
         self.services[info.entity_id] = info
 
@@ -182,15 +188,15 @@ class SharedAgents(_core.AgentStore):
         self._apply(change)
         if change.kind != ADDRESS:
             self._announced[entity_id] = number, change.value
-        elif before := self._announced.get(entity_id, (0, self._base.get(entity_id)))[1]:
+            return
+        self._addresses[entity_id] = number, change
+        if before := self._announced.get(entity_id, (0, self._base.get(entity_id)))[1]:
             self._announced[entity_id] = number, {**before, "solana_address": change.value}
 
     def _note_save(self, last_saved: int, body: bytes) -> None:
         """The file now has the records up to `last_saved`. The body names the version before it, and the new one."""
         self._confirm(last_saved)
-        before = after = None
-        with contextlib.suppress(TypeError, ValueError):
-            before, after = (None if each is None else Stamp(*each) for each in json.loads(body))
+        before, after = _versions_in(body)
         if after is not None and self._known in (before, after):
             self._known = after
         else:
@@ -207,12 +213,26 @@ class SharedAgents(_core.AgentStore):
                 self._removed.pop(entity_id, None)
             else:
                 self._base[entity_id] = record
+        self._addresses = {each: unsaved for each, unsaved in self._addresses.items() if unsaved[0] > last_saved}
         if len(self.heard) > 2 * len(self):
             for entity_id in self.heard.keys() - self.services.keys():
                 del self.heard[entity_id]
         if last_saved:
             self._saved_heartbeats = self.heard.copy()
 
+    def _log_continues(self, version: Stamp | None) -> bool:
+        """Whether a save among the unread records wrote this version, which then has nothing that the log lacks."""
+        saves = (body for kind, _, _, body in self.backlog if kind == Kind.SAVE)
+        return version is not None and any(_versions_in(body)[1] == version for body in saves)
+
     def _is_news(self, change: Change) -> bool:
         known, removed = self.services.get(change.entity_id), self._removed.get(change.entity_id)
         return change.applied_to(known) is not known and (removed is None or change.time > removed)
+
+
+def _versions_in(save: bytes) -> tuple[Stamp | None, Stamp | None]:
+    """Return the versions of the file before and after a save, if its record names them."""
+    before = after = None
+    with contextlib.suppress(TypeError, ValueError):
+        before, after = (None if each is None else Stamp(*each) for each in json.loads(save))
+    return before, after

@@ -151,6 +151,35 @@ def test_a_clock_that_is_set_back_keeps_the_order_of_changes(tmp_path):
     assert ids(made(tmp_path, clock=clock).list_alive()) == ["a", "b", "c"]
 
 
+@pytest.mark.parametrize("known_before", [False, True])
+def test_an_address_is_kept_by_a_worker_that_reads_of_it_before_the_registration(tmp_path, known_before):
+    clock = Clock()
+    busy = made(tmp_path, "a", *["new"] * known_before, clock=clock)
+    idle = made(tmp_path, clock=clock)
+    clock.now += 1
+    add(busy, "new")
+    for _ in range(50_000):  # the log drops the registration
+        busy.heartbeat("a")
+    assert busy.flush()
+    busy._table.set_address("new", "address")  # its save comes late
+    add(idle, "b")
+    assert busy.force_save_sync()
+    assert [each.find_by_id("new").solana_address for each in (busy, idle, made(tmp_path))] == ["address"] * 3
+
+
+async def test_a_starting_worker_agrees_with_the_others_after_the_clock_was_set_back(tmp_path):
+    clock = Clock()
+    running = made(tmp_path, "moved", "gone", clock=clock)
+    assert running.flush()
+    clock.now -= 3600
+    with RegistryFile(tmp_path / "registry.json").locked():
+        running.register("moved", "M", "http://new", [])
+        running.unregister("gone")
+        with mock.patch("peercore.registry.service_registry.others_on", return_value=[]):  # as in another process
+            assert as_dicts(made(tmp_path, clock=clock)) == as_dicts(running)
+    assert running.flush()
+
+
 def test_what_a_killed_worker_had_not_saved_is_saved_by_the_next(tmp_path):
     write(tmp_path, record("a"), record("b"))
     killed_after(tmp_path, "registry.register('new', 'N', 'e', []); registry.heartbeat('a'); registry.unregister('b')")
