@@ -51,7 +51,6 @@ class AgentTable(SharedAgents):
         """The last version of the file that was read or written here."""
         self._unreadable: list[Any] = []
         self._damage: str | None = None
-        self._writing = False
 
     @property
     def path(self) -> Path:
@@ -60,7 +59,6 @@ class AgentTable(SharedAgents):
 
     def after_fork(self) -> None:
         super().after_fork()
-        self._writing = False
         self._file.after_fork()
 
     def catch_up(self) -> bool:
@@ -80,7 +78,10 @@ class AgentTable(SharedAgents):
 
     def load(self) -> None:
         """Have what the file and the log hold, and nothing else. What cannot be read is logged and left out."""
-        last_saved, journal = self.last_saved(), Journal(self.path)  # first: a save moves their changes to the file
+        with self.lock:
+            self._renew_log()
+            log, last_saved = self._log, self.last_saved()
+        journal = Journal(self.path)  # both first: a save moves their changes to the file
         try:
             found = self._file.read()
         except OSError as error:
@@ -89,7 +90,7 @@ class AgentTable(SharedAgents):
         with self.lock:
             for each in (self.services, self.heard, self.backlog, self._announced, self._addresses, self._removed):
                 each.clear()
-            self.seek(last_saved)
+            self.seek(last_saved if self._log is log else self.last_saved())
             self.read_log()
             self.services.update(found.services)
             self._know(found)
@@ -122,8 +123,9 @@ class AgentTable(SharedAgents):
 
     def _save(self) -> None:
         journal = Journal(self.path)
-        if not self.follows:
-            with self.lock:  # what was saved comes from the file, and must not come from the log again
+        with self.lock:
+            self._renew_log()
+            if not self.follows:  # what was saved comes from the file, and must not come from the log again
                 self.seek(last_saved := self.last_saved())
                 self._confirm(last_saved)
         for _ in range(_MAX_ATTEMPTS):
@@ -152,7 +154,7 @@ class AgentTable(SharedAgents):
             for entity_id, until in removed.items():
                 if self._removed.get(entity_id) == until:
                     del self._removed[entity_id]
-            self.append(Kind.SAVE, "", position, json.dumps(versions).encode(), Guard.NONE)
+            self._append(Kind.SAVE, "", position, json.dumps(versions).encode(), Guard.NONE)
         journal.discard()
         if refused:
             raise ValueError(f"all changes were saved but those of {'; '.join(refused)}")

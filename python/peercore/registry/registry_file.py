@@ -277,6 +277,16 @@ class RegistryFile:
         with contextlib.suppress(OSError):  # unknown, the writer counts as one that knew no others: nothing is lost
             os.ftruncate(self._lock_fd, os.pwrite(self._lock_fd, _as_text(written), 0))
 
+    def was_replaced_after(self, time_ns: int) -> bool:
+        """Whether the file has been written or deleted since then, and not by a save."""
+        with contextlib.suppress(OSError):
+            if (stamp := self.stamp()) is not None:
+                return self.path.stat().st_ctime_ns > time_ns and self._was_merged(stamp) is False
+            lock = stamp_of(self._lock_path)
+            first_save_began = lock is not None and lock.size == 0
+            return not first_save_began and self._folder.stat().st_mtime_ns > time_ns
+        return False
+
     def _was_merged(self, stamp: Stamp) -> bool | None:
         """See `Document.merged`. Waits for no lock."""
         try:

@@ -15,7 +15,7 @@ from peercore.registry.marked_lock import MarkedLock
 from peercore.registry.merge import same_but_heartbeat
 from peercore.registry.registry_file import Stamp
 from peercore.registry.service_info import Record, ServiceInfo, aware, entry_of, text
-from peercore.registry.shared_log import Guard, Kind, LogFile, changes_in
+from peercore.registry.shared_log import Guard, Kind, LogFile, changes_in, remove_abandoned_logs
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -46,10 +46,30 @@ class SharedAgents(_core.AgentStore):
         self._saved_heartbeats: dict[str, datetime] = {}
         self._known: Stamp | None = None
         """The last version of the file whose content is known here, if only through the log."""
+        self._writing = False
+        self._folder = folder
+        remove_abandoned_logs()
+        self._open_log()
+
+    def _open_log(self) -> None:
         try:
-            self._log = LogFile(folder, self)
+            self._log = LogFile(self._folder, self)
         except (OSError, ValueError, MemoryError) as error:
-            logger.warning("%s: other workers see changes late, for lack of shared memory: %s", folder, error)
+            logger.warning("%s: other workers see changes late, for lack of shared memory: %s", self._folder, error)
+
+    def _renew_log(self) -> None:
+        """Move to the log that a starting worker would use, if that is another one by now. Needs `lock`."""
+        if self._log is None:
+            return
+        if not self._log.folder_was_replaced():
+            if not self._log.was_removed():
+                return
+            self._follow_log()
+        # What was not saved now counts as changed here, and the next save writes it.
+        for each in (self.backlog, self.heard, self._announced, self._addresses):
+            each.clear()
+        self.close()
+        self._open_log()
 
     def close(self) -> None:
         """Leave the log. From then on only the file connects this process with the others."""
@@ -63,6 +83,7 @@ class SharedAgents(_core.AgentStore):
         """Be usable in a forked child, whatever the parent's threads were doing."""
         self.lock = MarkedLock()
         self.use(self.now, self.lock.entries)
+        self._writing = False
 
     # -- changes made here
 
@@ -118,13 +139,19 @@ class SharedAgents(_core.AgentStore):
         """Tell the other workers of a change and apply it, unless the guard stops it. Needs `lock`."""
         # A signal handler may have interrupted the reading of the log, whose order must be kept.
         may_read = self.follows and len(self.lock.entries) == 1
-        accepted = not self.follows or self.append(
+        accepted = not self.follows or self._append(
             Kind.CHANGE, change.entity_id, 0, change.encoded(), guard if may_read else Guard.NONE
         )
         if accepted and change.kind != REGISTERED:
             self._apply(change)
         if may_read:
             self._follow_log()
+        return accepted
+
+    def _append(self, kind: Kind, entity_id: str, value: int, body: bytes, guard: Guard) -> bool:
+        accepted = self.append(kind, entity_id, value, body, guard)
+        if self._log is not None:
+            self._log.touch()
         return accepted
 
     def _apply(self, change: Change) -> None:
@@ -156,6 +183,8 @@ class SharedAgents(_core.AgentStore):
             return False
         with self.lock:
             if self.follows:
+                if self.file_is_due and not self._writing:  # a save in progress has a position in this log
+                    self._renew_log()
                 self._follow_log()
         return True
 

@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import contextlib
 import fcntl
+import functools
+import glob
 import json
 import os
 import time
@@ -19,11 +21,14 @@ from peercore import _core
 from peercore.base import shared_memory
 from peercore.registry.change import DAMAGED, HEARTBEAT, Change
 from peercore.registry.journal import Journal
+from peercore.registry.registry_file import RegistryFile
 
 if TYPE_CHECKING:
     from pathlib import Path
 
 _LOCK_TIMEOUT_S = 1.0  # an exclusive lock is held for microseconds, unless its holder is stopped
+_ABANDONED_S = 24 * 3600
+_FILE_NAME = "registry.json"
 
 
 class Kind(IntEnum):
@@ -46,11 +51,12 @@ class LogFile:
     """Attaches a store to the log of a folder. Raises OSError, ValueError or MemoryError if that cannot be used."""
 
     def __init__(self, folder: Path, store: _core.AgentStore, *, create: bool = True) -> None:
+        self._folder = folder
         # Kept open, so that no new folder gets this inode while the log is in use.
         self._folder_fd = os.open(folder, os.O_PATH | os.O_DIRECTORY)
         try:
-            found = os.fstat(self._folder_fd)
-            self.path = f"{shared_memory.FOLDER}/peercore-registry.{os.geteuid()}.{found.st_dev:x}.{found.st_ino:x}"
+            self._folder_status = found = os.fstat(self._folder_fd)
+            self.path = f"{_prefix()}{found.st_dev:x}.{found.st_ino:x}"
             deadline = time.monotonic() + _LOCK_TIMEOUT_S
             while not self._attach(store, create):
                 if time.monotonic() > deadline:
@@ -63,21 +69,73 @@ class LogFile:
 
     def _attach(self, store: _core.AgentStore, create: bool) -> bool:
         with shared_memory.private_file(self.path, create=create) as fd:
+            self._status = os.fstat(fd)
             if alone := _try_lock(fd, fcntl.LOCK_EX):
-                store.attach(fd, self._folder_fd, True)
+                self._attach_alone(store, fd)
             if not _try_lock(fd, fcntl.LOCK_SH) or not os.fstat(fd).st_nlink:  # the last user is removing it
                 return False
             if not alone:
                 store.attach(fd, self._folder_fd, False)
             return True
 
+    def _attach_alone(self, store: _core.AgentStore, fd: int) -> None:
+        """Go on with what earlier workers have left, unless it is damaged or belongs to a file that is gone."""
+        left = os.fstat(fd)
+        if left.st_size and not RegistryFile(self._folder / _FILE_NAME).was_replaced_after(left.st_mtime_ns):
+            with contextlib.suppress(ValueError):
+                store.attach(fd, self._folder_fd, True)
+                return
+        os.ftruncate(fd, 0)
+        store.attach(fd, self._folder_fd, True)
+
+    def touch(self) -> None:
+        """Note the time of a record. A write through the mapping does not."""
+        with contextlib.suppress(OSError):
+            os.utime(self.path)
+
+    def folder_was_replaced(self) -> bool:
+        """Whether the folder's path leads to another folder by now."""
+        try:
+            return not os.path.samestat(os.stat(self._folder), self._folder_status)
+        except OSError:
+            return False
+
+    def was_removed(self) -> bool:
+        """Whether a worker that starts now would get another log, as after systemd's RemoveIPC."""
+        try:
+            return not os.path.samestat(os.stat(self.path), self._status)
+        except OSError:
+            return os.path.isdir(self._folder)  # else there is nothing to open a new one for
+
     def close(self, store: _core.AgentStore) -> None:
         """Detach the store. The last user removes the file, unless it has changes that a later start should save."""
-        is_needed = store.detach() and os.fstat(self._folder_fd).st_nlink
-        os.close(self._folder_fd)
-        with contextlib.suppress(OSError), shared_memory.private_file(self.path, create=False) as fd:
-            if not is_needed and _try_lock(fd, fcntl.LOCK_EX) and os.fstat(fd).st_nlink:
-                os.unlink(self.path)
+        is_needed = store.detach()
+        with contextlib.suppress(OSError):
+            folder = os.fstat(self._folder_fd)
+            if os.path.samestat(folder, self._folder_status):  # a daemon closes all descriptors, and reuses them
+                is_needed = is_needed and folder.st_nlink > 0
+                os.close(self._folder_fd)
+        if not is_needed:
+            _remove_if_unused(self.path)
+
+
+@functools.cache  # once in a process
+def remove_abandoned_logs() -> None:
+    """Remove the logs that killed workers left a day ago or more. Their folders may never be opened again."""
+    for path in glob.glob(f"{glob.escape(_prefix())}*"):
+        with contextlib.suppress(OSError):
+            if os.stat(path).st_mtime < time.time() - _ABANDONED_S:
+                _remove_if_unused(path)
+
+
+def _prefix() -> str:
+    return f"{shared_memory.FOLDER}/peercore-registry.{os.geteuid()}."
+
+
+def _remove_if_unused(path: str) -> None:
+    with contextlib.suppress(OSError), shared_memory.private_file(path, create=False) as fd:
+        if _try_lock(fd, fcntl.LOCK_EX) and os.fstat(fd).st_nlink:
+            os.unlink(path)
 
 
 def _try_lock(fd: int, kind: int) -> bool:
@@ -97,7 +155,7 @@ def changes_in(body: bytes) -> Iterator[Change]:
 def unsaved_changes(registry_file: Path) -> list[Change]:
     """Return what the workers of a registry have not saved yet, for a reader of the file that is no worker."""
     changes, store = Journal(registry_file).changes, _core.AgentStore()
-    if registry_file.name == "registry.json":
+    if registry_file.name == _FILE_NAME:
         with contextlib.suppress(OSError, ValueError, MemoryError):
             log = LogFile(registry_file.parent, store, create=False)
             store.read_log()

@@ -4,12 +4,14 @@ import asyncio
 import gc
 import logging
 import multiprocessing
+import os
 import random
 import shutil
 import signal
 import subprocess
 import sys
 import threading
+import time
 from pathlib import Path
 from unittest import mock
 
@@ -21,6 +23,7 @@ from peercore.base import shared_memory
 from peercore.bench.child_environment import without_leak_check
 from peercore.cli import registry_source
 from peercore.registry.registry_file import RegistryFile
+from peercore.registry.shared_log import remove_abandoned_logs
 
 DATA = Path(__file__).parents[2] / "data/registry"
 
@@ -214,6 +217,86 @@ async def test_a_new_folder_in_the_place_of_a_deleted_one_is_empty(tmp_path, use
     path.unlink(missing_ok=True)
 
 
+@pytest.mark.parametrize("how", ["file deleted", "folder emptied", "file restored"])
+def test_nothing_comes_back_from_the_log_after_the_file_was_replaced_between_runs(tmp_path, how):
+    file = tmp_path / "registry.json"
+    made(tmp_path, "a")._saves.close()
+    backup = file.read_bytes()
+    killed_after(tmp_path, "registry.register('new', 'N', 'e', []); registry.unregister('a')")
+    time.sleep(0.02)  # the times of files move in ticks
+    for path in list(tmp_path.iterdir()) if how == "folder emptied" else [file]:
+        path.unlink()
+    if how == "file restored":
+        file.write_bytes(backup)
+    assert ids(made(tmp_path).list_all()) == (["a"] if how == "file restored" else [])
+
+
+def test_the_log_outlasts_a_first_save_that_did_not_end(tmp_path):
+    killed_after(tmp_path, "registry.register('new', 'N', 'e', [])")
+    time.sleep(0.02)
+    (tmp_path / "registry.json.1-1.tmp").touch()
+    assert ids(made(tmp_path).list_all()) == ["new"]
+
+
+def test_a_worker_stays_with_its_path_when_the_folder_is_moved_away(tmp_path):
+    running = made(tmp_path / "agents", "a")
+    (tmp_path / "agents").rename(tmp_path / "backup")
+    add(made(tmp_path / "backup"), "elsewhere")
+    started = made(tmp_path / "agents")
+    add(running, "b")
+    assert running.heartbeat("b")
+    assert as_dicts(started) == as_dicts(running)
+    assert stored_ids(tmp_path / "agents") == ["a", "b"]
+    assert ids(made(tmp_path / "backup").list_all()) == ["a", "elsewhere"]
+
+
+async def test_workers_meet_again_after_their_log_was_removed(tmp_path):
+    running = made(tmp_path, "a", "gone")
+    assert running.flush()
+    with RegistryFile(tmp_path / "registry.json").locked():
+        log_of(running).unlink()
+        started = made(tmp_path)
+        running.unregister("gone")
+        add(started, "new")
+        assert ids(started.list_all()) == ids(running.list_all()) == ["a", "new"]
+    assert running.flush()
+    assert started.flush()
+    assert stored_ids(tmp_path) == ["a", "new"]
+
+
+def test_a_damaged_log_that_nobody_uses_is_made_anew(tmp_path, caplog):
+    path = log_of(made(tmp_path))
+    gc.collect()
+    path.touch(0o600)
+    path.write_bytes(b"too short")
+    one, other = made(tmp_path, "a"), made(tmp_path)
+    assert one.heartbeat("a")
+    assert as_dicts(other) == as_dicts(one)
+    assert "for lack of shared memory" not in caplog.text
+
+
+def test_a_start_removes_the_logs_that_were_abandoned_a_day_ago(tmp_path, monkeypatch):
+    monkeypatch.setattr(shared_memory, "FOLDER", str(tmp_path))
+    running = made(tmp_path / "running")
+    old, recent = (log_of(running).with_suffix(suffix) for suffix in (".old", ".recent"))
+    for path in (old, recent):
+        path.touch(0o600)
+    for path in (old, log_of(running)):
+        os.utime(path, (0, 0))
+    remove_abandoned_logs.cache_clear()
+    made(tmp_path / "other")
+    assert [path.exists() for path in (old, recent, log_of(running))] == [False, True, True]
+
+
+def test_a_descriptor_that_a_daemon_has_reused_is_not_closed(tmp_path):
+    registry = made(tmp_path)
+    number = registry._table._log._folder_fd
+    with (tmp_path / "output").open("w") as output:
+        os.dup2(output.fileno(), number)
+    registry._table.close()
+    os.close(number)  # raises if it was closed
+
+
 def test_the_last_worker_removes_the_log(tmp_path):
     one, other = made(tmp_path, "a"), made(tmp_path)
     path = log_of(one)
@@ -226,15 +309,15 @@ def test_the_last_worker_removes_the_log(tmp_path):
     assert not path.exists()
 
 
-@pytest.mark.parametrize("fault", ["no folder", "open to others", "no log"])
+@pytest.mark.parametrize("fault", ["no folder", "open to others"])
 def test_without_shared_memory_workers_follow_the_file(tmp_path, monkeypatch, caplog, fault):
     monkeypatch.setattr(shared_memory, "FOLDER", str(tmp_path / "shm"))
     if fault != "no folder":
         (tmp_path / "shm").mkdir()
         path = log_of(made(tmp_path))
         gc.collect()
-        path.write_bytes(b"too short")
-        path.chmod(0o666 if fault == "open to others" else 0o600)
+        path.touch()
+        path.chmod(0o666)
     one, other = made(tmp_path, "a"), made(tmp_path)
     assert "for lack of shared memory" in caplog.text
     add(one, "b")
