@@ -10,9 +10,6 @@ from datetime import timedelta
 from typing import Any
 
 from benchmarks.node.rival_servers import (
-    ALPN,
-    iroh_endpoint,
-    serve_iroh,
     serve_nats,
     serve_slim,
     serve_streams,
@@ -24,7 +21,7 @@ from peercore.bench.harness import installed
 from peercore.bench.node import BYTES, Requester, Sender
 from peercore.bench.node_server import ASK, COUNT, NOTE, SINGLE
 
-STREAMS, ZENOH, NATS, IROH, SLIM = "asyncio streams", "zenoh", "nats-py", "iroh", "SLIM"
+STREAMS, ZENOH, NATS, SLIM = "asyncio streams", "zenoh", "nats-py", "SLIM"
 _TIMEOUT = timedelta(seconds=60)
 
 
@@ -111,30 +108,6 @@ class NatsSender(Sender):
         await self._client.close()
 
 
-class IrohRequester(Requester):
-    """iroh: a stream of a QUIC connection; for requests only, since nothing tells messages apart."""
-
-    def __init__(self) -> None:
-        self.server = serve_iroh
-
-    async def open(self, where: dict[str, Any]) -> None:
-        iroh: Any = importlib.import_module("iroh")
-        self._endpoint = await iroh_endpoint()
-        address = iroh.EndpointTicket.from_string(where["ticket"]).endpoint_addr()
-        self._connection = await self._endpoint.connect(address, ALPN)
-        stream = await self._connection.open_bi()
-        self._given, self._taken = stream.send(), stream.recv()
-
-    async def request(self, payload: bytes) -> bytes:
-        await self._given.write_all(payload)
-        reply: bytes = await self._taken.read_exact(BYTES)
-        return reply
-
-    async def close(self) -> None:
-        self._connection.close(0, b"")
-        await self._endpoint.close()
-
-
 class SlimRequester(Requester):
     """SLIM at its quickest: calls that wait on this thread, and a session without acknowledgements.
 
@@ -174,7 +147,6 @@ SENDERS: dict[str, Callable[[], Sender]] = {ZENOH: ZenohSender, NATS: NatsSender
 RIVALS: dict[str, Callable[[], Requester]] = {
     STREAMS: StreamRequester,
     **SENDERS,
-    IROH: IrohRequester,
     SLIM: SlimRequester,
 }
 
@@ -184,7 +156,6 @@ def missing_rivals() -> dict[str, str]:
     packages = {
         ZENOH: ("zenoh", "eclipse-zenoh"),
         NATS: ("nats", "nats-py"),
-        IROH: ("iroh", "iroh"),
         SLIM: ("slim_bindings", "slim-bindings"),
     }
     missing = {} if shutil.which("nats-server") else {NATS: "apt-get install nats-server"}

@@ -19,8 +19,6 @@ from peercore.bench.serving import stdin_closed
 
 QUERY, TOTAL = "query/echo", "query/total"
 """What zenoh's `get` asks for."""
-ALPN = b"peercore-bench"
-"""What connections of iroh's are for."""
 _SLIM_SECRET = "known to both ends of the benchmark"
 
 
@@ -45,18 +43,6 @@ def zenoh_session(connect_to: int | None = None, host: str = LOOPBACK) -> tuple[
         config.insert_json5("listen/endpoints", "[]")
         config.insert_json5("connect/endpoints", json.dumps([f"tcp/{host}:{port}"]))
     return zenoh.open(config), port
-
-
-async def iroh_endpoint() -> Any:
-    """Return an endpoint of iroh's on loopback, which asks no relay and no directory for the way."""
-    iroh: Any = importlib.import_module("iroh")
-    options = iroh.EndpointOptions(
-        preset=iroh.preset_minimal(),
-        bind_addr="127.0.0.1:0",
-        alpns=[ALPN],
-        relay_mode=iroh.RelayMode.disabled(),
-    )
-    return await iroh.Endpoint.bind(options)
 
 
 def slim_agent(name: str) -> tuple[Any, Any]:
@@ -167,26 +153,6 @@ async def serve_nats(host: str) -> None:
         announce(url=url)
         await stdin_closed()
         await client.close()
-
-
-async def serve_iroh(host: str) -> None:
-    """An endpoint of iroh's, which echoes the bytes of one stream."""
-    package: Any = importlib.import_module("iroh")
-    endpoint = await iroh_endpoint()
-
-    async def echo() -> None:
-        connection = await (await (await endpoint.accept_next()).accept()).connect()
-        stream = await connection.accept_bi()
-        taken, given = stream.recv(), stream.send()
-        with suppress(package.IrohError):  # the connection's end
-            while True:
-                await given.write_all(await taken.read_exact(BYTES))
-
-    echoing = asyncio.create_task(echo())
-    announce(ticket=str(package.EndpointTicket.from_addr(endpoint.addr())))
-    await stdin_closed()
-    echoing.cancel()
-    await endpoint.close()
 
 
 async def serve_slim(host: str) -> None:

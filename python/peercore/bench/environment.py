@@ -35,7 +35,6 @@ PACKAGES = (
     "websockets",
     "eclipse-zenoh",
     "nats-py",
-    "iroh",
     "slim-bindings",
 )
 
