@@ -117,7 +117,7 @@ endef
 
 .PHONY: help demo test test-cpp test-python test-slow test-all released soak bench sanitize sanitize-address \
         sanitize-thread sanitize-python coverage fuzz lint format deps-build deps deps-bench deps-check package \
-        cpp-tests test-outside dist clean FORCE
+        cpp-tests test-outside bench-guard dist clean FORCE
 
 help:  ## this list
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## */\1\t/' | expand -t 14
@@ -268,6 +268,10 @@ bench: deps-bench released $(STAMPS)/package $(STAMPS)/bench-venv  ## the benchm
 	$(call step,Benchmark)
 	build/bench/venv/bin/python -m peercore bench --json build/bench/report.json --markdown build/bench/report.md \
 	  --plot build/bench/report.png $(BENCH_ARGS)
+
+bench-guard: deps released $(STAMPS)/package  ## the main rows beside the last release; fails below 0.8 of its speed
+	$(call step,Speed beside release $(lastword $(RELEASES)))
+	$(VENV_PYTHON) -m benchmarks.guard build/released/$(lastword $(RELEASES))
 
 # --- checking ---------------------------------------------------------------------------------------------------------
 

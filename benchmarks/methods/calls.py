@@ -48,7 +48,7 @@ class Subject(NamedTuple):
     calls: Sequence[Call]
 
 
-def _stored(code: str, count: int = DISK, **options: Any) -> Call:
+def _waiting(code: str, count: int = DISK, **options: Any) -> Call:
     return Call(code, count, waits=True, **options)
 
 
@@ -96,21 +96,21 @@ _SERVICE_REGISTRY = (
     Call("it.list_alive()", SCAN),
     Call("it.cleanup_stale()", SCAN),
     Call("it.get_stats()", SCAN),
-    _stored(_REGISTER, fresh=True),
-    _stored(f"await it.register_async({_AGENT})", fresh=True),
-    _stored("it.unregister(key)", fresh=True),
-    _stored("it.update_solana_address(key, 'address')", fresh=True),
+    _waiting(_REGISTER, fresh=True),
+    _waiting(f"await it.register_async({_AGENT})", fresh=True),
+    _waiting("it.unregister(key)", fresh=True),
+    _waiting("it.update_solana_address(key, 'address')", fresh=True),
     # v1.2's asynchronous forms of these two never return.
-    _stored("await it.unregister_async(key)", fresh=True, theirs="it.unregister(key)"),
-    _stored(
+    _waiting("await it.unregister_async(key)", fresh=True, theirs="it.unregister(key)"),
+    _waiting(
         "await it.update_solana_address_async(key, 'address')",
         fresh=True,
         theirs="it.update_solana_address(key, 'address')",
     ),
-    _stored(f"{_REGISTER}; it.flush()", fresh=True, theirs=_REGISTER),
-    _stored("await it.force_save()"),
-    _stored("it.force_save_sync()"),
-    _stored("await it.reload()"),
+    _waiting(f"{_REGISTER}; it.flush()", fresh=True, theirs=_REGISTER),
+    _waiting("await it.force_save()"),
+    _waiting("it.force_save_sync()"),
+    _waiting("await it.reload()"),
 )
 
 _WIRE = "[each.to_dict() for each in it.get_all_entries()]"
@@ -194,6 +194,7 @@ _POOL_METRICS = (
 _HTTP_POOL = (
     Call("it.register_peer(key + '+', url)", fresh=True),
     Call(_GET, 100, waits=True),
+    _waiting("await asyncio.gather(*(it.get(keys[0], '/small') for _ in range(50)))", label="get, 50 at once"),
     Call("await it.post(keys[0], '/sink', json=PAYLOAD)", 100, waits=True),
     Call("await it.request(keys[0], 'GET', '/small')", 100, waits=True),
     Call("await it.submit(keys[0], 'GET', '/small')", 100, waits=True, theirs=_GET),
@@ -222,32 +223,38 @@ _BREAKER = tuple(
 
 _FAILED = "await asyncio.gather(*(it.mark_failed(each, 'refused') for each in keys[:5] * 5))"
 _OFFLINE_QUEUE = (
-    _stored("await it.enqueue('here', 'peer-1', 'note', PAYLOAD)"),
-    _stored("await it.mark_peer_online('peer-1')"),
-    _stored("await it.mark_peer_offline('peer-1')"),
-    _stored("await it.mark_delivered(key)", fresh=True),
-    _stored("await it.mark_failed(key, 'refused')", fresh=True),
-    _stored("await it.get_messages_for_retry()"),
-    _stored("await it.cleanup_expired()"),
-    _stored("await it.get_stats()"),
+    _waiting("await it.enqueue('here', 'peer-1', 'note', PAYLOAD)"),
+    _waiting(
+        "await asyncio.gather(*(it.enqueue('here', 'peer-1', 'note', PAYLOAD) for _ in keys[:100]))",
+        1,
+        fresh=True,
+        label="enqueue, 100 at once",
+    ),
+    _waiting("await it.mark_peer_online('peer-1')"),
+    _waiting("await it.mark_peer_offline('peer-1')"),
+    _waiting("await it.mark_delivered(key)", fresh=True),
+    _waiting("await it.mark_failed(key, 'refused')", fresh=True),
+    _waiting("await it.get_messages_for_retry()"),
+    _waiting("await it.cleanup_expired()"),
+    _waiting("await it.get_stats()"),
     Call("await it.initialize()"),
-    _stored("it = type(it)(it.db_path); await it.initialize(); await it.close()"),
-    _stored("it = type(it)(it.db_path); await it.start(); await it.stop()", theirs=None),
-    _stored("await it.find(key)", theirs=None),
-    _stored("await it.attempts(key)", theirs=None),
-    _stored("await it.records()", theirs=None),
-    _stored("[each async for each in it.iter_pending('peer-1')]", theirs=None),
-    _stored("await it.dead_letters()", fresh=True, theirs=None, setup=_FAILED),
-    _stored("await it.replay(message_ids=[key])", fresh=True, theirs=None, setup=_FAILED),
-    _stored("await it.purge(recipient_id='peer-1')", 1, fresh=True, theirs=None),
-    _stored(
+    _waiting("it = type(it)(it.db_path); await it.initialize(); await it.close()"),
+    _waiting("it = type(it)(it.db_path); await it.start(); await it.stop()", theirs=None),
+    _waiting("await it.find(key)", theirs=None),
+    _waiting("await it.attempts(key)", theirs=None),
+    _waiting("await it.records()", theirs=None),
+    _waiting("[each async for each in it.iter_pending('peer-1')]", theirs=None),
+    _waiting("await it.dead_letters()", fresh=True, theirs=None, setup=_FAILED),
+    _waiting("await it.replay(message_ids=[key])", fresh=True, theirs=None, setup=_FAILED),
+    _waiting("await it.purge(recipient_id='peer-1')", 1, fresh=True, theirs=None),
+    _waiting(
         "await it.import_records(records)",
         1,
         fresh=True,
         theirs=None,
         setup="records = [each | {'message_id': each['message_id'] + '+'} for each in await it.records()]",
     ),
-    _stored("await it.compact()", 1, theirs=None),
+    _waiting("await it.compact()", 1, theirs=None),
 )
 _MESSAGE_QUEUE = (
     Call("await it.enqueue('peer-1', 'note', PAYLOAD)", fresh=True),
@@ -263,7 +270,7 @@ _MESSAGE_QUEUE = (
         fresh=True,
         label="the processor, from its start until all are sent",
     ),
-    _stored(
+    _waiting(
         "await it.hand_over(); await it.persistent.close()",
         1,
         fresh=True,
@@ -285,3 +292,9 @@ SUBJECTS = (
     Subject("persistent_offline_queue", "PersistentOfflineQueue", subjects.offline_queue, _OFFLINE_QUEUE),
     Subject("message_queue", "MessageQueue", subjects.message_queue, _MESSAGE_QUEUE),
 )
+CALLS = {
+    f"{subject.name}: {call.label or ', then '.join(call.methods)}": (subject, call)
+    for subject in SUBJECTS
+    for call in subject.calls
+}
+"""By the names of their rows."""

@@ -20,7 +20,7 @@ from typing import Any
 
 from aiohttp import web
 
-from benchmarks.methods.calls import SAME, SUBJECTS, Call, Subject
+from benchmarks.methods.calls import CALLS, SAME, SUBJECTS, Call, Subject
 from benchmarks.methods.subjects import PAYLOAD, Setting, SocketStub, deliver
 from peercore.bench import nginx
 from peercore.bench.harness import PEERCORE, Bench, Parts
@@ -92,7 +92,7 @@ class MethodsBench(Bench):
             server.close()
 
 
-class _Caller:
+class Caller:
     """One side of a row. result: what its last call gave."""
 
     def __init__(self, bench: MethodsBench, subject: Subject, call: Call, module: ModuleType, code: str) -> None:
@@ -144,20 +144,16 @@ def _alike(ours: Any, theirs: Any) -> bool:
     return type(ours).__name__ == type(theirs).__name__
 
 
-def name_of(subject: Subject, call: Call) -> str:
-    """Return the name of a row."""
-    return f"{subject.name}: {call.label or ', then '.join(call.methods)}"
-
-
-def call_rows(bench: MethodsBench, subject: Subject, call: Call) -> list[Row]:
+def call_rows(bench: MethodsBench, name: str) -> list[Row]:
     """Measure one call on both sides, or on ours alone. Raises ResultsDiffer."""
-    name, opponent, modules = name_of(subject, call), bench.services.name, bench.sides[subject.module]
+    subject, call = CALLS[name]
+    opponent, modules = bench.services.name, bench.sides[subject.module]
     if subject.name == "PooledConnectionManager" and not bench.url:
         return [Row(name, "ns", opponent, absent="not installed", note="apt-get install nginx-light")]
-    callers = {PEERCORE: _Caller(bench, subject, call, modules[PEERCORE], call.code)}
+    callers = {PEERCORE: Caller(bench, subject, call, modules[PEERCORE], call.code)}
     if call.theirs is not None:
         code = call.code if call.theirs == SAME else call.theirs
-        callers[opponent] = _Caller(bench, subject, call, modules["theirs"], code)
+        callers[opponent] = Caller(bench, subject, call, modules["theirs"], code)
     try:
         samples = interleave([caller.side(side) for side, caller in callers.items()], bench.rounds)
     finally:
@@ -172,8 +168,4 @@ def call_rows(bench: MethodsBench, subject: Subject, call: Call) -> list[Row]:
 
 
 BENCH = MethodsBench
-PARTS: Parts = {
-    name_of(subject, call): partial(call_rows, subject=subject, call=call)
-    for subject in SUBJECTS
-    for call in subject.calls
-}
+PARTS: Parts = {name: partial(call_rows, name=name) for name in CALLS}

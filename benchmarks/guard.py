@@ -1,0 +1,123 @@
+"""``python -m benchmarks.guard RELEASE`` compares the main rows with a release, and fails if one has fallen below 0.8.
+
+RELEASE is a folder with the package, such as build/released/0.6.0. Each side is a process that runs the same code on
+its own peercore: ``python -m benchmarks.guard`` responds to each name of a row with the nanoseconds of one sample.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import subprocess
+import sys
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, closing, contextmanager
+from functools import partial
+from pathlib import Path
+
+import peercore
+from benchmarks.methods.calls import CALLS
+from benchmarks.methods.parts import Caller, MethodsBench
+from peercore.bench import baseline
+from peercore.bench.child_environment import without_leak_check
+from peercore.bench.harness import PEERCORE
+from peercore.bench.node import NodeSender, connected, request_side, time_one_way
+from peercore.bench.queue_disk import on_disk
+from peercore.bench.report import Row, compared
+from peercore.bench.report_page import rows_table
+from peercore.bench.rounds import Side, interleave, nothing_logged
+from peercore.bench.scale import FULL, QUICK, Scale
+
+FLOOR = 0.8
+_ROOT = Path(__file__).parents[1]
+_METHODS = (
+    "TokenBucketRateLimiter: check_rate_limit",
+    "PersistentOfflineQueue: enqueue",
+    "PersistentOfflineQueue: enqueue, 100 at once",
+    "DistributedRegistry: find_by_capability",
+    "DistributedRegistry: on_gossip",
+    "ServiceRegistry: load",
+    "ServiceRegistry: heartbeat",
+    "ServiceRegistry: find_by_capability, 1 in 50 match",
+    "PooledConnectionManager: get",
+    "PooledConnectionManager: get, 50 at once",
+    "MessageRouter: route_message, DIRECT",
+    "MessageRouter: route_message, MULTICAST",
+    "MultiHopRouter: send_message",
+)
+_REQUEST, _POST = "Node: request over TCP on loopback", "Node: post over TCP on loopback"
+ROWS = (*_METHODS, _REQUEST, _POST)
+
+
+def _serve(scale: Scale) -> None:
+    """Be one side."""
+    with ExitStack() as stack:
+        loop = stack.enter_context(closing(asyncio.new_event_loop()))
+        bench = MethodsBench(baseline.find(), scale, loop, stack.enter_context(on_disk(memory_allowed=scale.quick)))
+        node = NodeSender(shared_memory=False)
+        for context in (nothing_logged(), connected(loop, {PEERCORE: node}), bench.running()):
+            stack.enter_context(context)
+        sides = {
+            _REQUEST: Side(_REQUEST, lambda: 1000 * request_side(loop, PEERCORE, node, scale.pick(500, 10)).sample()),
+            _POST: Side(_POST, lambda: loop.run_until_complete(time_one_way(node, scale.pick(20_000, 100), burst=100))),
+        }
+        for name in _METHODS:
+            subject, call = CALLS[name]
+            caller = Caller(bench, subject, call, bench.sides[subject.module][PEERCORE], call.code)
+            stack.callback(lambda each: loop.run_until_complete(each.close()), caller)
+            sides[name] = caller.side(name)
+        print(json.dumps(peercore.__file__), flush=True)
+        for line in sys.stdin:
+            print(*interleave([sides[line.strip()]], rounds=1)[line.strip()], flush=True)
+
+
+@contextmanager
+def _side(package: Path, scale: Scale) -> Iterator[Callable[[str], float]]:
+    """Run a side on the peercore in the folder `package`, and yield what takes a sample of a row."""
+    command = [sys.executable, "-m", "benchmarks.guard", *scale.pick([], ["--quick"])]
+    variables = without_leak_check() | {"PYTHONPATH": os.pathsep.join([str(package), str(_ROOT)])}
+    pipe = subprocess.PIPE
+    with subprocess.Popen(command, cwd=_ROOT, env=variables, stdin=pipe, stdout=pipe, text=True) as process:
+
+        def read() -> str:
+            assert process.stdout is not None
+            if not (line := process.stdout.readline()):
+                raise ValueError(f"the process that measures {package} has ended with code {process.wait()}")
+            return line
+
+        def sample(row: str) -> float:
+            print(row, file=process.stdin, flush=True)
+            return float(read())
+
+        if not (imported := Path(json.loads(read()))).is_relative_to(package):
+            raise ValueError(f"expected peercore from {package}, but {imported} was imported")
+        yield sample
+
+
+def measure(release: Path, scale: Scale) -> list[Row]:
+    """Return the rows; a ratio is how many times as long the release took. Raises ValueError if it does not run."""
+    packages = {PEERCORE: Path(peercore.__file__).parents[1], release.name: release.resolve()}
+    with ExitStack() as stack:
+        samplers = {name: stack.enter_context(_side(package, scale)) for name, package in packages.items()}
+        sides = {row: [Side(name, partial(sample, row)) for name, sample in samplers.items()] for row in ROWS}
+        return [compared(row, release.name, interleave(sides[row], scale.wall_rounds)) for row in ROWS]
+
+
+def verdict(rows: Sequence[Row]) -> str | None:
+    """Return the complaint about the rows below the floor, or None."""
+    slow = [f"{row.name} ({row.ratio.median:.2f})" for row in rows if row.ratio and row.ratio.median < FLOOR]
+    return f"below {FLOOR} of the release's speed: {'; '.join(slow)}" if slow else None
+
+
+if __name__ == "__main__":
+    folders, amount = [word for word in sys.argv[1:] if word != "--quick"], QUICK if "--quick" in sys.argv else FULL
+    if not folders:
+        _serve(amount)
+        sys.exit()
+    try:
+        measured = measure(Path(folders[0]), amount)
+    except ValueError as error:
+        sys.exit(f"benchmarks.guard: {error}")
+    print(rows_table(measured))
+    sys.exit(verdict(measured))
