@@ -370,7 +370,12 @@ PyObject* NodeHost::request(node::Peer& peer, std::string_view type, PyObject* p
     return sent.error().code == Errc::link_queue_full ? nullptr : raise(sent.error());
   }
   number = sent.value();
-  set_future_source(future.get(), pybind11::cast(PendingRequest{self_, number}).ptr());
+  if (!pending_ || Py_REFCNT(pending_.get()) > 1) {
+    pending_ = Ref::steal(pybind11::cast(PendingRequest{self_}).release().ptr());
+    pending_number_ = &pybind11::handle(pending_.get()).cast<PendingRequest&>().number;
+  }
+  *pending_number_ = number;
+  set_future_source(future.get(), pending_.get());
   if (spin > Seconds{0} && node_->requests() == 1) {
     node_->flush(!has_undelivered());
     driver_->spin([&] { return !is_future_done(future.get()); }, spin);

@@ -219,7 +219,9 @@ class NodeHost final : private node::Node::Observer, private LoopClient {
   std::string lookup_key_;                                               ///< so that `find` need not allocate
   std::string encode_buffer_;                                            ///< for `EncodedPayload`
   std::shared_ptr<NodeHost*> self_ = std::make_shared<NodeHost*>(this);  ///< for `PendingRequest`
-  std::size_t unwritten_ = 0;  ///< bytes that `write_ahead` has counted since the last write
+  Ref pending_;  ///< the latest `PendingRequest`, which the next request reuses if its future is done
+  std::uint64_t* pending_number_ = nullptr;  ///< inside it
+  std::size_t unwritten_ = 0;                ///< bytes that `write_ahead` has counted since the last write
   std::uint64_t unreadable_ = 0;
 };
 
