@@ -165,7 +165,9 @@ PyObject* Exchange::drained() {
 }
 
 PyObject* Exchange::wait_in(Ref& place, bool at_once) {
-  Ref made = Ref::steal(driver_->new_future(call != nullptr && peer_->step_directly));
+  // The next iteration of the loop lets the Tasks of several responses send together. A lone one gains nothing by it.
+  const bool direct = call != nullptr && (peer_->step_directly || driver_->under_way() == 1);
+  Ref made = Ref::steal(driver_->new_future(direct));
   if (!made) {
     return nullptr;
   }
