@@ -41,9 +41,16 @@ class BreakerState {
 
   pool::CircuitBreaker* operator->() const noexcept { return &object_->breaker; }
 
-  void reset(bool v1_2, const py::object& clock) const {
+  /// Returns the three settings as they are stored.
+  [[nodiscard]] py::tuple reset(py::handle failure_threshold, py::handle recovery_timeout,
+                                py::handle half_open_max_calls, bool v1_2, const py::object& clock) const {
     object_->breaker = pool::CircuitBreaker({.v1_2 = v1_2});
     Py_XSETREF(object_->clock, clock.is_none() ? nullptr : Py_NewRef(clock.ptr()));
+    auto& config = object_->breaker.config();
+    config.failure_threshold = to_threshold(failure_threshold);
+    config.recovery_timeout = Seconds{to_double(recovery_timeout)};
+    config.half_open_max_calls = to_threshold(half_open_max_calls);
+    return py::make_tuple(config.failure_threshold, config.recovery_timeout.count(), config.half_open_max_calls);
   }
 
   [[nodiscard]] Seconds now() const {
@@ -120,7 +127,6 @@ void register_breaker_state(py::module_& module) {
   using Self = const BreakerState&;
   py::class_<BreakerState>(module, "BreakerState", "The values behind a CircuitBreaker's attributes.")
       .def(py::init<py::object>(), py::arg("breaker"))
-      .def("reset", &BreakerState::reset, py::arg("v1_2"), py::arg("clock"))
       .def_property_readonly("v1_2", [](Self self) { return self->config().v1_2; })
       .def_property_readonly("trips", [](Self self) { return self->trips(); })
       .def_property(
@@ -160,6 +166,14 @@ void register_breaker_state(py::module_& module) {
       .def("note", &Admission::note, py::arg("outcome"), "Record one attempt of a request that continues.")
       .def_property_readonly("still_admitted", &Admission::still_admitted,
                              "Whether the request may be retried: not once the breaker has opened.");
+  module.def(
+      "reset_breaker",
+      [](py::object breaker, py::handle failure_threshold, py::handle recovery_timeout, py::handle half_open_max_calls,
+         bool v1_2, const py::object& clock) {
+        return BreakerState(std::move(breaker))
+            .reset(failure_threshold, recovery_timeout, half_open_max_calls, v1_2, clock);
+      },
+      "Close a breaker and give it three settings, `v1_2` and a clock. Return the settings as they are stored.");
   module.def("admit", &admit, py::arg("breaker"),
              "Return a breaker's permit, None when it refuses, NotImplemented when its methods are overridden.");
 }

@@ -110,6 +110,10 @@ constexpr NativeOperation kSuccess = operation<record_success>("circuit_breaker.
 constexpr NativeOperation kFailure = operation<record_failure>("circuit_breaker.record_failure");
 constexpr NativeOperation kCompletion = operation<record_completion>("circuit_breaker.record_completion");
 
+PyObject* get_state_index(PyObject* object, void* /*unused*/) {
+  return PyLong_FromLong(static_cast<long>(as_breaker(object)->breaker.state()));
+}
+
 // Called once, on the Python subclass.
 PyObject* bind(PyObject* type, PyObject* /*unused*/) {
   const Ref names =
@@ -138,6 +142,7 @@ PyMemberDef members[] = {
     {nullptr, 0, 0, 0, nullptr}};
 
 PyGetSetDef getters[] = {{"__dict__", PyObject_GenericGetDict, PyObject_GenericSetDict, nullptr, nullptr},
+                         {"_state_index", get_state_index, nullptr, "0: closed, 1: open, 2: half open.", nullptr},
                          {nullptr, nullptr, nullptr, nullptr, nullptr}};
 
 PyType_Slot slots[] = {{Py_tp_new, slot(Guarded<breaker_new>::call)},

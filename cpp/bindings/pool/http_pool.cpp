@@ -23,7 +23,7 @@ namespace {
 
 PyTypeObject* type_ = nullptr;
 PyObject *continue_ = nullptr, *record_success_ = nullptr, *connect_timeout_ = nullptr, *total_timeout_ = nullptr;
-PyObject *get_ = nullptr, *post_ = nullptr;
+PyObject *get_ = nullptr, *post_ = nullptr, *find_native_ = nullptr;
 PyObject *total_ = nullptr, *connect_ = nullptr, *sock_connect_ = nullptr, *sock_read_ = nullptr;
 
 // Watches PooledConnectionManager.request, which `get` and `post` call through self.
@@ -146,6 +146,9 @@ bool timeouts_of(PyObject* given, PyObject* config, double& connect_s, double& t
 
 Step begin(PyObject* pool, const Call& call, PyObject** result) {
   Ref entry = Ref::share(PyDict_GetItemWithError(as_pool(pool)->natives, call.peer_id));
+  if (!entry && PyErr_Occurred() == nullptr) [[unlikely]] {  // perhaps the peer's first request
+    entry = Ref::steal(PyObject_CallMethodOneArg(pool, find_native_, call.peer_id));
+  }
   if (!entry || !PyTuple_CheckExact(entry.get()) ||
       PyTuple_GET_SIZE(entry.get()) != static_cast<Py_ssize_t>(Field::count)) {
     return PyErr_Occurred() != nullptr ? Step::raised : Step::delegate;
@@ -390,6 +393,7 @@ bool register_http_pool(PyObject* module) {
   connect_ = PyUnicode_InternFromString("connect");
   sock_connect_ = PyUnicode_InternFromString("sock_connect");
   sock_read_ = PyUnicode_InternFromString("sock_read");
+  find_native_ = PyUnicode_InternFromString("_find_native");
   get_ = PyUnicode_InternFromString("GET");
   post_ = PyUnicode_InternFromString("POST");
   add_operation(kRequest);

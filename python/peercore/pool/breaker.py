@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import copyreg
 import operator
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Any
 
 from peercore import _core
@@ -14,6 +14,7 @@ from peercore.compat import V1_2, check_compat
 from peercore.pool.config import CircuitState
 
 _STATES = (CircuitState.CLOSED, CircuitState.OPEN, CircuitState.HALF_OPEN)
+_STATE_NAMES = tuple(state.value for state in _STATES)
 _MAX_IN_FLIGHT = 65536
 
 
@@ -32,9 +33,9 @@ class _Attribute:
         given = _given(breaker).get(self._name, ())
         if given is None:
             raise AttributeError(f"{self._name} was deleted from this circuit breaker")
-        stored = getattr(_core.BreakerState(breaker), self._name)
         if self._name == "state":
-            return _STATES[stored]
+            return _STATES[breaker._state_index]
+        stored = getattr(_core.BreakerState(breaker), self._name)
         return given[0] if given and given[1] == stored else stored
 
     def __set__(self, breaker: CircuitBreaker, value: Any) -> None:
@@ -116,11 +117,13 @@ class CircuitBreaker(_core.CircuitBreaker):
     ) -> None:
         if clock is not None and not callable(clock):
             raise TypeError(f"clock must be callable, got {clock!r}")
-        _core.BreakerState(self).reset(check_compat(compat), clock)
-        self._given: dict[str, tuple[Any, Any] | None] = {}
-        self.failure_threshold = failure_threshold
-        self.recovery_timeout = recovery_timeout
-        self.half_open_max_calls = half_open_max_calls
+        v1_2 = check_compat(compat)
+        stored = _core.reset_breaker(self, failure_threshold, recovery_timeout, half_open_max_calls, v1_2, clock)
+        self._given: dict[str, tuple[Any, Any] | None] = {
+            "failure_threshold": (failure_threshold, stored[0]),
+            "recovery_timeout": (recovery_timeout, stored[1]),
+            "half_open_max_calls": (half_open_max_calls, stored[2]),
+        }
         self._loop_lock: asyncio.Lock | None = None
 
     @native("circuit_breaker.can_execute")
@@ -193,6 +196,14 @@ class CircuitBreaker(_core.CircuitBreaker):
             f" successes={self.success_count}/{self.half_open_max_calls} in_flight={self._in_flight}"
             f" recovery_timeout={self.recovery_timeout}>"
         )
+
+
+def states_of(breakers: Mapping[str, Any]) -> dict[str, str]:
+    """Return the state of each breaker as text. Callers may have put in breakers of their own."""
+    return {
+        peer_id: _STATE_NAMES[breaker._state_index] if type(breaker) is CircuitBreaker else breaker.state.value
+        for peer_id, breaker in dict(breakers).items()  # another thread may register a peer
+    }
 
 
 _ATTRIBUTES = tuple(name for name, value in vars(CircuitBreaker).items() if isinstance(value, _Attribute))

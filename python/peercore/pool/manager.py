@@ -15,7 +15,7 @@ from peercore.base.monitored import monitored
 from peercore.base.native import native
 from peercore.base.task_group import TaskGroup
 from peercore.pool.attempts import perform
-from peercore.pool.breaker import CircuitBreaker
+from peercore.pool.breaker import CircuitBreaker, states_of
 from peercore.pool.call import Call, read_call
 from peercore.pool.config import ConnectionMetrics, PeerConnectionPool
 from peercore.pool.connection import PeerConnection
@@ -75,7 +75,8 @@ class PooledConnectionManager(_core.HttpPool):
     max_answer_bytes
         Limit on a response that is read as a whole, both as sent and decoded.
     step_directly
-        Resume the awaiting Task as soon as its response is read, one loop iteration earlier than asyncio would.
+        Resume the awaiting Task as soon as its response is read, one loop iteration earlier than asyncio would. Without
+        it, that happens only for a request that was alone in flight.
     receive_spin
         Seconds (at most 0.01; try 0.00006) to busy-poll for the response to the only request in flight.
     compat
@@ -114,7 +115,7 @@ class PooledConnectionManager(_core.HttpPool):
             receive_spin=receive_spin,
             compat=compat,
         ).resolved()
-        self._peers: dict[str, Peer] = {}
+        self._peers: dict[str, Peer] = {}  # those of `_pools` that were used
         self._sessions = SessionsView(self._peers)
         self._pools: dict[str, PeerConnectionPool] = {}
         self._circuit_breakers: dict[str, CircuitBreaker] = {}
@@ -143,11 +144,13 @@ class PooledConnectionManager(_core.HttpPool):
 
         `compat="v1.2"` keeps the statistics. The manager can be used again afterwards.
         """
-        metrics = dict(self._metrics) if self._options.v1_2 else {}
+        self._pools.clear()
+        self._circuit_breakers.clear()
+        if not self._options.v1_2:
+            self._metrics.clear()
         sessions = [each for peer in self._peers.values() for each in peer.sessions.take_own()]
         for peer_id in list(self._peers):
-            self.unregister_peer(peer_id)
-        self._metrics.update(metrics)
+            self._close_peer(peer_id)
         for session in sessions:
             await session.aclose()
         loop_io.sweep()
@@ -177,38 +180,55 @@ class PooledConnectionManager(_core.HttpPool):
         PeerConnectionPool
             The configuration. Its timeouts and `max_retries` may be changed in place.
         """
-        tls = client_tls({name: kwargs.pop(name) for name in _TLS if name in kwargs})
-        if not self._options.ignore_unknown_options:
-            unknown = [name for name in kwargs if name not in _CONFIG]
-            if unknown:
-                raise TypeError(f"register_peer() got an unexpected keyword argument {unknown[0]!r}")
+        tls: dict[str, Any] = {}
         given = {
             "max_connections": self.default_max_connections,
             "max_keepalive": self.default_max_keepalive,
             "keepalive_timeout": self.default_keepalive_timeout,
-            **{name: value for name, value in kwargs.items() if name in self._config_fields},
         }
+        if kwargs:
+            tls = client_tls({name: kwargs.pop(name) for name in _TLS if name in kwargs})
+            unknown = [name for name in kwargs if name not in _CONFIG]
+            if unknown and not self._options.ignore_unknown_options:
+                raise TypeError(f"register_peer() got an unexpected keyword argument {unknown[0]!r}")
+            given |= {name: value for name, value in kwargs.items() if name in self._config_fields}
         config = PeerConnectionPool(peer_id, base_url.rstrip("/"), **given)
-        known = self._peers.get(peer_id)
+        known = self._find_peer(peer_id) if peer_id in self._pools else None
         if known is not None and not self._options.v1_2:
-            peer = known
-            peer.reconfigure(config, tls)
-        else:
-            if known is not None:
-                known.close()
-            breaker = CircuitBreaker(
-                config.failure_threshold,
-                config.recovery_timeout,
-                config.half_open_max_calls,
-                compat=self._options.compat,
-            )
-            peer = Peer(config, breaker, ConnectionMetrics(), self._options, tls)
-        self._peers[peer_id] = peer
-        self._pools[peer_id] = config
-        self._circuit_breakers[peer_id] = peer.breaker
-        self._metrics[peer_id] = peer.metrics
-        self._publish(peer)
+            known.reconfigure(config, tls)
+            self._pools[peer_id] = config
+            self._publish(known)
+            return config
+        breaker = CircuitBreaker(
+            config.failure_threshold, config.recovery_timeout, config.half_open_max_calls, compat=self._options.compat
+        )
+        metrics = ConnectionMetrics()
+        if tls or known is not None:  # the files of `tls` may be gone by the first request
+            self._peers[peer_id] = peer = Peer(config, breaker, metrics, self._options, tls)
+            self._publish(peer)
+        self._circuit_breakers[peer_id], self._metrics[peer_id], self._pools[peer_id] = breaker, metrics, config
+        if known is not None:
+            known.close()
         return config
+
+    def _find_peer(self, peer_id: str) -> Peer | None:
+        """Return a registered peer. It is made at its first use: that takes five times as long as registering."""
+        while (peer := self._peers.get(peer_id)) is None:
+            try:
+                config, breaker, metrics = self._pools[peer_id], self._circuit_breakers[peer_id], self._metrics[peer_id]
+            except KeyError:
+                return None
+            made = Peer(config, breaker, metrics, self._options, {})
+            if self._peers.setdefault(peer_id, made) is made:
+                self._publish(made)
+                if self._pools.get(peer_id) is not made.config:  # another thread has unregistered it meanwhile
+                    self._close_peer(peer_id)
+        return peer
+
+    def _find_native(self, peer_id: str) -> tuple[Any, ...] | None:
+        """For the native methods, when `_natives` lacks a peer."""
+        self._find_peer(peer_id)
+        return self._natives.get(peer_id)
 
     @property
     def _config_fields(self) -> tuple[str, ...]:
@@ -227,12 +247,15 @@ class PooledConnectionManager(_core.HttpPool):
 
         Needs no running loop. An unknown id is ignored.
         """
-        self._natives.pop(peer_id, None)
         self._pools.pop(peer_id, None)
         self._circuit_breakers.pop(peer_id, None)
         self._metrics.pop(peer_id, None)
-        peer = self._peers.pop(peer_id, None)
-        if peer is not None:
+        if peer_id in self._peers:
+            self._close_peer(peer_id)
+
+    def _close_peer(self, peer_id: str) -> None:
+        self._natives.pop(peer_id, None)
+        if (peer := self._peers.pop(peer_id, None)) is not None:
             peer.close()
 
     # -- requests
@@ -359,7 +382,7 @@ class PooledConnectionManager(_core.HttpPool):
         return await perform(peer, self._read(peer, method, path, True, options), admission, exchange)
 
     def _peer(self, peer_id: str) -> Peer:
-        peer = self._peers.get(peer_id)
+        peer = self._find_peer(peer_id)
         if peer is None:
             raise PeerNotRegisteredError(f"Peer {peer_id} not registered")
         return peer
@@ -378,7 +401,7 @@ class PooledConnectionManager(_core.HttpPool):
 
     async def get_circuit_states(self) -> dict[str, str]:
         """Return the state of each peer's breaker as text, by id."""
-        return {peer_id: breaker.state.value for peer_id, breaker in self._circuit_breakers.items()}
+        return states_of(self._circuit_breakers)
 
     def snapshot(self) -> dict[str, Any]:
         """Return all counters of each peer by id: v1.2's, and those of its connections."""
@@ -388,11 +411,12 @@ class PooledConnectionManager(_core.HttpPool):
                 **breaker_figures(peer.breaker),
                 **peer.counters(),
             }
-            for peer_id, peer in list(self._peers.items())
+            for peer_id in list(self._pools)
+            if (peer := self._find_peer(peer_id)) is not None
         }
 
     def __repr__(self) -> str:
-        return f"<{type(self).__name__} peers={len(self._peers)} with_connections={len(self._sessions)}>"
+        return f"<{type(self).__name__} peers={len(self._pools)} with_connections={len(self._sessions)}>"
 
 
 def _close_all(peers: Mapping[str, Peer]) -> None:

@@ -8,6 +8,7 @@ import json
 import time
 from contextlib import closing
 from typing import Any
+from unittest import mock
 
 import pytest
 from pool_managers import OK, PEER, manager_for
@@ -105,3 +106,21 @@ async def test_a_large_body_that_ends_early_is_an_error() -> None:
         async with manager_for(server.url) as manager:
             with pytest.raises(Exception, match="in the middle of a response"):
                 await manager.get(PEER, "/")
+
+
+async def test_a_lone_request_goes_on_in_the_iteration_that_reads_its_response() -> None:
+    loop = asyncio.get_running_loop()
+    with ScriptedServer([forever(request(), send(WHOLE))]) as server:
+        async with manager_for(server.url) as manager:
+            assert await manager.get(PEER, "/") == OK
+            with mock.patch.object(loop, "call_soon", wraps=loop.call_soon) as call_soon:
+                assert [await manager.get(PEER, "/") for _ in range(3)] == [OK] * 3
+            call_soon.assert_not_called()
+
+
+async def test_the_first_submit_to_a_peer_needs_no_task_either() -> None:
+    with ScriptedServer(FLAWLESS) as server:
+        async with manager_for(server.url) as manager:
+            submitted = manager.submit(PEER, "GET", "/")
+            assert not isinstance(submitted, asyncio.Task)
+            assert await submitted == OK
