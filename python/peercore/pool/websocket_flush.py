@@ -63,11 +63,10 @@ def begin(pool: WebSocketConnectionPool, peer_id: str, link: Link, before: async
     link.flushing.add_done_callback(lambda _: waiters.remove(waiter))
 
 
-async def finished(pool: WebSocketConnectionPool, peer_id: str, link: Link) -> None:
+async def finished(pool: WebSocketConnectionPool, peer_id: str, flushing: asyncio.Task[None]) -> None:
     """Wait for the end of the flush, at most the peer's `connection_timeout`: the peer may have stopped reading."""
     config = pool._configs.get(peer_id)
-    if link.flushing is not None:
-        await asyncio.wait([link.flushing], timeout=10.0 if config is None else config.connection_timeout)
+    await asyncio.wait([flushing], timeout=10.0 if config is None else config.connection_timeout)
 
 
 async def ready(pool: WebSocketConnectionPool, peer_id: str, rank: int = LIVE) -> Link | None:

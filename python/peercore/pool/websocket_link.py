@@ -122,9 +122,7 @@ class Link:
 
 def running_loop() -> asyncio.AbstractEventLoop | None:
     """Return the loop that runs in this thread, None without one."""
-    with contextlib.suppress(RuntimeError):
-        return asyncio.get_running_loop()
-    return None
+    return asyncio._get_running_loop()
 
 
 def is_running(task: asyncio.Task[None] | None) -> bool:
@@ -134,9 +132,11 @@ def is_running(task: asyncio.Task[None] | None) -> bool:
 
 def cancel(*tasks: asyncio.Task[Any] | None) -> list[asyncio.Task[Any]]:
     """Cancel tasks wherever they run, but not the one that asks; return those that can be waited for on this loop."""
+    awaited: list[asyncio.Task[Any]] = []
+    if not any(tasks):
+        return awaited
     here = running_loop()
-    current = asyncio.current_task() if here is not None else None
-    awaited = []
+    current = asyncio.current_task(here) if here is not None else None
     for task in tasks:
         if task is None or task is current or task.done():
             continue

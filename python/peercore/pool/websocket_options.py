@@ -65,6 +65,8 @@ def peer_config(
 
     Raises TypeError naming the keywords that are no field of it, unless those are to be ignored.
     """
+    if not given:
+        return WebSocketConnectionConfig(peer_id, endpoint_url, **defaults)
     unknown = sorted(set(given) - _FIELDS)
     if unknown and not ignore_unknown:
         raise TypeError(f"register_peer() got unknown options: {', '.join(unknown)}")

@@ -21,7 +21,7 @@ from peercore.base.task_group import TaskGroup
 from peercore.base.url import scheme_of
 from peercore.base.waiting import wait_for
 from peercore.pool import websocket_flush
-from peercore.pool.breaker import CircuitBreaker
+from peercore.pool.breaker import CircuitBreaker, states_of
 from peercore.pool.config import WebSocketConnectionConfig, WebSocketMetrics, WebSocketState
 from peercore.pool.pool_metrics import breaker_figures
 from peercore.pool.refusals import CircuitBreakerOpenError, PeerNotRegisteredError
@@ -56,6 +56,8 @@ _ORDERLY = {1000, 1001}
 _NO_REFUSAL = {*_ORDERLY, 1005, 1006, 1012}
 # The task that calls a peer's handler, as seen from the handler and from the tasks that it starts.
 _reader: ContextVar[asyncio.Task[None] | None] = ContextVar("reader", default=None)
+# Looking up an enum member is slow.
+_CONNECTED, _DISCONNECTED = WebSocketState.CONNECTED, WebSocketState.DISCONNECTED
 
 
 @monitored
@@ -260,11 +262,11 @@ class WebSocketConnectionPool:
 
     def is_connected(self, peer_id: str) -> bool:
         """Tell whether messages to this peer go out at once."""
-        return self._states.get(peer_id) == WebSocketState.CONNECTED
+        return self._states.get(peer_id) == _CONNECTED
 
     def get_connected_peers(self) -> list[str]:
         """Return the ids of the connected peers, in the order in which they first had a state."""
-        return [peer_id for peer_id, state in self._states.items() if state == WebSocketState.CONNECTED]
+        return [peer_id for peer_id, state in self._states.items() if state == _CONNECTED]
 
     async def get_metrics(self, peer_id: Optional[str] = None) -> dict[str, Any]:  # noqa: UP045
         """Return a registered peer's figures as a dict, {} for an unknown id; without an id, id -> figures of all.
@@ -297,7 +299,7 @@ class WebSocketConnectionPool:
 
     async def get_circuit_states(self) -> dict[str, str]:
         """Return peer id -> "closed", "open" or "half_open"."""
-        return {peer_id: breaker.state.value for peer_id, breaker in list(self._circuit_breakers.items())}
+        return states_of(self._circuit_breakers)
 
     def _peer_metrics(self, peer_id: str, metrics: WebSocketMetrics) -> dict[str, Any]:
         return {
@@ -309,7 +311,7 @@ class WebSocketConnectionPool:
             "reconnections": metrics.reconnections,
             "last_heartbeat": metrics.last_heartbeat,
             "avg_latency_ms": round(metrics.avg_latency_ms, 2),
-            "state": self._states.get(peer_id, WebSocketState.DISCONNECTED).value,
+            "state": self._states.get(peer_id, _DISCONNECTED).value,
         }
 
     def __repr__(self) -> str:
@@ -414,7 +416,8 @@ class WebSocketConnectionPool:
     async def _attach(self, peer_id: str, link: Link, breaker: Any) -> bool:
         """Make an open socket the peer's connection: state, metrics, heartbeat, then what waits for it."""
         old = self._links.pop(peer_id, None)
-        cancel(self._heartbeat_tasks.pop(peer_id, None))
+        if peer_id in self._heartbeat_tasks:
+            cancel(self._heartbeat_tasks.pop(peer_id))
         if old is not None:
             self._keep_unread(peer_id, old)
         self._connections[peer_id], self._links[peer_id] = link.websocket, link
@@ -435,7 +438,8 @@ class WebSocketConnectionPool:
         self._close_orphaned_links()
         if old is not None and old.websocket is not link.websocket:
             self._close(old, peer_id)  # not waited for: its network may be down
-        await websocket_flush.finished(self, peer_id, link)
+        if link.flushing is not None:
+            await websocket_flush.finished(self, peer_id, link.flushing)
         return self._connections.get(peer_id) is link.websocket
 
     async def _lost(self, peer_id: str, link: Link, error: Exception) -> None:
@@ -469,7 +473,7 @@ class WebSocketConnectionPool:
     def _link(self, peer_id: str) -> Link | None:
         """Return the live connection of a peer, by v1.2's two maps, which callers may have written to themselves."""
         websocket = self._connections.get(peer_id)
-        if websocket is None or self._states.get(peer_id) != WebSocketState.CONNECTED:
+        if websocket is None or self._states.get(peer_id) != _CONNECTED:
             return None
         link = self._links.get(peer_id)
         if link is None or link.websocket is not websocket:
@@ -699,7 +703,7 @@ class WebSocketConnectionPool:
         TypeError, ValueError
             The message has no JSON form.
         """
-        link = await websocket_flush.ready(self, peer_id)
+        link = await websocket_flush.ready(self, peer_id) if peer_id in self._message_queues else self._link(peer_id)
         if link is None:
             websocket_flush.keep(self, peer_id, message)
             return False
@@ -754,7 +758,7 @@ class WebSocketConnectionPool:
         dict or None
             None if the peer is not connected, or its socket closed or failed.
         """
-        link, failure = self._source(peer_id), Exception()
+        link = self._source(peer_id) if peer_id in self._unread else self._link(peer_id)
         if link is None:
             return None
         websocket = link.websocket
@@ -771,7 +775,9 @@ class WebSocketConnectionPool:
                 )
                 failure = error
                 break
-            await self._dispatch(peer_id, link, data)
+            self._note_received(peer_id, link, data)
+            if (handler := self._message_handlers.get(peer_id)) is not None:
+                await handler(data)
             return data  # type: ignore[no-any-return]
         if link.reopen is not None:
             await self._lost(peer_id, link, failure)
@@ -780,16 +786,14 @@ class WebSocketConnectionPool:
             await self.disconnect(peer_id)
         return None
 
-    async def _dispatch(self, peer_id: str, link: Link, data: Any) -> None:
-        metrics, handler = self._metrics.get(peer_id), self._message_handlers.get(peer_id)
+    def _note_received(self, peer_id: str, link: Link, data: Any) -> None:
+        metrics = self._metrics.get(peer_id)
         link.last_traffic = self._options.clock()
-        if metrics is not None:
-            metrics.record_message(sent=False)
         round_trip = link.round_trip(data, link.last_traffic)
-        if round_trip is not None and metrics is not None:
-            metrics.record_heartbeat(round_trip * 1000.0)
-        if handler is not None:
-            await handler(data)
+        if metrics is not None:
+            metrics.record_message(False)
+            if round_trip is not None:
+                metrics.record_heartbeat(round_trip * 1000.0)
 
     # -- heartbeats and idle connections
 
