@@ -14,7 +14,8 @@ from peercore.ratelimit.settings import flag
 _NUMBERS = ("requests_per_minute", "burst_size", "window_seconds")
 _FIELDS = (*_NUMBERS, "refill_rate", "_validated")
 """What `RateLimitConfigBase._store` takes. A refill rate of None follows `requests_per_minute`."""
-_DEFAULTS = (60, 10, 60, None, False)
+_WINDOW_S = 60
+_DEFAULTS = (60, 10, _WINDOW_S, None, False)
 _RATE = _FIELDS.index("refill_rate")
 
 
@@ -114,6 +115,16 @@ class RateLimitConfig(_core.RateLimitConfigBase):
         if state.get("_validated", True):
             with contextlib.suppress(ValueError):
                 self._validated = True
+
+
+def new_config(requests_per_minute: int, burst_size: int, key_prefix: str, validate: bool) -> RateLimitConfig:
+    """Return a configuration with the default window. Plain integers are stored at once, and not field by field."""
+    if type(requests_per_minute) is not int or type(burst_size) is not int:
+        return RateLimitConfig(requests_per_minute, burst_size, key_prefix=key_prefix, validate=validate)
+    config = RateLimitConfig.__new__(RateLimitConfig)
+    config._store(requests_per_minute, burst_size, _WINDOW_S, None, validate)
+    config.key_prefix = key_prefix
+    return config
 
 
 @dataclass

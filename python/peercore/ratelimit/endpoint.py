@@ -9,7 +9,7 @@ from typing import Any
 
 from peercore.base import life_cycle
 from peercore.compat import check_compat
-from peercore.ratelimit.config import RateLimitConfig
+from peercore.ratelimit.config import RateLimitConfig, new_config
 from peercore.ratelimit.limiter import TokenBucketRateLimiter, logger
 from peercore.ratelimit.paths import is_template, matching_template
 from peercore.ratelimit.stores import Kind
@@ -20,7 +20,8 @@ _FOREIGN_SYNTAX = re.compile(r"/[:<]|\?|\{[^}]*$|[^/]\*|\*.")
 
 def default_burst(requests_per_minute: int) -> int:
     """Burst size where none is given: a sixth of a minute's requests, at least 1. Errors as RateLimitConfig."""
-    RateLimitConfig(requests_per_minute, validate=False)  # names a rate that is no number
+    if type(requests_per_minute) is not int:
+        RateLimitConfig(requests_per_minute, validate=False)  # names a rate that is no number
     return max(1, int(requests_per_minute // 6)) if math.isfinite(requests_per_minute) else 1
 
 
@@ -84,12 +85,8 @@ class EndpointRateLimiter:
             raise TypeError(f"path must be a str, got {path!r}: call set_limit once for each path")
         if _FOREIGN_SYNTAX.search(path):
             logger.warning('The limit on %r matches only that very path; write "/users/{id}" or "/files/*"', path)
-        self._endpoint_configs[path] = RateLimitConfig(
-            requests_per_minute=requests_per_minute,
-            burst_size=default_burst(requests_per_minute) if burst_size is None else burst_size,
-            key_prefix=f"rl:{path}",
-            validate=self._validate,
-        )
+        burst_size = default_burst(requests_per_minute) if burst_size is None else burst_size
+        self._endpoint_configs[path] = new_config(requests_per_minute, burst_size, f"rl:{path}", self._validate)
         if self._validate and is_template(path):
             self._has_templates = True
 
@@ -108,7 +105,9 @@ class EndpointRateLimiter:
 
     async def get_stats(self) -> dict[str, int]:
         """The inner limiter's counters, and `endpoint_configs`: how many paths have a limit of their own."""
-        return {**await self._rate_limiter.get_stats(), "endpoint_configs": len(self._endpoint_configs)}
+        stats = await self._rate_limiter.get_stats()
+        stats["endpoint_configs"] = len(self._endpoint_configs)
+        return stats
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} endpoints={len(self._endpoint_configs)} {self._rate_limiter!r}>"

@@ -263,7 +263,12 @@ class TokenBucketRateLimiter(_core.RateLimiter):
     async def get_stats(self) -> dict[str, int]:
         """Counters `allowed`, `denied`, `cleaned`, and `active_buckets`. Only the last is that of a shared store."""
         count = None if self._remote is None else await self._remote.count()
-        return {**self._stats, "active_buckets": len(self._buckets) if count is None else count}
+        return {
+            "allowed": self._allowed,
+            "denied": self._denied,
+            "cleaned": self._cleaned,
+            "active_buckets": self._bucket_count() if count is None else count,
+        }
 
     async def reset(self, key: str | None = None) -> None:
         """Drop the bucket of `key` (unknown ones are fine), or all for None. Statistics and configurations stay.
