@@ -19,14 +19,15 @@ def _is_node(service: Any) -> bool:
     return hasattr(type(service), "speaks_links")
 
 
-def _addresses(service: Any) -> Mapping[str, Any]:
+def known_to(service: Any) -> Mapping[str, Any]:
+    """Return the addresses of a peer service."""
     peers = getattr(service, "peers", {})
     return peers if type(peers) is dict or isinstance(peers, Mapping) else {}
 
 
 def sync(service: Any, endpoints: Mapping[str, Any], local: Container[str]) -> dict[str, str]:
     """Return those of `endpoints` that the peer service did not have for good, and tell a Node of the moved ones."""
-    known, is_node, unsettled = _addresses(service), _is_node(service), {}
+    known, is_node, unsettled = known_to(service), _is_node(service), {}
     for peer, endpoint in endpoints.items():
         if endpoint and peer not in local:
             address = known.get(peer)
@@ -63,7 +64,7 @@ def introduced(service: Any, peer: str, endpoint: str) -> Iterator[None]:
 
 def remember(service: Any, endpoints: Mapping[str, str], copied: dict[str, str]) -> None:
     """Add to `copied` those of the registry's `endpoints` that the peer service has kept."""
-    known = _addresses(service)
+    known = known_to(service)
     for peer, endpoint in endpoints.items():
         if known.get(peer) == endpoint and type(known[peer]) is not _Temporary:
             copied[peer] = endpoint
@@ -77,7 +78,7 @@ def refresh(service: Any, registry: Any, copied: dict[str, str], peer: str) -> N
     before = copied.pop(peer)
     find = getattr(registry, "find_by_id", None) or getattr(registry, "get_entry", None)  # a DistributedRegistry's
     listed = getattr(find(peer), "endpoint", None) if find else None
-    if isinstance(listed, str) and listed not in ("", before) and _addresses(service).get(peer) == before:
+    if isinstance(listed, str) and listed not in ("", before) and known_to(service).get(peer) == before:
         if _is_node(service):
             moves.follow(service, peer, listed)
         elif isinstance(service.peers, MutableMapping):
@@ -85,5 +86,5 @@ def refresh(service: Any, registry: Any, copied: dict[str, str], peer: str) -> N
         else:
             with suppress(ValueError):  # a registry can hold anything
                 service.add_peer(peer, listed)
-    if (address := _addresses(service).get(peer)) and address in (before, listed):
+    if (address := known_to(service).get(peer)) and address in (before, listed):
         copied[peer] = address

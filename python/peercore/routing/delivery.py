@@ -151,17 +151,24 @@ async def _send_to_each(router: MessageRouter, message: Message, endpoints: Mapp
     service = router._peer_service
     unsettled = {} if router._options.v1_2 else addresses.sync(service, endpoints, router._agents)
     outcomes = await _fan_out(router, message, list(endpoints), unsettled)
-    if not unsettled:
-        return outcomes
+    if unsettled:
+        if outcomes.count(True) < len(outcomes):
+            outcomes = await _resend(router, message, dict(zip(endpoints, outcomes, strict=True)), unsettled)
+        addresses.remember(service, unsettled, router._registry_peers)
+    return outcomes
 
-    async def resend(peers: list[str]) -> list[bool]:
+
+async def _resend(
+    router: MessageRouter, message: Message, outcomes: dict[str, Outcome], unsettled: Mapping[str, str]
+) -> list[Outcome]:
+    """Try the registry's address of the peers that were not reached, and return all outcomes."""
+
+    async def send(peers: list[str]) -> list[bool]:
         return [outcome is True for outcome in await _fan_out(router, message, peers, unsettled)]
 
-    results = dict(zip(endpoints, outcomes, strict=True))
-    failed = {peer: address for peer, address in unsettled.items() if results[peer] is not True}
-    results |= dict.fromkeys(await moves.resend(service, failed, resend), True)
-    addresses.remember(service, unsettled, router._registry_peers)
-    return list(results.values())
+    failed = {peer: address for peer, address in unsettled.items() if outcomes[peer] is not True}
+    outcomes |= dict.fromkeys(await moves.resend(router._peer_service, failed, send), True)
+    return list(outcomes.values())
 
 
 async def _fan_out(
@@ -175,17 +182,18 @@ async def _fan_out(
     outcomes: list[Outcome] = [False] * len(peers)
     pending = iter(range(len(peers)))
     tasks: list[asyncio.Task[None]] = []
+    known = addresses.known_to(router._peer_service) if unsettled else {}
     yield_at = time.monotonic() + _MAX_BUSY_S
 
     async def work(on_wait: Callable[[], None] | None) -> None:
         nonlocal yield_at
+        send, routes = router._send, router._routing_table
         for index in pending:
             peer = peers[index]
-            next_hop = _next_hop(router, peer) if router._routing_table else peer
-            sending = router._send(peer, message, next_hop, on_wait)
-            outcomes[index] = await (
-                _introducing(router, peer, unsettled[peer], sending) if peer in unsettled else sending
-            )
+            sending = send(peer, message, _next_hop(router, peer) if peer in routes else peer, on_wait)
+            if peer in unsettled and type(known.get(peer)) is not str:  # a plain address stays as it is
+                sending = _introducing(router, peer, unsettled[peer], sending)
+            outcomes[index] = await sending
             if on_wait and tasks:
                 return
             if time.monotonic() > yield_at and asyncio._get_running_loop() is not None:
