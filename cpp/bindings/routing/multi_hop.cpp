@@ -58,20 +58,30 @@ py::tuple route_of(const std::string& destination, const Route& route) {
   return py::make_tuple(destination, route.next_hop, route.metric, route.path, route.updated_us, route.direct);
 }
 
+// Making the keys would take most of a call's time. Never freed.
+PyObject* stats_keys() {
+  py::list keys;
+  for (const char* name : {"messages_forwarded", "messages_delivered", "messages_failed", "messages_expired",
+                           "routing_table_size", "queue_size", "forwarded_cache_size", "messages_refused"}) {
+    keys.append(name);
+  }
+  for (auto drop = static_cast<std::size_t>(Arrival::duplicate); drop < routing::kArrivals; ++drop) {
+    keys.append("dropped_" + std::string(routing::name_of(static_cast<Arrival>(drop))));
+  }
+  return keys.release().ptr();
+}
+
 py::dict stats_of(HopForwarding& self) {
+  static PyObject* const keys = stats_keys();
   const Forwarding& core = self.core();
   const Forwarding::Counters& counters = core.counters();
   py::dict stats;
-  stats["messages_forwarded"] = counters.forwarded;
-  stats["messages_delivered"] = counters.delivered;
-  stats["messages_failed"] = counters.failed;
-  stats["messages_expired"] = counters.expired;
-  stats["routing_table_size"] = core.routes().size();
-  stats["queue_size"] = core.size();
-  stats["forwarded_cache_size"] = core.passed().size();
-  stats["messages_refused"] = counters.refused;
+  Py_ssize_t next = 0;
+  const auto add = [&](auto... counts) { ((stats[py::handle(PyList_GetItem(keys, next++))] = counts), ...); };
+  add(counters.forwarded, counters.delivered, counters.failed, counters.expired, core.routes().size(), core.size(),
+      core.passed().size(), counters.refused);
   for (auto drop = static_cast<std::size_t>(Arrival::duplicate); drop < routing::kArrivals; ++drop) {
-    stats[py::str("dropped_" + std::string(routing::name_of(static_cast<Arrival>(drop))))] = counters.arrivals.at(drop);
+    add(counters.arrivals.at(drop));
   }
   return stats;
 }

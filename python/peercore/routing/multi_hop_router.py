@@ -507,7 +507,7 @@ class MultiHopRouter(_core.HopRouter):
         outcome = "handler_error"  # also when it is cancelled
         extra = {"message_id": message_id, "message_type": kind}
         try:
-            handler = self._message_handlers.get(kind) if isinstance(kind, Hashable) else None
+            handler = self._message_handlers.get(kind) if type(kind) is str or isinstance(kind, Hashable) else None
             if handler is None:
                 logger.warning("No handler for messages of type %r", kind, extra=extra)
                 outcome = "no_handler"
@@ -597,8 +597,8 @@ class MultiHopRouter(_core.HopRouter):
 
     def _wake(self) -> None:
         """Start sending what is due. Also called by the native methods."""
-        may_start = not self._dispatcher.running and asyncio._get_running_loop() is not None
-        if may_start and self._overrides("_send_to_peer"):
+        may_start = not self._dispatcher.running and _METHODS.overridden(self, "_send_to_peer")
+        if may_start and asyncio._get_running_loop() is not None:
             self._dispatcher.start(self._serve_hop, self._settled)  # the caller's own transport needs no `start`
             if self._file is not None and not self._file.loaded:
                 self._dispatcher.own(self._file.load()).add_done_callback(lambda _: self._dispatcher.wake())

@@ -125,7 +125,7 @@ def _resolve(future: asyncio.Future[bool], delivered: bool) -> None:
 
 def time_of(microseconds: int) -> datetime:
     """Return the UTC time that many microseconds after the Unix epoch."""
-    return _EPOCH + timedelta(microseconds=microseconds)
+    return _EPOCH + timedelta(0, 0, microseconds)
 
 
 def entry_of(route: tuple[str, str, float, list[str], int, bool]) -> RoutingEntry:
