@@ -226,11 +226,16 @@ class Outbox:
     # -- claiming
 
     def _on_store_change(self, recipient_id: str | None, online: bool) -> None:
+        self._on_loop(self._note_change, recipient_id, online)
+
+    def _note_change(self, recipient_id: str | None, online: bool) -> None:
         if recipient_id is None:
-            self._on_loop(self.schedule.rescan)
+            self.schedule.rescan()
         else:
-            self._on_loop(self.schedule.came_online if online else self.schedule.changed, recipient_id)
-        self._on_loop(self._wake_if_needed)
+            (self.schedule.came_online if online else self.schedule.changed)(recipient_id)
+            if self.schedule.is_blocked(recipient_id):  # until its leases end, which calls `_advance`
+                return
+        self._wake_if_needed()
 
     async def _keep_claiming(self) -> None:
         failures = 0

@@ -151,6 +151,10 @@ class Schedule:
         """Whether `begin_claim` would return a request."""
         return self._request is None and self._next_request() is not None
 
+    def is_blocked(self, recipient_id: str) -> bool:
+        """Whether no change of a recipient can lead to a claim now, because order is kept and it has a lease."""
+        return self.in_order and recipient_id in self._recipients
+
     def begin_claim(self) -> ClaimRequest | None:
         """Return what to claim now; None if there is no need or no room. One claim at a time."""
         request = self._request = self._next_request()

@@ -15,6 +15,7 @@ from typing import Any
 from peercore.outbox.store import Message, SendResult
 
 _MAX_ERROR_LENGTH = 1000
+_DELIVERED = SendResult()
 _ASYNCIO_FOLDER = os.path.dirname(asyncio.__file__) + os.sep
 
 
@@ -113,7 +114,9 @@ class Sender:
             if inspect.isawaitable(value):
                 self.in_thread = self.in_thread and not self._may_use_loop
                 value = await value
-            text = None if value else _storable(f"send returned {_describe(repr, value)}")
+            if (delivered := bool(value)) and not cancelled:
+                return _DELIVERED
+            text = None if delivered else _storable(f"send returned {_describe(repr, value)}")
             return SendResult(text, cancelled=cancelled)
         except BaseException as error:
             if ends_task(error):
