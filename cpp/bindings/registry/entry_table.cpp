@@ -215,6 +215,16 @@ bool EntryTable::merge(PyObject* object, std::int64_t now) {
     const KeyView id{view.entity_id, entry->id_hash};
     return adopt(entry, merge_at(registry_.find(id), id, view, now));
   }
+  if (entry != nullptr && entry->table != nullptr && Py_TYPE(object) == registry_types().entry && !has_parts(*entry) &&
+      loose_.empty()) {  // another registry of this process stores it
+    const crdt::EntryView view = entry->table->core().entry(entry->slot).view();
+    const Ref text =
+        Ref::steal(PyUnicode_FromStringAndSize(view.entity_id.data(), static_cast<Py_ssize_t>(view.entity_id.size())));
+    if (KeyView id; text && key_of_text(text.get(), id)) {
+      return adopt(entry, merge_at(registry_.find(id), id, view, now));
+    }
+    PyErr_Clear();
+  }
   if (reading_) {  // Python code that ran while an entry was read merges another one
     EntryReader reader(options_.naive);
     return merge(object, reader, now);
