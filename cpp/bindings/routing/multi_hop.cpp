@@ -2,12 +2,14 @@
 #include "routing/multi_hop.hpp"
 
 #include <algorithm>
+#include <cmath>
 #include <optional>
 #include <tuple>
 #include <utility>
 
 #include "base/bindings.hpp"
 #include "base/byte_view.hpp"
+#include "base/datetime.hpp"
 #include "peercore/crypto/random.hpp"
 #include "wire/json_reader.hpp"
 #include "wire/json_writer.hpp"
@@ -54,8 +56,16 @@ HopResponse response_of(std::string_view name) {
                                  : HopResponse::unreachable;
 }
 
+// As the fields of v1.2's RoutingEntry. A fractional metric stays one.
 py::tuple route_of(const std::string& destination, const Route& route) {
-  return py::make_tuple(destination, route.next_hop, route.metric, route.path, route.updated_us, route.direct);
+  const bool whole = std::isfinite(route.metric) && route.metric == std::trunc(route.metric);
+  const Ref metric = Ref::steal(whole ? PyLong_FromDouble(route.metric) : PyFloat_FromDouble(route.metric));
+  const Ref updated = Ref::steal(metric ? make_datetime({route.updated_us, 0}) : nullptr);
+  if (!updated) {
+    throw py::error_already_set();
+  }
+  return py::make_tuple(destination, route.next_hop, py::handle(metric.get()), route.path.size(), route.path,
+                        py::handle(updated.get()), route.direct);
 }
 
 // Making the keys would take most of a call's time. Never freed.
@@ -167,7 +177,7 @@ py::object take_one(HopForwarding& self, std::string_view id) {
   return taken ? py::object(py::make_tuple(hop, py::bytes(taken->wire))) : py::none();
 }
 
-void add_route(HopForwarding& self, std::string_view destination, std::string next_hop, double metric,
+bool add_route(HopForwarding& self, std::string_view destination, std::string next_hop, double metric,
                std::vector<std::string> path, bool direct) {
   Route route;
   route.next_hop = std::move(next_hop);
@@ -175,6 +185,7 @@ void add_route(HopForwarding& self, std::string_view destination, std::string ne
   route.path = std::move(path);
   route.direct = direct;
   self.core().add_route(destination, std::move(route), self.now());
+  return self.core().size() > 0 || !self.direct;
 }
 
 py::object route(HopForwarding& self, const py::str& to) {
@@ -439,12 +450,10 @@ void register_multi_hop(py::module_& module) {
           "tick", [](Self& self) { self.core().tick(self.now()); },
           "Let messages expire, and send those again that were not confirmed in time.")
       // Routes.
-      .def("add_route", &add_route)
+      .def("add_route", &add_route, "Return whether messages may be waiting, here or in a disk queue.")
       .def("remove_route", timed([](Forwarding& self, std::string_view to, Moment now) { self.remove_route(to, now); }),
            "Forget every route to a destination.")
-      .def("route", &route,
-           "Return the best route to a destination, or None: (destination, next hop, metric, path, microseconds since "
-           "the epoch at which it was added, whether the next hop is the destination).")
+      .def("route", &route, "Return the best route to a destination as the fields of v1.2's RoutingEntry, or None.")
       .def("routes", &routes_of, "Return the best route to each destination, as `route` does.")
       // State.
       .def("messages", &messages_of,
@@ -462,7 +471,7 @@ void register_multi_hop(py::module_& module) {
       .def(
           "version", [](Self& self) { return self.core().version(); },
           "Return a number that changes whenever the storage file would.");
-  if (!register_hop_router(module.ptr())) {
+  if (!prepare_datetime() || !register_hop_router(module.ptr())) {
     throw py::error_already_set();
   }
   register_route_learning(module);

@@ -33,7 +33,6 @@ from peercore.routing.multi_hop_types import (
     QueuedMessage,
     RoutingEntry,
     SendOutcome,
-    entry_of,
     message_of,
 )
 
@@ -229,8 +228,8 @@ class MultiHopRouter(_core.HopRouter):
 
         Worse ones are kept as alternatives, for when the best hop does not respond or has had the message already.
         """
-        self._forwarding.add_route(destination, next_hop, metric, list(path), is_direct)
-        self._wake()
+        if self._forwarding.add_route(destination, next_hop, metric, list(path), is_direct) or self._file is not None:
+            self._wake()
 
     def remove_route(self, destination: str) -> None:
         """Forget every route to a destination. Messages for it wait for another one."""
@@ -239,7 +238,7 @@ class MultiHopRouter(_core.HopRouter):
     def get_route(self, destination: str) -> Optional[RoutingEntry]:  # noqa: UP045
         """Return the best route, or None."""
         route = self._forwarding.route(destination) if isinstance(destination, str) else None
-        return None if route is None else entry_of(route)
+        return None if route is None else RoutingEntry(*route)
 
     # -- messages
 
@@ -673,7 +672,7 @@ class MultiHopRouter(_core.HopRouter):
 
     @property
     def _routing_table(self) -> dict[str, RoutingEntry]:
-        return {route[0]: entry_of(route) for route in self._forwarding.routes()}
+        return {route[0]: RoutingEntry(*route) for route in self._forwarding.routes()}
 
     @property
     def _forwarded_messages(self) -> dict[str, datetime]:

@@ -128,13 +128,6 @@ def time_of(microseconds: int) -> datetime:
     return _EPOCH + timedelta(0, 0, microseconds)
 
 
-def entry_of(route: tuple[str, str, float, list[str], int, bool]) -> RoutingEntry:
-    """Return a route as v1.2 shows it."""
-    destination, next_hop, metric, path, updated, direct = route
-    shown: Any = int(metric) if metric.is_integer() else metric  # a fractional metric stays one
-    return RoutingEntry(destination, next_hop, shown, len(path), path, time_of(updated), direct)
-
-
 def message_of(fields: tuple[Any, ...]) -> QueuedMessage:
     """Return a queued message as v1.2 shows it: a copy."""
     (message_id, sender, destination, payload, path, hop_count, max_hops, ttl, *times, status, tries, max_tries) = (
