@@ -334,7 +334,7 @@ async def test_connections_of_earlier_settings_stay_in_the_statistics() -> None:
                     manager.register_peer(PEER, other.url)
                 assert await manager.get(PEER, "/") == OK
                 assert counted() == (4, 4, 0)
-                assert len(manager._peers[PEER]._retired) == 1
+                assert len(manager._peer(PEER)._retired) == 1
 
 
 async def test_a_peer_at_another_address_is_asked_at_once() -> None:
@@ -376,7 +376,7 @@ async def test_the_end_of_a_peer_wakes_who_waits_to_try_again(stopped: bool) -> 
     with ScriptedServer(busy({"Retry-After": "30"})) as server:
         async with manager_for(server.url, max_retries=3) as manager:
             asking = asyncio.create_task(manager.get(PEER, "/"))
-            while not manager._peers[PEER].pauses:
+            while not manager._peer(PEER).pauses:
                 await asyncio.sleep(0.001)
             if stopped:
                 await manager.stop()

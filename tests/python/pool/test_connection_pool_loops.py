@@ -344,7 +344,7 @@ def test_threads_that_need_other_connections_at_once_share_them(monkeypatch: pyt
     pool, connect = PooledConnectionManager(), Peer._connect_to
     others: list[Any] = []
     pool.register_peer(PEER, "https://127.0.0.1:1")
-    peer, settings = pool._peers[PEER], {"verify": False}
+    peer, settings = pool._peer(PEER), {"verify": False}
 
     def interrupted(self: Peer, url: str, tls: dict[str, Any]) -> Any:
         if not others:
@@ -360,7 +360,7 @@ def test_other_connections_that_are_in_use_stay() -> None:
     """Of too many those go that nobody has asked for the longest time."""
     pool = PooledConnectionManager()
     pool.register_peer(PEER, "http://127.0.0.1:1")
-    peer = pool._peers[PEER]
+    peer = pool._peer(PEER)
     used = peer._variant("http://127.0.0.1:2", {})
     for port in range(3, 4 + MAX_VARIANTS):
         peer._variant(f"http://127.0.0.1:{port}", {})
