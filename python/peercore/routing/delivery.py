@@ -110,7 +110,8 @@ async def anycast(router: MessageRouter, message: Message, target: str | None, c
         return recipients, failed, errors + notes
     if not service and candidates.keys().isdisjoint(router._agents):
         return [], [next(iter(candidates))], [_NO_SERVICE, *notes]
-    reachable = {*peers, *router._agents} if router._agents else peers
+    local = router._agents
+    reachable = {peer for peer in candidates if peer in local or peer in peers} if local else peers
     outcomes: dict[str, Outcome] = {}
     for peer in router._rank(tuple(candidates), reachable)[:_MAX_ANYCAST_ATTEMPTS]:
         (outcomes[peer],) = await _send_to_each(router, message, {peer: candidates[peer]})
