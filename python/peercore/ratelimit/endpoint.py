@@ -16,6 +16,7 @@ from peercore.ratelimit.stores import Kind
 
 _FOREIGN_SYNTAX = re.compile(r"/[:<]|\?|\{[^}]*$|[^/]\*|\*.")
 """Parameters as Express and Flask write them, queries, globs and regular expressions."""
+_SPECIAL = frozenset(":<?{*")  # a path without these has no such syntax and is no template
 
 
 def default_burst(requests_per_minute: int) -> int:
@@ -83,11 +84,12 @@ class EndpointRateLimiter:
         """
         if not isinstance(path, str):
             raise TypeError(f"path must be a str, got {path!r}: call set_limit once for each path")
-        if _FOREIGN_SYNTAX.search(path):
+        is_plain = _SPECIAL.isdisjoint(path)
+        if not is_plain and _FOREIGN_SYNTAX.search(path):
             logger.warning('The limit on %r matches only that very path; write "/users/{id}" or "/files/*"', path)
         burst_size = default_burst(requests_per_minute) if burst_size is None else burst_size
         self._endpoint_configs[path] = new_config(requests_per_minute, burst_size, f"rl:{path}", self._validate)
-        if self._validate and is_template(path):
+        if not is_plain and self._validate and is_template(path):
             self._has_templates = True
 
     def get_limit(self, path: str) -> RateLimitConfig:
