@@ -602,12 +602,12 @@ class WebSocketConnectionPool:
 
     def _start_reader(self, peer_id: str) -> None:
         """Have a task give what comes to the peer's handler, if it has one and this side opened the connection."""
-        if not is_running(self._readers.get(peer_id)) and self._has_reader_work(peer_id):
+        if self._has_reader_work(peer_id) and not is_running(self._readers.get(peer_id)):
             self._readers[peer_id] = self._background_tasks.spawn(self._read(peer_id))
 
     def _has_reader_work(self, peer_id: str) -> bool:
-        link = self._source(peer_id)
-        return link is not None and link.reopen is not None and peer_id in self._message_handlers
+        link = self._source(peer_id) if peer_id in self._message_handlers else None
+        return link is not None and link.reopen is not None
 
     async def _read(self, peer_id: str) -> None:
         """One task for all of a peer's connections, so that messages stay in order. Handler errors are logged."""
