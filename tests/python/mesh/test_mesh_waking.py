@@ -10,7 +10,7 @@ import pytest
 from push_service import CONTENT, Browser, PushService, decode
 from waiting import until
 
-from peercore import Identity, Mesh
+from peercore import Mesh
 from peercore.errors import NodeClosed, NotAllowed
 from peercore.mesh.mail import mail, route
 from peercore.mesh.wake import pace, push, sleeper
@@ -162,13 +162,26 @@ async def test_failures_are_tried_again_no_redirect_is_followed_and_no_secret_is
         assert secret not in shown
 
 
-async def test_a_service_with_an_untrusted_certificate_gets_nothing(authority):
+async def test_a_refused_token_is_logged_with_its_likely_cause(team, caplog):
+    team.service.responses = [(403, {})]
+    await team.ann.send("phone", "note")
+    await until(lambda: "status 403; probably the subscription was not made with that member's push_key" in caplog.text)
+
+
+async def test_a_hub_trusts_the_authorities_that_ssl_cert_file_names_at_its_start(
+    meshes, authority, caplog, monkeypatch
+):
+    monkeypatch.setattr(pace, "INTERVAL_S", 0.01)
     issued, tls = authority.issue("push"), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     tls.load_cert_chain(issued.certificate_file, issued.key_file)
     async with PushService(tls) as service:
-        with pytest.raises(ConnectionError, match="certificate verify failed") as raised:
-            await push.post(Subscription.from_browser(service.subscribe(""), Identity.create()))
-    assert (service.requests, "/push/" in str(raised.value)) == (0, False)
+        team = await Team(meshes, service).start()
+        await team.hub.send("phone", "note")
+        await until(lambda: "certificate verify failed" in caplog.text)
+        assert (service.requests, "/push/" in caplog.text) == (0, False)
+        monkeypatch.setenv("SSL_CERT_FILE", str(authority.ca_file))
+        await team.restart_hub()
+        await team.pushed(1)
 
 
 async def test_a_member_that_goes_before_it_has_handled_its_mail_is_woken(team, monkeypatch):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import ssl
 import time
 
 from peercore.base.extras import needs_extra
@@ -24,7 +25,8 @@ _HEADERS = {
     "Content-Encoding": "aes128gcm",
     "Content-Type": "application/octet-stream",
 }
-_CONTACT = "mailto:peercore@example.com"  # some services refuse a token without one
+# Apple refuses a token without a contact, or with one at localhost, .local or .invalid. It takes example.com.
+_CONTACT = "mailto:peercore@example.com"
 _TOKEN_LIFE_S = 12 * 3600  # half of what RFC 8292 allows, so that either clock may be wrong
 _TIMEOUT_S = 30.0
 
@@ -43,7 +45,7 @@ def checked(subscription: Subscription) -> Subscription:
     return subscription
 
 
-async def post(subscription: Subscription) -> tuple[int, str | None]:
+async def post(subscription: Subscription, tls: ssl.SSLContext) -> tuple[int, str | None]:
     """Return the service's status and its Retry-After. Raises ConnectionError, which has no secret in it."""
     url = URL(subscription.origin + subscription.path, encoded=True)
     keys = {"p256dh": base64url(subscription.p256dh), "auth": base64url(subscription.auth)}
@@ -54,7 +56,7 @@ async def post(subscription: Subscription) -> tuple[int, str | None]:
     try:
         async with (
             aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(_TIMEOUT_S)) as session,
-            session.post(url, data=body, headers=headers, allow_redirects=False) as response,
+            session.post(url, data=body, headers=headers, allow_redirects=False, ssl=tls) as response,
         ):
             return response.status, response.headers.get("Retry-After")
     except asyncio.TimeoutError:

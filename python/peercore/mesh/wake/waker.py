@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import sqlite3
+import ssl
 import time
 from collections import Counter
 from contextlib import suppress
@@ -30,6 +31,8 @@ _VERSION = 1
 _TABLE = "subscriptions (peer_id TEXT PRIMARY KEY, subscription BLOB NOT NULL, not_before REAL NOT NULL, pushed TEXT)"
 _MAX_POSTS = 16  # at once to one origin
 _GONE = (404, 410)
+_FORBIDDEN = (401, 403)
+_FORBIDDEN_CAUSES = "the subscription was not made with that member's push_key, or the service requires a login"
 
 
 @dataclass
@@ -67,6 +70,8 @@ class Waker(Protocol):
 
     async def __aenter__(self: _Self) -> _Self:
         self._subscribers = {}
+        if self._origins:  # aiohttp's own context has read SSL_CERT_FILE when it was first imported
+            self._tls = await asyncio.to_thread(ssl.create_default_context)
         try:
             if self._origins or (self._database.path is not None and self._database.path.exists()):
                 await self._database.open()
@@ -189,8 +194,8 @@ class Waker(Protocol):
                 with suppress(OSError):  # the pause is to outlast a crash, but a full disk must not stop the push
                     await self._save(peer_id)
                 try:
-                    status, retry_after = await self._push.post(subscriber.subscription)
-                    failure = f"status {status}"
+                    status, retry_after = await self._push.post(subscriber.subscription, self._tls)
+                    failure = f"status {status}" + (f"; probably {_FORBIDDEN_CAUSES}" if status in _FORBIDDEN else "")
                 except ConnectionError as error:
                     status, retry_after, failure = 0, None, str(error)
             if status in _GONE:
