@@ -44,7 +44,8 @@ from peercore.transports.addresses import is_wildcard, public_form
 _Callback = TypeVar("_Callback", bound=Callable[[Member], object])
 
 _MAX_DESCRIPTION_BYTES = 4096
-_PORT = re.compile(r"((?:tcp|tls|quic|wss?)://[^/]*:)(\d+)(/.*|)")
+_PORT = re.compile(r"([\w+.-]+://[^/]*:)(\d+)(/.*|)")
+_WITH_OWN_PORT = ("tcp", "tls", "quic", "ws", "wss")  # a port other than 0 of another scheme may be a broker's
 
 
 @monitored
@@ -249,7 +250,8 @@ class Mesh(Participant):
             except OSError as error:
                 logger.warning("This member moves to another port, and its open tickets lead nowhere: %s", error)
         await self._listen_at(self._listen)
-        if first and (bound := _PORT.fullmatch(self.node.addresses[0])) and int(bound[2]) != port:
+        is_own = first and (first[2] == "0" or scheme_of(first[1]) in _WITH_OWN_PORT)
+        if is_own and (bound := _PORT.fullmatch(self.node.addresses[0])) and int(bound[2]) != port:
             with suppress(OSError):  # a full disk must not keep a member from starting
                 await self._folder.set(port=int(bound[2]))
 

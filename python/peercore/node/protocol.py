@@ -195,7 +195,10 @@ class Protocol:
         """
         check_text(address=address, peer_id=peer_id)
         if not self.node._ways.transports.may_learn(address):
-            raise ValueError(f"cannot knock at {public_form(address)!r}: it is malformed, or not safe to dial")
+            raise ValueError(
+                f"cannot knock at {public_form(address)!r}: it is malformed, not safe to dial, "
+                "or needs a plug-in on whose scheme this node does not listen"
+            )
         return await knock(self.__core(), address, peer_id, request)
 
     def answer_knocks(self, handler: KnockHandler) -> None:

@@ -64,7 +64,8 @@ async def test_js_libp2p_pings_a_node_under_its_own_key_and_begins_a_link():
 async def test_a_mesh_runs_on_it_and_a_member_returns_at_its_port(tmp_path):
     async with Mesh(tmp_path / "ann", create=True, name="ann", listen=ANY) as ann:
         ticket, address = await ann.invite("ben"), ann.addresses[0]
-    async with Mesh(tmp_path / "ann", listen=address) as ann, Mesh(None, join=ticket, listen=ANY) as ben:
+    async with Mesh(tmp_path / "ann", listen=ANY) as ann, Mesh(None, join=ticket, listen=ANY) as ben:
+        assert ann.addresses == [address]
         ann.register_agent("echo", lambda _, params: params)
         await until(lambda: ben.members["ann"].is_living)
         await ben.find_agents("echo")

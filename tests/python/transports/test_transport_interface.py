@@ -14,7 +14,7 @@ from node_pairs import identity
 from stream_proxy import Ledger
 from waiting import until
 
-from peercore import Node, Relay
+from peercore import Mesh, Node, Relay
 from peercore.node import Protocol
 from peercore.node.errors import HandshakeError, LinkLost, UnknownPeer
 from peercore.transports import Host, Stream
@@ -157,6 +157,15 @@ async def test_a_learned_address_loads_no_plug_in_and_gets_no_password() -> None
         Protocol(node).learn_addresses(stranger, ["plain://127.0.0.1:9", LISTEN])
         with pytest.raises(UnknownPeer):
             await node.send(stranger, "note")
+
+
+async def test_a_member_keeps_its_port_and_a_joiner_is_told_that_it_needs_the_plug_in(tmp_path: Path) -> None:
+    async with Mesh(tmp_path / "ann", create=True, listen=LISTEN) as ann:
+        ticket, addresses = await ann.invite(), ann.addresses
+    async with Mesh(tmp_path / "ann", listen=LISTEN) as ann:
+        assert ann.addresses == addresses
+        with pytest.raises(ConnectionError, match="needs a plug-in on whose scheme this node does not listen"):
+            await Mesh(None, join=ticket, listen=None).start()
 
 
 async def test_a_transport_changes_the_addresses_at_run_time() -> None:
