@@ -8,6 +8,7 @@ from contextlib import suppress
 import pytest
 from node_pairs import identity
 from tls_brokers import trusted_broker
+from waiting import until
 
 from peercore import Node
 from peercore.transports.brokers.address import parse
@@ -41,6 +42,15 @@ async def test_a_trusted_broker_carries_a_link_and_a_frozen_one_leaves_no_socket
     await asyncio.sleep(0)
     assert [each for each in gc.get_objects() if is_open_socket_to(each, broker.port)] == []
     broker.thaw()
+
+
+async def test_a_listener_logs_why_it_cannot_reconnect(tmp_path, caplog, monkeypatch):
+    with trusted_broker("rediss", tmp_path) as broker:
+        async with Node(identity(1), f"{broker.url}/right"):
+            monkeypatch.delenv("SSL_CERT_FILE")
+            broker.kill()
+            broker.start()
+            await until(lambda: "certificate verify failed" in caplog.text)
 
 
 def is_open_socket_to(value, port):

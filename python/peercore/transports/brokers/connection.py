@@ -42,6 +42,7 @@ class Connection:
         self._task: asyncio.Task[None] | None = None
         self._is_wanted = self._is_subscribing = False
         self._throttle = LogThrottle(5, 60.0)
+        self._last_warning = ""
 
     @property
     def is_idle(self) -> bool:
@@ -155,7 +156,7 @@ class Connection:
     def _on_failure(self, failure: OSError) -> None:
         if self._client is None:
             self._finish_attempt(failure)
-            if self._names and isinstance(failure, PermissionError):  # the password has changed
+            if self._names and str(failure) != self._last_warning:  # such as a new password or a bad certificate
                 self._warn(failure)
         else:
             self._client = None
@@ -201,4 +202,5 @@ class Connection:
 
     def _warn(self, error: OSError) -> None:
         if self._throttle.admit() is not None:
-            logger.warning("%s", str(error))
+            self._last_warning = str(error)
+            logger.warning("%s", self._last_warning)
