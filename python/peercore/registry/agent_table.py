@@ -70,7 +70,16 @@ class AgentTable(SharedAgents):
                 for _ in range(_MAX_ATTEMPTS):
                     if self._writing or not self._file.has_changed(self._known) or self._merge(self._seen):
                         break
+            if len(self.heard) > 2 * len(self):
+                self._forget_heartbeats_of_removed()
         return True
+
+    def _forget_heartbeats_of_removed(self) -> None:
+        with self.lock:
+            # A heartbeat can be known before its agent, which is then in the backlog or in the file.
+            if not self.backlog and not self._file.has_changed(self._known):
+                for entity_id in self.heard.keys() - self.services.keys():
+                    del self.heard[entity_id]
 
     def log_has_unsaved_changes(self) -> bool:
         """Whether changes wait in the log, such as those of a worker that was killed."""
@@ -185,8 +194,11 @@ class AgentTable(SharedAgents):
             changes = merge(self._base, self.services, theirs, self._removed, self._announced, self._saved_heartbeats)
             for entity_id in changes.dropped:
                 del self.services[entity_id]
-            for info in changes.adopted.values():
+            for entity_id, info in changes.adopted.items():
                 self._put(info)
+                # Else the next save would put the outdated record into the base.
+                if unsaved := self._addresses.get(entity_id) or self._announced.get(entity_id):
+                    self._announced[entity_id] = unsaved[0], entry_of(info)
             for entity_id, heard in changes.heard.items():
                 self.services[entity_id].last_heartbeat = heard
             if theirs.merged is None:  # the next look decides about those that are missing

@@ -12,6 +12,7 @@ from peercore.registry.registry_file import Document
 from peercore.registry.service_info import Record, ServiceInfo, aware, copied
 
 _FIELDS = operator.attrgetter("entity_name", "endpoint", "capabilities", "registered_at", "solana_address")
+_BUT_ADDRESS = operator.attrgetter("entity_name", "endpoint", "capabilities", "registered_at")
 _ALIVE = timedelta(seconds=60)
 
 
@@ -67,7 +68,12 @@ def merge(
         elif info.registered_at > aware(mine.registered_at):
             changes.adopted[entity_id] = _with_heartbeat(info, mine)
         elif entity_id in announced:
-            continue
+            if info.registered_at != aware(mine.registered_at):
+                continue
+            if before and _BUT_ADDRESS(info) != _BUT_ADDRESS(mine) == _BUT_ADDRESS(before):  # only that was announced
+                changes.adopted[entity_id] = _with_heartbeat(info, mine)
+            elif info.last_heartbeat > aware(mine.last_heartbeat):
+                changes.heard[entity_id] = info.last_heartbeat
         elif same_but_heartbeat(mine, before):
             changes.adopted[entity_id] = _with_heartbeat(info, mine)
         else:

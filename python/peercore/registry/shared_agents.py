@@ -22,6 +22,8 @@ if TYPE_CHECKING:
 
 logger = get_logger("services.registry")
 
+_UNKNOWN = Stamp(0, 0, 0)  # no version of any file
+
 
 class SharedAgents(_core.AgentStore):
     """The agents by id, in order of arrival. All workers of a folder apply their changes in the order of the log.
@@ -68,6 +70,7 @@ class SharedAgents(_core.AgentStore):
         # What was not saved now counts as changed here, and the next save writes it.
         for each in (self.backlog, self.heard, self._announced, self._addresses):
             each.clear()
+        self._known = _UNKNOWN
         self.close()
         self._open_log()
 
@@ -229,7 +232,8 @@ class SharedAgents(_core.AgentStore):
         if after is not None and self._known in (before, after):
             self._known = after
         else:
-            self.file_is_due = True
+            # Records may have been dropped unread. No later save makes up for them, even one that names this version.
+            self._known, self.file_is_due = _UNKNOWN, True
 
     def _confirm(self, last_saved: int) -> None:
         """Move what the log has said up to that record into the base."""
@@ -243,9 +247,6 @@ class SharedAgents(_core.AgentStore):
             else:
                 self._base[entity_id] = record
         self._addresses = {each: unsaved for each, unsaved in self._addresses.items() if unsaved[0] > last_saved}
-        if len(self.heard) > 2 * len(self):
-            for entity_id in self.heard.keys() - self.services.keys():
-                del self.heard[entity_id]
         if last_saved:
             self._saved_heartbeats = self.heard.copy()
 

@@ -23,7 +23,7 @@ from peercore.base import shared_memory
 from peercore.bench.child_environment import without_leak_check
 from peercore.cli import registry_source
 from peercore.registry.registry_file import RegistryFile
-from peercore.registry.shared_log import remove_abandoned_logs
+from peercore.registry.shared_log import Guard, Kind, remove_abandoned_logs
 
 DATA = Path(__file__).parents[2] / "data/registry"
 
@@ -38,6 +38,11 @@ def log_of(registry):
 
 def as_dicts(registry):
     return sorted((each.to_dict() for each in registry.list_all()), key=lambda each: each["entity_id"])
+
+
+def let_the_log_drop_what_is_saved(registry):
+    for _ in range(10):
+        registry._table.append(Kind.HEARTBEAT, "padding", 0, bytes(60_000), Guard.NONE)
 
 
 def killed_after(folder, statements):
@@ -161,9 +166,7 @@ def test_an_address_is_kept_by_a_worker_that_reads_of_it_before_the_registration
     idle = made(tmp_path, clock=clock)
     clock.now += 1
     add(busy, "new")
-    for _ in range(50_000):  # the log drops the registration
-        busy.heartbeat("a")
-    assert busy.flush()
+    let_the_log_drop_what_is_saved(busy)
     busy._table.set_address("new", "address")  # its save comes late
     add(idle, "b")
     assert busy.force_save_sync()
@@ -371,6 +374,51 @@ async def test_workers_agree_with_a_plain_model_whenever_they_save(tmp_path, cap
     assert all(worker.flush() for worker in workers)
     assert {each["entity_id"]: each for each in stored(tmp_path)["services"]} == model
     assert [each.getMessage() for each in caplog.records if each.levelno >= logging.WARNING] == []
+
+
+def test_an_idle_worker_reads_the_file_after_one_save_whose_records_are_gone(tmp_path):
+    busy = made(tmp_path, "a", "gone")
+    idle = made(tmp_path)
+    busy._table.unregister("gone")
+    add(busy, "new")
+    let_the_log_drop_what_is_saved(busy)
+    assert ids(idle.list_all()) == ["a", "new"]
+
+
+def test_an_idle_worker_keeps_the_heartbeats_of_agents_that_it_has_yet_to_read(tmp_path):
+    clock = Clock()
+    idle, busy = made(tmp_path, clock=clock), made(tmp_path, "a", "b", clock=clock)
+    let_the_log_drop_what_is_saved(busy)
+    clock.now += 100
+    busy.heartbeat("a")
+    assert ids(idle.list_alive()) == ["a"]
+
+
+@pytest.mark.parametrize("assigned", [False, True])
+def test_an_unsaved_address_does_not_hide_what_else_the_file_says_of_its_agent(tmp_path, assigned):
+    clock = Clock()
+    busy, idle = made(tmp_path, "a", clock=clock), made(tmp_path, clock=clock)
+    for step in "12":
+        clock.now += 100
+        busy.heartbeat("a")
+        if assigned:
+            busy.list_all()[0].endpoint = step
+        assert busy.update_solana_address("a", "saved")
+        let_the_log_drop_what_is_saved(busy)
+        busy._table.set_address("a", step)  # its save comes late
+        assert as_dicts(idle) == as_dicts(busy)
+
+
+def test_an_agent_that_came_back_through_the_file_follows_later_assignments(tmp_path):
+    clock = Clock()
+    one, other = made(tmp_path, "a", clock=clock), made(tmp_path, clock=clock)
+    one._table.unregister("a")  # its save comes late
+    write(tmp_path, record("a", registered_at=at(5).isoformat(), last_heartbeat=at(5).isoformat()))
+    for each in (one, other):
+        assert not each.unregister("nobody")  # a change looks at the file
+    one.list_all()[0].endpoint = "elsewhere"
+    assert one.force_save_sync()
+    assert other.find_by_id("a").endpoint == "elsewhere"
 
 
 def work(folder, number, rounds, to_next, from_previous):
