@@ -28,7 +28,7 @@ from peercore.base import text_files
 from peercore.base.atomic_file import atomic_write
 from peercore.base.logs import get_logger
 from peercore.registry import json_text
-from peercore.registry.service_info import ServiceInfo, entry_problem, moment
+from peercore.registry.service_info import ServiceInfo, entry_problem, moment, usual_agents
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -148,7 +148,7 @@ class RegistryFile:
         entries = document.get("services", None if document else []) if isinstance(document, dict) else None
         if not isinstance(entries, list):
             raise ValueError("not a registry: an object with a list `services` is expected")
-        if (agents := _core.agents_of_entries(entries)) is not None:
+        if (agents := usual_agents(entries)) is not None:
             self._reported = []
             return Document(agents, dict(zip(agents, entries, strict=True)))
         found, problems = Document(), {}

@@ -92,11 +92,17 @@ class ServiceInfo:
 
 
 _core.set_agent_class(ServiceInfo)
+_OWN_TO_DICT, _OWN_FROM_DICT = ServiceInfo.to_dict, vars(ServiceInfo)["from_dict"]
+
+
+def usual_agents(entries: list[Any]) -> dict[str, ServiceInfo] | None:
+    """Return the agents by id, quickly. None if an entry is unusual or `from_dict` is patched."""
+    return _core.agents_of_entries(entries) if vars(ServiceInfo)["from_dict"] is _OWN_FROM_DICT else None
 
 
 def entry_of(info: ServiceInfo) -> Record:
     """Return an agent's entry in the file. Raises an error if a caller has assigned what could not be read again."""
-    record = _core.entry_of_agent(info)
+    record = _core.entry_of_agent(info) if ServiceInfo.to_dict is _OWN_TO_DICT else None
     if record is None:
         texts(info.capabilities, "capabilities")
         record = info.to_dict()

@@ -291,6 +291,13 @@ class ServiceRegistry:
         """The agents by id, live."""
         return self._table.services
 
+    @_services.setter
+    def _services(self, agents: dict[str, ServiceInfo]) -> None:
+        agents = dict(agents)  # they may be the live ones
+        with self._table.lock:
+            self._table.services.clear()
+            self._table.services.update(agents)
+
     @property
     def _lock(self) -> Any:
         """What guards them: a reentrant lock. No save holds it."""

@@ -462,3 +462,21 @@ def test_one_registry_works_on_several_loops(tmp_path):
     for name in "abc":
         assert asyncio.run(registry.register_async(name, name, name, []))
     assert stored_ids(tmp_path) == ["a", "b", "c"]
+
+
+def test_the_agents_can_be_assigned_as_a_whole(tmp_path):
+    registry = made(tmp_path, "a", "b")
+    registry._services = {"b": registry._services["b"]}
+    assert ids(registry.list_alive()) == ["b"]
+    assert registry.force_save_sync()
+    assert stored_ids(tmp_path) == ["b"]
+
+
+def test_patched_conversions_are_used_for_the_file(tmp_path):
+    to_dict, from_dict = ServiceInfo.to_dict, ServiceInfo.from_dict
+    made(tmp_path, "a")
+    with mock.patch.object(ServiceInfo, "from_dict", lambda entry: from_dict({**entry, "endpoint": "patched"})):
+        assert made(tmp_path).find_by_id("a").endpoint == "patched"
+    with mock.patch.object(ServiceInfo, "to_dict", lambda info: {**to_dict(info), "zone": "eu"}):
+        made(tmp_path, "b")
+    assert [each["zone"] for each in stored(tmp_path)["services"]] == ["eu", "eu"]
