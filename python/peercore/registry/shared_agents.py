@@ -232,8 +232,9 @@ class SharedAgents(_core.AgentStore):
         if after is not None and self._known in (before, after):
             self._known = after
         else:
-            # Records may have been dropped unread. No later save makes up for them, even one that names this version.
-            self._known, self.file_is_due = _UNKNOWN, True
+            self.file_is_due = True
+        if not body:  # records were dropped unread, and the record of their save must not make up for them
+            self._known = _UNKNOWN
 
     def _confirm(self, last_saved: int) -> None:
         """Move what the log has said up to that record into the base."""
