@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 
 from peercore.bench.message_router import PeerStub
 from peercore.bench.queue_disk import execute
+from peercore.services.registry import ServiceRegistry
 
 PAYLOAD = {"text": "x" * 160, "number": 17, "tags": ["report", "weekly"]}
 SKILLS = 50
@@ -102,7 +103,9 @@ async def distributed_registry(setting: Setting) -> AsyncIterator[Any]:
 @asynccontextmanager
 async def router(setting: Setting) -> AsyncIterator[Any]:
     made = setting.module.MessageRouter(PeerStub(setting.keys))
-    made.registry = type(made.registry)(_write_agents(setting.folder / "agents", setting.keys))
+    # Our router would take v1.2's registry, because that is imported in this process too.
+    kind = ServiceRegistry if setting.module.__name__.startswith("peercore.") else type(made.registry)
+    made.registry = kind(_write_agents(setting.folder / "agents", setting.keys))
     for key in setting.keys:
         made.add_route(f"behind-{key}", key)
     if hasattr(made, "register_agent"):
