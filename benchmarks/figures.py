@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from benchmarks.connection_pool import epoll_server
+from benchmarks.connection_pool.parts import SINGLE_NGINX
 from benchmarks.node.rival_clients import ZENOH
 from benchmarks.node.tcp import POST, TCP_REQUEST
 from benchmarks.rate_limiter import server
@@ -86,8 +87,8 @@ RECORDED = {
         "PostgreSQL",
     ),
     _REGISTRY: ("find_by_capability", "on_gossip", "merge_entry", "ServiceRegistry"),
-    _POOL: (CONCURRENT.name, SINGLE.name),
-    _ROUTER: ("route_message to a peer",),
+    _POOL: (CONCURRENT.name, SINGLE.name, SINGLE_NGINX.name),
+    _ROUTER: ("route_message to a peer", "by capability"),
     _HOPS: ("send_message, 200 B, queued",),
     "node": ("over TCP", "requests", "one way", "over QUIC", "over WebSocket", "through brokers", "through NATs"),
     "cbor": ("frames",),

@@ -52,9 +52,11 @@ STREAMS: dict[str, Open] = {"asyncio streams, json.loads": http_clients.streams}
 _ALL = AIOHTTP | WREQ | AIOSONIC | STREAMS
 _TRANSFERS = 4
 _large = partial(Task, counts=(40, 8), in_flight=_TRANSFERS)
+SINGLE_NGINX = replace(SINGLE, name="GET small JSON, one at a time, p50", server=NGINX)
 _COMPARISONS = (
     (CONCURRENT, _ALL),
     (SINGLE, AIOHTTP | AIOSONIC),
+    (SINGLE_NGINX, AIOHTTP),
     (LARGER, WREQ),
     (Task(f"GET small JSON, {IN_FLIGHT} connections", server=NGINX), _ALL),
     (_large("1 MB body, download", "download", ("/large",), LARGE), AIOHTTP),
