@@ -762,6 +762,7 @@ class WebSocketConnectionPool:
         if link is None:
             return None
         websocket = link.websocket
+        failure: Exception
         for _ in range(_MAX_UNREADABLE_IN_A_ROW):
             try:
                 data = await websocket.receive_json()
