@@ -34,7 +34,7 @@ SEEN = {
     "queue in memory": lambda **options: MessageQueue(**options).max_queue_size,
     "back-off": lambda **options: ExponentialBackoff(**options).cap_before_jitter,
     "registry": lambda **options: DistributedRegistry("a", **options)._to_self,
-    "agents": lambda **options: ServiceRegistry(**options)._v1_2,
+    "agents": lambda **options: ServiceRegistry(**options)._table.v1_2,
     "heartbeats": _alive_after_a_day,
     "validator": lambda **options: EntrySignatureValidator(**options).allow_unsigned_dev,
     "breaker": lambda **options: CircuitBreaker(**options)._v1_2,
