@@ -16,6 +16,7 @@ namespace {
 constexpr std::uint32_t kMagic = 0x47524350;  // "PCRG"
 constexpr std::uint32_t kVersion = 1;
 constexpr std::size_t kReserveBytes = 16U << 10U;
+constexpr std::uint64_t kMaxNumber = std::uint64_t{1} << 62U;  // a save's record holds one as a signed number
 constexpr std::uint64_t kNeverRead = std::numeric_limits<std::uint64_t>::max();
 
 // What precedes the id and the body of a record.
@@ -122,6 +123,11 @@ Result<ChangeLog> ChangeLog::open(int fd, bool alone, std::int64_t owner, const 
     }
   }
   if (header.magic != kMagic || header.version != kVersion) {
+    return foreign;
+  }
+  // Only a caller that is alone can compare them without the lock.
+  if (alone && (header.dropped > header.saved || header.saved > header.last || header.last_change > header.last ||
+                header.last > kMaxNumber)) {
     return foreign;
   }
   log.seek(log.saved());

@@ -138,6 +138,15 @@ TEST_F(ChangeLogTest, AnotherVersionIsRefusedAndLeftAlone) {
   EXPECT_FALSE(ChangeLog::open(fd(), false, 1, {}));
 }
 
+TEST_F(ChangeLogTest, NumbersThatNoWriterCanHaveLeftAreRefused) {
+  for (const int offset : {24, 32, 40, 48}) {
+    std::ignore = open(true, offset);
+    const std::uint64_t number = std::uint64_t{1} << 63U;
+    ASSERT_EQ(::pwrite(fd(), &number, sizeof number, static_cast<off_t>(SharedFile::kLockBytes) + offset), 8);
+    EXPECT_FALSE(ChangeLog::open(fd(), true, offset, {})) << offset;
+  }
+}
+
 TEST_F(ChangeLogTest, DamageAnywhereBehindTheLockStaysInsideTheFile) {
   std::mt19937 random(1);  // NOLINT(bugprone-random-generator-seed): a repeatable trace
   for (int round = 0; round < 2000; ++round) {
