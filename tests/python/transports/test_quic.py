@@ -496,3 +496,20 @@ async def test_a_listener_that_has_forgotten_the_connection_is_dialled_again(
 
 def test_qh3_reads_ephemeral_certificates_of_every_length() -> None:
     assert all(configuration_for.__wrapped__(False).private_key for _ in range(50))
+
+
+@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
+async def test_a_forked_child_does_not_keep_the_port() -> None:
+    ours, theirs = socket.socketpair()
+    with ours, theirs:
+        async with echoing() as node:
+            address = node.addresses[0]
+            if (child := os.fork()) == 0:
+                ours.close()
+                theirs.send(b"1")
+                theirs.recv(1)
+                os._exit(0)
+            ours.recv(1)
+        async with echoing(address) as node:
+            assert node.addresses == [address]
+    await asyncio.to_thread(os.waitpid, child, 0)

@@ -8,6 +8,7 @@ import time
 from collections import Counter
 from collections.abc import Sequence
 
+from peercore.base import routes
 from peercore.base.url import parse_url
 from peercore.base.waiting import wait_for
 from peercore.identity import Identity
@@ -53,7 +54,7 @@ async def observe(address: str, local: IpPort | None) -> list[Observation]:
 async def observe_by_stun(servers: Sequence[StunServer]) -> list[Observation]:
     """Ask each server from one UDP port; two names of one server count once. Raises ConnectionError."""
     from peercore.node.nat import stun
-    from peercore.transports.quic import Endpoint, routes
+    from peercore.transports.quic import Endpoint
 
     seen: dict[IpPort, Observation] = {}
     server, endpoint = servers[0], Endpoint(Host("", 0, ""), Counter(), listens=False)

@@ -7,10 +7,12 @@ import ipaddress
 import re
 import socket
 import time
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, nullcontext, suppress
 from typing import Any, NamedTuple
 
 from peercore import _core
+from peercore.base import routes
 from peercore.base.url import parse_url, scheme_of, without_credentials
 from peercore.base.waiting import wait_for
 from peercore.identity import Identity
@@ -167,6 +169,25 @@ class RelayClient:
             raise Refused(f"it grants no reservation to {identity.peer_id}: add that peer id to the relay's `allow`")
         if line != "granted":
             raise ConnectionError("the response is not a relay's")
+
+    @contextmanager
+    def ended_by_a_move(self) -> Iterator[None]:
+        """End a block that reads, without an error, when the host's address changes. TCP would only fall silent."""
+        has_moved = False
+
+        def end() -> None:
+            nonlocal has_moved
+            has_moved = True
+            with suppress(OSError):
+                self.connection.shutdown(socket.SHUT_RDWR)
+
+        is_local = self.connection.family == socket.AF_UNIX
+        try:
+            with nullcontext() if is_local else routes.on_move(self.connection.getpeername()[0], end):
+                yield
+        except OSError:
+            if not has_moved:
+                raise
 
     async def ping(self) -> None:
         """Keep the reservation; the relay responds with a line."""

@@ -64,7 +64,8 @@ class Reservation(Protocol):
                     self._logged = ""
                     self._set_held(True)
                     self.tried.set()
-                    await self._serve(relay)
+                    with relay.ended_by_a_move():
+                        await self._serve(relay)
             except (OSError, asyncio.TimeoutError) as error:
                 if self._logged != (reason := str(error) or "it does not respond"):
                     self._log_failure(reason)

@@ -11,6 +11,7 @@ from typing import Any, TypeVar, cast
 
 from aioice import stun, turn
 
+from peercore.base import routes
 from peercore.base.eager_task import start_eagerly
 from peercore.base.task_group import TaskGroup
 from peercore.base.waiting import is_set_within, wait_for
@@ -53,6 +54,7 @@ class Allocation(asyncio.DatagramProtocol):
         where = server.host, server.port
         self._client: Any = kind(where, server.user, server.password, _LIFETIME_S, _CHANNEL_RENEWAL_S)
         self._connection: Any = None
+        self._server_ip = ""
         self._sending = TaskGroup()
         self._in_doubt = asyncio.Event()
 
@@ -66,19 +68,31 @@ class Allocation(asyncio.DatagramProtocol):
         else:
             context = ssl.create_default_context() if server.transport == "tls" else None
             self._connection, _ = await loop.create_connection(lambda: client, server.host, server.port, ssl=context)
+        self._server_ip = self._connection.get_extra_info("peername")[0]
         self.address = IpPort.of(await self._transact(client.connect()))
         client.receiver = self
         self._receiver.connection_made(cast(asyncio.DatagramTransport, self))
 
     async def keep(self) -> None:
-        """Renew the allocation until that fails. Raises OSError or TimeoutError then."""
-        while True:
-            await is_set_within(self._in_doubt, RENEW_INTERVAL_S)
-            self._in_doubt.clear()
-            if self._connection.is_closing() or self._client.channel_number > turn.CHANNEL_NUMBER_MAX:
-                raise ConnectionError("the allocation has ended")
-            request = stun.Message(stun.Method.REFRESH, stun.Class.REQUEST, attributes={"LIFETIME": _LIFETIME_S})
-            await self._transact(self._client.request_with_retry(request))
+        """Renew the allocation until the host's address changes. Raises OSError or TimeoutError if that fails."""
+        has_moved = False
+
+        def on_move() -> None:  # the server knows an allocation by the address that has asked for it
+            nonlocal has_moved
+            has_moved = True
+            self._in_doubt.set()
+
+        with routes.on_move(self._server_ip, on_move):
+            while True:
+                await is_set_within(self._in_doubt, RENEW_INTERVAL_S)
+                self._in_doubt.clear()
+                if has_moved:
+                    self._connection.abort()
+                    return
+                if self._connection.is_closing() or self._client.channel_number > turn.CHANNEL_NUMBER_MAX:
+                    raise ConnectionError("the allocation has ended")
+                request = stun.Message(stun.Method.REFRESH, stun.Class.REQUEST, attributes={"LIFETIME": _LIFETIME_S})
+                await self._transact(self._client.request_with_retry(request))
 
     def renew_now(self) -> None:
         """Find out whether the server still has the allocation."""

@@ -11,9 +11,10 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING
 
+from peercore.base import routes
 from peercore.base.attempts import Attempts
 from peercore.base.logs import get_logger
-from peercore.base.waiting import wait_for
+from peercore.base.waiting import is_set_within, wait_for
 from peercore.node.nat.relay_client import IpPort
 from peercore.node.nat.servers import StunServer, TurnServer
 from peercore.node.protocol import Protocol
@@ -83,7 +84,7 @@ class _ServerClient(Protocol):
             self.tried.set()
 
     async def _hold(self, endpoint: Endpoint, attempt: Attempts) -> None:
-        """Get the address, and keep it until that fails with OSError or TimeoutError."""
+        """Get the address, and keep it until a new one is needed, or that fails with OSError or TimeoutError."""
         raise NotImplementedError
 
 
@@ -107,13 +108,15 @@ class StunAddress(_ServerClient):
         from peercore.node.nat import stun
 
         try:
-            server = await stun.resolve(self._server, endpoint.address[0])
-            while True:
-                self.outside, self.server = await stun.ask(endpoint, server), server
-                self._publish()
-                attempt.succeeded()
-                self.tried.set()
-                await asyncio.sleep(ASK_INTERVAL_S)
+            server, moved = await stun.resolve(self._server, endpoint.address[0]), asyncio.Event()
+            with routes.on_move(str(server.ip), moved.set):
+                while True:
+                    moved.clear()
+                    self.outside, self.server = await stun.ask(endpoint, server), server
+                    self._publish()
+                    attempt.succeeded()
+                    self.tried.set()
+                    await is_set_within(moved, ASK_INTERVAL_S)
         finally:
             self.outside = self.server = None
             self._publish()

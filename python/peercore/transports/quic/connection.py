@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 from qh3.quic import events
 from qh3.quic.connection import QuicConnection
 
-from peercore.transports.quic import routes
+from peercore.base import routes
 from peercore.transports.quic.admission import destination_id
 from peercore.transports.quic.settings import ALPN, configuration_for
 from peercore.transports.quic.udp import Address
@@ -31,7 +31,7 @@ KEEP_ALIVE_S = 15.0
 SILENCE_S = 4.0
 """How long a dialer waits for any sign that what it has sent has arrived."""
 MOVE_TIMEOUT_S = 1.0
-"""How long a listener tries to follow the dialer, before the link has to resume on a new connection."""
+"""How long both sides wait for a new path to work, before the link has to resume on a new connection."""
 
 _LINK_STREAM = 0
 _PAUSE, _RESUME = b"\1", b"\0"
@@ -69,8 +69,8 @@ class Connection:
         self._is_writing, self._is_held = True, False
         self._unread: int | None = None  # a number while the link does not read
         self._has_asked_to_pause = self._is_expecting = False
-        self._heard_at = self._moved_at = time.monotonic()
-        self._expecting_since = 0.0
+        self._heard_at = time.monotonic()
+        self._moved_at = self._expecting_since = 0.0
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = 0.0
         self._watchdog: asyncio.TimerHandle | None = None
@@ -250,7 +250,10 @@ class Connection:
         elif self._is_open and (local != self._local or not had_route):
             self._local = local
             self._paths.add(local)
+            self._moved_at = self._expecting_since = time.monotonic()
             self._ping()
+            if not (self._is_closing or self._has_ended):
+                self._watch_in(MOVE_TIMEOUT_S)
 
     def _handle_events(self) -> None:
         arrived, has_finished = [], False
@@ -352,6 +355,10 @@ class Connection:
             self._watch_in(_LINGER_S)
         elif self._is_closing or not self._is_open:
             self.end(TimeoutError("the peer is silent"))
+        elif not self._has_route:  # between two networks. A new dial would fail too, and then back off
+            self._watch_in(SILENCE_S)
+        elif self._heard_at < self._moved_at:  # a NAT in front of the listener admits only the old address
+            self.end(TimeoutError("this host has moved, and the new path was not confirmed"))
         elif not self._is_expecting and quiet < KEEP_ALIVE_S:
             self._watch_in(KEEP_ALIVE_S - quiet)
         elif not self._is_expecting:

@@ -10,10 +10,11 @@ from contextlib import suppress
 from itertools import groupby
 from typing import TYPE_CHECKING, Any
 
+from peercore.base import routes
 from peercore.base.logs import get_logger
 from peercore.base.loop_io import io_of
 from peercore.transports.addresses import source_of
-from peercore.transports.quic import admission, routes
+from peercore.transports.quic import admission
 from peercore.transports.quic.udp import Address, Arrival, UdpSocket
 from peercore.transports.stream import Stream, respond_now
 
@@ -57,7 +58,7 @@ class Endpoint(asyncio.DatagramProtocol):
         self._handlers: list[Handler] = []
         self._socket: UdpSocket | None = None
         self._carrier: Any = None  # in place of the socket
-        self._watch: routes.RouteWatch | None = None
+        self._unwatch: Callable[[], None] | None = None
         self._receiving: dict[Connection, None] = {}
         self._asked: tuple[Address, str] | None = None  # while a handler runs: the source, and the local address
 
@@ -107,7 +108,7 @@ class Endpoint(asyncio.DatagramProtocol):
             raise ConnectionError(f"the {self.scheme} endpoint is closed")
         connection = Connection(self, address, routes.source_toward(address[0]) if self.is_wildcard else "")
         connection.minds_refusals = not punching
-        self.connections.add(connection)
+        self._add(connection)
         try:
             connection.transmit()
             if (failure := await connection.opened) is not None:
@@ -179,9 +180,6 @@ class Endpoint(asyncio.DatagramProtocol):
 
     def on_open(self, connection: Connection) -> None:
         """A handshake is complete."""
-        if self._watch is None and self._socket is not None:
-            with suppress(OSError):  # then the next ping finds a new address
-                self._watch = routes.RouteWatch(self._on_routes_changed)
         if (source := self._handshakes.pop(connection, None)) is not None:
             self.host.accept(connection.stream, self.scheme_of_source.get(connection.remote, self.scheme), source)
 
@@ -191,11 +189,16 @@ class Endpoint(asyncio.DatagramProtocol):
         self._handshakes.pop(connection, None)
         for connection_id in connection.ids:
             self.by_id.pop(connection_id, None)
-        if self._watch is not None and not self.connections:
-            self._watch.close()
-            self._watch = None
+        if self._unwatch is not None and not self.connections:
+            self._unwatch()
+            self._unwatch = None
 
     # -- private
+
+    def _add(self, connection: Connection) -> None:
+        self.connections.add(connection)
+        if self._unwatch is None and self._socket is not None:  # already now, since a handshake cannot migrate
+            self._unwatch = routes.watch(self._on_routes_changed)
 
     def _on_arrivals(self, arrivals: list[Arrival]) -> None:
         receiving = self._receiving
@@ -250,7 +253,7 @@ class Endpoint(asyncio.DatagramProtocol):
             if len(self._handshakes) >= MAX_HANDSHAKES:
                 self._displace_handshake()
             connection = Connection(self, source, local, (first_id, initial.destination_id))
-            self.connections.add(connection)
+            self._add(connection)
             self._handshakes[connection] = source_of(source)
         self._receiving[connection] = None
         connection.receive([datagram], source)

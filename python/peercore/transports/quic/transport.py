@@ -12,12 +12,12 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import Any
 
+from peercore.base import routes
 from peercore.base.extras import needs_extra
 from peercore.base.url import parse_url
 from peercore.base.waiting import poll_until, wait_for
 from peercore.transports.addresses import public_form
 from peercore.transports.host import Host, Transport
-from peercore.transports.quic import routes
 from peercore.transports.quic.endpoint import Endpoint
 from peercore.transports.quic.udp import Address
 from peercore.transports.stream import Stream

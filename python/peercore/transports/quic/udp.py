@@ -11,6 +11,8 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from itertools import groupby
 
+from peercore.base.fork import reset_after_fork
+
 Address = tuple[str, int]
 """An IP address and a port. An IPv4 address is never in its IPv6 form."""
 
@@ -54,6 +56,7 @@ class UdpSocket:
         self.address: Address = self._socket.getsockname()[:2]
         self._poller.register(self._socket, select.EPOLLIN)
         self._loop.add_reader(self._poller.fileno(), self._read)
+        reset_after_fork(self, UdpSocket._release)  # or a child would keep the port from a restart
 
     def send(self, datagrams: list[bytes], address: Address, local: str = "") -> None:
         """Send datagrams, from the IP address `local` if that is given."""
@@ -77,6 +80,9 @@ class UdpSocket:
         """Release the port."""
         if not self._poller.closed and not self._loop.is_closed():
             self._loop.remove_reader(self._poller.fileno())
+        self._release()
+
+    def _release(self) -> None:
         self._poller.close()
         self._socket.close()
 
