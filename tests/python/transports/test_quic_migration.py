@@ -16,6 +16,7 @@ from benchmarks.namespaces import FAR, NEAR, Host, connect, pair
 from benchmarks.node.nat import Machine
 from benchmarks.node.quic import change_address
 from peercore import Node
+from peercore.pool.errors import PeerConnectError
 from peercore.transports.quic import connection
 
 
@@ -113,12 +114,69 @@ def test_an_idle_dialer_announces_its_new_network(
 ) -> None:
     monkeypatch.setattr(connection, "KEEP_ALIVE_S", 1000)
     monkeypatch.setattr(connection, "SILENCE_S", 1000)
+    monkeypatch.setattr(connection, "MOVE_TIMEOUT_S", 1000)
     (near, far), (left, right) = sides, linked(sides, listen)
     near.host.run("ip link set veth0 down")
     connect("veth1", near.host, "198.51.100.1", far.host, "198.51.100.2")
     near.host.run("ip route add default via 198.51.100.2")
     assert far.echoes(right, left)
     assert near.links_opened(left) == 1
+
+
+def test_a_move_during_the_handshake_ends_the_dial(sides: list[Side]) -> None:
+    near, far = sides
+    far.host.run("nft -f -", _drop(f"ip saddr {NEAR}"))
+    left = near.start(1, "quic://0.0.0.0:0")
+
+    async def dial() -> None:
+        dialling = asyncio.ensure_future(left.dial(f"quic://{FAR}:7400"))
+        await until(lambda: left.transport_host.quic_endpoints[0].connections)
+        change_address(near.host, NEAR, "192.0.2.10")
+        await dialling
+
+    with pytest.raises(PeerConnectError, match="this host has moved"):
+        near.machine.run(dial())
+
+
+def test_a_connection_waits_while_the_dialer_has_no_network(sides: list[Side], monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(connection, "MOVE_TIMEOUT_S", 1000)
+    near, (left, right) = sides[0], linked(sides, "quic://0.0.0.0:0")
+    (first,) = connections = left.transport_host.quic_endpoints[0].connections
+    near.host.run(f"ip address del {NEAR}/24 dev veth0")
+
+    async def stay_away() -> None:
+        await until(lambda: not first._has_route)
+        with monkeypatch.context() as patch:
+            patch.setattr(connection, "SILENCE_S", 0.01)
+            first._is_expecting = False  # so that the short time counts
+            left.post(right.peer_id, "echo", 1)
+            await asyncio.sleep(0.1)
+
+    near.machine.run(stay_away())
+    assert connections == {first}
+    near.host.run("ip address add 192.0.2.10/24 dev veth0")
+    assert near.echoes(left, right)
+
+
+def test_a_dialer_soon_gives_up_a_new_path_that_a_nat_blocks(
+    sides: list[Side], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(connection, "SILENCE_S", 1000)
+    monkeypatch.setattr(connection, "MOVE_TIMEOUT_S", 0.05)
+    (near, far), (left, right) = sides, linked(sides, "quic://0.0.0.0:0")
+    (first,) = connections = left.transport_host.quic_endpoints[0].connections
+    far.host.run("nft -f -", _drop("ip saddr 192.0.2.10"))
+    change_address(near.host, NEAR, "192.0.2.10")
+    near.machine.run(until(lambda: first not in connections))
+    far.host.run("nft flush ruleset")
+    assert near.echoes(left, right)
+
+
+@pytest.mark.parametrize("zone", ["%veth0", "%25veth0"])
+def test_a_link_local_address_is_dialled_in_its_zone(sides: list[Side], zone: str) -> None:
+    for number, side in enumerate(sides, 1):
+        side.host.run(f"ip address add fe80::{number}/64 dev veth0 nodad")
+    assert sides[0].echoes(*linked(sides, right_at="[::]", dial=f"[fe80::2{zone}]"))
 
 
 def test_a_dialer_that_listens_at_its_old_address_dials_anew(sides: list[Side]) -> None:

@@ -55,7 +55,8 @@ class Connection:
         self._endpoint = endpoint
         self._loop = asyncio.get_running_loop()
         self.is_dialer = ids is None
-        self.remote = remote
+        self._dialled = remote
+        self.remote = remote = remote[0].partition("%")[0], remote[1]  # qh3 and the sources of datagrams have no zone
         self.stream = Stream()
         self.opened: asyncio.Future[Exception | None] = self._loop.create_future()
         self.ids: set[bytes] = set()
@@ -153,7 +154,7 @@ class Connection:
         with suppress(Exception):  # qh3 may be what has failed
             self._quic.close()
             last = [datagram for datagram, _ in self._quic.datagrams_to_send(time.monotonic())]
-            for address in {self.remote, self._source}:
+            for address in {self._dialled} if self.is_dialer else {self.remote, self._source}:
                 self._endpoint.send_all(last, address, "" if self.is_dialer else self._local)
         for timer in (self._timer, self._watchdog):
             if timer is not None:
@@ -207,7 +208,7 @@ class Connection:
             datagrams = list(map(itemgetter(0), group))
             if self.is_dialer:
                 self._sent_id = destination_id(datagrams[-1])
-                self._endpoint.send_all(datagrams, self.remote)
+                self._endpoint.send_all(datagrams, self._dialled)
             else:
                 if address[:2] not in self._paths:
                     self.remote, self._moved_at = address[:2], now
@@ -241,7 +242,7 @@ class Connection:
     def _migrate(self) -> None:
         had_route, self._has_route = self._has_route, False
         try:
-            local = routes.source_toward(self.remote[0])
+            local = routes.source_toward(self._dialled[0])
         except OSError:
             return  # until the next change
         self._has_route = True

@@ -119,9 +119,9 @@ class Endpoint(asyncio.DatagramProtocol):
         return connection.stream
 
     def sibling(self, scheme: str) -> Endpoint:
-        """Return a new endpoint of this node, as the protocol for another datagram transport. The caller closes it.
+        """Return a new endpoint of this node, to `bind` or as a datagram transport's protocol. The caller closes it.
 
-        The transport needs `sendto`, `close` and ``get_extra_info("sockname")``.
+        Such a transport needs `sendto`, `close` and ``get_extra_info("sockname")``.
         """
         return Endpoint(self.host, self.counts, scheme)
 

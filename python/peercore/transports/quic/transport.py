@@ -97,7 +97,7 @@ def _split(address: str) -> tuple[str, int]:
     try:
         url = parse_url(re.sub(r":0/?$", ":1", address))  # the parser refuses the port 0
         if url.host and url.port and not url.userinfo and url.rest in ("", "/"):
-            return url.host, 0 if re.search(r":0/?$", address) else url.port
+            return url.host.replace("%25", "%", 1), 0 if re.search(r":0/?$", address) else url.port
     except ValueError as error:
         problem = f"{error}; "
     raise ValueError(f'"{public_form(address)}" is not a node address: {problem}expected quic://HOST:PORT')

@@ -115,8 +115,9 @@ class UdpSocket:
     def _source_option(self, local: str) -> tuple[int, int, bytes]:
         if not self._is_ipv6:
             return socket.SOL_IP, _IP_PKTINFO, bytes(4) + socket.inet_aton(local) + bytes(4)
-        packed = socket.inet_pton(socket.AF_INET6, local if ":" in local else _MAPPED + local)
-        return socket.IPPROTO_IPV6, socket.IPV6_PKTINFO, packed + bytes(4)
+        ip, _, device = local.partition("%")
+        packed = socket.inet_pton(socket.AF_INET6, ip if ":" in ip else _MAPPED + ip)
+        return socket.IPPROTO_IPV6, socket.IPV6_PKTINFO, packed + struct.pack("i", int(device or 0))
 
     def _send(self, data: bytes, options: list[tuple[int, int, bytes]], address: Address) -> int:
         """Return 0 or an errno. It tries twice, since a call also fails to report ICMP about an earlier datagram."""
@@ -147,6 +148,7 @@ class UdpSocket:
                     local = socket.inet_ntoa(value[4:8])
                 else:
                     local = socket.inet_ntop(socket.AF_INET6, value[:16]).removeprefix(_MAPPED)
+                    local += f"%{source[3]}" if source[3] else ""  # a link-local source is reached by its device
             arrivals.append((datagrams, (source[0].removeprefix(_MAPPED), source[1]), local))
         if arrivals:
             self._on_arrivals(arrivals)
