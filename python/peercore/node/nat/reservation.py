@@ -97,9 +97,13 @@ class Reservation(Protocol):
 
     async def _fetch(self, relay: RelayClient, token: str) -> None:
         host = self.node.transport_host
-        with suppress(OSError, asyncio.TimeoutError):  # the caller dials again
+
+        async def take() -> None:  # as a result of `wait_for`, the socket would be lost to a late cancellation
             # With the relay as their source, its callers cannot crowd out the handshakes of others.
-            host.accept(await wait_for(relay.fetch(token), host.connection_timeout), "relay", self._address)
+            host.accept(await relay.fetch(token), "relay", self._address)
+
+        with suppress(OSError, asyncio.TimeoutError):  # the caller dials again
+            await wait_for(take(), host.connection_timeout)
 
 
 async def _ping(relay: RelayClient) -> None:
