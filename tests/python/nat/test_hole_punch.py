@@ -82,6 +82,7 @@ def test_the_relay_carries_on_through_a_symmetric_nat(
         assert pair.relay.get_stats()["opened"] == 1
 
 
+@pytest.mark.slow
 def test_the_relay_takes_over_from_a_silent_direct_link_until_that_works_again(net: Internet) -> None:
     with contextlib.ExitStack() as stack:
         pair = Pair(stack, net, net.hosts)
@@ -126,6 +127,7 @@ def test_the_kind_of_nat_is_told_with_one_relay(net: Internet) -> None:
             assert (str(seen[0].outside.ip), check.meaning(seen)) == (outside, meaning)
 
 
+@pytest.mark.slow
 def test_the_commands_relay_and_check(net: Internet, tmp_path: Path) -> None:
     def run_check(name: str) -> subprocess.CompletedProcess[str]:
         command = net.hosts[0].command(*program, "check", *addresses, "--identity", str(tmp_path / name))
