@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import socket
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -10,10 +11,11 @@ from contextlib import ExitStack
 from typing import Any
 
 import pytest
-from nat_pairs import BOB, Pair, wait
+from nat_pairs import ALICE, BOB, Pair, wait
 from waiting import until
 
 from benchmarks.node.nat import (
+    INSIDE,
     MIDDLE,
     ORDINARY,
     OUTSIDE,
@@ -25,7 +27,9 @@ from benchmarks.node.nat import (
     coturn_in,
     entered,
     internet,
+    relay_in,
 )
+from benchmarks.node.quic import change_address
 from peercore import Mesh, Node
 from peercore.bench.certificates import Authority
 from peercore.node.nat import check, hole_punch, udp_addresses, udp_punch
@@ -34,8 +38,8 @@ from peercore.node.nat.servers import StunServer
 pytest.importorskip("aioice", reason="it needs Python 3.11")
 
 QUIC = "quic://0.0.0.0:0"
-SHIFTING = 'meta l4proto udp masquerade to :30000; oifname "wan*" masquerade'
-"""An ordinary NAT for one UDP socket that does not keep its port, which only STUN can find out."""
+SHIFTING = 'meta l4proto udp masquerade to :30000-30999; oifname "wan*" masquerade'
+"""An ordinary NAT that does not keep a UDP port, which only STUN can find out."""
 
 
 @pytest.fixture
@@ -65,6 +69,49 @@ def test_the_link_moves_to_quic_through_routers_that_do_not_drop(net: Internet, 
     server.kill()
     pair.runs_over("quic")
     pair.settle()
+
+
+def test_a_new_port_gets_past_the_entry_that_an_early_dial_has_left_in_a_nat(
+    net: Internet, stack: ExitStack, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(udp_punch, "PROBE_FOR_S", 0.5)
+    monkeypatch.setattr(udp_punch, "_UNUSED_CHECK_S", 0.02)
+    monkeypatch.setattr(hole_punch, "tcp_targets", lambda *_: [])
+    monkeypatch.setattr(hole_punch, "retry_delay", lambda _: 0)
+    net.set_nats(ORDINARY, ORDINARY, unasked=RESPONDS)
+    with entered(net.hosts[0]), socket.socket(type=socket.SOCK_DGRAM) as early:
+        early.bind(("0.0.0.0", 7400))
+        early.sendto(b"x", (OUTSIDE[1], 7400))
+    pair = Pair(stack, net, net.hosts, listen="quic://0.0.0.0:7400")
+    pair.runs_over("quic")
+    assert not pair.bob.transport_host.quic_endpoints[0].connections
+    pair.settle()
+    pair.left.run(pair.alice.stop())
+    wait(lambda: len(net.hosts[1].run("ss --udp --all --no-header").splitlines()) == 1)
+
+
+def test_a_host_that_moves_turns_to_its_relay_and_servers_at_once(
+    net: Internet, stack: ExitStack, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    for timer in ("reservation.PING_INTERVAL_S", "udp_addresses.ASK_INTERVAL_S", "turn.RENEW_INTERVAL_S"):
+        monkeypatch.setattr(f"peercore.node.nat.{timer}", 1000)
+    net.set_nats(SYMMETRIC, SYMMETRIC)
+    server, relay = stack.enter_context(coturn_in(net)), stack.enter_context(relay_in(net, BOB.peer_id))
+    left, right = (stack.enter_context(Machine(host)) for host in net.hosts)
+    bob = Node(BOB, QUIC, relays=relay.addresses, stun=f"stun:{MIDDLE}:{server.port}", turn=server.url)
+    bob.on("echo", lambda message: message.payload)
+    stack.enter_context(right.running(bob))
+    turn = next(each for each in bob._protocols if isinstance(each, udp_addresses.TurnAddress))
+    wait(lambda: turn.allocation and len(bob.addresses) == 3)
+    allocation, addresses = turn.allocation, set(bob.addresses)
+    change_address(net.hosts[1], INSIDE[1], "192.168.2.20", "lan")
+    net.hosts[1].run("ip route add default via 192.168.2.1")
+    wait(lambda: turn.allocation not in (None, allocation) and set(bob.addresses) - addresses)
+    alice = Node(ALICE, None)
+    alice.add_peer(BOB.peer_id, relay.addresses)
+    stack.enter_context(left.running(alice))
+    assert left.run(_echoed(alice, 7)) == 7
+    assert "tried again" not in caplog.text
 
 
 def test_without_stun_the_local_port_is_tried_at_the_outside_address(net: Internet, stack: ExitStack) -> None:

@@ -22,11 +22,13 @@ from peercore.base.waiting import wait_for
 from peercore.node.errors import NodeError
 from peercore.node.nat.offers import Offer, read_offer, tcp_targets, udp_targets, write_offer
 from peercore.node.nat.relay_client import IpPort, Observation, RelayClient, connect, shared_socket
-from peercore.node.nat.udp_punch import Probing, Side, own_side
+from peercore.node.nat.udp_addresses import outward_endpoint
+from peercore.node.nat.udp_punch import Probing, Side, at_new_port, own_side
 from peercore.node.protocol import Protocol
 
 if TYPE_CHECKING:
     from peercore.node.node import Node
+    from peercore.transports.quic import Endpoint
 
 logger = get_logger("peercore.node")
 
@@ -66,12 +68,14 @@ class HolePunch(Protocol):
         self._makes_offers = False
         self._punching: set[str] = set()
         self._retries: dict[str, tuple[int, float]] = {}  # peer id -> attempts, and the time of the next
+        self._needs_new_port: set[str] = set()  # peers with which the last punch was from the usual one
         self.claim(OFFER, self._on_offer)
 
     def on_start(self) -> None:
         """Forget the last run."""
         self._punching.clear()
         self._retries.clear()
+        self._needs_new_port.clear()
         self._makes_offers = False
 
     def make_offers(self) -> None:
@@ -83,7 +87,7 @@ class HolePunch(Protocol):
     def on_link(self, peer_id: str, up: bool) -> None:
         """Make the first offer at once."""
         if not up:
-            self._retries.pop(peer_id, None)
+            self._forget(peer_id)
         elif self._makes_offers:
             self._offer_if_due(peer_id)
 
@@ -92,7 +96,11 @@ class HolePunch(Protocol):
             if scheme == "relay":
                 self._offer_if_due(peer_id)
             elif peer_id in self._retries and time.monotonic() > self._retries[peer_id][1] + _STABLE_S:
-                del self._retries[peer_id]
+                self._forget(peer_id)
+
+    def _forget(self, peer_id: str) -> None:
+        self._retries.pop(peer_id, None)
+        self._needs_new_port.discard(peer_id)
 
     def _relay_of(self, peer_id: str, dialled: bool) -> str | None:
         """Return the relay of a link to a peer that punches holes, if it was opened in that direction."""
@@ -112,9 +120,11 @@ class HolePunch(Protocol):
     def _is_relayed(self, peer_id: str) -> bool:
         return self.relay_to_punch_through(peer_id) is not None
 
-    async def _own_side(self, relay: str, seen: Observation) -> Side | None:
+    async def _own_side(self, relay: str, seen: Observation, endpoint: Endpoint | None = None) -> Side | None:
+        if (endpoint := endpoint or outward_endpoint(self.node)) is None:
+            return None
         port = self.stun_port_at(relay)
-        return await own_side(self, seen, IpPort(seen.relay.ip, port) if port else None)
+        return await own_side(self, endpoint, seen, IpPort(seen.relay.ip, port) if port else None)
 
     async def _try_all(self, peer_id: str, *ways: Awaitable[None]) -> None:
         """Let each way run to its end, since TCP replaces QUIC. Raises the first failure if the link has not moved."""
@@ -138,13 +148,15 @@ class HolePunch(Protocol):
                     if peer_id in self._retries:
                         self._retries[peer_id] = 0, math.inf
                     return
-                with _listener(relay, seen) as listener:
-                    own = await self._own_side(address, seen)
+                new_port = at_new_port(self) if peer_id in self._needs_new_port else nullcontext()
+                with _listener(relay, seen) as listener, new_port as endpoint:
+                    own = await self._own_side(address, seen, endpoint)
                     offer = write_offer(seen, own.offer if own else None)
                     theirs = await self.node.request(
                         peer_id, OFFER, offer, timeout=_SIGNAL_TIMEOUT_S, priority="urgent"
                     )
                     if theirs is not None:
+                        self._needs_new_port ^= {peer_id}
                         await self._be_called(peer_id, listener, seen, own, read_offer(theirs))
         except _FAILURES as error:
             _log_failure(peer_id, error)

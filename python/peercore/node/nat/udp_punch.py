@@ -9,12 +9,12 @@ from __future__ import annotations
 import asyncio
 import os
 import time
-from collections.abc import Callable
-from contextlib import ExitStack, suppress
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
-from peercore.base.waiting import is_set_within, wait_for
+from peercore.base.waiting import is_set_within, poll_until, wait_for
 from peercore.node.nat.offers import TOKEN_BYTES, UdpOffer, UdpTargets
 from peercore.node.nat.relay_client import IpPort, Observation
 from peercore.node.nat.udp_addresses import StunAddress, TurnAddress, has_stun, outward_endpoint
@@ -28,6 +28,7 @@ TURN_AFTER_S = 1.0
 """A link does not leave a TURN server that works, so the direct paths come first."""
 _PROBE_INTERVAL_S = 0.2
 _STUN_TIMEOUT_S = 0.7  # for one retransmission
+_UNUSED_CHECK_S = 5.0
 _MAX_PATHS = 8
 _PAST_OWN_NAT_HOPS = 2
 _PROBE = bytes.fromhex("0011 0000 2112a442")
@@ -50,14 +51,36 @@ class Path(NamedTuple):
     scheme: str
 
 
-async def own_side(protocol: Protocol, seen: Observation, hub: IpPort | None) -> Side | None:
-    """Return this node's part, or None if it does not listen on QUIC. `hub` is a STUN server in place of `stun=`."""
-    if (endpoint := outward_endpoint(protocol.node)) is None:
-        return None
+@contextmanager
+def at_new_port(protocol: Protocol) -> Iterator[Endpoint | None]:
+    """Give a further endpoint, which lasts as long as the context and then as its connections. None without QUIC.
+
+    A dial that came too early, or a host's last address, can leave an entry in a NAT that blocks the way between two
+    ports. It would expire, but each further attempt between those ports renews it.
+    """
+    if (usual := outward_endpoint(protocol.node)) is None:
+        yield None
+        return
+    endpoint = usual.sibling("quic")
+    endpoint.bind((usual.address[0], 0))
+    try:
+        yield endpoint
+    finally:
+        if endpoint.connections and protocol.running:
+            in_use = protocol.spawn(poll_until(lambda: not endpoint.connections, interval=_UNUSED_CHECK_S))
+            in_use.add_done_callback(lambda _: endpoint.close())
+        else:
+            endpoint.close()
+
+
+async def own_side(protocol: Protocol, endpoint: Endpoint, seen: Observation, hub: IpPort | None) -> Side:
+    """Return this node's part. `hub` is a STUN server in place of `stun=`."""
     ip, port = endpoint.address
     local = IpPort(seen.local.ip, port) if endpoint.is_wildcard else IpPort.of((ip.partition("%")[0], port))
     known = next((each for each in protocol.attached(StunAddress) if each.outside), None)
-    outside = (known and known.outside) or IpPort(seen.outside.ip, port)  # most NATs keep the port if they can
+    outside = IpPort(seen.outside.ip, port)  # most NATs keep the port if they can
+    if known and known.outside and endpoint is outward_endpoint(protocol.node):
+        outside = known.outside
     if (server := known.server if known else hub) is not None and has_stun():
         from peercore.node.nat import stun
 
