@@ -578,6 +578,7 @@ class RouteLearner:
 @disjoint_base
 class HopRouter:
     _forwarding: HopForwarding
+    _handling: int
     @classmethod
     def _bind(cls) -> None: ...
 

@@ -11,6 +11,7 @@
 #include "base/registration.hpp"
 #include "peercore/crypto/random.hpp"
 #include "queue/queue_messages.hpp"
+#include "routing/await_then.hpp"
 #include "routing/router_state.hpp"
 #include "routing/routing_result.hpp"
 
@@ -52,19 +53,6 @@ Ref field_of(PyObject* message, PyObject* name, PyObject* fallback) {
   }
   PyObject* const found = PyDict_GetItemWithError(message, name);
   return Ref::share(found != nullptr || PyErr_Occurred() != nullptr ? found : fallback);
-}
-
-// Awaits what a plain or async callable has returned, if it is awaitable, and then goes on with `resume`.
-template <auto Resume>
-Step await_then(Ref returned, PyObject* const* arguments, PyObject** result) {
-  Ref awaited = !returned                           ? Ref()
-                : PyCoro_CheckExact(returned.get()) ? Ref::share(returned.get())
-                                                    : awaited_iterator(returned.get());
-  if (!awaited) {
-    return Resume(arguments, PyErr_Occurred() == nullptr ? returned.get() : nullptr, result);
-  }
-  *result = awaited.release();
-  return Step::await;
 }
 
 Step return_value(PyObject* const* /*arguments*/, PyObject* value, PyObject** result) {

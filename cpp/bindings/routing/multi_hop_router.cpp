@@ -3,13 +3,17 @@
 
 #include <structmember.h>
 
+#include <algorithm>
+#include <array>
 #include <cstddef>
 
+#include "base/dict_items.hpp"
 #include "base/errors.hpp"
 #include "base/native_method.hpp"
 #include "base/override_guard.hpp"
 #include "base/registration.hpp"
 #include "peercore/base/short_text.hpp"
+#include "routing/await_then.hpp"
 
 namespace peercore::bindings {
 namespace {
@@ -22,10 +26,12 @@ struct HopRouterObject {
   PyObject* weak_references;
   PyObject* forwarding;   // HopForwarding
   HopForwarding* native;  // the same, or null
+  Py_ssize_t handling;    // handlers that are running
 };
 
 PyTypeObject* type_ = nullptr;
-PyObject* wake_ = nullptr;
+PyObject *wake_ = nullptr, *handlers_name_ = nullptr, *payload_name_ = nullptr, *type_name_ = nullptr;
+PyObject* default_type_ = nullptr;
 OverrideGuard routes_;     // watches MultiHopRouter.get_route, which v1.2 calls through self
 OverrideGuard transport_;  // watches MultiHopRouter._send_to_peer, by which v1.2 sends
 
@@ -70,22 +76,83 @@ Step run_send(PyObject* const* arguments, PyObject** result) {
   return *result != nullptr ? Step::returned : Step::raised;
 }
 
-// Queues a message for its next hop. One for this node goes to Python, which calls the handler.
-[[gnu::noinline]] Step relay(HopForwarding& native, PyObject* const* arguments, PyObject* forward, PyObject** result) {
-  PyObject* const destination = destination_of(forward);
-  if (destination == nullptr || same_text(utf8_of(destination), native.core().own_id())) {
+// A message for this node that needs nothing but a call of its handler.
+struct Delivery {
+  Ref handler{};  // null if Python has to decide
+  Ref payload{};
+  Ref id_and_type{};
+};
+
+Delivery plain_delivery(PyObject* self, HopForwarding& native, PyObject* data, PyObject* id) {
+  PyObject* const payload = items_named(data, std::array{payload_name_})[0];
+  if (id == nullptr || routing::split_id(utf8_of(id)).confirmed || payload == nullptr || !PyDict_CheckExact(payload) ||
+      as_router(self)->handling >= std::max<std::int64_t>(native.core().config().max_queue_size, 1)) {
+    return {};
+  }
+  PyObject* const given = items_named(payload, std::array{type_name_})[0];
+  PyObject* const type = given != nullptr ? given : default_type_;
+  if (!PyUnicode_CheckExact(type) || utf8_of(type) == "multi_hop_confirmation") {
+    return {};
+  }
+  Delivery delivery{.payload = Ref::share(payload), .id_and_type = Ref::steal(PyTuple_Pack(2, id, type))};
+  const Ref handlers = Ref::steal(delivery.id_and_type ? PyObject_GetAttr(self, handlers_name_) : nullptr);
+  if (handlers && PyDict_CheckExact(handlers.get())) {
+    delivery.handler = Ref::share(PyDict_GetItemWithError(handlers.get(), type));
+  }
+  PyErr_Clear();  // Python meets it again
+  return delivery.handler.get() != Py_None ? std::move(delivery) : Delivery{};
+}
+
+// `value`: what the handler has returned, or null with its exception set.
+Step finish_delivery(PyObject* const* arguments, PyObject* value, PyObject** result) {
+  HopRouterObject* const self = as_router(arguments[0]);
+  PyObject* const id = PyTuple_GET_ITEM(kept(arguments), 0);
+  --self->handling;
+  if (self->native != nullptr) {
+    const SavedError saved;
+    const Arrival how = value != nullptr ? Arrival::local : Arrival::handler_error;
+    const routing::Moment now = self->native->received_at();
+    self->native->core().handled(utf8_of(id), how, now);
+  }
+  if (value == nullptr) {
+    const Ref error = PyErr_ExceptionMatches(PyExc_Exception) != 0 ? take_exception() : Ref();
+    PyObject* const type = PyTuple_GET_ITEM(kept(arguments), 1);
+    if (!error || !Ref::steal(PyObject_CallMethod(arguments[0], "_log_handler_error", "OOO", id, type, error.get()))) {
+      return Step::raised;
+    }
+  }
+  *result = Py_NewRef(Py_True);
+  return Step::returned;
+}
+
+// Queues a message for its next hop, or calls its handler.
+[[gnu::noinline]] Step receive_new(HopForwarding& native, PyObject* const* arguments, HopParts parts,
+                                   PyObject** result) {
+  PyObject* const destination = destination_of(parts.forward);
+  const bool is_own = destination != nullptr && same_text(utf8_of(destination), native.core().own_id());
+  Delivery delivery = is_own ? plain_delivery(arguments[0], native, arguments[2], parts.id) : Delivery{};
+  if (destination == nullptr || (is_own && !delivery.handler)) {
     return Step::delegate;
   }
   const std::string_view sender = utf8_of(arguments[1]);
   const routing::Moment now = native.received_at();
   ReadMessage message;
-  const bool readable = native.read(arguments[1], arguments[2], message);
-  if (!readable) {
+  if (!native.read(arguments[1], arguments[2], message)) {
     native.core().count(Arrival::malformed);
-  } else if (native.core().receive(message, sender, now) == Arrival::queued && !wake(arguments[0], native)) {
+    *result = Py_NewRef(Py_False);
+    return Step::returned;
+  }
+  const Arrival arrival = native.core().receive(message, sender, now);
+  if (arrival == Arrival::local && delivery.handler) {
+    ++as_router(arguments[0])->handling;
+    keep(arguments, std::move(delivery.id_and_type));
+    return await_then<Guarded<finish_delivery, Step::raised>::call>(
+        Ref::steal(PyObject_CallOneArg(delivery.handler.get(), delivery.payload.get())), arguments, result);
+  }
+  if (arrival == Arrival::queued && !wake(arguments[0], native)) {
     return Step::raised;
   }
-  *result = Py_NewRef(readable ? Py_True : Py_False);
+  *result = Py_NewRef(Py_True);
   return Step::returned;
 }
 
@@ -102,7 +169,7 @@ Step run_send(PyObject* const* arguments, PyObject** result) {
     *result = Py_NewRef(Py_True);
     return Step::returned;
   }
-  return relay(*native, arguments, parts.forward, result);
+  return receive_new(*native, arguments, parts, result);
 }
 
 constexpr NativeOperation kSend{
@@ -120,6 +187,7 @@ constexpr NativeOperation kIncoming{
     .parameters = {"sender", "message_data"},
     .required = 2,
     .positional = 2,
+    .resume = Guarded<finish_delivery, Step::raised>::call,
 };
 
 // ---- the type
@@ -190,6 +258,7 @@ PyObject* bind(PyObject* type, PyObject* /*unused*/) {
 }
 
 PyMemberDef members[] = {
+    {"_handling", T_PYSSIZET, offsetof(HopRouterObject, handling), 0, "How many handlers are running."},
     {"__dictoffset__", T_PYSSIZET, offsetof(HopRouterObject, dict), READONLY, nullptr},
     {"__weaklistoffset__", T_PYSSIZET, offsetof(HopRouterObject, weak_references), READONLY, nullptr},
     {nullptr, 0, 0, 0, nullptr}};
@@ -218,6 +287,10 @@ PyType_Spec spec = {"peercore._core.HopRouter", sizeof(HopRouterObject), 0,
 
 bool register_hop_router(PyObject* module) {
   wake_ = PyUnicode_InternFromString("_wake");
+  handlers_name_ = PyUnicode_InternFromString("_message_handlers");
+  payload_name_ = PyUnicode_InternFromString("payload");
+  type_name_ = PyUnicode_InternFromString("type");
+  default_type_ = PyUnicode_InternFromString("default");
   add_operation(kSend);
   add_operation(kIncoming);
   return add_type(module, spec, type_);

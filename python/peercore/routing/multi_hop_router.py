@@ -504,10 +504,10 @@ class MultiHopRouter(_core.HopRouter):
             return "queue_full"
         self._handling += 1
         outcome = "handler_error"  # also when it is cancelled
-        extra = {"message_id": message_id, "message_type": kind}
         try:
             handler = self._message_handlers.get(kind) if type(kind) is str or isinstance(kind, Hashable) else None
             if handler is None:
+                extra = {"message_id": message_id, "message_type": kind}
                 logger.warning("No handler for messages of type %r", kind, extra=extra)
                 outcome = "no_handler"
             else:
@@ -515,12 +515,17 @@ class MultiHopRouter(_core.HopRouter):
                 if result is not None and inspect.isawaitable(result):
                     await result
                 outcome = "local"
-        except Exception:
-            logger.exception("The handler of %r failed for message %s", kind, message_id, extra=extra)
+        except Exception as error:
+            self._log_handler_error(message_id, kind, error)
         finally:
             self._handling -= 1
             forwarding.handled(message_id, outcome)
         return outcome
+
+    def _log_handler_error(self, message_id: str, kind: object, error: Exception) -> None:
+        """Also called by the native methods."""
+        extra = {"message_id": message_id, "message_type": kind}
+        logger.error("The handler of %r failed for message %s", kind, message_id, exc_info=error, extra=extra)
 
     # -- sending. `_forward_message` and `_send_to_peer` are v1.2's names, and callers override them.
 

@@ -57,6 +57,42 @@ async def test_no_more_handlers_run_than_messages_may_wait(monkeypatch: pytest.M
     assert len(got) == 4
 
 
+@pytest.mark.parametrize("trace", [False, True], ids=["natively", "in Python"])
+async def test_a_handler_frees_its_place_however_it_ends(trace, caplog):
+    router, got = MultiHopRouter("d", max_queue_size=1, trace=trace), []
+
+    async def fail(payload):
+        await asyncio.sleep(0)
+        raise KeyError("late")
+
+    async def receive(message_id, handler):
+        router.register_handler("default", handler)
+        return await router.handle_incoming_message("a", forwarded(message_id))
+
+    assert await receive("raises", lambda payload: 1 / 0)
+    assert await receive("raises later", fail)
+    assert [(each.message_id, each.exc_info[0]) for each in caplog.records] == [
+        ("raises", ZeroDivisionError),
+        ("raises later", KeyError),
+    ]
+    closed = receive("closed", lambda payload: asyncio.sleep(0))
+    closed.send(None)
+    closed.close()
+    waiting = asyncio.create_task(receive("cancelled", lambda payload: asyncio.get_running_loop().create_future()))
+    await asyncio.sleep(0)
+    assert await receive("last", got.append)
+    assert got == []
+    waiting.cancel()
+    with pytest.raises(asyncio.CancelledError):
+        await waiting
+    assert await receive("last", got.append)
+    assert await receive("last", got.append)
+    assert got == [{"n": 1}]
+    stats = router.get_stats()
+    counted = "messages_delivered", "dropped_handler_error", "dropped_queue_full", "dropped_duplicate"
+    assert [stats[each] for each in counted] == [1, 4, 1, 1]
+
+
 def nested(depth: int) -> Any:
     return {"a": nested(depth - 1)} if depth else {}
 
