@@ -68,26 +68,34 @@ py::tuple route_of(const std::string& destination, const Route& route) {
                         py::handle(updated.get()), route.direct);
 }
 
-// Making the keys would take most of a call's time. Never freed.
-PyObject* stats_keys() {
-  py::list keys;
+// Copying it is much quicker than making the keys. Never freed.
+PyObject* zero_stats() {
+  py::dict stats;
   for (const char* name : {"messages_forwarded", "messages_delivered", "messages_failed", "messages_expired",
                            "routing_table_size", "queue_size", "forwarded_cache_size", "messages_refused"}) {
-    keys.append(name);
+    stats[name] = 0;
   }
   for (auto drop = static_cast<std::size_t>(Arrival::duplicate); drop < routing::kArrivals; ++drop) {
-    keys.append("dropped_" + std::string(routing::name_of(static_cast<Arrival>(drop))));
+    stats[py::str("dropped_" + std::string(routing::name_of(static_cast<Arrival>(drop))))] = 0;
   }
-  return keys.release().ptr();
+  return stats.release().ptr();
 }
 
 py::dict stats_of(HopForwarding& self) {
-  static PyObject* const keys = stats_keys();
+  static PyObject* const zeros = zero_stats();
   const Forwarding& core = self.core();
   const Forwarding::Counters& counters = core.counters();
-  py::dict stats;
-  Py_ssize_t next = 0;
-  const auto add = [&](auto... counts) { ((stats[py::handle(PyList_GetItem(keys, next++))] = counts), ...); };
+  auto stats = py::reinterpret_steal<py::dict>(PyDict_Copy(zeros));
+  if (!stats) {
+    throw py::error_already_set();
+  }
+  Py_ssize_t position = 0;
+  const auto set_next = [&](std::uint64_t count) {
+    if (PyObject* key = nullptr; PyDict_Next(zeros, &position, &key, nullptr) != 0 && count != 0) {
+      stats[py::handle(key)] = count;
+    }
+  };
+  const auto add = [&](auto... counts) { (set_next(counts), ...); };
   add(counters.forwarded, counters.delivered, counters.failed, counters.expired, core.routes().size(), core.size(),
       core.passed().size(), counters.refused);
   for (auto drop = static_cast<std::size_t>(Arrival::duplicate); drop < routing::kArrivals; ++drop) {

@@ -181,18 +181,19 @@ class PooledConnectionManager(_core.HttpPool):
             The configuration. Its timeouts and `max_retries` may be changed in place.
         """
         tls: dict[str, Any] = {}
-        given = {
-            "max_connections": self.default_max_connections,
-            "max_keepalive": self.default_max_keepalive,
-            "keepalive_timeout": self.default_keepalive_timeout,
-        }
+        config = PeerConnectionPool(
+            peer_id,
+            base_url.rstrip("/"),
+            self.default_max_connections,
+            self.default_max_keepalive,
+            self.default_keepalive_timeout,
+        )
         if kwargs:
             tls = client_tls({name: kwargs.pop(name) for name in _TLS if name in kwargs})
             unknown = [name for name in kwargs if name not in _CONFIG]
             if unknown and not self._options.ignore_unknown_options:
                 raise TypeError(f"register_peer() got an unexpected keyword argument {unknown[0]!r}")
-            given |= {name: value for name, value in kwargs.items() if name in self._config_fields}
-        config = PeerConnectionPool(peer_id, base_url.rstrip("/"), **given)
+            vars(config).update((name, value) for name, value in kwargs.items() if name in self._config_fields)
         known = self._find_peer(peer_id) if peer_id in self._pools else None
         if known is not None and not self._options.v1_2:
             known.reconfigure(config, tls)
