@@ -1,4 +1,5 @@
 // _core.AgentStore: the calls of a ServiceRegistry that come with every request. agent_table.py has the rest.
+#include <Python.h>
 #include <fcntl.h>
 #include <structmember.h>
 #include <sys/stat.h>
