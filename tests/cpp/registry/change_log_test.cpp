@@ -166,8 +166,11 @@ TEST_F(ChangeLogTest, AWriterThatIsKilledAtAnyMomentLeavesWholeRecordsInOrder) {
   for (int round = 0; round < 30; ++round) {
     std::ignore = read(reader);
     const pid_t child = ::fork();
-    for (std::int64_t time = 0; child == 0; ++time) {
-      std::ignore = hear(reader, std::to_string(time % 7), time);
+    ASSERT_GE(child, 0);
+    if (child == 0) {
+      for (std::int64_t time = 0;; ++time) {
+        std::ignore = hear(reader, std::to_string(time % 7), time);
+      }
     }
     while (!reader.has_news()) {
     }
