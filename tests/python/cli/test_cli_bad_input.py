@@ -113,7 +113,7 @@ REFUSED: dict[str, list[tuple[list[str], int, str]]] = {
     ],
     "node check": [
         *each(NO_KEY, "relay://127.0.0.1:1", "--identity", "FILE", code=2),
-        ([], 2, "RELAY"),
+        ([], 2, "SERVER"),
         ([NOWHERE], 2, "expected relay://host:port"),
         (["relay:///run/relay"], 1, "no outside address"),
         (["relay://127.0.0.1:1"], 1, "refused"),
