@@ -1,4 +1,4 @@
-"""A Kademlia distributed hash table that speaks the wire of the `kademlia` package: docs/discovery.md."""
+"""A Kademlia distributed hash table that speaks the wire of the `kademlia` package: docs/how-to/discovery.md."""
 
 from peercore.dht.dht import Dht, Value
 

@@ -1,4 +1,4 @@
-"""Finding nodes by id or capability, with no central registry: docs/discovery.md."""
+"""Finding nodes by id or capability, with no central registry: docs/how-to/discovery.md."""
 
 from peercore.discovery.discovery import Discovery
 from peercore.discovery.records import Record

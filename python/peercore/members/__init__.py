@@ -1,4 +1,4 @@
-"""Who is there, where, and with what: the one membership under all protocols of a node (docs/membership.md)."""
+"""Who is there, where, and with what: the membership under all protocols of a node (docs/concepts/membership.md)."""
 
 from peercore.members.members import Members
 from peercore.members.records import Entry

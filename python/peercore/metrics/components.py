@@ -1,6 +1,6 @@
 """What is measured: the metrics of each kind of component, and which of its figures each one shows.
 
-`docs/metrics.md` has the same as a table, which a test compares with this one.
+`docs/reference/metrics.md` has the same as a table, which a test compares with this one.
 """
 
 from __future__ import annotations

@@ -75,7 +75,7 @@ class Node(_core.NodeCalls):
         Peers know this node by `identity.peer_id`.
     listen
         One address or several: ``tcp://host:port`` (port 0: any), ``unix:///path``, ``tls://host:port`` for
-        networks that admit only TLS, or another scheme of docs/transports.md. None: others cannot dial this node.
+        networks that admit only TLS, or another scheme of docs/how-to/transports.md. With None, nobody can dial it.
     allow
         Who gets a link, whichever side dials: peer ids (empty: nobody), or a quick, plain function of the peer id.
     network_key

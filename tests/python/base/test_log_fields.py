@@ -1,4 +1,4 @@
-"""Log records have fields beside their text, and the configuration in `docs/operations.md` shows them as JSON."""
+"""Log records have fields beside their text, and the configuration in the manual shows them as JSON."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ import peercore
 from peercore.services.distributed_registry import DistributedRegistry
 from peercore.services.multi_hop_router import MultiHopRouter
 
-DOCUMENT = (Path(__file__).parents[3] / "docs/operations.md").read_text()
+DOCUMENT = (Path(__file__).parents[3] / "docs/how-to/operations.md").read_text()
 LEVELS = {"debug", "info", "warning", "error", "exception", "log"}
 
 

@@ -23,7 +23,7 @@ from peercore.services.distributed_registry import DistributedRegistry
 from peercore.services.persistent_offline_queue import PersistentOfflineQueue
 from peercore.services.rate_limiter import RateLimitConfig, TokenBucketRateLimiter
 
-DOCUMENT = Path(__file__).parents[3] / "docs/metrics.md"
+DOCUMENT = Path(__file__).parents[3] / "docs/reference/metrics.md"
 
 
 def samples(registry: CollectorRegistry) -> dict[str, list[dict[str, str]]]:

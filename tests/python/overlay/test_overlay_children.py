@@ -171,7 +171,7 @@ def test_uvicorn_workers_serve_through_the_native_limiter(stack):
     assert len(set(re.findall(r"Started server process \[(\d+)\]", output))) == 2
 
 
-OPERATIONS = Path(__file__).parents[3] / "docs/operations.md"
+OPERATIONS = Path(__file__).parents[3] / "docs/how-to/operations.md"
 SLOW_SERVER = """\
 import asyncio, pathlib
 from services.api_server import app

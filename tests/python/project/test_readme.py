@@ -21,7 +21,7 @@ PAGES = [ROOT / "README.md", ROOT / "benchmarks/README.md", *sorted((ROOT / "doc
 PYTHON_BLOCKS = [block for page in PAGES for block in re.findall(r"```python\n(.*?)```", page.read_text(), re.S)]
 TWO_PROCESSES = [block for block in PYTHON_BLOCKS if block.startswith(("# workers.py", "# client.py"))]
 PYTHON_BLOCKS = [block for block in PYTHON_BLOCKS if sys.version_info >= (3, 11) or "from mcp" not in block]
-GUIDE, MIGRATION = (ROOT / "docs" / name for name in ("guide.md", "migration.md"))
+GUIDE, MIGRATION = (ROOT / "docs" / name for name in ("tutorials/switch_a_stack.md", "reference/migration.md"))
 COMMANDS = re.findall(r"^python -m peercore .*", README + GUIDE.read_text(), re.M)
 SERVES = re.compile(r"peercore (run|node --|onion --)")
 RELAY = "python -m peercore onion --listen tcp://127.0.0.1:7500"  # the one that the guide's relay joins

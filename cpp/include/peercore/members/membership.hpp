@@ -27,7 +27,8 @@ struct Effects {
   Seconds next_poll{};      ///< `poll` is due again after this time.
 };
 
-/// One run of one member: SWIM (Das et al., 2002) with Lifeguard (Dadgar et al., 2018). See docs/membership.md.
+/// One run of one member: SWIM (Das et al., 2002) with Lifeguard (Dadgar et al., 2018).
+/// See docs/concepts/membership.md.
 ///
 /// It is a decider, and not thread-safe. Call `advance` before a batch of events, and `poll` after it.
 ///
