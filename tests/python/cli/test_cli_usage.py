@@ -297,7 +297,7 @@ def test_what_works_in_another_way_is_a_hint(stack: Path) -> None:
     assert hints == {
         "retry_after is a float, in v1.2 whole seconds": "more.py:4, services/api_server.py:50)",
         "patches something that the native services do not use": "more.py:5, more.py:6, test_agent.py:2)",
-        "created_at and expires_at of messages are datetimes, in v1.2 text": "times.py:2)",
+        "created_at and expires_at are datetimes, in v1.2 text": "times.py:2)",
     }
 
 
