@@ -23,7 +23,7 @@ TWO_PROCESSES = [block for block in PYTHON_BLOCKS if block.startswith(("# worker
 PYTHON_BLOCKS = [block for block in PYTHON_BLOCKS if sys.version_info >= (3, 11) or "from mcp" not in block]
 MIGRATION = ROOT / "docs/reference/migration.md"
 # Of the other pages, the commands that need only the files of the `stack` fixture and the ports 7400 and 7500.
-SELF_CONTAINED = r"(?:queue|registry) \w+ data/|(?:node --listen|node ping|onion --join) tcp://127.0.0.1:7[45]00"
+SELF_CONTAINED = r"(?:queue|registry) ls data/|(?:node --listen|node ping|onion --join) tcp://127.0.0.1:7[45]00"
 COMMANDS = re.findall(r"^python -m peercore .*", README, re.M) + [
     line
     for page in PAGES[1:]
