@@ -75,7 +75,8 @@ def test_mypy_accepts_the_python_examples(tmp_path: Path) -> None:
 
 
 def test_documented_names_are_there_after_a_plain_import(tmp_path: Path) -> None:
-    text = "".join(page.read_text() for page in PAGES if page.name != "changelog.md" and page.parent.name != "formats")
+    left_out = ("changelog.md", "api.md")  # `make docs` imports what api.md lists
+    text = "".join(page.read_text() for page in PAGES if page.name not in left_out and page.parent.name != "formats")
     names = set(re.findall(r"(?<!from )\bpeercore(?:\.[A-Za-z]\w*)+", text)) | {"peercore.services.rate_limiter"}
     names -= {"peercore.json"}  # a file
     assert "peercore.cbor" in names
