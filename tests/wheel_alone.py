@@ -19,7 +19,7 @@ LOADS_ONLY_ITS_OWN = (
 import _sqlite3
 before = mapped()
 from peercore import _core
-runtime = re.compile(r"/(libc|libm|libstdc[+][+]|libgcc_s|ld-linux-x86-64)[.]so|/lib-dynload/")
+runtime = re.compile(r"/(libc|libm|libstdc[+][+]|libgcc_s|ld-linux-[^./]+)[.]so|/lib-dynload/")
 foreign = [path for path in mapped() - before if "/peercore" not in path and not runtime.search(path)]
 assert not foreign, foreign
 assert not any("/peercore/lib/libsqlite3" in path for path in mapped()), "SQLite is there twice"

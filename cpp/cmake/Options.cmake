@@ -43,6 +43,11 @@ if(CMAKE_CXX_COMPILER_ID STREQUAL "GNU" AND CMAKE_SYSTEM_PROCESSOR STREQUAL "x86
   # GCC would copy and clear short blocks with `rep`, which takes longer to start than memcpy takes in all.
   target_compile_options(peercore_flags INTERFACE -mstringop-strategy=libcall)
 endif()
+if(NOT CMAKE_SYSTEM_PROCESSOR STREQUAL "x86_64")
+  # ARM compilers fuse `a * b + c` into one instruction, which rounds once where Python rounds twice. A token bucket
+  # would then refill by another amount than v1.2's. The x86-64 baseline has no such instruction.
+  target_compile_options(peercore_flags INTERFACE -ffp-contract=off)
+endif()
 if(CMAKE_CXX_COMPILER_ID MATCHES "Clang")
   target_compile_options(peercore_flags INTERFACE -Wthread-safety)
 endif()

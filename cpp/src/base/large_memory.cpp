@@ -1,6 +1,7 @@
 #include "peercore/base/large_memory.hpp"
 
 #include <sys/mman.h>
+#include <unistd.h>
 
 #include <cstdint>
 #include <new>
@@ -10,8 +11,6 @@ namespace {
 
 // Below, aligning wastes too much.
 constexpr std::size_t kLarge = 2 * kLargePage;
-
-constexpr std::size_t kPage = std::size_t{4} << 10U;
 
 constexpr std::uintptr_t round_up(std::uintptr_t value, std::size_t page = kLargePage) noexcept {
   return (value + page - 1) / page * page;
@@ -34,7 +33,7 @@ void prefer_large_pages(void* memory, std::size_t size) noexcept { advise(memory
 
 void bring_in(void* memory, std::size_t size) noexcept {
   constexpr int kPopulateWrite = 23;  // MADV_POPULATE_WRITE, which older headers do not have
-  advise(memory, size, kPage, kPopulateWrite);
+  advise(memory, size, static_cast<std::size_t>(::sysconf(_SC_PAGESIZE)), kPopulateWrite);
 }
 
 void join_pages(void* memory, std::size_t size) noexcept {
