@@ -2,7 +2,6 @@ set(PYBIND11_FINDPYTHON ON)
 set(Python_FIND_UNVERSIONED_NAMES FIRST)  # the `python3` of the PATH, not the newest one
 require_package(Python DEBIAN python3-dev 3.10 COMPONENTS Interpreter Development.Module)
 
-include(RequireGil)
 include(RequirePybind11)
 require_pybind11()
 
@@ -50,7 +49,8 @@ if(PEERCORE_PORTABLE)
   file(REAL_PATH "${SQLite3_LIBRARY}" sqlite_file)
   install(FILES "${sqlite_file}" DESTINATION peercore/lib RENAME libsqlite3.so.0)
   foreach(package libssl-dev libsodium-dev zlib1g-dev libzstd-dev libwslay-dev libsqlite3-dev libasio-dev)
-    install(FILES "/usr/share/doc/${package}/copyright" DESTINATION peercore/lib/licences RENAME "${package}.txt")
+    install(FILES "${CMAKE_SYSROOT}/usr/share/doc/${package}/copyright"
+            DESTINATION peercore/lib/licences RENAME "${package}.txt")
   endforeach()
   install(FILES "${pybind11_DIR}/../../../../pybind11-${pybind11_VERSION}.dist-info/licenses/LICENSE"
           DESTINATION peercore/lib/licences RENAME pybind11.txt)

@@ -45,6 +45,12 @@ pybind11::dict native_paths() {
 }  // namespace
 
 void register_runtime(pybind11::module_& module) {
+#ifdef Py_GIL_DISABLED
+  // The free lists and caches have no lock but the GIL. CPython enables it for this module, unless it was told not to.
+  if (!pybind11::module_::import("sys").attr("_is_gil_enabled")().cast<bool>()) {
+    throw pybind11::import_error("peercore needs the GIL: start Python without PYTHON_GIL=0 and without -X gil=0");
+  }
+#endif
   if (init_coroutine_type() < 0 || init_native_method_type() < 0) {
     throw pybind11::error_already_set();
   }

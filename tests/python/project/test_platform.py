@@ -3,12 +3,14 @@
 import shutil
 import subprocess
 import sys
+import sysconfig
 from pathlib import Path
 
 import pytest
 
 ROOT = Path(__file__).parents[3]
 CMAKE = shutil.which("cmake") or "cmake"
+free_threaded = pytest.mark.skipif(not sysconfig.get_config_var("Py_GIL_DISABLED"), reason="this Python has the GIL")
 
 
 def refusal(*arguments):
@@ -23,12 +25,27 @@ def test_cmake_refuses_macos(tmp_path):
     assert "peercore needs Linux (epoll, eventfd, timerfd), not Darwin" in said
 
 
-def test_cmake_refuses_a_free_threaded_python(tmp_path, monkeypatch):
-    (tmp_path / "sitecustomize.py").write_text("import sysconfig; sysconfig.get_config_vars()['Py_GIL_DISABLED'] = 1")
-    arguments = [f"-DPython_EXECUTABLE={sys.executable}", "-P", ROOT / "cpp/cmake/RequireGil.cmake"]
-    subprocess.run([CMAKE, *arguments], check=True)
-    monkeypatch.setenv("PYTHONPATH", str(tmp_path))
-    assert "is a free-threaded build: use a standard CPython" in refusal(*arguments)
+def import_core(*options):
+    code = "import sys, peercore._core; print(sys._is_gil_enabled())"
+    return subprocess.run([sys.executable, "-E", *options, "-c", code], capture_output=True, text=True, check=False)
+
+
+@free_threaded
+def test_a_free_threaded_python_enables_the_gil_and_says_so():
+    done = import_core()
+    assert done.stdout == "True\n"
+    assert "(GIL) has been enabled to load module 'peercore._core'" in done.stderr
+
+
+@free_threaded
+def test_a_free_threaded_python_that_began_with_the_gil_says_nothing():
+    done = import_core("-X", "gil=1")
+    assert (done.stdout, done.stderr) == ("True\n", "")
+
+
+@free_threaded
+def test_the_core_refuses_to_load_if_the_gil_is_forced_off():
+    assert "ImportError: peercore needs the GIL" in import_core("-X", "gil=0").stderr
 
 
 @pytest.mark.parametrize("line", ["import peercore._core", "import peercore.cbor", "from peercore import Node"])
