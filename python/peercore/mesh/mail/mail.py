@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Callable, Coroutine
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar, overload
 from weakref import WeakValueDictionary
 
 from peercore import cbor
@@ -36,6 +36,7 @@ if TYPE_CHECKING:
 
 _Self = TypeVar("_Self", bound="Mail")
 _Result = TypeVar("_Result")
+_Handler = TypeVar("_Handler", bound="Handler")
 
 _NEWS_TIMEOUT_S = 2.0  # for a name that is not listed yet
 _STOP_TIMEOUT_S = 5.0
@@ -81,6 +82,12 @@ class Mail(Protocol):
         await route.send(letter.serial, seal_letter(self.node.identity, member.public_key, letter))
         self._counts["sent"] += 1
         self.inbox.on_success(member.peer_id)
+
+    @overload
+    def on(self, message_type: str, handler: None = None) -> Callable[[_Handler], _Handler]: ...
+
+    @overload
+    def on(self, message_type: str, handler: _Handler) -> _Handler: ...
 
     def on(self, message_type: str, handler: Handler | None = None) -> Any:
         """Set the plain or async handler of a type, or with "*" of all others. Without one, return a decorator."""
