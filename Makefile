@@ -123,7 +123,7 @@ help:  ## this list
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## */\1\t/' | expand -t 14
 
 DEMO_ACTS ?= switch team
-demo: package  ## a stack switched over, then a team of agents; with DEMO_ACTS= every act
+demo: package  ## a stack switched over, then a mesh that outlives a kill -9; with DEMO_ACTS= every act
 	$(call step,Demo)
 	$(VENV_PYTHON) -m peercore demo $(DEMO_ACTS) $(DEMO_ARGS)
 

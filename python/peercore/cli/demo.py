@@ -30,7 +30,7 @@ def demo(
 
     \b
     switch   an unchanged stack on plain Python, then on peercore
-    team     agents call a tool, talk in a group and outlive a kill -9
+    team     a mesh whose tool, group, space and task outlive a kill -9
     abuse    a rate limiter among well-behaved and abusive clients
     sleep    messages wait on disk for an agent that sleeps
     gossip   registries notice that a node was killed

@@ -75,7 +75,7 @@ def program(seconds: float) -> tuple[Act, ...]:
     """Return all acts; the clients of `abuse` run for `seconds`."""
     return (
         Act("switch", "switch", "a stack runs unchanged", switch.play),
-        Act("team", "team", "agents outlive a kill -9", team.play),
+        Act("team", "team", "a mesh outlives a kill -9", team.play),
         Act(
             "abuse",
             "",

@@ -1,4 +1,4 @@
-"""The act `team`: agents find each other, call a tool and talk in a group; a provider and the seed are killed."""
+"""The act `team`: a mesh with a tool, a group, a space and a task; a worker and the founder are killed."""
 
 from __future__ import annotations
 
@@ -14,13 +14,17 @@ from rich.markup import escape
 
 from peercore.demo.process import Process, spawned
 from peercore.demo.stage import Stage
-from peercore.demo.teammate import HAS_MCP, TOOL
+from peercore.demo.teammate import HALFWAY, HAS_MCP, TOOL
 
-CALLER, KILLED, SURVIVOR = "ann", "ben", "cleo"
+FOUNDER, CALLER, KILLED, SURVIVOR = "founder", "ann", "ben", "cleo"
 CALLS = 10
 GREETINGS = {CALLER: "hello, team", KILLED: "ready", SURVIVOR: "ready too"}
 MISSED = ("ben is gone", "cleo takes over", "all work is done")
 """What the caller sends to the group while the killed provider is away."""
+BOOK = {f"page {number}": "word " * 100 for number in range(1, 7)}
+COUNTED_BY = {page: KILLED if place < len(BOOK) // 2 else SURVIVOR for place, page in enumerate(BOOK)}
+"""Who should count each page: the survivor goes on where the killed worker stopped."""
+TASK_RESULT = {"words": sum(len(text.split()) for text in BOOK.values()), "by": SURVIVOR, "attempt": 2}
 _TEXT = "one two three"
 _TIMEOUT_S = 60.0
 _numbers = itertools.count()
@@ -29,13 +33,16 @@ _numbers = itertools.count()
 @dataclass(frozen=True)
 class Team:
     """The outcome. before, after: who responded -> calls, before the kill and after it. by_sdk: who responded to
-    `mcp.Client`; None without the extra. heard: member -> its group messages. caught_up: those of the restarted one."""
+    `mcp.Client`; None without the extra. heard: member -> its group messages. caught_up: those of the restarted one.
+    task: the task's result. space: member -> page -> who counted it, in that member's copy at the end."""
 
     before: dict[str, int]
     by_sdk: str | None
     after: dict[str, int]
     heard: dict[str, list[str]]
     caught_up: list[str]
+    task: dict[str, Any]
+    space: dict[str, dict[str, str]]
 
     def problems(self) -> list[str]:
         found = []
@@ -53,69 +60,120 @@ class Team:
         # A killed member may get each sender's last message again.
         if [text for text in self.caught_up if text not in self.heard[KILLED]] != missed:
             found.append(f"after its restart {KILLED} heard {self.caught_up}, not {missed}")
+        if self.task != TASK_RESULT:
+            found.append(f"the task returned {self.task}, not {TASK_RESULT}")
+        for name, copy in self.space.items():
+            if copy != COUNTED_BY:
+                found.append(f"{name}'s copy of the space has {copy}, not {COUNTED_BY}")
         return found
 
     def success(self) -> str:
-        return f"no call failed, and {KILLED} got what it had missed, in order."
+        return f"no call failed, the task finished, and {KILLED} got all that it had missed."
 
     def figures(self) -> Mapping[str, float]:
         succeeded = sum(calls.get(name, 0) for calls in (self.before, self.after) for name in (KILLED, SURVIVOR))
         caught_up = len(set(self.caught_up) - set(self.heard[KILLED]))
-        return {"calls": 2 * CALLS, "failed": 2 * CALLS - succeeded, "missed_messages_delivered": caught_up}
+        return {
+            "calls": 2 * CALLS,
+            "failed": 2 * CALLS - succeeded,
+            "missed_messages_delivered": caught_up,
+            "task_resumed": int(self.task == TASK_RESULT),
+            "equal_copies_of_the_space": sum(copy == COUNTED_BY for copy in self.space.values()),
+        }
 
     def as_dict(self) -> dict[str, Any]:
-        return {"killed": [KILLED, "seed"], **asdict(self), "problems": self.problems()}
+        return {"killed": [KILLED, FOUNDER], **asdict(self), "problems": self.problems()}
 
 
 def play(stage: Stage) -> Team:
     """Play the act. Raises ProcessFailed."""
     with ExitStack() as stack:
 
-        def start(name: str, *arguments: str) -> Process:
+        def spawn(name: str, *arguments: str) -> Process:
             return stack.enter_context(spawned(stage, name, "teammate", name, stage.folder, *arguments))
 
-        seed = start("seed")
-        address = _ask(seed, "address")
-        stage.say(f"{CALLER}, {KILLED} and {SURVIVOR} are processes that know only a seed, {address}.")
-        caller = start(CALLER, address)
-        members = {CALLER: caller} | {name: start(name, address, "provider") for name in (KILLED, SURVIVOR)}
-        for member in members.values():
-            _ask(member, "address")
-        targets = {target.partition(":")[2]: target for target in _ask(caller, "find", 2)}
-        stage.say(f"{CALLER} looks for the capability {TOOL}, and finds {' and '.join(sorted(targets))}.")
-        if HAS_MCP:
-            stage.say("Each has an MCPServer with that tool.")
-        else:
-            stage.say("Each has a plain function: an MCPServer needs Python 3.11 and peercore\\[mcp].")
-        before = _call(stage, caller)
-        by_sdk = None
-        if HAS_MCP:
-            result = _ask(caller, "call_with_sdk", targets[SURVIVOR], _TEXT)
-            stage.say(f'  [cyan]mcp.Client[/], the official one: "{_TEXT}" -> {escape(json.dumps(result))}')
-            by_sdk = _responder(result)
+        founder = spawn(FOUNDER)
+        members = {name: spawn(name, "mcp") for name in (CALLER, KILLED, SURVIVOR)}
+        caller = members[CALLER]
+        _form_mesh(stage, founder, members)
+        before, by_sdk = _use_tool(stage, members)
+        _greet(stage, members)
+        _begin_task(stage, members)
 
-        stage.say("\nThey talk in a group, encrypted end to end:")
-        _ask(caller, "create_group", list(targets.values()))
-        for name, text in GREETINGS.items():
-            _ask(members[name], "say", text, True)
-            stage.say(f"  {name}: {text}")
-
-        stage.say(f"\n[red]kill -9[/] {KILLED} and the seed. {CALLER} goes on calling, and writes to the group.")
-        for process in (members[KILLED], seed):
+        stage.say(f"\n[red]kill -9[/] {KILLED} and the {FOUNDER}. The others go on:")
+        for process in (members[KILLED], founder):
             process.kill()
             process.finish()
+        task = _ask(caller, "result")
+        stage.say(f"  [cyan]task[/]   {task['by']} finishes it in attempt {task['attempt']}: {task['words']} words")
+        _read_space(stage, caller)
         after = _call(stage, caller)
         for text in MISSED:
             _ask(caller, "say", text, False)
+        stage.say(f"  [cyan]group[/]  {CALLER} sends {len(MISSED)} messages, which {KILLED} misses")
         members[SURVIVOR].wait_for(MISSED[-1], _TIMEOUT_S)
         heard = {name: _heard(member) for name, member in members.items()}
 
-        stage.say(f"{KILLED} starts again, without a seed to ask, and receives:")
-        back = start(KILLED, address, "provider")
+        stage.say(f"\n{KILLED} starts again from its folder, without the {FOUNDER}, and catches up:")
+        back = spawn(KILLED)
+        _ask(back, "start", {})
+        _ask(back, "open_space")
         back.wait_for(MISSED[-1], _TIMEOUT_S)
         for text in (caught_up := _heard(back)):
-            stage.say(f"  {text}")
-    return Team(before, by_sdk, after, heard, caught_up)
+            stage.say(f"  [cyan]group[/]  {text}")
+        space = {KILLED: _read_space(stage, back)}
+        space |= {name: _ask(members[name], "read_space") for name in (CALLER, SURVIVOR)}
+    return Team(before, by_sdk, after, heard, caught_up, task, space)
+
+
+def _form_mesh(stage: Stage, founder: Process, members: dict[str, Process]) -> None:
+    _ask(founder, "start", {"create": True})
+    for name, member in members.items():
+        _ask(member, "start", {"join": _ask(founder, "invite", name)})
+        _ask(member, "open_space")
+    stage.say(f"A {FOUNDER} creates a mesh. {CALLER}, {KILLED} and {SURVIVOR} join it with a ticket each.")
+    stage.say("Each member is a process. There is no broker and no database server.")
+
+
+def _use_tool(stage: Stage, members: dict[str, Process]) -> tuple[dict[str, int], str | None]:
+    """Return the fields `before` and `by_sdk` of `Team`."""
+    for name in (KILLED, SURVIVOR):
+        _ask(members[name], "offer_tool")
+    targets = {target.partition(":")[0]: target for target in _ask(members[CALLER], "find", 2)}
+    stage.say(f"\n{' and '.join(targets)} offer the tool {TOOL}. {CALLER} calls it by that name alone:")
+    calls = _call(stage, members[CALLER])
+    if not HAS_MCP:
+        stage.say("  The tool is a plain function here. MCP needs Python 3.11 and peercore\\[mcp].")
+        return calls, None
+    result = _ask(members[CALLER], "call_with_sdk", targets[SURVIVOR], _TEXT)
+    stage.say(f"  [cyan]tool[/]   the official MCP client gets {escape(json.dumps(result))}")
+    return calls, _responder(result)
+
+
+def _greet(stage: Stage, members: dict[str, Process]) -> None:
+    stage.say("\nThey talk in a group, which is encrypted end to end:")
+    _ask(members[CALLER], "create_group", [KILLED, SURVIVOR])
+    for name, text in GREETINGS.items():
+        _ask(members[name], "say", text, True)
+        stage.say(f"  [cyan]group[/]  {name}: {text}")
+
+
+def _begin_task(stage: Stage, members: dict[str, Process]) -> None:
+    stage.say(f"\n{CALLER} submits a task: count the words on {len(BOOK)} pages. The worker notes each page")
+    stage.say("in a space, which is a shared memory with a copy on every member:")
+    _ask(members[KILLED], "serve")
+    _ask(members[CALLER], "submit", BOOK)
+    members[KILLED].wait_for(HALFWAY, _TIMEOUT_S)
+    _ask(members[SURVIVOR], "serve")  # only now, or it might have taken the first attempt
+    stage.say(f"  [cyan]task[/]   {KILLED} takes it, and gets halfway")
+    _read_space(stage, members[CALLER])
+
+
+def _read_space(stage: Stage, member: Process) -> dict[str, str]:
+    """Return who has counted each page, as a member's copy of the space has it."""
+    copy: dict[str, str] = _ask(member, "read_space")
+    stage.say(f"  [cyan]space[/]  {len(copy)} pages are counted: {_listed(Counter(copy.values()))}")
+    return copy
 
 
 def _ask(process: Process, method: str, *arguments: object) -> Any:
@@ -129,7 +187,7 @@ def _ask(process: Process, method: str, *arguments: object) -> Any:
 def _call(stage: Stage, caller: Process) -> dict[str, int]:
     """Call the tool by its capability; return who responded how often."""
     calls = dict(Counter(_responder(_ask(caller, "call", _TEXT)) for _ in range(CALLS)))
-    stage.say(f"  [cyan]call_capability[/], {CALLS} times: {escape(_listed(calls))}")
+    stage.say(f"  [cyan]tool[/]   {CALLS} calls are served: {escape(_listed(calls))}")
     return calls
 
 

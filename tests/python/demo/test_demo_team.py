@@ -21,15 +21,26 @@ HEARD = {
     "ben": ["ann: hello, team", "cleo: ready too"],
     "cleo": ["ann: hello, team", "ben: ready", *MISSED],
 }
-FINE = team.Team({"ben": 5, "cleo": 5}, "cleo", {"cleo": 10}, HEARD, MISSED)
+TASK = {"words": 600, "by": "cleo", "attempt": 2}
+PAGES = {f"page {number}": name for number, name in enumerate(["ben"] * 3 + ["cleo"] * 3, 1)}
+SPACE = dict.fromkeys(("ann", "ben", "cleo"), PAGES)
+FINE = team.Team({"ben": 5, "cleo": 5}, "cleo", {"cleo": 10}, HEARD, MISSED, TASK, SPACE)
 
 
-def test_the_team_outlives_a_provider_and_the_seed(tmp_path: Path) -> None:
+def test_the_team_outlives_a_worker_and_the_founder(tmp_path: Path) -> None:
     result = team.play(Stage(tmp_path, print))
     assert result.problems() == []
     assert result.by_sdk == ("cleo" if sys.version_info >= (3, 11) else None)
-    assert result.figures() == {"calls": 20, "failed": 0, "missed_messages_delivered": 3}
-    assert json.loads(json.dumps(result.as_dict()))["caught_up"][-3:] == MISSED
+    assert result.figures() == {
+        "calls": 20,
+        "failed": 0,
+        "missed_messages_delivered": 3,
+        "task_resumed": 1,
+        "equal_copies_of_the_space": 3,
+    }
+    printed = json.loads(json.dumps(result.as_dict()))
+    assert (printed["caught_up"][-3:], printed["task"], printed["space"]) == (MISSED, TASK, SPACE)
+    assert printed.keys() >= {"killed", "before", "by_sdk", "after", "heard", "caught_up", "problems"}  # as in 0.6.0
 
 
 @pytest.mark.slow
@@ -56,6 +67,10 @@ def test_a_last_message_may_come_again() -> None:
         ({"caught_up": MISSED[1:]}, "after its restart"),
         ({"caught_up": MISSED[::-1]}, "after its restart"),
         ({"caught_up": [MISSED[0], *MISSED]}, "after its restart"),
+        ({"task": {**TASK, "words": 300}}, "the task returned"),
+        ({"task": {**TASK, "attempt": 3}}, "the task returned"),
+        ({"space": {**SPACE, "ben": {"page 1": "ben"}}}, "ben's copy of the space"),
+        ({"space": {**SPACE, "ann": dict.fromkeys(PAGES, "cleo")}}, "ann's copy of the space"),
     ],
 )
 def test_the_act_checks_itself(changes: dict[str, Any], says: str) -> None:
