@@ -3,12 +3,8 @@
 import os
 
 from fastapi import FastAPI, HTTPException
-from services.rate_limiter import (  # type: ignore[import-not-found]
-    RateLimitConfig,
-    RateLimitMiddleware,
-    TokenBucketRateLimiter,
-)
-from services.registry import ServiceRegistry  # type: ignore[import-not-found]
+from services.rate_limiter import RateLimitConfig, RateLimitMiddleware, TokenBucketRateLimiter
+from services.registry import ServiceRegistry
 
 registry = ServiceRegistry(auto_save=False)
 for number in range(100):
