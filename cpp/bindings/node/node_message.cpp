@@ -42,9 +42,9 @@ void message_dealloc(PyObject* object) {
 
 PyMemberDef members[] = {
     {"sender", T_OBJECT_EX, offsetof(MessageObject, sender), READONLY, "str: the sender's peer id."},
-    {"type", T_OBJECT_EX, offsetof(MessageObject, type), READONLY, "str: its type."},
+    {"type", T_OBJECT_EX, offsetof(MessageObject, type), READONLY, "str: the message type that the sender chose."},
     {"payload", T_OBJECT_EX, offsetof(MessageObject, payload), READONLY, "What was sent, as peercore.cbor reads it."},
-    {"id", T_ULONGLONG, offsetof(MessageObject, id), READONLY, "int: no other message in this process has it."},
+    {"id", T_ULONGLONG, offsetof(MessageObject, id), READONLY, "int: a number that is unique in this process."},
     {"_request", T_ULONGLONG, offsetof(MessageObject, request), READONLY, "int: the request's number; 0: one-way."},
     {"_priority", T_UBYTE, offsetof(MessageObject, priority), READONLY, "int: 0 is critical, 4 background."},
     {nullptr, 0, 0, 0, nullptr}};
@@ -63,6 +63,7 @@ PyType_Slot slots[] = {{Py_tp_dealloc, slot(message_dealloc)},
                        {Py_tp_traverse, slot(message_traverse)},
                        {Py_tp_clear, slot(message_clear)},
                        {Py_tp_repr, slot(message_repr)},
+                       {Py_tp_doc, const_cast<char*>("A message that came over a link. A node's handler receives it.")},
                        {Py_tp_members, members},
                        {Py_tp_getset, getters},
                        {0, nullptr}};
