@@ -1,6 +1,7 @@
-"""The errors of nodes, their protocols and the queue. Each is the very class that its own package has.
+"""The exceptions of the mesh, of nodes and their protocols, of the queues and of the rate limiter.
 
-Those of the connection pool derive from aiohttp's, which is slow to import, so they stay in `peercore.pool.errors`.
+Each class is the same object as in the package that raises it. The connection pool's exceptions are in
+`peercore.pool.errors`, because they derive from aiohttp's, which is slow to import.
 """
 
 from peercore.agents.rpc import RpcError

@@ -21,7 +21,10 @@ _DELEGATION = b"peercore agents delegation 1"
 
 
 def caller() -> str | None:
-    """Return the proven peer id of whoever made the current call; None outside a call."""
+    """Return the authenticated peer id of the current call's caller, or None outside a call.
+
+    In a mesh, ``mesh.members[caller()]`` is the calling member.
+    """
     return current_caller.get()
 
 

@@ -1,9 +1,11 @@
-"""Groups of nodes with roles and end-to-end encryption: `Groups` is the protocol, `Group` one group.
+"""Groups of nodes with roles and end-to-end encryption: `Groups` is the protocol, and `Group` is one group.
 
-`changes`, `checkpoint` and `history` (the member list), `sending`, `receiving`, `copies` and `replica` (one member's
-state of a group) know no socket, clock or file. `saving` and `store` keep replicas, `presence` knows where members
-are, `channel` and `delivery` reach them, `session` and `handling` drive one group, and `protocol` runs them all.
+docs/how-to/groups.md shows how to use them.
 """
+
+# `changes`, `checkpoint` and `history` (the member list), `sending`, `receiving`, `copies` and `replica` (one member's
+# state of a group) know no socket, clock or file. `saving` and `store` keep replicas, `presence` knows where members
+# are, `channel` and `delivery` reach them, `session` and `handling` drive one group, and `protocol` runs them all.
 
 from peercore.groups.errors import BacklogFull, GroupError, InvalidToken, NotAMember, NotPermitted
 from peercore.groups.group import Group, GroupMessage

@@ -21,7 +21,7 @@ from peercore.roles import MEMBER, ROLES
 
 @dataclass(frozen=True, slots=True)
 class GroupMessage:
-    """What the handler gets. `sender` is the peer id of the member that signed it."""
+    """The message that the handler of `Groups.on_message` receives. ``sender`` is the peer id of its signer."""
 
     group_id: str
     sender: str
@@ -29,11 +29,13 @@ class GroupMessage:
 
 
 class Group:
-    """A group of which this node is, or was, a member. `Groups.create`, `join` and `get` return it.
+    """A group of which this node is, or was, a member. `Groups.create`, `Groups.join` and `Groups.get` return it.
 
-    A change returns when it is on disk and the members that can be reached have it, or after two seconds. One
-    that raises GroupError has not happened. The methods raise NotAMember once this node has left or was removed, and
-    NodeClosed when `Groups` is not running.
+    A method that changes the group returns when the change is on disk and the reachable members have it, or after two
+    seconds. If the method raises `GroupError`, the change has not happened.
+
+    The methods raise `NotAMember` once this node has left or was removed. They raise `NodeClosed` while `Groups` is not
+    running.
     """
 
     def __init__(self, protocol: Protocol, session: Session) -> None:
@@ -41,34 +43,41 @@ class Group:
 
     @property
     def id(self) -> str:
-        """64 hexadecimal digits, the same for every member."""
+        """The group's id of 64 hexadecimal digits, which is the same for every member."""
         return self._replica.history.id.hex()
 
     @property
     def name(self) -> str:
-        """What its creator called it. Names need not be unique."""
+        """The name that the group's creator gave it. Names need not be unique."""
         return self._replica.history.name
 
     @property
     def members(self) -> dict[str, str]:
-        """A new dict of peer id -> "owner", "admin", "member" or "viewer", this node included."""
+        """A new dict from each member's peer id to its role, this node included.
+
+        The roles are ``"owner"``, ``"admin"``, ``"member"`` and ``"viewer"``.
+        """
         return dict(self._replica.roles)
 
     async def add(self, peer_id: str, role: str = MEMBER) -> None:
-        """Add a peer, which may be away, or change a member's role.
+        """Add a peer to the group, or change a member's role. The peer need not be running.
 
         Raises
         ------
         NotPermitted
-            Only owners and admins may, only owners give or take "owner", and the last owner keeps it.
+            Only owners and admins may change the members. Only owners may give or take the role ``"owner"``, and the
+            last owner must keep it.
         ValueError
-            A bad peer id or role.
+            The peer id or the role is invalid.
         """
         check_peer_id(peer_id)
         await self._session.change(peer_id, _role_of(role))
 
     async def remove(self, peer_id: str) -> None:
-        """Remove a member and change the keys. Its pending messages fail. Raises as `add`, and NotAMember."""
+        """Remove a member and change the group's keys. Messages that are pending for that member fail.
+
+        It raises the same errors as `add`, and `NotAMember` if the peer is not in the group.
+        """
         check_peer_id(peer_id)
 
         def check() -> None:
@@ -78,7 +87,13 @@ class Group:
         await self._session.change(peer_id, None, check=check)
 
     async def leave(self) -> None:
-        """Leave; what was sent before is still delivered. Raises NotPermitted for the last owner, if others remain."""
+        """Leave the group. Messages that this node has sent before are still delivered.
+
+        Raises
+        ------
+        NotPermitted
+            This node is the last owner, and other members remain.
+        """
         await self.remove(self._replica.me)
 
     def invite(self, *, role: str = MEMBER, ttl: float = 86_400.0) -> str:
@@ -117,18 +132,19 @@ class Group:
         await self._session.change(invitation.id.hex(), None)
 
     async def send(self, payload: Any) -> Receipt:
-        """Send to all other members. With a directory it returns when the message is on disk, else at once.
+        """Send a message to all other members, and return its `Receipt`.
 
-        A cancelled call may still send. Without a directory, wait for the receipt before the program ends.
+        If `Groups` has a directory, the call returns when the message is on disk. Without a directory it returns at
+        once, so wait for the receipt before the program ends. A cancelled call may still send the message.
 
         Raises
         ------
         NotPermitted
             This node is a viewer.
         BacklogFull
-            No member has taken a message for ten seconds, and the backlog is full.
+            The backlog is full, and no member has taken a message for ten seconds.
         MessageTooLarge, TypeError, ValueError
-            The payload has more than 256 MiB, or `peercore.cbor` cannot encode it.
+            The payload is larger than 256 MiB, or `peercore.cbor` cannot encode it.
         """
         message = cbor.encode(payload)
         if len(message) > MAX_MESSAGE_BYTES:

@@ -53,26 +53,27 @@ _MAX_PARTS_BYTES = 1 << 30  # of all large messages that are arriving
 
 @monitored
 class Groups(Protocol):
-    """The groups of one node. Use ``async with``.
+    """The groups of one node. A mesh has it as ``mesh.groups``; on a plain node, use it with ``async with``.
 
-    A message is encrypted once, and reaches each other member once, in its sender's order.
+    A message is encrypted once. It reaches each other member once, and in the order in which its sender sent it.
 
     Parameters
     ----------
     directory
-        Keeps keys, members and undelivered messages for this node's identity. None keeps nothing.
+        The folder that keeps the keys, members and undelivered messages for this node's identity. With None, nothing is
+        kept on disk.
     max_backlog_bytes
-        Of this node's undelivered messages in each group; on disk with a directory, else in memory. Also of the
-        copies that it keeps for absent members, in all groups together.
+        The limit for this node's undelivered messages in each group. They are on disk with a directory, and otherwise
+        in memory. The same limit applies to the copies that this node keeps for absent members, in all groups together.
     max_groups
-        Of the groups that this node creates or joins. Any peer with a link can add it to others, while it is in fewer
-        than this number in all; one peer gets at most half of the free places. Peers that the node knows have as
-        many places of their own, which strangers cannot fill.
+        The limit for the groups that this node creates or joins. Any linked peer can also add this node to a group,
+        while this node is in fewer groups than that. One peer gets at most half of the free places. Peers that the node
+        knows have the same number of places again, which strangers cannot fill.
 
     Raises
     ------
     GroupError
-        On entering: the directory is in use, damaged, or another identity's.
+        Raised on entering, if the directory is in use, is damaged, or belongs to another identity.
     """
 
     def __init__(

@@ -237,7 +237,7 @@ class SendLog:
 
 
 class Receipt:
-    """What has become of one message."""
+    """The delivery state of one message, which `Group.send` returns."""
 
     __slots__ = ("_batch", "_log", "_number", "_recipients")
 
@@ -246,9 +246,10 @@ class Receipt:
 
     @property
     def status(self) -> dict[str, str]:
-        """Each other member at the time of sending -> "delivered", "pending" or "failed".
+        """A dict from each recipient's peer id to ``"delivered"``, ``"pending"`` or ``"failed"``.
 
-        "delivered": its handler has run. "failed": it left or was removed first, refused the message, or stayed away
+        The recipients are the other members at the time of sending. ``"delivered"`` means that the recipient's handler
+        has run. ``"failed"`` means that the recipient left or was removed first, refused the message, or stayed away
         until the backlog was full.
         """
         number, batch = self._number, self._batch

@@ -24,7 +24,10 @@ def delivery_type(mailbox_id: str) -> str:
 
 @dataclass(frozen=True)
 class MailMessage:
-    """What a handler is given: like a `peercore.Message`. `id` stays the same if it comes again."""
+    """The message that a handler receives from `Mesh.send` or from a mailbox.
+
+    It has the same attributes as a `peercore.Message`. A message that is delivered again has the same ``id``.
+    """
 
     sender: str
     type: str

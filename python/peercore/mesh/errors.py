@@ -8,11 +8,17 @@ class InvalidTicket(NodeError, ValueError):
 
 
 class EventsPruned(NodeError):
-    """A consumer has missed events that are pruned. It is raised once, and the consumer can read on."""
+    """Events were pruned before a consumer read them. The error is raised once, and the consumer can then read on."""
 
 
 class TaskFailed(NodeError):
-    """A job has failed for good. `type`, `text` and `traceback` are those of its last exception, as texts."""
+    """A job has failed, and will not be tried again.
+
+    Attributes
+    ----------
+    type, text, traceback
+        The class name, the message and the traceback of the job's last exception, as strings.
+    """
 
     def __init__(self, type: str = "", text: str = "", traceback: str = "") -> None:
         super().__init__(f"{type}: {text}" if text else type)

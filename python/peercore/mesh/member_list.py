@@ -24,19 +24,22 @@ _RECOVERY_HALF_LIFE_S = 60.0
 
 @dataclass
 class Member:
-    """One member, as this one sees it. The object follows all later changes.
+    """What this member knows about one member of the mesh. The objects in ``mesh.members`` follow later changes.
 
     Attributes
     ----------
+    name, peer_id, public_key, is_admin
+        The member's identity and rights, which signatures prove.
     status
-        "alive"; "suspect" if it has missed a probe; "dead" if it stays silent or has crashed; "left" if it has
-        stopped in good order, was removed, or has not been seen running.
+        ``"alive"`` while the member responds, and ``"suspect"`` after it has missed a probe. ``"dead"`` means that it
+        has crashed or stays silent. ``"left"`` means that it has stopped in good order, was removed, or has not been
+        seen running.
     region, labels, presence, is_hub
-        As the member states them.
+        What the member states about itself.
     is_lasting
-        Whether it has a folder, and so stays listed while it is away.
+        Whether the member has a folder. Such a member stays listed while it is away.
     is_removed
-        Set when a removal takes it off the list.
+        Whether an admin has removed the member.
     """
 
     name: str
@@ -55,23 +58,23 @@ class Member:
 
     @property
     def is_living(self) -> bool:
-        """Whether it is alive or only suspect."""
+        """Whether the member's status is ``"alive"`` or ``"suspect"``."""
         return self.status in ("alive", "suspect")
 
     @property
     def rtt(self) -> float | None:
-        """The round trip to it in seconds; None if no link has measured it."""
+        """The round-trip time to the member in seconds, or None if no link has measured it."""
         return self._entry.rtt if self._entry else None
 
     @property
     def score(self) -> float:
-        """From 0 to 1. Invalid data and lost calls lower it, and time restores it."""
+        """How reliable the member has been, from 0 to 1. Invalid data and lost calls lower it, and time restores it."""
         deficit, since = self._deficit
         return 1.0 - deficit * 0.5 ** ((monotonic() - since) / _RECOVERY_HALF_LIFE_S) if deficit else 1.0
 
     @property
     def has_low_score(self) -> bool:
-        """Whether other providers are preferred to it."""
+        """Whether the score is below 0.6. Calls then prefer other providers."""
         return self.score < _LOW_SCORE
 
 

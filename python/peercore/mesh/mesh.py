@@ -50,63 +50,73 @@ _WITH_OWN_PORT = ("tcp", "tls", "quic", "ws", "wss")  # a port other than 0 of a
 
 @monitored
 class Mesh(Participant):
-    """One member of a mesh. Only members get a link to it. Use ``async with``, or `start` and `stop`.
+    """One member of a mesh, which is a team of processes that know each other by name.
+
+    Use it with ``async with``, or call `start` and `stop`. Only members get a link to it. docs/how-to/mesh.md shows how
+    to use it.
 
     Parameters
     ----------
     folder
-        Holds the key and all state, for one `Mesh` at a time. None keeps nothing.
-    create, join
-        Found a new mesh, or join one with a ticket from `invite`. Both are ignored once the folder belongs to it.
+        The folder that holds this member's key and all its state. Only one `Mesh` can run on a folder at a time. With
+        None, the member keeps nothing on disk.
+    create
+        Found a new mesh. It is ignored once the folder belongs to a mesh.
+    join
+        A ticket from `invite`, with which this member joins a mesh. Once the folder belongs to that mesh, the ticket
+        only supplies addresses of other members.
     name
-        For a new folder, unless the ticket has one. By default the host's.
+        This member's name, if the folder is new and the ticket sets no name. The default is the host's name.
     listen
-        As for a `Node`. A first address with port 0 gets the port that the folder remembers. None: it only dials.
-        With the extra ``quic``, each TCP address brings one of QUIC at the same port, unless one is listed.
+        The address or addresses to listen on, as for a `Node`. With None, the member only dials. If the first address
+        has port 0, the member takes the port that it had last time. With the extra ``quic``, the member also listens on
+        QUIC at the port of each TCP address, unless you list a QUIC address yourself.
     advertise
-        Addresses at which others reach this member from outside, as behind Docker.
+        Addresses at which others reach this member from outside, such as a port that Docker publishes.
     hub
-        Relay for members that cannot be dialled, keep mail for those that sleep, and admit fleets.
-    region, labels
-        A text, and a dict such as ``{"gpu": 2}``, for others to choose by. Together at most 4 KiB.
+        Make this member a hub. A hub relays links to members that cannot be dialled, keeps messages for absent members,
+        and redeems tickets that have no limit of uses.
+    region
+        The name of this member's region. A call prefers providers in the caller's region.
+    labels
+        Facts by which others can choose this member, such as ``{"gpu": 2}``. The region and the labels together may
+        take 4 KiB.
     space_quota
-        Bytes that this member's spaces may hold before its own writes are refused.
+        How many bytes this member's spaces may hold before its own writes are refused.
     coupling_half_life
-        Seconds in which `coupling` falls to half.
+        The seconds in which the value of `coupling` falls to half.
     tasks_url
-        A PostgreSQL URL. Jobs then lie there and not in the folder, and members with that URL share them.
+        The URL of a PostgreSQL database that keeps the jobs in place of the folder. Members with the same URL share
+        their jobs.
     wake
-        A Web Push subscription for `push_key`, as a browser makes it. Hubs push there when mail waits for this member.
+        A Web Push subscription that was made for `push_key`, in the form that a browser returns. Hubs push to it when a
+        message waits for this member.
     push_origins
-        For a hub: the push services to which it may post, such as ``["https://ntfy.example"]``.
+        The push services to which this hub may post, such as ``["https://ntfy.example"]``.
     **options
-        Those of `Node`, but for `allow`.
+        Further options for the `Node`. Its option ``allow`` is not accepted.
 
     Attributes
     ----------
     members
-        Maps names to members, this one included. A peer id works as a key too.
-    node, topics, groups
-        The `Node`, and the `Topics` and `Groups` that run on it.
-    register_agent, unregister_agent, list_agents, find_agents, mcp_transport, a2a_card, a2a_factory
-        As the methods of `P2PNode`, with names in place of peer ids.
-    send, on
-        Send a message that waits for its receiver, and set the handler of a type.
-    space
-        Opens a `peercore.spaces.Space`: shared state and an event log.
+        A read-only mapping from each name to its `Member`, this member included. A peer id works as a key too.
     tasks
-        Submits and serves tasks.
-    load_config
-        Serves the entries of an MCP host's configuration file.
-    asgi_app
-        Returns the gateway for HTTP clients.
+        The `Tasks` object, which submits and serves tasks.
+    topics
+        The `Topics` object, which publishes and subscribes.
+    groups
+        The `Groups` object, which creates and joins groups.
+    node
+        The `Node` on which this member runs.
     has_founded
-        Whether this object has founded the mesh.
+        Whether this object founded the mesh when it started.
 
     Raises
     ------
-    InvalidTicket, TypeError, ValueError, OSError
-        The ticket is damaged, an argument is bad, or the folder belongs to no mesh or cannot be made.
+    InvalidTicket
+        The ticket is damaged.
+    TypeError, ValueError, OSError
+        An argument is invalid, the folder belongs to no mesh, or the folder cannot be created.
     """
 
     def __init__(
@@ -167,35 +177,43 @@ class Mesh(Participant):
 
     @property
     def addresses(self) -> list[str]:
-        """Where the others are told to reach this member."""
+        """The addresses at which the other members are told to reach this member."""
         # Tickets and peers keep only the first few, and QUIC mostly repeats the hosts of TCP.
         own = sorted(self._membership.advertised_addresses(), key=lambda each: each.startswith("quic:"))
         return list(dict.fromkeys(self._advertise + own))
 
     @property
     def push_key(self) -> str:
-        """The public key, in base64url, with which a program subscribes for `wake`. It is the same at every start."""
+        """The public key with which to make the Web Push subscription for ``wake=``, in base64url.
+
+        A member with a folder has the same key at every start.
+        """
         return self._sleeper.public_key()
 
     async def catch_up(self, timeout: float = 30.0) -> None:
-        """Return when the hubs have the subscription, the mail that waits there is handled, and the spaces are in step.
+        """Wait until this member is up to date, so that the program can go to sleep.
 
-        The program can then go to sleep. Mail without a handler is not waited for.
+        The call returns when the hubs have this member's push subscription, the messages that wait at the hubs are
+        handled, and the spaces are synchronized. It does not wait for messages that have no handler.
 
         Raises
         ------
         TimeoutError
-            No hub has responded within `timeout` seconds, or the rest has taken longer. The message says which.
+            No hub has responded within `timeout` seconds, or the other steps have taken longer. The message says which.
         NotAllowed
-            No hub has taken the subscription, though all else is done; or this member was removed.
+            This member was removed, or every hub has refused the subscription. In the second case the other steps are
+            done.
         OSError
-            As for `Space.sync`.
+            A space could not be synchronized, as in `Space.sync`.
         """
         self._check_running()
         await self._sleeper.catch_up(check_seconds("timeout", timeout, allow_infinite=True), self._spaces.sync)
 
     def on_member(self, callback: _Callback) -> _Callback:
-        """Add a plain or async callback, which gets a copy of each member that has changed. Works as a decorator."""
+        """Add a callback that receives a copy of a `Member` whenever that member changes.
+
+        The callback may be plain or async. This method also works as a decorator.
+        """
 
         def call_soon(member: Member) -> None:
             if self._address_book.running:  # what it loads before that is no change
@@ -206,12 +224,13 @@ class Mesh(Participant):
         return callback
 
     async def set_presence(self, /, **fields: Any) -> None:
-        """Update the fields that others read as `presence`. None removes one.
+        """Update the fields that other members read as this member's ``presence``. The value None removes a field.
 
         Raises
         ------
         TypeError, ValueError
-            `peercore.cbor` cannot encode a value, or all fields take more than 4 KiB. Nothing changes then.
+            `peercore.cbor` cannot encode a value, or all fields together take more than 4 KiB. No field changes in that
+            case.
         """
         self._check_running()
         merged = {key: value for key, value in (self._presence | fields).items() if value is not None}
@@ -223,7 +242,15 @@ class Mesh(Participant):
         await asyncio.sleep(0)  # or a loop of updates would keep the member from responding
 
     def coupling(self, name: str) -> float:
-        """Return from 0 to 1 how much this member has lately worked with another. Raises UnknownPeer."""
+        """Return how much this member has lately worked with the named member, from 0 to 1.
+
+        Each successful call or message between the two members raises the value, and time lowers it.
+
+        Raises
+        ------
+        UnknownPeer
+            The mesh has no member of that name.
+        """
         self._check_running()
         check_text(name=name)
         if name not in self.members:
@@ -231,7 +258,7 @@ class Mesh(Participant):
         return self._coupling.of(self.members[name].peer_id)
 
     def get_stats(self) -> dict[str, int]:
-        """Return the counters and gauges of all parts, each with its part's name in front, as `members_alive`."""
+        """Return the counters and gauges of all parts. A key begins with its part's name, as in ``members_alive``."""
         self._check_running()
         statuses = Counter(dict.fromkeys(("alive", "suspect", "dead", "left"), 0))
         statuses.update(member.status for name in self.members if (member := self.members.get(name)))

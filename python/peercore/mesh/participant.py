@@ -74,14 +74,16 @@ class Participant:
     # -- life cycle
 
     async def start(self) -> None:
-        """Join or found the mesh if the folder is new, and meet the other members.
+        """Start this member and connect to the others. If the folder is new, first join or found the mesh.
 
         Raises
         ------
-        InvalidTicket, ConnectionError
-            The ticket is refused; nobody that takes it was reached, and it can be used again.
+        InvalidTicket
+            The ticket was refused.
+        ConnectionError
+            No member that can redeem the ticket was reached. The ticket can be used again.
         OSError, ValueError
-            The folder is in use, damaged, or belongs to no mesh; or as `Node.start`.
+            The folder is in use, is damaged or belongs to no mesh, or `Node.start` has failed.
         """
         async with self._changing, AsyncExitStack() as stack:
             if self.running:
@@ -97,7 +99,10 @@ class Participant:
             self._exit = stack.pop_all()
 
     async def stop(self) -> None:
-        """Take leave of the others, and release the folder. Running calls get two seconds. Safe to call at any time."""
+        """Tell the other members that this member leaves, and release the folder.
+
+        Running calls get two seconds to finish. You can call this method at any time.
+        """
         if self._starting is not None:
             self._starting.end_with(NodeClosed("the mesh was stopped while it started"))
         async with self._changing:
@@ -113,7 +118,7 @@ class Participant:
 
     @property
     def running(self) -> bool:
-        """Whether it has started, and has not finished stopping."""
+        """Whether this member has started, and has not finished stopping."""
         return self._exit is not None
 
     async def _start(self, stack: AsyncExitStack) -> None:
@@ -193,7 +198,7 @@ class Participant:
 
     @property
     def is_removed(self) -> bool:
-        """Whether this member has learned that it is one no longer."""
+        """Whether this member has learned that it was removed from the mesh."""
         return bool(self._roster.mesh_id) and self._own_id not in self._roster.members
 
     async def call(
@@ -206,24 +211,30 @@ class Participant:
         where: Callable[[Member], object] | None = None,
         prefer: str | None = None,
     ) -> Any:
-        """Call an agent, at most once, and return its result. Cancelling the call cancels the agent's work.
+        """Call an agent and return its result.
+
+        The agent runs the call at most once. Cancelling the call cancels the agent's work.
 
         Parameters
         ----------
         target
-            ``"member:agent"``, or an agent's name or capability alone. Of the living providers, those without a low
-            score are preferred, then those in this member's region, then the one with the fewest of its calls.
+            ``"member:agent"``, or only an agent's name or capability. If several living members provide the agent, the
+            call prefers those without a low score, and then those in this member's region. Among the rest it takes the
+            provider that runs the fewest of this member's calls.
+        method, params
+            The JSON-RPC method and its parameters, such as ``"tools/call"`` and a dict for an MCP server.
         timeout
-            Seconds; None for no limit.
+            The seconds to wait for the result. None sets no limit.
         where
-            Only members for which it is true may get the call.
+            A function of a `Member`. Only members for which it returns true may get the call.
         prefer
-            With "coupled", the most coupled of otherwise equal providers gets the call.
+            With ``"coupled"``, the highest `coupling` decides between providers that are otherwise equal.
 
         Raises
         ------
         RpcError
-            The agent's own error, or one of the mesh, whose `data` is ``{"may_have_run": bool}``.
+            The agent has responded with an error, or the mesh could not complete the call. In the second case the
+            error's ``data`` is ``{"may_have_run": bool}``.
         """
         if self._own_id not in self._roster.members and self.is_removed:
             raise rpc.Refused(rpc.INVALID_REQUEST, "this member was removed from the mesh")
@@ -234,27 +245,28 @@ class Participant:
     async def invite(
         self, name: str | None = None, *, admin: bool = False, uses: int | None = 1, ttl: float = 86400, work: int = 0
     ) -> str:
-        """Return a ticket with which others join. It is a secret.
+        """Return a ticket with which another process joins the mesh. Keep the ticket secret.
 
         Parameters
         ----------
         name
-            The joiner's name. None leaves the choice to the joiner.
+            The new member's name. With None, the new member chooses its name.
         admin
-            The joiner may invite and remove members.
+            Let the new member invite and remove members.
         uses
-            How many may join, while this member is up. None: any number, also at the hubs that the mesh has now.
+            How many members may join with the ticket. This member must be running when they join. With None, any number
+            may join, and the mesh's present hubs can admit them too.
         ttl
-            Seconds until the ticket expires, or `math.inf`. Those who have joined stay.
+            The seconds until the ticket expires, or `math.inf`. Members that have joined stay after that.
         work
-            Bits of proof of work, up to 32, that each joiner must show. Each bit doubles its time.
+            The bits of proof of work that each new member must compute, up to 32. Each bit doubles the time to join.
 
         Raises
         ------
         NotPermitted
-            This member is no admin, or `admin` is set and it is not the founder.
+            This member is not an admin, or it asks for an admin's ticket and is not the founder.
         TypeError, ValueError
-            An argument is bad, or no member that would take the ticket can be dialled.
+            An argument is invalid, or no member that could redeem the ticket has an address.
         """
         self._check_running()
         if not isinstance(admin, bool):
@@ -273,7 +285,15 @@ class Participant:
         return Ticket(invitation, secret, contacts).text()
 
     async def revoke(self, ticket: str) -> None:
-        """End a ticket. Those who are known here to have joined with it stay. Raises NotPermitted or InvalidTicket."""
+        """Make a ticket invalid. Members that have joined with it stay, provided that this member knows of them.
+
+        Raises
+        ------
+        NotPermitted
+            This member may not revoke the ticket.
+        InvalidTicket
+            The ticket is damaged, or belongs to another mesh.
+        """
         self._check_running()
         invitation = Ticket.read(ticket).invitation
         if invitation.mesh_id != self._roster.mesh_id:
@@ -282,14 +302,16 @@ class Participant:
         await self._enact(self._roster.sign_revocation(self._folder.identity, invitation))
 
     async def remove(self, name: str) -> None:
-        """Close a member's links everywhere and for good, and revoke the ticket that it came with.
+        """Remove a member for good, close its links everywhere, and revoke the ticket with which it joined.
 
         Raises
         ------
-        NotPermitted, UnknownPeer
+        NotPermitted
             Only admins remove members, only the founder removes admins, and nobody removes the founder.
+        UnknownPeer
+            The mesh has no member of that name.
         OSError
-            The removal is in force, but not on this member's disk.
+            The removal is in force, but this member could not write it to its disk.
         """
         self._check_running()
         check_text(name=name)

@@ -70,8 +70,8 @@ class EndpointRateLimiter:
         Parameters
         ----------
         path
-            As the route has it, without the root path. The paths that match "/users/{id}" or "/files/*" share one
-            bucket for each client. A limit on the path itself goes first, then the most specific template.
+            As the route has it, without the root path. The paths that match ``/users/{id}`` or ``/files/*`` share
+            one bucket for each client. A limit on the path itself goes first, then the most specific template.
         requests_per_minute
             Sustained rate.
         burst_size

@@ -79,7 +79,7 @@ class DistributedRegistry(_core.DistributedRegistry):
     identity
         Signs what this node registers, changes and removes, in the validator's scheme.
     bootstrap
-        Node ids or `BootstrapPeer`s that are known from the start.
+        Node ids or `BootstrapPeer` objects that are known from the start.
     transport
         A `peercore.Node` that carries the gossip; `node_id` is its peer id.
     clock

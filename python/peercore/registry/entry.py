@@ -45,8 +45,14 @@ class RegistryEntry(_core.RegistryEntry):
 
     An entry that a registry gave out is the stored one: assigning to its attributes, or changing its list of
     capabilities, changes what the registry returns. Such an assignment raises TypeError or ValueError for a value that
-    an entry cannot have. Beside the fields there are `public_key`, which v1.2 sets on signed ones, and `signature_v2`:
-    base64 or None.
+    an entry cannot have.
+
+    Attributes
+    ----------
+    public_key
+        The key of the entry's signer in base64, or None. v1.2 sets it on signed entries.
+    signature_v2
+        The entry's second signature in base64, or None. See docs/formats/registry_gossip.md.
     """
 
     entity_id: str

@@ -98,8 +98,8 @@ class EntrySignatureValidator:
         """Tell whether the entry's signature is valid.
 
         Reasons, in this order: "Missing signature", "Missing public key", "Public key not in trusted set", and then
-        "Signature verification failed", or what keeps the entry from being signed at all ("Malformed entry", "Signed
-        fields contain the delimiter |"). Never raises for what an entry contains. About 60 microseconds,
+        "Signature verification failed", or what keeps the entry from being signed at all ("Malformed entry",
+        ``"Signed fields contain the delimiter |"``). Never raises for what an entry contains. About 60 microseconds,
         without the GIL; a few for a cached result.
         """
         now = self._clock()

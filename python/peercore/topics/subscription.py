@@ -29,7 +29,10 @@ _TIME_SLICE_S = 0.01
 
 @dataclass(slots=True)
 class TopicMessage:
-    """What a subscription's handler is given. `retained`: it was published before the subscription began."""
+    """The message that a subscription's handler receives.
+
+    ``retained`` is true for a message that was published before the subscription began.
+    """
 
     topic: str
     payload: Any = field(repr=False)  # keep it out of logs
@@ -55,7 +58,7 @@ class Subscription:
         self._is_cancelled = False
 
     async def cancel(self) -> None:
-        """Call the handler no more; a call that has begun goes on. Does nothing the second time."""
+        """End the subscription. A handler call that has begun goes on. Cancelling again does nothing."""
         if not self._is_cancelled:
             self._is_cancelled = True
             self._owner.remove(self)

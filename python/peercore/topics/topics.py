@@ -88,30 +88,38 @@ class Topics(Protocol):
         older.claim(self)
 
     async def publish(self, topic: str, payload: Any, qos: int = 0, retain: bool = False) -> bool | None:
-        """Send a message to every matching subscription, this node's too, in the order of the calls.
+        """Send a message to every matching subscription, including those of this node.
 
-        It waits while subscribers are busy, but not for those that are stuck. A cancelled call may still publish.
+        Messages arrive in the order of the calls. The call waits while subscribers are busy, but it does not wait for
+        subscribers that are stuck. A cancelled call may still publish the message.
 
         Parameters
         ----------
         payload
-            Whatever `peercore.cbor` encodes, up to 16 MiB.
+            Any value that `peercore.cbor` encodes in at most 16 MiB.
         qos
-            0 returns when the message is queued. 1 returns when another node has it, or none responds.
+            With 0, the call returns when the message is queued. With 1, it returns when another node has the message,
+            or when no node responds.
         retain
-            Keep it for later subscriptions, in place of the topic's last retained message. ``b""`` deletes that.
+            Keep the message for later subscriptions, in place of the topic's last retained message. The payload ``b""``
+            deletes the retained message.
 
         Returns
         -------
         bool or None
-            With ``qos=1``, whether another node has confirmed the message. One that is not confirmed may still reach
-            nodes that link within two minutes. With ``qos=0`` it is None.
+            With ``qos=1``, whether another node has confirmed the message. An unconfirmed message may still reach nodes
+            that link within two minutes. With ``qos=0`` the result is None.
 
         Raises
         ------
         TypeError, ValueError
-            For a bad topic or `qos`, or a payload that cannot be encoded.
-        MessageTooLarge, RetainedFull, NodeClosed
+            The topic or `qos` is invalid, or the payload cannot be encoded.
+        MessageTooLarge
+            The payload is too large.
+        RetainedFull
+            There is no room for another retained message.
+        NodeClosed
+            The node is not running.
         """
         if topic != self._checked_topic:
             check_name(topic)
@@ -139,15 +147,19 @@ class Topics(Protocol):
         Parameters
         ----------
         filter
-            A topic, in which ``+`` stands for one level and a final ``#`` for any number.
+            A topic, in which ``+`` stands for one level and a final ``#`` for any number of levels.
         handler
-            Plain or async. It gets one `TopicMessage` at a time; what it raises is logged.
+            A plain or async function that receives one `TopicMessage` at a time. Its exceptions are logged.
         qos
-            0 or 1. Both get each message once, and what a lost link has missed.
+            0 or 1. With either value the handler gets each message once, including those that were missed while a link
+            was down.
 
         Raises
         ------
-        TypeError, ValueError, NodeClosed
+        TypeError, ValueError
+            An argument is invalid.
+        NodeClosed
+            The node is not running.
         """
         check_filter(filter)
         check_handler(handler)
@@ -171,11 +183,12 @@ class Topics(Protocol):
         return list(self._overlay.channels) if self._overlay else []
 
     def get_stats(self) -> dict[str, int]:
-        """Return counters, and the numbers of `neighbours`, `subscriptions` and `retained` messages.
+        """Return the counters, and the current numbers of ``neighbours``, ``subscriptions`` and ``retained`` messages.
 
-        `delivered`: calls of handlers. `queued`: messages that wait for one. `dropped`: those that a stuck neighbour or
-        handler had no room for, or that still waited when a subscription ended. `lost`: those, of any topic, that never
-        reached this node. `unconfirmed`: waits for another node to have a message that ended without it.
+        ``delivered`` counts the calls of handlers, and ``queued`` the messages that wait for a handler. ``dropped``
+        counts the messages for which a stuck neighbour or handler had no room, or that still waited when a subscription
+        ended. ``lost`` counts the messages of any topic that never reached this node. ``unconfirmed`` counts the waits
+        for another node's confirmation that ended without it.
         """
         gauges = {"subscriptions": len(self._subscriptions), "retained": len(self._retained)}
         return {**self._counts, **self._subscriptions.stats(), **gauges, "neighbours": len(self.neighbours)}

@@ -38,7 +38,13 @@ _MAX_REQUESTS = 2 * MAX_REPLIES  # so that open streams leave room for what ends
 
 
 class Gateway:
-    """What `Mesh.asgi_app` returns. `token` is what its callers must send. `outage` says why it cannot serve."""
+    """The ASGI application that `Mesh.asgi_app` returns. Do not construct it yourself.
+
+    Attributes
+    ----------
+    token
+        The secret that callers must send as ``Authorization: Bearer``.
+    """
 
     def __init__(self, mesh: Mesh, token: str, origins: str | Iterable[str], outage: Callable[[], str | None]) -> None:
         self.token, self.guard = token, Guard(token, origins)
@@ -85,7 +91,7 @@ class Gateway:
             await send({"type": "websocket.close"})
 
     async def disconnect(self) -> None:
-        """End all sessions, calls and streams. An ASGI server waits for those before it stops."""
+        """End all open sessions, calls and streams. An ASGI server would otherwise wait for them before it stops."""
         self._mcp.close("the gateway has stopped")
         await self._tasks.stop()
         for reply in self._replies.open:

@@ -34,22 +34,24 @@ class Gateways:
             await gateway.disconnect()
 
     def asgi_app(self, *, token: str | None = None, origins: str | Iterable[str] = ()) -> Gateway:
-        """Return an ASGI application with MCP, A2A, topics, metrics and the page. Its callers act as this member.
+        """Return the gateway, an ASGI application that serves MCP, A2A, topics, metrics and the mesh's page.
 
-        It must run on the mesh's event loop. If the mesh does not run yet, the ASGI lifespan starts and stops it.
+        The gateway's callers act as this member. The application must run on the mesh's event loop. If the mesh is not
+        running yet, the ASGI lifespan starts and stops it. The gateway needs the extra ``gateway``.
 
         Parameters
         ----------
         token
-            What callers send as ``Authorization: Bearer``. By default ``PEERCORE_HTTP_TOKEN``, or else one that is made
-            and kept in the folder. The application has it as `token`.
+            The secret that callers send as ``Authorization: Bearer``. The default is the variable
+            ``PEERCORE_HTTP_TOKEN``. Without that variable, the member generates a token and keeps it in its folder.
         origins
-            Web applications that may call it, such as ``"https://app.example"``. Their hosts are admitted as `Host`.
+            The web applications that may call the gateway, such as ``"https://app.example"``. The gateway also accepts
+            their hosts in the ``Host`` header.
 
         Raises
         ------
         TypeError, ValueError, OSError
-            An argument is bad, or the token's file cannot be read or made.
+            An argument is invalid, or the token's file cannot be read or created.
         """
         with needs_extra("gateway", "the gateway"):
             from peercore.mesh.gateway.app import Gateway

@@ -61,16 +61,33 @@ class Mail(Protocol):
         self.claim(REQUEST_TYPE, self._on_request)
 
     async def send(self, name: str, message_type: str, payload: Any = None) -> None:
-        """Return once the handler has run, or the message is on a hub's disk, or else on this member's.
+        """Send a message to a member. If the member is absent, the message waits for it.
+
+        The call returns when the receiver's handler has run. Failing that, it returns when the message is on a hub's
+        disk, or else on this member's disk. docs/how-to/mesh_messages.md has the details.
+
+        Parameters
+        ----------
+        name
+            The receiver's name or peer id.
+        message_type
+            The type that selects the receiver's handler.
+        payload
+            Any value that `peercore.cbor` encodes in less than 10 MiB.
 
         Raises
         ------
-        UnknownPeer, NotAllowed
-            No member has this name or peer id; this member was removed.
-        MailboxFull, MailboxError, MessageTooLarge, TypeError, ValueError
-            The message is not kept. A payload is whatever `peercore.cbor` encodes, below 10 MiB.
+        UnknownPeer
+            The mesh has no member of that name.
+        NotAllowed
+            This member was removed from the mesh.
+        MailboxFull, MailboxError
+            The message could not be stored, or the receiver has refused it.
+        MessageTooLarge, TypeError, ValueError
+            The payload is too large, or cannot be encoded.
         ConnectionError
-            This member has no folder, and neither the receiver nor a hub has confirmed the message. It may arrive.
+            This member has no folder, and neither the receiver nor a hub has confirmed the message. The message may
+            still arrive.
         """
         check_text(name=name, message_type=message_type)
         encoded = cbor.encode(payload)
@@ -90,7 +107,11 @@ class Mail(Protocol):
     def on(self, message_type: str, handler: _Handler) -> _Handler: ...
 
     def on(self, message_type: str, handler: Handler | None = None) -> Any:
-        """Set the plain or async handler of a type, or with "*" of all others. Without one, return a decorator."""
+        """Set the handler for messages of one type. Without a handler argument, this method returns a decorator.
+
+        The handler may be plain or async, and receives a `MailMessage` whose ``sender`` is a member's name. The handler
+        for the type ``"*"`` receives every type that has no handler of its own.
+        """
         check_text(message_type=message_type)
         if handler is None:
             return partial(self.on, message_type)

@@ -57,17 +57,19 @@ class Servers:
         await self._following.stop()
 
     async def load_config(self, path: str | os.PathLike[str]) -> list[str]:
-        """Serve the entries of an MCP host's configuration file, and follow its changes while the mesh runs.
+        """Serve the entries of an MCP host's configuration file as agents.
+
+        While the mesh runs, it follows changes to the file.
 
         Returns
         -------
         list[str]
-            The names of its agents. Entries that are left out are logged with the cause.
+            The names of the file's agents. Each entry that is left out is logged with the cause.
 
         Raises
         ------
         OSError, ValueError
-            The file cannot be read, or is malformed. Nothing changes then.
+            The file cannot be read, or is malformed. No agent changes in that case.
         """
         absolute = _absolute(path)
         if (file := self._files.get(absolute)) is None:

@@ -58,7 +58,10 @@ class Event:
         return [event_id(ref.id, ref.seq) for ref in self._header.parents]
 
     async def ack(self) -> None:
-        """Store that the consumer is done with this event and all before it. Without a consumer it does nothing."""
+        """Record that the consumer is done with this event and all events before it.
+
+        The call does nothing if the event was read without ``consumer=``.
+        """
         if self._reader is not None:
             await self._reader._ack(place_of(self))
 
@@ -108,9 +111,10 @@ class Filter(NamedTuple):
 
 
 class EventReader:
-    """An async iterator over what was there, and then over what comes. It holds one piece of the log in memory.
+    """The async iterator that `Space.events`, `Space.inbox` and `Space.outbox` return.
 
-    It can be used further after a cancelled wait and after an error, and needs no closing.
+    It holds only a part of the log in memory. You can go on using it after a cancelled wait or an error, and you need
+    not close it.
     """
 
     def __init__(self, log: EventLog, consumer: str | None, wanted: Filter) -> None:

@@ -45,49 +45,55 @@ class Events:
         self._pruning: asyncio.Task[None] | None = None
 
     async def append(self, kind: str, payload: Any = None, *, to: str | Iterable[str] | None = None) -> Event:
-        """Add an event, and return it once it is on this member's disk. A cancelled call may still add it.
+        """Add an event to the log, and return the event once it is on this member's disk.
+
+        A cancelled call may still add the event.
 
         Parameters
         ----------
+        kind
+            A name for this kind of event, by which readers can filter.
         payload
-            Whatever `peercore.cbor` encodes.
+            Any value that `peercore.cbor` encodes.
         to
-            The members in whose `inbox` it appears. All others can read it too.
+            The names of the members in whose `inbox` the event appears. The space's other members can still read it.
 
         Raises
         ------
         ValueError
-            The event is over 1 MiB, or the quota is used up.
+            The event is larger than 1 MiB, or this member's quota is used up.
         OSError
-            It could not be stored, and has not been sent.
+            The event could not be stored. It has not been sent either.
         """
         return await self._appender.append(encode_item(kind, payload, to))
 
     def events(self, *, consumer: str | None = None, kind: str | None = None, author: str | None = None) -> EventReader:
-        """Iterate over what was there, and then over what comes. Each event comes once, and after its parents.
+        """Return an async iterator over the stored events, and then over new events as they arrive.
+
+        Each event comes once, and after its parents.
 
         Parameters
         ----------
         consumer
-            Continue after the last `Event.ack` under this name. A consumer that has missed pruned events gets
-            `EventsPruned`, once.
+            A name under which this member remembers the reader's position. The iterator continues after the last
+            `Event.ack` under that name. If unread events were pruned, it raises `EventsPruned` once.
         kind, author
-            Leave out all other events.
+            Yield only the events of this kind, or by this member.
         """
         return EventReader(self._log, consumer, Filter(kind, author))
 
     def inbox(self, *, consumer: str | None = None, kind: str | None = None, author: str | None = None) -> EventReader:
-        """As `events`, for those that are addressed to this member."""
+        """Return an iterator like that of `events`, over the events that are addressed to this member."""
         return EventReader(self._log, consumer, Filter(kind, author, self._own_name()))
 
     def outbox(self, *, consumer: str | None = None, kind: str | None = None) -> EventReader:
-        """As `events`, for this member's own."""
+        """Return an iterator like that of `events`, over the events that this member has appended."""
         return EventReader(self._log, consumer, Filter(kind, self._own_name()))
 
     def history(self) -> list[Event]:
-        """Return all events, parents first, in the same order on all members that have the same events.
+        """Return all events, parents first. Members that have the same events get the same order.
 
-        It blocks while it reads the whole log into memory. `events` does neither.
+        This method blocks the event loop while it reads the whole log into memory. Use `events` for a large log.
         """
         batches = {each[0].ref: each for each in self._read("SELECT header, body FROM event_batches WHERE space = ?")}
         graph = TopologicalSorter({ref: batches.keys() & header.needs for ref, (header, _) in batches.items()})
@@ -99,7 +105,7 @@ class Events:
         return history
 
     def forks(self) -> list[list[Event]]:
-        """Return a list of the different events for each author and number that has more than one."""
+        """Return the forks in the log. A fork is a list of different events with the same author and number."""
         by_number: dict[tuple[bytes, int], list[Event]] = {}
         for header, events in self._read(_OVERLAPPING):
             for event in events:

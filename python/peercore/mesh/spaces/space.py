@@ -21,16 +21,16 @@ DEFAULT_QUOTA = 1 << 30
 
 
 class Space:
-    """This member's copy of a space, from `Mesh.space`. It belongs to the mesh's event loop, and closes with the mesh.
+    """This member's copy of a space, which holds shared maps, sets and counters, and an event log.
+
+    `Mesh.space` returns it. It belongs to the mesh's event loop, and closes when the mesh stops.
 
     Attributes
     ----------
-    name, members
-        `members` holds the sorted names of a private space's members, and is None for an open one.
-    map, set, counter, names, on_change, off_change
-        The shared state.
-    append, events, inbox, outbox, history, forks
-        The event log.
+    name
+        The space's name.
+    members
+        The sorted names of a private space's members. It is None for a space that is open to all members.
     """
 
     def __init__(self, replica: Replica, spaces: Spaces) -> None:
@@ -43,19 +43,19 @@ class Space:
         self.history, self.forks = events.history, events.forks
 
     async def flush(self) -> None:
-        """Return when all earlier changes are on this member's disk. Raises OSError."""
+        """Wait until all earlier changes are on this member's disk. Raises OSError if they cannot be written."""
         self._replica.check_open()
         await self._replica.flush()
 
     async def sync(self) -> None:
-        """Return when this member and the reachable ones have each other's earlier changes and events.
+        """Wait until this member and all reachable members have each other's earlier changes and events.
 
-        A silent member is waited for until it counts as dead. If nobody can be reached, there is no error.
+        The call waits for a silent member until that member counts as dead. It is no error if no member can be reached.
 
         Raises
         ------
         OSError
-            This member or a reachable one could not take what it lacks, as on a full disk.
+            This member or a reachable member could not store what it lacks, for example on a full disk.
         """
         self._replica.check_open()
         await self._replica.connect()
@@ -103,19 +103,29 @@ class Spaces:
         return self._run.overview(peer_id)
 
     async def open(self, name: str, *, members: Iterable[str] | None = None, keep: float | None = None) -> Space:
-        """Return a space, of which this member keeps and serves a copy from now on. `Space.sync` fills a new copy.
+        """Open a space. From then on, this member keeps a copy of the space and serves it to the others.
+
+        A new copy starts empty and fills in the background. `Space.sync` waits until it is filled.
 
         Parameters
         ----------
+        name
+            The space's name.
         members
-            Names that make it another, private space. This member's is always among them, and the order is ignored.
+            The names of the members of a private space, in any order. This member is always included. The same name
+            with other members is a different space.
         keep
-            This member prunes events that it has had for so many seconds. The folder remembers it; `math.inf` ends it.
+            This member prunes each event that it has held for this many seconds. The folder remembers the setting, and
+            `math.inf` turns pruning off.
 
         Raises
         ------
-        TypeError, ValueError, OSError, NodeClosed
-            An argument is bad, the member holds 4,096 spaces, its folder cannot be used, or the mesh is not running.
+        TypeError, ValueError
+            An argument is invalid, or this member already holds 4,096 spaces.
+        OSError
+            The folder cannot be used.
+        NodeClosed
+            The mesh is not running.
         """
         run, opened, definition = self._run, self._opened, self._define(name, members)
         keep = None if keep is None else check_seconds("keep", keep, allow_infinite=True)

@@ -32,18 +32,24 @@ class _Pause:
 
 @dataclass_transform()
 class Task:
-    """A piece of work. Each subclass is a dataclass, whose fields hold whatever `peercore.cbor` encodes.
+    """The base class for a kind of work. Declare fields in a subclass, and override `process`.
+
+    Each subclass is a dataclass. Its fields may hold anything that `peercore.cbor` encodes.
 
     Attributes
     ----------
-    id, attempt, submitter
-        The job's id, the number of this attempt from 1, and the name of the member that gave it.
+    id
+        The id of the task's job.
+    attempt
+        The number of this attempt, from 1.
+    submitter
+        The name of the member that submitted the task.
     mesh
-        The member on which the method runs.
+        The `Mesh` of the member on which the method runs.
     inputs
-        In `process`, the results of the jobs in `after`, in their order.
+        In `process`, the results of the jobs that were given as ``after=``, in their order.
     cancelled
-        Whether the attempt should end. A plain `process` has to look, and an async one is cancelled.
+        Whether the attempt should end. A plain `process` has to check this attribute. An async `process` is cancelled.
     """
 
     id: str
@@ -67,14 +73,17 @@ class Task:
         CLASSES[cls.__name__] = cls
 
     def process(self) -> Any:
-        """Do the work on a worker, and return the result. It is async, or a plain def that gets a thread."""
+        """Do the work on a worker, and return the result. The override may be async; a plain one runs in a thread."""
         raise NotImplementedError(f"{type(self).__name__} has no process method")
 
     def success(self, result: Any) -> Any:
-        """Take the result on the submitter, at least once. It is async, or a plain def that runs on the loop."""
+        """Receive the result on the submitter. The mesh calls this method at least once for a job that is done.
+
+        The override may be async or plain. A plain one runs on the event loop.
+        """
 
     def failure(self, error: Any) -> Any:
-        """As `success`, with the `TaskFailed` of a job that has failed for good or was cancelled."""
+        """Receive the `TaskFailed` of a job that has failed for good or was cancelled. It runs like `success`."""
 
     def progress(self, fraction: float) -> Awaitable[None]:
         """Report how much is done, from 0 to 1. A plain `process` calls it without `await`."""

@@ -32,19 +32,22 @@ _MAX_CONCURRENCY = 100_000
 
 
 class Job:
-    """A submitted task. It goes on whether or not this object is kept."""
+    """The handle of a submitted task, which `Tasks.submit` returns. The job goes on even if you drop the handle."""
 
     def __init__(self, tasks: Tasks, submitter: Submitter, state: JobState) -> None:
         self._tasks, self._submitter, self._state = tasks, submitter, state
 
     @property
     def id(self) -> str:
-        """What `Tasks.get` finds it by."""
+        """The job's id, by which `Tasks.get` finds it again."""
         return self._state.id
 
     @property
     def status(self) -> str:
-        """One of "waiting", "running", "done", "failed" and "cancelled". The last three are on disk."""
+        """``"waiting"``, ``"running"``, ``"done"``, ``"failed"`` or ``"cancelled"``.
+
+        A job shows one of the last three only once that outcome is on disk.
+        """
         if self._state.status in FINAL and not self._state.is_final:
             return "running" if self._state.attempt else "waiting"
         return self._state.status
@@ -55,12 +58,12 @@ class Job:
         return 1.0 if self.status == "done" else self._state.progress or 0.0
 
     async def result(self) -> Any:
-        """Wait for the result. Cancelling the wait leaves the job alone.
+        """Wait for the job's result, and return it. Cancelling the wait does not cancel the job.
 
         Raises
         ------
         TaskFailed, TaskCancelled
-            The job has no result.
+            The job has failed for good, or was cancelled.
         NodeClosed
             The mesh has stopped. The job goes on after the next start.
         """
@@ -70,7 +73,7 @@ class Job:
         return self._state.result()
 
     async def cancel(self) -> bool:
-        """End the job and its running attempt. Return whether it is cancelled, once that is on disk."""
+        """Cancel the job and its running attempt. Return whether the job ended as cancelled, once that is on disk."""
         state = await self._current()
         if self._submitter.jobs.get(self.id) is state:
             self._submitter.cancel(state)
@@ -95,7 +98,10 @@ class Job:
 
 
 class Tasks:
-    """Submits tasks to the mesh, and works on those of others. It belongs to the mesh's event loop."""
+    """Submits tasks to the mesh, and works on the tasks of other members.
+
+    Use it as ``mesh.tasks``, on the mesh's event loop. docs/how-to/tasks.md shows how.
+    """
 
     def __init__(self, mesh: Mesh, store: JobStore) -> None:
         self._mesh, self._store = mesh, store
@@ -107,7 +113,10 @@ class Tasks:
         self._exit = AsyncExitStack()
 
     async def start(self) -> None:
-        """Load the stored jobs. The mesh calls this."""
+        """Load the stored jobs. The mesh calls this.
+
+        :meta private:
+        """
         async with AsyncExitStack() as stack:
             await stack.enter_async_context(self._wire)
             submitter = Submitter(self._mesh, self._wire, self._store, self._counters)
@@ -119,7 +128,10 @@ class Tasks:
             self._announce()
 
     async def stop(self) -> None:
-        """Finish or hand back the running tasks, and close the store. The mesh calls this."""
+        """Finish or hand back the running tasks, and close the store. The mesh calls this.
+
+        :meta private:
+        """
         await self._exit.aclose()
 
     def serve(
@@ -130,16 +142,21 @@ class Tasks:
         allow: Iterable[str] | Callable[[str], object] | None = None,
         grace: float = 30,
     ) -> None:
-        """Work on the tasks of a class whenever the mesh runs. Another call for its name replaces this one.
+        """Make this member a worker for the tasks of one class, whenever the mesh runs.
+
+        A later call for a class of the same name replaces this one.
 
         Parameters
         ----------
+        cls
+            A subclass of `Task`.
         concurrency
-            How many of them run here at once.
+            How many of these tasks may run on this member at once.
         allow
-            Who may submit besides this member: names, ids, or a function of the name. None: every member.
+            The names or peer ids of the other members that may submit these tasks, or a function of the name. With
+            None, every member may submit them.
         grace
-            Seconds that running tasks get when the mesh stops.
+            The seconds that running tasks get to finish when the mesh stops.
         """
         if not isinstance(cls, type) or not issubclass(cls, Task) or cls.process is Task.process:
             raise TypeError(f"serve takes a subclass of Task with a process method, not {cls!r:.100}")
@@ -162,31 +179,40 @@ class Tasks:
         where: Callable[[Member], object] | Iterable[str] | None = None,
         after: Iterable[Job] = (),
     ) -> Job:
-        """Return the task's job once it is on disk. If this call is cancelled, the job may run all the same.
+        """Submit a task, and return its `Job` once the job is on disk.
+
+        If this call is cancelled, the job may still run.
 
         Parameters
         ----------
+        task
+            An instance of a subclass of `Task`.
         id
-            1 to 200 printable characters. If a job has this id, that job is returned.
+            An id for the job, of 1 to 200 printable characters. If a job with this id exists, that job is returned.
         priority
-            A lower number starts first.
+            Jobs with a lower number start first.
         retries
-            How often an attempt that raises or times out is repeated.
-        timeout, delay
-            The seconds that an attempt may take, and those before the first may start.
+            How often the job is tried again after an attempt has raised an exception or timed out.
+        timeout
+            The seconds that one attempt may take.
+        delay
+            The seconds to wait before the first attempt may start.
         needs
-            Amounts of a worker's labels that each attempt reserves.
+            How much of a worker's labels each attempt reserves, such as ``{"gpu": 1}``.
         where
-            Who may work: names, or a function of the member. Of a function, only its verdicts outlast a restart.
+            The names of the members that may do the work, or a function of a `Member`. A function does not survive a
+            restart of this member. The job then keeps to the members that the function has accepted.
         after
-            Jobs that must be done first. The task has their results as `inputs`.
+            Jobs that must be done first. The task receives their results as ``inputs``.
 
         Raises
         ------
         TypeError, ValueError
-            An argument is bad, or the fields cannot be encoded in 1 MiB.
-        OSError, NotPermitted
-            The store has failed, or this member was removed.
+            An argument is invalid, or the task's fields cannot be encoded in 1 MiB.
+        OSError
+            The job could not be stored.
+        NotPermitted
+            This member was removed from the mesh.
         """
         submitter = self._running()
         if self._mesh.is_removed:
@@ -215,16 +241,31 @@ class Tasks:
         return Job(self, submitter, await submitter.add(job))
 
     async def get(self, id: str) -> Job:
-        """Return a job, until a day after its end. Raises KeyError if there is none, or OSError."""
+        """Return the job with this id. A job can be found until a day after its end.
+
+        Raises
+        ------
+        KeyError
+            There is no such job.
+        OSError
+            The stored jobs cannot be read.
+        """
         submitter = self._running()
         if not (found := await submitter.recovery.find([_check_id(id)])):
             raise KeyError(f"there is no job {id!r}")
         return Job(self, submitter, found[id])
 
     async def map(self, tasks: Iterable[Task], *, window: int = 256, **options: Any) -> AsyncGenerator[Any, None]:
-        """Submit tasks with the options of `submit`, at most `window` ahead, and yield their results in order.
+        """Submit many tasks, and yield their results in the order of the tasks.
 
-        The first failure is raised. That, or closing the iterator, cancels the jobs that are ahead.
+        The iterator raises the first failure. A failure, or closing the iterator, cancels the remaining submitted jobs.
+
+        Parameters
+        ----------
+        window
+            How many jobs may be submitted whose results have not been yielded yet.
+        **options
+            The options of `submit`, except ``id``.
         """
         check_int("window", window)
         if "id" in options:
@@ -246,7 +287,7 @@ class Tasks:
                 submission.add_done_callback(_abandon)
 
     def get_stats(self) -> dict[str, int]:
-        """Return the gauges and counters of this member's jobs, and as `working` the attempts that run here."""
+        """Return the gauges and counters of this member's jobs. ``working`` counts the attempts that run here."""
         submitter, working = self._submitter, len(self._worker.working) if self._worker else 0
         running = sum(len(each) for each in list(submitter.placed.values())) if submitter else 0
         waiting = len(submitter.unfinished) - running if submitter else 0
@@ -254,7 +295,10 @@ class Tasks:
         return {**gauges, **self._counters, "invalid": self._wire.invalid}
 
     def overview(self, limit: int) -> list[list[Any]]:
-        """Return the rows for the mesh's page: the jobs that have ended last, then running and waiting ones."""
+        """Return the rows for the mesh's page: the jobs that have ended last, then running and waiting ones.
+
+        :meta private:
+        """
         if (submitter := self._submitter) is None:
             return []
         waiting = (each for each in submitter.jobs.values() if each.status == "waiting")

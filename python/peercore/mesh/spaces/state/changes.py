@@ -29,18 +29,23 @@ _TIME_SLICE_S = 0.02
 
 @dataclass(slots=True)
 class Change:
-    """What a handler of `Space.on_change` gets.
+    """One change to a map, set or counter, as a handler of `Space.on_change` receives it.
 
     Attributes
     ----------
-    type, name
-        "map", "set" or "counter", and its name.
+    type
+        ``"map"``, ``"set"`` or ``"counter"``.
+    name
+        The name of the map, set or counter.
     key
         The map's key or the set's item. It is None for a counter.
     value
-        A copy of the map's value, True for a set, or the counter's new total. It is None if `deleted`.
+        A copy of the map's value, True for a set, or the counter's new total. It is None after a delete.
+    deleted
+        Whether the key or item was deleted.
     author
-        The name of the member that made the change. It is None for a delete that was learned by catching up.
+        The name of the member that made the change. It is None for a delete that this member learned of while catching
+        up.
     """
 
     type: str

@@ -34,7 +34,7 @@ class _KeyedView(_View):
         return self._state.size(self._collection)
 
     def clear(self) -> None:
-        """Delete all that this member sees now."""
+        """Delete every entry that this member's copy has now."""
         for key in self:
             self._state.write(self._collection, key, None)
 
@@ -45,9 +45,12 @@ class _KeyedView(_View):
 
 
 class SharedMap(_KeyedView, MutableMapping[str, Any]):
-    """Texts to values that CBOR can encode. Of concurrent writes the last wins, and a write wins over a delete.
+    """A mutable mapping that the members of a space share. `Space.map` returns it.
 
-    A read returns a copy. Iteration goes over a sorted snapshot, so the map may change meanwhile.
+    Keys are strings, and values are anything that `peercore.cbor` encodes. Of two concurrent writes to a key, the later
+    one wins. A write wins over a concurrent delete.
+
+    Reading a key returns a copy of the value. Iteration goes over a sorted snapshot, so the map may change meanwhile.
     """
 
     def __getitem__(self, key: str) -> Any:
@@ -72,25 +75,28 @@ class SharedMap(_KeyedView, MutableMapping[str, Any]):
         return dict(self).values()
 
     def popitem(self) -> tuple[str, Any]:
-        """Delete and return the first item. Another member may get the same. Raises KeyError."""
+        """Delete and return the first item, or raise KeyError. Another member may pop the same item concurrently."""
         key = self._first()
         return key, self.pop(key)
 
 
 class SharedSet(_KeyedView, MutableSet[str]):
-    """Texts. An add wins over a concurrent remove. Iteration goes over a sorted snapshot."""
+    """A mutable set of strings that the members of a space share. `Space.set` returns it.
+
+    An add wins over a concurrent remove. Iteration goes over a sorted snapshot.
+    """
 
     def add(self, value: str) -> None:
-        """Add a text. This is a change also if the set has it already."""
+        """Add a string. This counts as a change even if the set has the string already."""
         self._state.write(self._collection, value, _PRESENT)
 
     def discard(self, value: str) -> None:
-        """Remove a text, if the set has it."""
+        """Remove a string, if the set has it."""
         if value in self:
             self._state.write(self._collection, value, None)
 
     def pop(self) -> str:
-        """Remove and return the first text. Another member may get the same. Raises KeyError."""
+        """Remove and return the first string, or raise KeyError. Another member may pop the same string too."""
         self.discard(value := self._first())
         return value
 
@@ -100,7 +106,7 @@ class SharedSet(_KeyedView, MutableSet[str]):
 
 
 class SharedCounter(_View):
-    """An exact integer of any size, to which all members add."""
+    """An integer of any size to which all members of a space can add. `Space.counter` returns it."""
 
     @property
     def value(self) -> int:

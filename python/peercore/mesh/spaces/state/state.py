@@ -65,13 +65,16 @@ class State:
         return SharedCounter(self, self._collection(COUNTER, name))
 
     def names(self) -> dict[str, str]:
-        """Return "map", "set" or "counter" for each name that has content."""
+        """Return the names that have content, each with its type: ``"map"``, ``"set"`` or ``"counter"``."""
         self._frame.check_open()
         self._commit()
         return dict(sorted((each[1:], TYPE_NAMES[each[0]]) for each in self._store.collections()))
 
     def on_change(self, handler: _Handler) -> _Handler:
-        """Have a plain or async function called with each later `Change`, local or remote. It can be a decorator."""
+        """Add a handler that receives each later `Change`, whether this member or another made it.
+
+        The handler may be plain or async. This method also works as a decorator.
+        """
         self._frame.check_open()
         if not callable(handler):
             raise TypeError(f"a handler must be callable, not {type(handler).__name__}")
@@ -80,7 +83,7 @@ class State:
         return handler
 
     def off_change(self, handler: Callable[[Change], object]) -> None:
-        """Undo `on_change`. An unknown handler is ignored."""
+        """Remove a handler that `on_change` has added. An unknown handler is ignored."""
         for subscription in [each for each in self._subscriptions if each.handler == handler]:
             self._subscriptions.remove(subscription)
             subscription.cancel()
