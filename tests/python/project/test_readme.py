@@ -96,7 +96,7 @@ def test_the_example_of_new_code_prints_what_its_comments_say(tmp_path: Path) ->
     (block,) = [block for block in PYTHON_BLOCKS if "acquire" in block]
     result = subprocess.run([sys.executable, "-c", block], cwd=tmp_path, capture_output=True, text=True, check=True)
     first, second, third = result.stdout.splitlines()
-    assert first.startswith("(True, {'limit': 600, 'remaining': 1,")
+    assert first.startswith("(True, {'limit': 60, 'remaining': 1,")
     assert second == "True"
     assert third == "[False, True]"
 
