@@ -6,7 +6,7 @@
     monitor.health()                                                    # {"status": "healthy", "reasons": [], ...}
     app = monitor.asgi_app(app)                                         # GET /metrics and GET /health
 
-What there is, how to alert on it, and how to run all this: `docs/how-to/operations.md`.
+What there is, how to alert on it, and how to run all this: `docs/how-to/monitoring.md`.
 """
 
 from __future__ import annotations

@@ -73,7 +73,7 @@ COMPONENTS = {
             Metric("buckets_removed_total", "Buckets dropped.", {"cleaned": "idle", "evicted": "evicted"}, "reason"),
             Metric("waiting_callers", "Callers waiting in acquire().", "waiting"),
             Metric("memory_bytes", "Memory used by buckets.", "memory_bytes"),
-            Metric("store_unavailable", "1 during an outage of its store.", "store_unavailable"),
+            Metric("store_unavailable", "1 while the Redis store is unavailable.", "store_unavailable"),
             Metric("store_fallbacks_total", "Requests decided by on_store_error.", "store_fallbacks"),
         ),
     ),
@@ -181,7 +181,13 @@ COMPONENTS = {
         ("ServiceRegistry",),
         reading.service_registry,
         (
-            Metric("agents", "Agents.", {"alive_agents": "alive", "stale_agents": "stale"}, "state", summed=False),
+            Metric(
+                "agents",
+                "Registered agents.",
+                {"alive_agents": "alive", "stale_agents": "stale"},
+                "state",
+                summed=False,
+            ),
             Metric("save_failing", "1 while changes are unsaved because the last save failed.", "save_failing"),
         ),
     ),
@@ -227,7 +233,7 @@ COMPONENTS = {
             Metric("reconnections_total", "WebSocket reconnections.", "reconnections"),
             Metric(
                 "messages_total",
-                "Messages.",
+                "Messages over the WebSocket.",
                 {"messages_sent": "sent", "messages_received": "received"},
                 "direction",
             ),
@@ -359,27 +365,27 @@ COMPONENTS = {
             Metric("peer_received_bytes_total", "Bytes received from a peer.", "peer_bytes_received", "peer"),
             Metric(
                 "peer_compression_ratio",
-                "Bytes for a peer before compression, divided by those sent.",
+                "Bytes for a peer before compression, divided by the bytes sent.",
                 "peer_compression_ratio",
                 "peer",
             ),
-            Metric("carried_circuits", "Circuits relayed for other nodes.", "circuits_carried"),
-            Metric("carried_cells_total", "Cells relayed for other nodes.", "cells_carried"),
+            Metric("carried_circuits", "Onion circuits relayed for other nodes.", "circuits_carried"),
+            Metric("carried_cells_total", "Cells of onion circuits relayed for other nodes.", "cells_carried"),
             Metric(
                 "broker_ignored_messages_total",
                 "Messages from brokers that were ignored.",
                 {"broker_foreign_messages": "foreign", "broker_stale_messages": "stale"},
                 "reason",
             ),
-            Metric("broker_resends_total", "Times bytes that a broker lost were sent again.", "broker_resends"),
+            Metric("broker_resends_total", "Resends of data that a broker had lost.", "broker_resends"),
             Metric("broker_disconnects_total", "Connections to brokers that were lost.", "broker_disconnects"),
             Metric("quic_stray_datagrams_total", "Datagrams that belonged to no connection.", "quic_stray_datagrams"),
             Metric(
                 "quic_displaced_handshakes_total",
-                "Unfinished QUIC handshakes that made room for newer ones.",
+                "Unfinished QUIC handshakes dropped to make room for newer ones.",
                 "quic_displaced_handshakes",
             ),
-            Metric("quic_overruns_total", "QUIC connections whose peer did not pause.", "quic_overruns"),
+            Metric("quic_overruns_total", "QUIC connections whose peer ignored backpressure.", "quic_overruns"),
         ),
     ),
     "onion": Component(
@@ -434,18 +440,18 @@ COMPONENTS = {
         (
             Metric("contacts", "Nodes in the routing table.", "contacts"),
             Metric("values", "Values and signed entries held.", "values"),
-            Metric("stored_bytes", "Bytes held, as the limits count them.", "stored_bytes"),
+            Metric("stored_bytes", "Bytes that count towards the storage limits.", "stored_bytes"),
             Metric(
                 "datagrams_total",
-                "Datagrams.",
+                "Datagrams of the DHT.",
                 {"datagrams_sent": "sent", "datagrams_received": "received"},
                 "direction",
             ),
             Metric(
                 "bytes_total", "Bytes in datagrams.", {"bytes_sent": "sent", "bytes_received": "received"}, "direction"
             ),
-            Metric("malformed_total", "Datagrams dropped as malformed, or as a stranger's.", "malformed"),
-            Metric("stores_refused_total", "Stores refused for lack of room, or to keep a record.", "stores_refused"),
+            Metric("malformed_total", "Datagrams dropped as malformed or as not from this network.", "malformed"),
+            Metric("stores_refused_total", "Values refused for lack of room or to protect a record.", "stores_refused"),
             Metric("lookups_total", "Lookups begun.", "lookups"),
             Metric("timeouts_total", "Requests that got no response.", "timeouts"),
         ),
@@ -474,7 +480,7 @@ COMPONENTS = {
         reading.protocol,
         (
             Metric("joined", "Groups of which the node is a member.", "groups"),
-            Metric("backlog_bytes", "Size of the messages that a member has yet to get.", "backlog_bytes"),
+            Metric("backlog_bytes", "Size of sent messages that some member has not received.", "backlog_bytes"),
             Metric("copies_bytes", "Size of others' messages that are kept for absent members.", "copies_bytes"),
             Metric("pending_deliveries", "Sent messages without an outcome, once for each recipient.", "pending"),
             Metric("messages_total", "Group messages.", {"sent": "sent", "received": "received"}, "direction"),
@@ -501,10 +507,10 @@ COMPONENTS = {
             Metric("queued_messages", "Messages that wait for a handler.", "queued"),
             Metric("published_total", "Messages published.", "published"),
             Metric("delivered_total", "Messages given to handlers.", "delivered"),
-            Metric("dropped_total", "Messages that a stuck neighbour or handler had no room for.", "dropped"),
+            Metric("dropped_total", "Messages dropped because a neighbour or handler was stuck.", "dropped"),
             Metric("lost_total", "Messages that never reached this node.", "lost"),
             Metric("unconfirmed_total", "Waits for an acknowledgement that ended without one.", "unconfirmed"),
-            Metric("duplicates_total", "Batches that came again.", "duplicates"),
+            Metric("duplicates_total", "Batches of messages that were received twice.", "duplicates"),
             Metric(
                 "refused_total",
                 "Frames and retained messages that were refused.",
@@ -562,9 +568,9 @@ COMPONENTS = {
                 {f"calls_{each}": each for each in ("succeeded", "failed", "refused", "cancelled")},
                 "outcome",
             ),
-            Metric("callers_denied_total", "Greetings of peers that may not call.", "callers_denied"),
+            Metric("callers_denied_total", "Times a peer was denied the right to call.", "callers_denied"),
             Metric("calls_made_total", "Calls that this node has made, outside sessions.", "calls_made"),
-            Metric("calls_made_failed_total", "Calls of this node that gave an error.", "calls_made_failed"),
+            Metric("calls_made_failed_total", "Calls made by this node that failed.", "calls_made_failed"),
         ),
     ),
     "mesh": Component(
@@ -583,7 +589,9 @@ COMPONENTS = {
             Metric("removed", "1 once this member has learned of its removal.", "removed"),
             Metric("neighbours", "Neighbours in the membership.", "members_neighbours"),
             Metric("probes_total", "Probes of other members.", "members_probes"),
-            Metric("refutations_total", "Times this member denied being suspect or dead.", "members_refutations"),
+            Metric(
+                "refutations_total", "Times this member refuted that it was suspect or dead.", "members_refutations"
+            ),
             Metric("repairs_total", "Member lists compared because their digests differed.", "members_repairs"),
             Metric(
                 "invalid_total",
@@ -619,7 +627,7 @@ COMPONENTS = {
             Metric("push_subscriptions", "Members that this hub can wake.", "wake_subscriptions"),
             Metric(
                 "pushes_total",
-                "Pushes of this hub, by what their service made of them.",
+                "Pushes that this hub sent, by the push service's response.",
                 {"wake_pushes": "accepted", "wake_failed": "failed", "wake_gone": "gone"},
                 "outcome",
             ),
@@ -640,15 +648,15 @@ COMPONENTS = {
             Metric("task_attempts_total", "Attempts at this member's jobs.", "tasks_attempts"),
             Metric(
                 "task_seconds_total",
-                "Time that those attempts have waited and run.",
+                "Time that attempts at this member's jobs have waited and run.",
                 {"tasks_wait_s": "waiting", "tasks_run_s": "running"},
                 "phase",
             ),
             Metric("worker_tasks", "Tasks that run on this member, for any submitter.", "tasks_working"),
             Metric("spaces", "Spaces of which this member has a copy.", "spaces_held"),
-            Metric("space_bytes", "What those copies hold.", "spaces_bytes"),
-            Metric("space_quota_bytes", "Beyond this, the member's own writes are refused.", "spaces_quota"),
-            Metric("space_pulls_total", "Times a copy caught up with another.", "spaces_pulls"),
+            Metric("space_bytes", "Size of this member's copies of spaces.", "spaces_bytes"),
+            Metric("space_quota_bytes", "Size of spaces beyond which the member cannot write.", "spaces_quota"),
+            Metric("space_pulls_total", "Times a space fetched changes from another member.", "spaces_pulls"),
             Metric(
                 "space_events_total",
                 "Events of spaces.",
@@ -657,7 +665,7 @@ COMPONENTS = {
             ),
             Metric(
                 "space_changes_skipped_total",
-                "Changes that a lagging handler missed for a later one.",
+                "Changes that a slow handler skipped because a newer one had arrived.",
                 "spaces_changes_skipped",
             ),
             Metric(
@@ -696,7 +704,7 @@ COMPONENTS = {
 }
 """By the word after `peercore_` in the names of their metrics."""
 
-UP = Metric("up", "1 while the component is readable: neither closed nor broken.", "up")
+UP = Metric("up", "1 while the component is open and its counters can be read.", "up")
 """Of every component, with the labels `component` and `name`."""
 
 

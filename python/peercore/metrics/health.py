@@ -1,6 +1,6 @@
 """Health rules over each component's figures. Each yields its reasons as sentences.
 
-`docs/how-to/operations.md` has them as a table, which a test compares with the rules here.
+`docs/how-to/monitoring.md` has them as a table, which a test compares with the rules here.
 """
 
 from __future__ import annotations
@@ -96,14 +96,14 @@ def _many_callers(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
 
 @_rule(DEGRADED, "rate_limiter")
 def _store_away(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
-    """its Redis store is unavailable"""
+    """the Redis store is unavailable"""
     if figures.get("store_error"):
         yield f"its store is unavailable: {figures['store_error']}"
 
 
 @_rule(UNHEALTHY, "queue")
 def _not_written(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
-    """its file accepts no transaction within half a second"""
+    """the queue's file or server accepts no transaction within half a second"""
     if figures.get("write_error"):
         yield f"nothing can be stored: {figures['write_error']}"
 
@@ -116,7 +116,7 @@ def _long_backlog(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
 
 @_rule(DEGRADED, "queue")
 def _rejected_when_full(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
-    """messages were recently refused or dropped because it was full"""
+    """messages were recently refused or dropped because the queue was full"""
     lost = growth.of("refused_full", figures) + growth.of("dropped_oldest", figures)
     if lost:
         yield f"{lost} messages were refused or dropped {growth.span}"
@@ -131,7 +131,7 @@ def _given_up(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
 
 @_rule(UNHEALTHY, "delivery")
 def _not_delivering(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
-    """it is not running"""
+    """the delivery worker is not running"""
     if not figures["running"]:
         yield "it is not running: nothing is delivered"
 
@@ -166,7 +166,7 @@ def _discarded(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
 
 @_rule(DEGRADED, "registry")
 def _refuses(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
-    """remote entries were recently refused"""
+    """entries from other nodes were recently refused"""
     if refused := growth.of("rejected", figures):
         kinds = ", ".join(f"{reason} {count}" for reason, count in sorted(figures["rejected"].items()) if count)
         yield f"{refused} entries were refused {growth.span} (since its start: {kinds})"
@@ -211,7 +211,7 @@ def _disconnected(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
 
 @_rule(UNHEALTHY, "router")
 def _no_service(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
-    """it has no peer service"""
+    """the router has no peer service"""
     if not figures["has_peer_service"]:
         yield "it has no peer service to send with"
 
@@ -259,7 +259,7 @@ def _unreachable(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
 
 @_rule(DEGRADED, "groups")
 def _group_messages_fail(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
-    """messages recently failed for a member, or the handler raised"""
+    """a message recently could not be delivered to a member, or the handler raised"""
     if failed := growth.of("failed", figures):
         yield f"{failed} deliveries to members failed {growth.span}"
     if raised := growth.of("handlers_failed", figures):
@@ -289,7 +289,7 @@ def _mail_unhandled(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]
 
 @_rule(DEGRADED, "agents")
 def _calls_fail(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
-    """more calls to its agents recently failed than succeeded"""
+    """more calls to this node's agents recently failed than succeeded"""
     if (failed := growth.of("calls_failed", figures)) > (succeeded := growth.of("calls_succeeded", figures)):
         yield f"{failed} of {failed + succeeded} calls to its agents failed {growth.span}"
 
@@ -303,21 +303,21 @@ def _removed(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
 
 @_rule(DEGRADED, "mesh")
 def _cut_off(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
-    """no other member is alive or suspect, and some are dead"""
+    """this member reaches no other member, and at least one is dead"""
     if figures["members_dead"] and figures["members_alive"] + figures["members_suspect"] <= 1:
         yield f"it reaches no other member, and {figures['members_dead']} are dead"
 
 
 @_rule(DEGRADED, "mesh")
 def _no_hub(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
-    """other members are hubs, and all of those are away"""
+    """every hub among the other members is away"""
     if figures["hubs_known"] and not figures["hubs_living"]:
         yield f"all {figures['hubs_known']} hubs among the other members are away"
 
 
 @_rule(DEGRADED, "mesh")
 def _spaces_fail(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
-    """its spaces have used over 90 % of their quota, or recently could not be saved"""
+    """this member's spaces use over 90 % of their quota, or recently could not be saved"""
     if figures["spaces_bytes"] > 0.9 * figures["spaces_quota"]:
         yield f"its spaces hold {figures['spaces_bytes']} bytes, and the quota is {figures['spaces_quota']}"
     if failed := growth.of("spaces_saves_failed", figures):

@@ -18,7 +18,7 @@ import peercore
 from peercore.services.distributed_registry import DistributedRegistry
 from peercore.services.multi_hop_router import MultiHopRouter
 
-DOCUMENT = (Path(__file__).parents[3] / "docs/how-to/operations.md").read_text()
+DOCUMENT = (Path(__file__).parents[3] / "docs/how-to/monitoring.md").read_text()
 LEVELS = {"debug", "info", "warning", "error", "exception", "log"}
 
 
@@ -56,7 +56,7 @@ def logged_fields() -> list[tuple[str, str]]:
 
 def test_the_document_lists_every_field() -> None:
     section = DOCUMENT.partition("## Logs")[2].partition("\n## ")[0]
-    table = section.partition("| Field | Is |")[2].partition("\n\n")[0]
+    table = section.partition("| Field | Meaning |")[2].partition("\n\n")[0]
     described = [name for row in table.splitlines() for name in re.findall(r"`(\w+)`", row.partition(" | ")[0])]
     assert described == sorted({field for _, field in logged_fields()})
 

@@ -99,14 +99,10 @@ def test_the_document_lists_every_metric() -> None:
     expected = [(f"peercore_{UP.name}", UP.kind, "`component`, `name`", UP.text)]
     for kind, component in COMPONENTS.items():
         for metric in component.metrics:
-            labels = (*component.labels, metric.label) if metric.label else component.labels
-            row = (
-                f"peercore_{kind}_{metric.name}",
-                metric.kind,
-                ", ".join(f"`{each}`" for each in labels),
-                metric.text,
-            )
-            expected.append(row)
+            labels = ", ".join(f"`{each}`" for each in (*component.labels, metric.label) if each)
+            if not isinstance(metric.source, str):
+                labels += f" ({', '.join(metric.source.values())})"
+            expected.append((f"peercore_{kind}_{metric.name}", metric.kind, labels, metric.text))
     assert described == expected
     known = {name for name, *_ in expected}
     named = re.findall(r"peercore_\w+", DOCUMENT.read_text())  # in the alerts too

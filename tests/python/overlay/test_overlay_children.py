@@ -171,7 +171,7 @@ def test_uvicorn_workers_serve_through_the_native_limiter(stack):
     assert len(set(re.findall(r"Started server process \[(\d+)\]", output))) == 2
 
 
-OPERATIONS = Path(__file__).parents[3] / "docs/how-to/operations.md"
+MONITORING = Path(__file__).parents[3] / "docs/how-to/monitoring.md"
 SLOW_SERVER = """\
 import asyncio, pathlib
 from services.api_server import app
@@ -188,7 +188,7 @@ async def slow():
 @pytest.mark.slow
 def test_gunicorn_replaces_a_killed_worker_and_drains_the_others(options, stack):
     (stack / "slow_server.py").write_text(SLOW_SERVER)
-    (stack / "log.json").write_text(re.search(r"```json\n(.*?)```", OPERATIONS.read_text(), re.DOTALL)[1])
+    (stack / "log.json").write_text(re.search(r"```json\n(.*?)```", MONITORING.read_text(), re.DOTALL)[1])
     arguments = ["-m", "gunicorn", "slow_server:app", "-k", "uvicorn_worker.UvicornWorker", "--workers", "2", *options]
     arguments += ["--no-control-socket", "--log-config-json", "log.json"]
     with ThreadPoolExecutor() as asking, socket.create_server(("127.0.0.1", 0)) as listener:
