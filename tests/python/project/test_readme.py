@@ -48,12 +48,11 @@ def test_a_python_example_runs_without_a_warning(block: str, tmp_path: Path) -> 
     assert result.stderr == ""
 
 
-@pytest.mark.parametrize("blocks", [TWO_PROCESSES] if TWO_PROCESSES else [], ids=lambda _: "workers and client")
-def test_the_example_with_two_processes_prints_what_its_comment_says(blocks: list[str]) -> None:
+def test_the_example_with_two_processes_prints_what_its_comment_says() -> None:
     with socket.socket(type=socket.SOCK_DGRAM) as free:
         free.bind(("127.0.0.1", 0))
         port = str(free.getsockname()[1])
-    workers, client = ([sys.executable, "-W", "error", "-c", block.replace("8468", port)] for block in blocks)
+    workers, client = ([sys.executable, "-W", "error", "-c", block.replace("8468", port)] for block in TWO_PROCESSES)
     with subprocess.Popen(workers, stdout=subprocess.PIPE, text=True) as running:
         try:
             assert running.stdout is not None
