@@ -19,11 +19,9 @@ from typing import NamedTuple
 
 from benchmarks.connection_pool import epoll_server
 from benchmarks.connection_pool.parts import SINGLE_NGINX
-from benchmarks.node.rival_clients import ZENOH
-from benchmarks.node.tcp import POST, TCP_REQUEST
 from benchmarks.rate_limiter import server
 from peercore.bench import components
-from peercore.bench.baseline import OURS, V1_2
+from peercore.bench.baseline import OURS
 from peercore.bench.connection_pool import CONCURRENT, SINGLE
 from peercore.bench.harness import installed
 from peercore.bench.report import Report, Row, Section
@@ -50,34 +48,33 @@ class Headline(NamedTuple):
 
 
 _LIMITER, _QUEUE, _REGISTRY, _POOL, _ROUTER, _HOPS = components.SERVICES
-_FIND = "find_by_capability, 10,000 entries, 200 hits"
 _VETH = "TCP between network namespaces"
 HEADLINES = (
-    Headline("a whole FastAPI server, per request", _LIMITER, server.NAME),
-    Headline("`await check_rate_limit(key)`", _LIMITER, "check_rate_limit, all admitted"),
-    Headline("the same on Redis, 100 in flight", _LIMITER, "check_rate_limit on Redis, 100 in flight", ("limits",)),
-    Headline("`enqueue`, synced to disk, 100 waiting", _QUEUE, "durable enqueue, 100 waiting, rollback journal"),
-    Headline("`enqueue`, synced to disk, one at a time", _QUEUE, "durable enqueue, one at a time, rollback journal"),
-    Headline("`find_by_capability`, 10,000 entries, 200 hits", _REGISTRY, _FIND),
-    Headline("`ServiceRegistry`: load 1,000 agents", _REGISTRY, "ServiceRegistry, 1,000 agents: load"),
-    Headline("HTTP `get`, 50 in flight", _POOL, f"{CONCURRENT.name}, epoll server", (OURS, "aiohttp")),
-    Headline("HTTP `get`, one in flight", _POOL, f"{SINGLE.name}, epoll server"),
+    Headline("a FastAPI server, per request", _LIMITER, server.NAME),
+    Headline("`check_rate_limit`", _LIMITER, "check_rate_limit, all admitted"),
+    Headline("durable `enqueue`, 100 waiting", _QUEUE, "durable enqueue, 100 waiting, rollback journal"),
+    Headline("durable `enqueue`, one waiting", _QUEUE, "durable enqueue, one at a time, rollback journal"),
+    Headline("HTTP `get`, 50 in flight", _POOL, f"{CONCURRENT.name}, epoll server", ("aiohttp",)),
     Headline("`route_message` to a peer", _ROUTER, "route_message to a peer"),
-    Headline("`node.request` over TCP", "node", TCP_REQUEST, (V1_2, ZENOH)),
-    Headline("`node.post` over TCP", "node", POST, (ZENOH,)),
-    Headline("DHT `set`, then `get`", "dht", "set, then get from a node without a copy, 32 nodes", ("kademlia",)),
     Headline(
-        "a topic's message over TCP",
+        "an MCP tool call",
+        "agents",
+        f"tools/call, mcp.Client over a link, {_VETH}, p50",
+        ("Streamable HTTP",),
+    ),
+    Headline(
+        "a topic's message",
         "topics",
         f"topic, 200 B, QoS 0, one subscriber, {_VETH}",
         ("nats-py through nats-server",),
     ),
     Headline(
-        "an MCP tool over TCP, by `mcp.Client`",
-        "agents",
-        f"tools/call, mcp.Client over a link, {_VETH}, p50",
-        ("Streamable HTTP",),
+        "a request over `nats://`",
+        "node",
+        "request and response, 200 B, nats:// on loopback, one in flight, p50",
+        ("nats-py request",),
     ),
+    Headline("a task, until its result", "tasks", "one task, from submit to its result, p50", ("dramatiq",)),
 )
 RECORDED = {
     _LIMITER: ("whole server", "check_rate_limit, all admitted", "shared memory", "Redis"),
