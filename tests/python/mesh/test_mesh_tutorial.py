@@ -6,6 +6,7 @@ import re
 import signal
 import sys
 import sysconfig
+import time
 from contextlib import suppress
 from pathlib import Path
 
@@ -18,8 +19,14 @@ STEPS = re.findall(r"```sh\n(.*?)```.*?```text\n(.*?)```", PAGE[PAGE.index("## 2
 KEEPS_RUNNING = re.compile(r"^peercore mesh (up|worker) ", re.M)
 
 
-def check(printed, shown):
-    assert re.fullmatch(".*".join(map(re.escape, shown.split("…"))), printed.decode()), f"{printed} is not {shown}"
+def matches(printed, shown):
+    return re.fullmatch(".*".join(map(re.escape, shown.split("…"))), printed.decode())
+
+
+async def output_of(child):
+    output, errors = await asyncio.wait_for(child.communicate(), SAFETY_S)
+    assert (child.returncode, errors) == (0, b"")
+    return output
 
 
 @pytest.fixture
@@ -53,11 +60,12 @@ async def test_each_step_prints_what_the_page_shows(shell, tmp_path):
         child = await shell(script)
         if command := KEEPS_RUNNING.search(script):
             members[command[1]] = child
-            check(await asyncio.wait_for(child.stdout.readline(), SAFETY_S), shown)
+            printed = await asyncio.wait_for(child.stdout.readline(), SAFETY_S)
         else:
-            output, errors = await asyncio.wait_for(child.communicate(), SAFETY_S)
-            assert (child.returncode, errors) == (0, b""), script
-            check(output, shown)
+            printed, give_up = await output_of(child), time.monotonic() + SAFETY_S
+            while printed == b"server:time\n" and time.monotonic() < give_up:  # the MCP server is still starting
+                printed = await output_of(await shell(script))
+        assert matches(printed, shown), f"{script} printed {printed}"
 
     _, errors = await asyncio.wait_for(members["worker"].communicate(), SAFETY_S)
     assert b"was removed" in errors
