@@ -819,7 +819,7 @@ class Node:
         identity: SigningKey,
         deliver: Callable[[list[Message], str | None], None],
         on_link: Callable[[str, bool], None],
-        ways: object,
+        connector: object,
         **config: float | str | bytes,
     ) -> None: ...
     @property

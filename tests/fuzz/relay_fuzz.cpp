@@ -18,7 +18,7 @@ namespace peercore::fuzz {
 namespace {
 
 constexpr std::size_t kMaxClients = 16;
-constexpr std::size_t kMaxPassages = 2;
+constexpr std::size_t kMaxConnections = 2;
 constexpr std::size_t kTokenDigits = 64;
 
 class Listener final : public node::Transport {
@@ -54,14 +54,14 @@ class Run {
     if (client.watcher != nullptr) {
       client.watcher->on_ready(false);
     }
-    require(relay_.passages() <= kMaxPassages && relay_.reservations() <= 1, "the limits hold");
+    require(relay_.connections() <= kMaxConnections && relay_.reservations() <= 1, "the limits hold");
   }
 
   void finish() {
-    while (time_.timers().next()) {  // a passage with a rate limit needs many rounds
+    while (time_.timers().next()) {  // a relayed connection with a rate limit needs many rounds
       time_.advance(config().max_idle);
     }
-    require(relay_.passages() == 0 && relay_.reservations() == 0, "nothing outlives its timeout");
+    require(relay_.connections() == 0 && relay_.reservations() == 0, "nothing outlives its timeout");
     require(std::all_of(clients_.begin(), clients_.end(), [](const auto& each) { return each->closed; }),
             "every connection is closed in the end");
   }
@@ -69,7 +69,7 @@ class Run {
  private:
   static node::Relay::Config config() {
     node::Relay::Config made;
-    made.max_passages_per_peer = kMaxPassages;
+    made.max_connections_per_peer = kMaxConnections;
     made.max_bytes_per_second = 1000;
     made.max_waiting_per_source = kMaxClients / 2;
     return made;

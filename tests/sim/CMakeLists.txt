@@ -18,7 +18,7 @@ target_link_libraries(link_sim PRIVATE peercore_link peercore_flags GTest::gtest
 gtest_discover_tests(link_sim TEST_PREFIX "sim." NO_PRETTY_VALUES DISCOVERY_TIMEOUT 60)
 
 # Real nodes on an in-memory network; 8 seeds a test, with PEERCORE_SOAK 500.
-add_executable(node_sim node_network.cpp node_cluster_test.cpp node_peers_test.cpp node_ways_test.cpp
+add_executable(node_sim node_network.cpp node_cluster_test.cpp node_peers_test.cpp node_addresses_test.cpp
                         node_shared_key_test.cpp)
 unity_batches(node_sim 3)
 target_include_directories(node_sim PRIVATE "${PROJECT_SOURCE_DIR}/tests" "${PROJECT_SOURCE_DIR}/tests/cpp")

@@ -58,8 +58,8 @@ class LoopIo final : public std::enable_shared_from_this<LoopIo>,
   [[nodiscard]] bool drain();
   /// Busy-polls while `pending()`, for at most `max_time`. Trades CPU for the latency of waking an idle core.
   void spin(const std::function<bool()>& pending, Seconds max_time);
-  void count_under_way(int more) noexcept { under_way_ += more; }
-  [[nodiscard]] int under_way() const noexcept { return under_way_; }
+  void count_in_flight(int more) noexcept { in_flight_ += more; }
+  [[nodiscard]] int in_flight() const noexcept { return in_flight_; }
   /// Closes every connection; requests in flight fail. In a forked child the parent's connections are not affected.
   void close();
   [[nodiscard]] bool closed() const noexcept { return closed_; }
@@ -128,7 +128,7 @@ class LoopIo final : public std::enable_shared_from_this<LoopIo>,
   bool in_batch_ = false;
   bool batch_wanted_ = false;
   bool turning_ = false;
-  int under_way_ = 0;  ///< exchanges
+  int in_flight_ = 0;  ///< exchanges
   bool closed_ = false;
 };
 

@@ -65,8 +65,8 @@ bool place(const NativeMethod& self, PyObject* const* args, Py_ssize_t count, Py
   return true;
 }
 
-[[gnu::noinline]] PyObject* call_in_any_way(PyObject* object, PyObject* const* args, std::size_t flags,
-                                            PyObject* keywords) {
+[[gnu::noinline]] PyObject* call_generic(PyObject* object, PyObject* const* args, std::size_t flags,
+                                         PyObject* keywords) {
   NativeMethod* self = as_method(object);
   std::array<PyObject*, kMaxArguments> placed{};
   if (!place(*self, args, PyVectorcall_NARGS(flags), keywords, placed)) [[unlikely]] {
@@ -85,7 +85,7 @@ bool place(const NativeMethod& self, PyObject* const* args, Py_ssize_t count, Py
   NativeMethod& self = *as_method(object);
   const auto count = static_cast<std::size_t>(PyVectorcall_NARGS(flags));
   if (keywords != nullptr || count - self.fewest > self.optional || !is_service(self, args[0])) [[unlikely]] {
-    return call_in_any_way(object, args, flags, keywords);
+    return call_generic(object, args, flags, keywords);
   }
   return new_coroutine(self, {args, count});
 }
@@ -183,7 +183,7 @@ PyObject* method_new(PyTypeObject* type, PyObject* args, PyObject* kwargs) {
     return nullptr;
   }
   NativeMethod* self = as_method(object.get());
-  self->vectorcall = operation->plain ? call_in_any_way : call_async;
+  self->vectorcall = operation->plain ? call_generic : call_async;
   self->self_type = operation->self_type();
   self->operation = operation;
   self->fewest = static_cast<std::size_t>(operation->required) + 1;

@@ -72,11 +72,11 @@ node::Config read_config(const py::kwargs& given) {
 }
 
 std::unique_ptr<NodeHost> make(std::shared_ptr<LoopIo> driver, const crypto::KeyPair& identity,
-                               const py::object& deliver, const py::object& on_link, const py::object& ways,
+                               const py::object& deliver, const py::object& on_link, const py::object& connector,
                                const py::kwargs& config) {
   const Seconds linger{config["linger"].cast<double>()};
   auto made = NodeHost::create(std::move(driver), identity, read_config(config), deliver.ptr(), on_link.ptr(),
-                               ways.ptr(), linger);
+                               connector.ptr(), linger);
   if (made == nullptr) {
     throw py::error_already_set();
   }
@@ -203,7 +203,7 @@ py::dict stats(NodeHost& host) {
   }
   if (const node::Relay* const relay = node.relay()) {
     all["relay_reservations"] = relay->reservations();
-    all["relay_passages"] = relay->passages();
+    all["relay_passages"] = relay->connections();
     all["relay_refused"] = relay->counters().refused;
     all["relay_bytes"] = relay->counters().bytes;
   }
@@ -226,7 +226,7 @@ NodeHost* host_of(PyObject* object) noexcept {
   return caster.load(object, false) ? static_cast<NodeHost*>(caster.value) : nullptr;
 }
 
-void register_node_ways(py::module_& module);
+void register_node_connector(py::module_& module);
 void register_node_protocol(py::module_& module);
 void register_bandwidth(py::module_& module);
 
@@ -239,7 +239,7 @@ void register_node(py::module_& module) {
       .def("cancel", &PendingRequest::cancel, "Withdraw it.");
   py::class_<NodeHost>(module, "Node", "The native part of a running peercore.Node.")
       .def(py::init(&make), py::arg("driver"), py::arg("identity"), py::arg("deliver"), py::arg("on_link"),
-           py::arg("ways"))
+           py::arg("connector"))
       .def_property_readonly("running", &NodeHost::running, "Whether it was neither closed nor inherited by a child.")
       .def(
           "listen",
@@ -374,7 +374,7 @@ void register_node(py::module_& module) {
           "Close every link gracefully. Return a future that is done when that has happened.")
       .def(
           "close", [](NodeHost& self) { self.close("this node was stopped"); }, "Cut every connection.");
-  register_node_ways(module);
+  register_node_connector(module);
   register_node_protocol(module);
   register_bandwidth(module);
   if (!register_node_calls(module.ptr(), py::type::of<NodeHost>().ptr())) {

@@ -7,6 +7,7 @@
 #include <utility>
 
 #include "base/bindings.hpp"
+#include "base/collection_paused.hpp"
 #include "base/errors.hpp"
 #include "base/loop_future.hpp"
 #include "node/node_message.hpp"
@@ -38,22 +39,6 @@ PyObject* errors_class(const char* name) {
   const Ref module = Ref::steal(PyImport_ImportModule("peercore.node.errors"));
   return module ? PyDict_GetItemString(PyModule_GetDict(module.get()), name) : nullptr;
 }
-
-// Decoding allocates, which may start a garbage collection, whose finalizers must not re-enter the link.
-class CollectionPaused {
- public:
-  CollectionPaused() noexcept : was_on_(PyGC_Disable() != 0) {}
-  CollectionPaused(const CollectionPaused&) = delete;
-  CollectionPaused& operator=(const CollectionPaused&) = delete;
-  ~CollectionPaused() {
-    if (was_on_) {
-      PyGC_Enable();
-    }
-  }
-
- private:
-  bool was_on_;
-};
 
 /// Null with a Python error set when it does not decode.
 Ref payload_of(const link::Message& message) {
@@ -87,16 +72,16 @@ link::Message one_way(const EncodedPayload& payload, std::string_view type, Mess
 
 std::unique_ptr<NodeHost> NodeHost::create(std::shared_ptr<LoopIo> driver, const crypto::KeyPair& identity,
                                            const node::Config& config, PyObject* deliver, PyObject* on_link,
-                                           PyObject* ways, Seconds linger) {
-  std::unique_ptr<NodeHost> made(new NodeHost(std::move(driver), deliver, on_link, ways, linger));
+                                           PyObject* connector, Seconds linger) {
+  std::unique_ptr<NodeHost> made(new NodeHost(std::move(driver), deliver, on_link, connector, linger));
   net::LoopDriver& io = made->driver_->io();
   auto transport = std::make_unique<PythonTransport>(
       io, config, [&host = *made](std::uint64_t number, const std::string& address, const std::string& peer_id) {
         const CollectionPaused paused;
-        host.call_ways("dial", Ref::steal(Py_BuildValue("Kss", number, address.c_str(), peer_id.c_str())));
+        host.call_connector("dial", Ref::steal(Py_BuildValue("Kss", number, address.c_str(), peer_id.c_str())));
       });
   made->transport_ = transport.get();
-  const Ref allows_all = Ref::steal(PyObject_GetAttrString(ways, "allows_all"));
+  const Ref allows_all = Ref::steal(PyObject_GetAttrString(connector, "allows_all"));
   if (!allows_all) {
     return nullptr;
   }
@@ -121,7 +106,7 @@ void NodeHost::close(const char* reason) {
   const Ref deliver = std::move(deliver_);
   const Ref link_callback = std::move(on_link_);
   const Ref congestion_callback = std::move(on_congestion_);
-  const Ref ways = std::move(ways_);
+  const Ref connector = std::move(connector_);
   const std::deque<Call> calls = std::exchange(calls_, {});
   driver_->remove_client(*this);
   node_->cut({Errc::link_lost, reason});
@@ -214,7 +199,7 @@ node::Peer* NodeHost::require_peer(std::string_view peer_id) {
   }
   const std::string id(peer_id);
   const Ref findable = node::check_peer_id(id)
-                           ? Ref::steal(PyObject_CallMethod(ways_.get(), "may_find", "s", id.c_str()))
+                           ? Ref::steal(PyObject_CallMethod(connector_.get(), "may_find", "s", id.c_str()))
                            : Ref::share(Py_False);
   if (findable.get() != Py_True) {
     if (findable) {
@@ -230,10 +215,10 @@ node::Peer* NodeHost::require_peer(std::string_view peer_id) {
   return peer.value();
 }
 
-void NodeHost::learn(node::Peer& peer, node::Ways::Origin origin, const std::vector<node::Endpoint>& endpoints) {
+void NodeHost::learn(node::Peer& peer, node::AddressBook::Origin origin, const std::vector<node::Endpoint>& endpoints) {
   if (!endpoints.empty()) {
     node_->learn(peer, origin, endpoints);
-  } else if (peer.sought && origin == node::Ways::Origin::found) {
+  } else if (peer.sought && origin == node::AddressBook::Origin::found) {
     unknown_ = &peer;
     node_->remove_peer(peer);
     unknown_ = nullptr;
@@ -451,7 +436,8 @@ PyObject* NodeHost::knock(const node::Endpoint& to, const std::string& peer_id, 
 void NodeHost::answer_knocks(bool on) {
   const auto pass_on = [this](std::uint64_t number, const std::string& peer_id, std::string_view request) {
     const CollectionPaused paused;
-    call_ways("knocked", Ref::steal(Py_BuildValue("KsO", number, peer_id.c_str(), pybind11::bytes(request).ptr())));
+    call_connector("knocked",
+                   Ref::steal(Py_BuildValue("KsO", number, peer_id.c_str(), pybind11::bytes(request).ptr())));
   };
   node_->knocks().set_handler(on ? pass_on : node::Knocks::Handler());
 }
@@ -664,39 +650,39 @@ void NodeHost::on_congestion(node::Peer& peer) {
 
 // The handshake waits for the result, so this is the one place where Python runs inside a link's read.
 bool NodeHost::allows(const std::string& peer_id) {
-  if (allows_all_ || !ways_) {  // the second: while closing
+  if (allows_all_ || !connector_) {  // the second: while closing
     return allows_all_;
   }
   const CollectionPaused paused;
-  const Ref allowed = Ref::steal(PyObject_CallMethod(ways_.get(), "allows", "s", peer_id.c_str()));
+  const Ref allowed = Ref::steal(PyObject_CallMethod(connector_.get(), "allows", "s", peer_id.c_str()));
   if (!allowed && PyErr_ExceptionMatches(PyExc_KeyboardInterrupt) != 0) {
     PyErr_Clear();
     PyErr_SetInterrupt();  // raised again where it can end the loop
   } else if (!allowed) {
-    PyErr_WriteUnraisable(ways_.get());
+    PyErr_WriteUnraisable(connector_.get());
   }
   return allowed.get() == Py_True;
 }
 
 void NodeHost::on_unreachable(node::Peer& peer) {
   const CollectionPaused paused;
-  call_ways("search", Ref::share(state_of(peer).id.get()));
+  call_connector("search", Ref::share(state_of(peer).id.get()));
 }
 
 void NodeHost::on_dial_failed(const std::string& peer_id, const node::Endpoint& at, node::DialFailure cause) {
   constexpr std::array kNames{"other", "refused", "gone"};
   const CollectionPaused paused;
   const char* const name = kNames.at(static_cast<std::size_t>(cause));
-  call_ways("dial_failed", Ref::steal(Py_BuildValue("sss", peer_id.c_str(), at.text().c_str(), name)));
+  call_connector("dial_failed", Ref::steal(Py_BuildValue("sss", peer_id.c_str(), at.text().c_str(), name)));
 }
 
-void NodeHost::call_ways(const char* method, Ref argument) {
-  Ref callee = ways_ && argument ? Ref::steal(PyObject_GetAttrString(ways_.get(), method)) : Ref();
+void NodeHost::call_connector(const char* method, Ref argument) {
+  Ref callee = connector_ && argument ? Ref::steal(PyObject_GetAttrString(connector_.get(), method)) : Ref();
   if (callee) {
     calls_.push_back({std::move(callee), std::move(argument), Ref()});
     driver_->want_turn();
   } else if (PyErr_Occurred() != nullptr) {
-    PyErr_WriteUnraisable(ways_.get());
+    PyErr_WriteUnraisable(connector_.get());
   }
 }
 

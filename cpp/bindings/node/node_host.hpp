@@ -57,10 +57,10 @@ class ReceiveHook {
 /// is written at its end. Thread safety: the GIL, on the loop's thread. Ownership: its driver, and pending futures.
 class NodeHost final : private node::Node::Observer, private LoopClient {
  public:
-  /// Null with a Python error set. `ways`: a `peercore.node.ways.Ways`. `linger` as in `LoopClient`.
+  /// Null with a Python error set. `connector`: a `peercore.node.connector.Connector`. `linger` as in `LoopClient`.
   [[nodiscard]] static std::unique_ptr<NodeHost> create(std::shared_ptr<LoopIo> driver, const crypto::KeyPair& identity,
                                                         const node::Config& config, PyObject* deliver,
-                                                        PyObject* on_link, PyObject* ways, Seconds linger);
+                                                        PyObject* on_link, PyObject* connector, Seconds linger);
   NodeHost(const NodeHost&) = delete;
   NodeHost& operator=(const NodeHost&) = delete;
   ~NodeHost();
@@ -120,8 +120,8 @@ class NodeHost final : private node::Node::Observer, private LoopClient {
   /// True if `allow` now refuses the peer: it is then revoked (`Node::revoke`), and its undelivered messages dropped.
   bool remove_peer(const std::string& peer_id);
   /// As `Node::learn`. If a search has found nothing of an unknown peer, what waits for it fails with UnknownPeer.
-  void learn(node::Peer& peer, node::Ways::Origin origin, const std::vector<node::Endpoint>& endpoints);
-  /// Whether knocks go to `ways.knocked`.
+  void learn(node::Peer& peer, node::AddressBook::Origin origin, const std::vector<node::Endpoint>& endpoints);
+  /// Whether knocks go to `connector.knocked`.
   void answer_knocks(bool on);
   void add_hook(std::shared_ptr<ReceiveHook> hook);
   void remove_hook(const std::shared_ptr<ReceiveHook>& hook);
@@ -159,11 +159,11 @@ class NodeHost final : private node::Node::Observer, private LoopClient {
     return Ref::steal(reinterpret_cast<PyObject*>(ticket & ~kPosted));  // NOLINT(performance-no-int-to-ptr): it was one
   }
 
-  NodeHost(std::shared_ptr<LoopIo> driver, PyObject* deliver, PyObject* on_link, PyObject* ways, Seconds linger)
+  NodeHost(std::shared_ptr<LoopIo> driver, PyObject* deliver, PyObject* on_link, PyObject* connector, Seconds linger)
       : driver_(std::move(driver)),
         deliver_(Ref::share(deliver)),
         on_link_(Ref::share(on_link)),
-        ways_(Ref::share(ways)),
+        connector_(Ref::share(connector)),
         linger_(linger) {}
 
   void on_message(node::Peer& peer, const link::Message& message) override;
@@ -195,8 +195,8 @@ class NodeHost final : private node::Node::Observer, private LoopClient {
   [[nodiscard]] Ref reject(node::Peer& peer);
   void enqueue(Ref message, PyObject* type);
   void drop_undelivered(PyObject* sender);
-  /// Calls a method of `ways_` after this turn.
-  void call_ways(const char* method, Ref argument);
+  /// Calls a method of `connector_` after this turn.
+  void call_connector(const char* method, Ref argument);
   void finish_leaving();
   [[nodiscard]] bool run_hook_callbacks();
 
@@ -204,7 +204,7 @@ class NodeHost final : private node::Node::Observer, private LoopClient {
   Ref deliver_;
   Ref on_link_;
   Ref on_congestion_;
-  Ref ways_;
+  Ref connector_;
   bool allows_all_ = false;  ///< so that no Python runs inside a link unless the application has asked for it
   const Seconds linger_;
   std::unique_ptr<node::Node> node_;

@@ -50,7 +50,7 @@ void register_node_protocol(py::module_& module) {
            "Return a future of the response, and the knock's number.")
       .def(
           "answer_knocks", [](NodeHost& self, bool on) { running(self).answer_knocks(on); }, py::arg("on"),
-          "Start or stop passing knocks to `ways.knocked`.")
+          "Start or stop passing knocks to `connector.knocked`.")
       .def("respond_to_knock", &respond_to_knock, py::arg("number"), py::arg("response"), "Respond to a knock.")
       .def(
           "end_knock", [](NodeHost& self, std::uint64_t number) { running(self).node().knocks().end(number); },

@@ -1,4 +1,4 @@
-// What `peercore.transports` and `peercore.node.ways` need of a node: streams from Python, and addresses.
+// What `peercore.transports` and `peercore.node.connector` need of a node: streams from Python, and addresses.
 #include "node/python_transport.hpp"
 
 #include <algorithm>
@@ -206,7 +206,7 @@ void PythonTransport::finish_dial(std::uint64_t number, Result<std::unique_ptr<n
   }
 }
 
-void register_node_ways(py::module_& module) {
+void register_node_connector(py::module_& module) {
   using Role = net::LocalStream::Role;
   register_stream_buffers(module);
   py::reinterpret_borrow<py::class_<NodeHost>>(py::type::of<NodeHost>())
@@ -221,7 +221,8 @@ void register_node_ways(py::module_& module) {
           "learn",
           [](NodeHost& self, const std::string& peer_id, const py::list& addresses, bool found) {
             if (node::Peer* const peer = running(self).node().find(peer_id)) {
-              self.learn(*peer, found ? node::Ways::Origin::found : node::Ways::Origin::hint, endpoints_of(addresses));
+              self.learn(*peer, found ? node::AddressBook::Origin::found : node::AddressBook::Origin::hint,
+                         endpoints_of(addresses));
             }
           },
           py::arg("peer_id"), py::arg("addresses"), py::arg("found"),

@@ -61,15 +61,15 @@ class RelayHost {
   }
   py::dict stats() {
     Relay::Counters counters;
-    std::size_t passages = 0;
+    std::size_t connections = 0;
     std::size_t reservations = 0;
     on_thread([&] {
       counters = relay_->counters();
-      passages = relay_->passages();
+      connections = relay_->connections();
       reservations = relay_->reservations();
     });
     py::dict all;
-    all["passages"] = passages;
+    all["passages"] = connections;
     all["reservations"] = reservations;
     all["accepted"] = counters.accepted;
     all["opened"] = counters.opened;
@@ -119,11 +119,11 @@ std::unique_ptr<RelayHost> make_relay(std::size_t max_passages, double max_idle_
     throw py::value_error("max_passages, max_idle_time and request_timeout must be above zero");
   }
   Relay::Config config;
-  config.max_passages = max_passages;
+  config.max_connections = max_passages;
   config.max_idle = Seconds{max_idle_time};
   config.request_within = Seconds{request_timeout};
-  config.max_passages_per_peer = max_passages_per_peer;
-  config.max_passage_rate = max_passage_rate;
+  config.max_connections_per_peer = max_passages_per_peer;
+  config.max_connection_rate = max_passage_rate;
   config.max_bytes_per_second = max_bytes_per_second;
   return std::make_unique<RelayHost>(config);
 }

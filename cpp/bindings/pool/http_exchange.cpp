@@ -59,7 +59,7 @@ bool Exchange::start() {
   http_.deadlines.done_by = deadline(now, total_timeout_);
   hold();
   origin_->submit(http_, now);  // may finish at once, and then has released the reference
-  if (call != nullptr && peer_->receive_spin > Seconds{} && http_.pending() && driver_->under_way() == 1) {
+  if (call != nullptr && peer_->receive_spin > Seconds{} && http_.pending() && driver_->in_flight() == 1) {
     driver_->spin([this] { return http_.pending(); }, peer_->receive_spin);
   }
   return true;
@@ -74,13 +74,13 @@ void Exchange::cancel() {
 
 void Exchange::hold() noexcept {
   held_ = true;
-  driver_->count_under_way(1);
+  driver_->count_in_flight(1);
   Py_INCREF(self_);
 }
 
 void Exchange::release() noexcept {
   if (std::exchange(held_, false)) {
-    driver_->count_under_way(-1);
+    driver_->count_in_flight(-1);
     Py_DECREF(self_);
   }
 }
@@ -166,7 +166,7 @@ PyObject* Exchange::drained() {
 
 PyObject* Exchange::wait_in(Ref& place, bool at_once) {
   // The next iteration of the loop lets the Tasks of several responses send together. A lone one gains nothing by it.
-  const bool direct = call != nullptr && (peer_->step_directly || driver_->under_way() == 1);
+  const bool direct = call != nullptr && (peer_->step_directly || driver_->in_flight() == 1);
   Ref made = Ref::steal(driver_->new_future(direct));
   if (!made) {
     return nullptr;

@@ -3,6 +3,7 @@
 #include <chrono>
 #include <utility>
 
+#include "base/collection_paused.hpp"
 #include "base/datetime.hpp"
 #include "base/dict_items.hpp"
 
@@ -13,22 +14,6 @@ PyObject* own_is_alive_ = nullptr;
 PyObject* is_alive_name_ = nullptr;
 PyObject* heartbeat_name_ = nullptr;
 PyObject* capabilities_name_ = nullptr;
-
-// An allocation could start a collection, whose finalizers run Python code and so let other threads in.
-class NoCollection {
- public:
-  NoCollection() noexcept : was_enabled_(PyGC_Disable() != 0) {}
-  NoCollection(const NoCollection&) = delete;
-  NoCollection& operator=(const NoCollection&) = delete;
-  ~NoCollection() {
-    if (was_enabled_) {
-      PyGC_Enable();
-    }
-  }
-
- private:
-  bool was_enabled_;
-};
 
 // Whether objects of this class keep the fields in their `__dict__`, and are alive by our rule.
 bool is_plain(PyTypeObject* type) noexcept {
@@ -66,7 +51,7 @@ bool AgentIndex::prepare(PyObject* is_alive) {
 PyObject* AgentIndex::lend_all() {
   all_are_lent_ = true;
   std::vector<Ref> garbage;
-  const NoCollection no_collection;
+  const CollectionPaused no_collection;
   if (dict_is_lent_ && Py_REFCNT(agents_.get()) == 1) {
     follow_dict(garbage);
   }
@@ -85,7 +70,7 @@ PyObject* AgentIndex::lend_all() {
 
 PyObject* AgentIndex::select(const AgentQuery& query) {
   std::vector<Ref> garbage;  // released last, since that may run Python code
-  const NoCollection no_collection;
+  const CollectionPaused no_collection;
   if (dict_is_lent_) {
     follow_dict(garbage);
   }

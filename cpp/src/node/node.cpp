@@ -153,7 +153,7 @@ void Node::dial(const Endpoint& to, const std::string& peer_id, Linked linked) {
 
 void Node::remove_peer(Peer& peer) {
   peer.endpoint.reset();
-  peer.ways = {};
+  peer.addresses = {};
   peer.probes.clear();
   peer.wanted = peer.sought = false;
   if (peer.connections == 0) {
@@ -438,19 +438,19 @@ void Node::finish(std::uint64_t attempt, Result<Peer*> result, DialFailure cause
 void Node::on_dial_failed(Peer& peer, const Route& route, const Error& error) {
   peer.last_error = error;
   if (route.endpoint) {
-    peer.ways.on_failed(*route.endpoint, scheduler_.now());
+    peer.addresses.on_failed(*route.endpoint, scheduler_.now());
   }
   if (peer.connection != nullptr || leaving_) {
     return;
   }
   redial(peer);
-  if (peer.searches == 0 && !peer.ways.has_untried()) {
+  if (peer.searches == 0 && !peer.addresses.has_untried()) {
     scheduler_.cancel(peer.check_at);
     check_soon(peer, Seconds{0});
   }
-  // Those who `await_link` while there are several ways, or a search, have now seen each way fail.
-  const bool has_choice = peer.ways.size() > 1 || !peer.ways.has_added();
-  if (has_choice && !peer.ways.has_untried() && peer.dial == 0 && peer.connections == 0) {
+  // Those who `await_link` while there are several addresses, or a search, have now seen each fail.
+  const bool has_choice = peer.addresses.size() > 1 || !peer.addresses.has_added();
+  if (has_choice && !peer.addresses.has_untried() && peer.dial == 0 && peer.connections == 0) {
     for (const Linked& linked : std::exchange(peer.linked, {})) {
       linked(error);
     }
@@ -459,11 +459,11 @@ void Node::on_dial_failed(Peer& peer, const Route& route, const Error& error) {
 
 // Moves the waiters of a pending dial, which may take long to fail, to the next link.
 void Node::abandon_attempt(Peer& peer) {
-  if (const auto under_way = attempts_.find(std::exchange(peer.dial, 0)); under_way != attempts_.end()) {
-    for (Linked& linked : std::exchange(under_way->second.linked, {})) {
+  if (const auto attempt = attempts_.find(std::exchange(peer.dial, 0)); attempt != attempts_.end()) {
+    for (Linked& linked : std::exchange(attempt->second.linked, {})) {
       peer.linked.push_back(std::move(linked));
     }
-    under_way->second.outdated = true;
+    attempt->second.outdated = true;
   }
   scheduler_.cancel(peer.redial_at);
   peer.redials = 0;
@@ -519,10 +519,10 @@ void Node::on_open(Connection& connection, bool restarted) {
   observer_.on_link(peer, true);
   if (const auto found = attempts_.find(connection.number()); found != attempts_.end()) {
     const std::optional<Endpoint>& used = peer.route.endpoint;
-    const bool moved = used && found->second.outdated && peer.endpoint && !peer.ways.contains(*used);
+    const bool moved = used && found->second.outdated && peer.endpoint && !peer.addresses.contains(*used);
     if (used && !moved) {
       peer.endpoint = used;
-      peer.ways.on_linked(*used, scheduler_.now());
+      peer.addresses.on_linked(*used, scheduler_.now());
     }
     peer.wanted = true;
     finish(connection.number(), &peer);
@@ -531,7 +531,7 @@ void Node::on_open(Connection& connection, bool restarted) {
     }
   }
   scheduler_.cancel(peer.check_at);
-  if (peer.ways.has_alternative(peer.route)) {
+  if (peer.addresses.has_alternative(peer.route)) {
     check_soon(peer, Seconds{0});
   }
   for (const Linked& linked : std::exchange(peer.linked, {})) {
@@ -624,7 +624,7 @@ void Node::on_closed(Connection& connection) {
   counters_.left += link::drains(reason) ? 1U : 0U;
   counters_.lost += was_current && !graceful ? 1U : 0U;
   if (was_current && !graceful && peer->route.endpoint) {
-    peer->ways.on_failed(*peer->route.endpoint, scheduler_.now());
+    peer->addresses.on_failed(*peer->route.endpoint, scheduler_.now());
   }
   if (peer != nullptr) {
     --peer->connections;
@@ -691,7 +691,7 @@ bool Node::evict_peer() {
   auto oldest = peers_.end();
   for (auto each = peers_.begin(); each != peers_.end(); ++each) {
     const Peer& peer = *each->second;
-    const bool idle = peer.connections == 0 && !peer.ways.has_added() && peer.dial == 0 && !peer.needs_link() &&
+    const bool idle = peer.connections == 0 && !peer.addresses.has_added() && peer.dial == 0 && !peer.needs_link() &&
                       peer.expected == 0 && !peer.pinned;
     if (idle && (oldest == peers_.end() || peer.seen_at < oldest->second->seen_at)) {
       oldest = each;
@@ -797,7 +797,7 @@ void Node::need_link(Peer& peer, Connection::Flush when) {
     return;
   }
   start_give_up_timer(peer);
-  // A dial would undo a move to a better way that the peer is making.
+  // A dial would undo a move to a better address that the peer is making.
   const bool opening = peer.session->link() != nullptr && !peer.session->link()->open();
   if (peer.dial == 0 && !opening && !scheduler_.is_scheduled(peer.redial_at)) {
     dial_next(peer);
@@ -811,7 +811,7 @@ void Node::await_link(Peer& peer, Linked linked) {
     return;
   }
   need_link(peer);
-  const bool has_choice = peer.sought || (peer.ways.size() > 1 && peer.ways.has_untried());
+  const bool has_choice = peer.sought || (peer.addresses.size() > 1 && peer.addresses.has_untried());
   if (const auto attempt = attempts_.find(peer.dial); attempt != attempts_.end() && !has_choice) {
     attempt->second.linked.push_back(std::move(linked));
   } else if (has_choice || peer.connections > 0) {  // or the peer has dialled this node
@@ -828,7 +828,7 @@ void Node::redial(Peer& peer) {
     return;
   }
   const double jitter = std::uniform_real_distribution(0.5, 1.0)(random_);
-  const bool at_once = peer.ways.has_untried() && peer.ways.has_failed(*peer.endpoint);
+  const bool at_once = peer.addresses.has_untried() && peer.addresses.has_failed(*peer.endpoint);
   const Seconds delay = at_once ? Seconds{0} : backoff_delay(peer.redials++, config_.first_redial, config_.max_redial);
   peer.redial_at = scheduler_.schedule(scheduler_.now() + delay * jitter, redial_, tag_of(peer));
 }

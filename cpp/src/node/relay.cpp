@@ -34,7 +34,7 @@ constexpr std::size_t kMaxReservationsPerPeer = 4;
 constexpr Seconds kRateBurst{1.0};
 /// How long a closed reservation says that its peer is gone. Later the peer may just as well be at another relay.
 constexpr Seconds kGoneFor{10.0};
-/// A passage with a rate limit reads this much of its allowance at a time.
+/// A relayed connection with a rate limit reads this much of its allowance at a time.
 constexpr Seconds kSlice{0.05};
 constexpr std::size_t kBufferBytes = std::size_t{64} << 10U;
 /// Per loop iteration, for fairness.
@@ -60,24 +60,24 @@ std::string remote_address(const net::ByteStream& stream) {
 std::string relay_request(std::string_view peer_id) { return std::string(kRelay).append(peer_id) + '\n'; }
 
 /// A caller's connection and the one to its peer.
-class Relay::Passage final : private net::TimerHeap::Handler {
+class Relay::RelayedConnection final : private net::TimerHeap::Handler {
  public:
-  Passage(Relay& relay, std::uint64_t number, std::unique_ptr<net::ByteStream> caller)
+  RelayedConnection(Relay& relay, std::uint64_t number, std::unique_ptr<net::ByteStream> caller)
       : relay_(relay), number_(number) {
     caller_.stream = std::move(caller);
   }
-  Passage(const Passage&) = delete;
-  Passage& operator=(const Passage&) = delete;
-  ~Passage() {
+  RelayedConnection(const RelayedConnection&) = delete;
+  RelayedConnection& operator=(const RelayedConnection&) = delete;
+  ~RelayedConnection() {
     relay_.scheduler_.cancel(timer_);
     for (Side* const side : {&caller_, &called_}) {
       relay_.scheduler_.cancel(side->resume);
       forget(*side);
     }
     relay_.calls_.erase(token_);
-    if (const auto count = relay_.passages_to_.find(holder_);
-        count != relay_.passages_to_.end() && --count->second == 0) {
-      relay_.passages_to_.erase(count);
+    if (const auto count = relay_.connections_to_.find(holder_);
+        count != relay_.connections_to_.end() && --count->second == 0) {
+      relay_.connections_to_.erase(count);
     }
   }
 
@@ -95,11 +95,11 @@ class Relay::Passage final : private net::TimerHeap::Handler {
     token_ = std::move(token);
     relay_.calls_[token_] = this;
     holder_ = peer_id;
-    ++relay_.passages_to_[holder_];
+    ++relay_.connections_to_[holder_];
     end_in(relay_.config_.request_within);
   }
 
-  /// Null if the peer was not reached. May destroy the passage.
+  /// Null if the peer was not reached. May destroy the relayed connection.
   void connected(std::unique_ptr<net::ByteStream> stream) {
     relay_.calls_.erase(token_);
     called_.stream = std::move(stream);
@@ -114,14 +114,14 @@ class Relay::Passage final : private net::TimerHeap::Handler {
 
  private:
   struct Side final : net::ByteStream::Watcher, net::TimerHeap::Handler {
-    explicit Side(Passage& its) noexcept : passage(its) {}
+    explicit Side(RelayedConnection& its) noexcept : connection(its) {}
     void on_timer(net::Timer /*timer*/, std::uint64_t /*tag*/) override {
       paused = false;
-      passage.on_ready(*this, false);
+      connection.on_ready(*this, false);
     }
-    void on_ready(bool hung_up) override { passage.on_ready(*this, hung_up); }
+    void on_ready(bool hung_up) override { connection.on_ready(*this, hung_up); }
 
-    Passage& passage;
+    RelayedConnection& connection;
     std::unique_ptr<net::ByteStream> stream;
     bool watched = false;
     bool ended = false;    ///< its input has ended
@@ -158,10 +158,10 @@ class Relay::Passage final : private net::TimerHeap::Handler {
 
   void end() {
     relay_.counters_.unreachable += called_.stream == nullptr ? 1U : 0U;
-    relay_.passages_.erase(std::uint64_t{number_});
+    relay_.connections_.erase(std::uint64_t{number_});
   }
 
-  // ---- Forwarding. False means that the passage is over.
+  // ---- Forwarding. False means that the relayed connection is over.
 
   [[nodiscard]] bool carry_on(Side& side, bool hung_up) {
     Side& other = &side == &caller_ ? called_ : caller_;
@@ -177,7 +177,7 @@ class Relay::Passage final : private net::TimerHeap::Handler {
       forget(side);  // or it would be reported forever
     }
     if (!holder_.empty() && called_.ended) {
-      end_in(relay_.config_.request_within);  // a caller that was turned away may not keep one of the peer's passages
+      end_in(relay_.config_.request_within);  // a caller that was turned away may not use up the peer's limit
     }
     return settle();
   }
@@ -370,7 +370,7 @@ class Relay::Client final : private net::ByteStream::Watcher, private net::Timer
       return say("from " + remote_address(*stream_));
     }
     if (request.starts_with(kRelay)) {
-      relay_.open_passage(hand_over(), argument, source_);
+      relay_.open_connection(hand_over(), argument, source_);
     } else if (const auto call = relay_.calls_.find(argument);
                call != relay_.calls_.end() && request.starts_with(kFetch)) {
       call->second->connected(hand_over());
@@ -438,7 +438,7 @@ Relay::Relay(net::Scheduler& scheduler, std::unique_ptr<Transport> transport, co
 Relay::~Relay() {
   listeners_.clear();
   clients_.clear();
-  passages_.clear();
+  connections_.clear();
 }
 
 Result<Endpoint> Relay::listen(const Endpoint& at) {
@@ -474,8 +474,8 @@ void Relay::revoke(const std::string& peer_id) {
   while (reservations_.contains(peer_id)) {
     end_client(reservations_.at(peer_id).front()->number());
   }
-  if (passages_to_.contains(peer_id)) {
-    std::erase_if(passages_, [&](const auto& each) { return each.second->holder() == peer_id; });
+  if (connections_to_.contains(peer_id)) {
+    std::erase_if(connections_, [&](const auto& each) { return each.second->holder() == peer_id; });
   }
 }
 
@@ -491,14 +491,14 @@ void Relay::accept(std::unique_ptr<net::ByteStream> stream, const std::string& s
   }
 }
 
-void Relay::open_passage(std::unique_ptr<net::ByteStream> caller, const std::string& peer_id,
-                         const std::string& source) {
+void Relay::open_connection(std::unique_ptr<net::ByteStream> caller, const std::string& peer_id,
+                            const std::string& source) {
   const auto held = reservations_.find(peer_id);
   const auto configured = peers_.find(peer_id);
   const bool reserved = held != reservations_.end();
-  const std::size_t to_peer = passages_to_.contains(peer_id) ? passages_to_.at(peer_id) : 0;
-  const bool has_room = passages_.size() < config_.max_passages &&
-                        (!reserved || (to_peer < config_.max_passages_per_peer && admit(source)));
+  const std::size_t to_peer = connections_to_.contains(peer_id) ? connections_to_.at(peer_id) : 0;
+  const bool has_room = connections_.size() < config_.max_connections &&
+                        (!reserved || (to_peer < config_.max_connections_per_peer && admit(source)));
   const std::optional<std::string> token = reserved && has_room ? draw_token() : std::nullopt;
   if (!token && (reserved || !has_room || configured == peers_.end())) {
     ++counters_.refused;
@@ -509,15 +509,15 @@ void Relay::open_passage(std::unique_ptr<net::ByteStream> caller, const std::str
     return;
   }
   const std::uint64_t number = ++last_number_;
-  const auto& passage = passages_[number] = std::make_unique<Passage>(*this, number, std::move(caller));
+  const auto& connection = connections_[number] = std::make_unique<RelayedConnection>(*this, number, std::move(caller));
   if (!token) {
-    passage->dial(configured->second, peer_id);
+    connection->dial(configured->second, peer_id);
     return;
   }
-  passage->await_fetch(*token, peer_id);
+  connection->await_fetch(*token, peer_id);
   if (Client& holder = *held->second.front(); !holder.say("call " + *token)) {
     end_client(holder.number());
-    passage->connected(nullptr);
+    connection->connected(nullptr);
   }
 }
 
@@ -532,7 +532,7 @@ bool Relay::admit(const std::string& source) {
   if (full_at >= now + kRateBurst) {
     return false;
   }
-  full_at = std::max(full_at, now) + Seconds{1 / config_.max_passage_rate};
+  full_at = std::max(full_at, now) + Seconds{1 / config_.max_connection_rate};
   return true;
 }
 

@@ -13,7 +13,7 @@ namespace {
 constexpr Seconds kUpkeep{60.0};
 
 /// The node after this one on a confirmation's way back; empty when there is none.
-std::string_view way_back(const HopMessage& message, std::string_view own_id) noexcept {
+std::string_view previous_hop(const HopMessage& message, std::string_view own_id) noexcept {
   if (message.extension == nullptr || message.extension->via.empty()) {
     return {};
   }
@@ -34,15 +34,15 @@ std::string_view way_back(const HopMessage& message, std::string_view own_id) no
   };
   const Route* route = nullptr;
   Seconds soonest = kNever;
-  static_cast<void>(routes_.choose(message.final_destination, [&](const Route& way) {
-    const Seconds rests = visited(way) ? kNever : rests_until(way.next_hop);
+  static_cast<void>(routes_.choose(message.final_destination, [&](const Route& candidate) {
+    const Seconds rests = visited(candidate) ? kNever : rests_until(candidate.next_hop);
     if (rests < soonest) {
-      route = &way;
+      route = &candidate;
       soonest = rests;
     }
     return rests <= now.steady;
   }));
-  return route != nullptr ? std::string_view(route->next_hop) : way_back(message, own_id_);
+  return route != nullptr ? std::string_view(route->next_hop) : previous_hop(message, own_id_);
 }
 
 Seconds Forwarding::rests_until(std::string_view hop) const noexcept {

@@ -10,35 +10,35 @@ bool RouteCache::add(std::string_view destination, Route route, Moment now) {
   route.good_at = now.steady;
   const auto found = routes_.find(destination);
   if (found == routes_.end()) {
-    Ways ways;
-    ways.push_back(std::move(route));
-    routes_.emplace(destination, std::move(ways));
+    Routes routes;
+    routes.push_back(std::move(route));
+    routes_.emplace(destination, std::move(routes));
     return true;
   }
-  Ways& ways = found->second;
+  Routes& routes = found->second;
   if (keep_first_) {
-    const bool better = route.metric < ways.front().metric;
+    const bool better = route.metric < routes.front().metric;
     if (better) {
-      ways.front() = std::move(route);
+      routes.front() = std::move(route);
     }
     return better;
   }
   const auto same =
-      std::find_if(ways.begin(), ways.end(), [&](const Route& known) { return known.next_hop == route.next_hop; });
-  if (route.learnt && same != ways.end() && !same->learnt) {
+      std::find_if(routes.begin(), routes.end(), [&](const Route& known) { return known.next_hop == route.next_hop; });
+  if (route.learnt && same != routes.end() && !same->learnt) {
     return false;
   }
-  std::erase_if(ways, [&](const Route& known) {
+  std::erase_if(routes, [&](const Route& known) {
     return known.next_hop == route.next_hop || (aged(known, now) && route.metric >= known.metric);
   });
-  const auto place = std::upper_bound(ways.begin(), ways.end(), route.metric,
+  const auto place = std::upper_bound(routes.begin(), routes.end(), route.metric,
                                       [](double metric, const Route& known) { return metric < known.metric; });
-  if (static_cast<std::size_t>(place - ways.begin()) == kMaxRoutes) {
+  if (static_cast<std::size_t>(place - routes.begin()) == kMaxRoutes) {
     return false;
   }
-  ways.insert(place, std::move(route));
-  if (ways.size() > kMaxRoutes) {
-    ways.pop_back();
+  routes.insert(place, std::move(route));
+  if (routes.size() > kMaxRoutes) {
+    routes.pop_back();
   }
   return true;
 }
@@ -76,9 +76,9 @@ void RouteCache::confirm(std::string_view destination, std::string_view next_hop
 }
 
 void RouteCache::age(Moment now) {
-  for (auto& [destination, ways] : routes_) {
-    if (std::any_of(ways.begin(), ways.end(), [&](const Route& route) { return !aged(route, now); })) {
-      std::erase_if(ways, [&](const Route& route) { return aged(route, now); });
+  for (auto& [destination, routes] : routes_) {
+    if (std::any_of(routes.begin(), routes.end(), [&](const Route& route) { return !aged(route, now); })) {
+      std::erase_if(routes, [&](const Route& route) { return aged(route, now); });
     }
   }
 }

@@ -164,17 +164,17 @@ void RouteLearning::choose(const std::string& name, Destination& destination, Se
   double doubtful = kUnreachable;  // the nearest of those that may lead back here
   for (const auto& [hop, offer] : destination.offers) {
     const auto known = neighbours_.find(hop);
-    const double this_way = known != neighbours_.end() ? offer.metric + known->second.cost : kUnreachable;
+    const double offered = known != neighbours_.end() ? offer.metric + known->second.cost : kUnreachable;
     if (!destination.is_feasible(offer)) {
-      doubtful = std::min(doubtful, this_way);
+      doubtful = std::min(doubtful, offered);
       continue;
     }
-    if (this_way < metric) {
+    if (offered < metric) {
       best = hop;
-      metric = this_way;
+      metric = offered;
     }
     if (hop == destination.next_hop) {
-      current = this_way;
+      current = offered;
     }
   }
   if (!std::isinf(current) && !is_noticeable(metric, current)) {

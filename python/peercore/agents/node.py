@@ -88,7 +88,7 @@ class P2PNode:
         self._seeds = list_seeds(bootstrap_nodes)
         self._joins: list[asyncio.Future[bool]] = []  # the first attempt at each seed
         self._is_guarded = allow is not None or self.node.network_key is not None
-        self._ways_in = [f"{name}=" for name in ("relays", "upnp") if options.get(name)]
+        self._exposing_options = [f"{name}=" for name in ("relays", "upnp") if options.get(name)]
         self._core = Agents(self.node, read_allow(allow), read_interval("give_up_after", options["give_up_after"]))
         self._members, self.peer_registry = self._core.members, self._core.directory
         self._members.own_addresses = self._advertised
@@ -121,7 +121,7 @@ class P2PNode:
         listen = list(self._addresses)
         if host is not None or port is not None:
             listen[:1] = [with_host(listen[0] if listen else "tcp://127.0.0.1:0", host, port)]
-        exposed = [public_form(address) for address in listen if not is_local(address)] + self._ways_in
+        exposed = [public_form(address) for address in listen if not is_local(address)] + self._exposing_options
         if exposed and not self._is_guarded:
             raise ValueError(
                 f"other hosts could reach this node through {exposed[0]}, and a tool is code execution: "

@@ -122,12 +122,12 @@ class StdioAgent(Agent):
         attempts = Attempts(0.2, _MAX_RESTART_DELAY_S, stable_s=_STABLE_S)
         try:
             while True:
-                has_given_way = False
+                was_taken = False
                 try:
-                    has_given_way = await self._run_shared(attempts.succeeded)
+                    was_taken = await self._run_shared(attempts.succeeded)
                 except (OSError, RpcError) as error:
                     self._on_failed_start(str(error))
-                delay = _MAX_RESTART_DELAY_S if has_given_way else attempts.next_delay()
+                delay = _MAX_RESTART_DELAY_S if was_taken else attempts.next_delay()
                 while not await is_set_within(self._wanted, delay) and self._sessions:
                     delay = _MAX_RESTART_DELAY_S
         finally:
@@ -137,7 +137,7 @@ class StdioAgent(Agent):
             await self._until_ended()
 
     async def _run_shared(self, on_started: Callable[[], None]) -> bool:
-        """Return when the process has ended: True if it has given way to a session."""
+        """Return when the process has ended: True if a session has taken its place."""
         async with self._starting:
             await self._take_lock_from_abandoned()
             began = monotonic()
@@ -150,12 +150,12 @@ class StdioAgent(Agent):
         try:
             await asyncio.wait([client.reading])
         finally:
-            has_given_way, self._shared = self._shared is None, None
+            was_taken, self._shared = self._shared is None, None
             client.close()
             await end_task(following)
-        if not has_given_way:
+        if not was_taken:
             logger.warning("Starting a new process, as %s", await client.process.cause())
-        return has_given_way
+        return was_taken
 
     def _on_failed_start(self, reason: str) -> None:
         reason += self._lock_hint()

@@ -1,4 +1,4 @@
-"""Trying several ways to one goal, as Happy Eyeballs (RFC 8305) does."""
+"""Trying several candidates for one goal, as Happy Eyeballs (RFC 8305) does."""
 
 from __future__ import annotations
 
@@ -9,18 +9,20 @@ from typing import Any, TypeVar
 
 from peercore.base.task_group import TaskGroup
 
-_Way = TypeVar("_Way")
+_Candidate = TypeVar("_Candidate")
 _Result = TypeVar("_Result")
 
 
 async def first_success(
-    ways: Iterable[_Way], attempt: Callable[[_Way], Coroutine[Any, Any, _Result | None]], head_start_s: float
+    candidates: Iterable[_Candidate],
+    attempt: Callable[[_Candidate], Coroutine[Any, Any, _Result | None]],
+    head_start_s: float,
 ) -> _Result | None:
-    """Return the first result of ``attempt(way)`` that is not None, and cancel the others. An exception ends all.
+    """Return the first result of ``attempt(candidate)`` that is not None, and cancel the others. An exception ends all.
 
     The next attempt begins when one has failed, or after `head_start_s`.
     """
-    waiting, tasks = deque(ways), TaskGroup()
+    waiting, tasks = deque(candidates), TaskGroup()
     pending: set[asyncio.Task[_Result | None]] = set()
     try:
         while waiting or pending:

@@ -133,13 +133,13 @@ async def _first_of(contacts: Contacts, attempt: Callable[[str, str], Coroutine[
     waiting = [way for ways in rounds for way in ways if way][:_MAX_ATTEMPTS]
     causes: list[str] = []
 
-    async def outcome_of(way: tuple[str, str]) -> list[_Result] | None:
+    async def outcome_of(target: tuple[str, str]) -> list[_Result] | None:
         try:
-            return [await attempt(*way)]
+            return [await attempt(*target)]
         except InvalidTicket:
             raise
         except (OSError, ValueError, ImportError) as error:
-            causes.append(_printable(error if way[1] in str(error) else f"{way[1]}: {error}"))
+            causes.append(_printable(error if target[1] in str(error) else f"{target[1]}: {error}"))
             return None
 
     if outcome := await first_success(waiting, outcome_of, _HEAD_START_S):

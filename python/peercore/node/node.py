@@ -32,6 +32,7 @@ from peercore.node.arguments import (
 )
 from peercore.node.asgi import NodeApplication
 from peercore.node.bandwidth import Bandwidth, Limits
+from peercore.node.connector import Allow, Connector, read_network_key
 from peercore.node.errors import LinkLost, NodeClosed, NodeError, SendQueueFull, UnknownPeer
 from peercore.node.handlers import Handler, Handlers
 from peercore.node.http_peers import HttpPeers
@@ -39,7 +40,6 @@ from peercore.node.nat.traversal import Traversal
 from peercore.node.peers import Peers
 from peercore.node.send_queues import Batch, SendQueues, key_of, wait_until
 from peercore.node.spill import Spill
-from peercore.node.ways import Allow, Ways, read_network_key
 from peercore.transports.host import Host
 
 if TYPE_CHECKING:
@@ -196,7 +196,7 @@ class Node(_core.NodeCalls):
         self._before_send: list[Callable[[str], None]] = []  # they get the peer id, and may add that peer
         host = Host(identity.peer_id, connection_timeout, certificate, identity)
         self._addresses = host._addresses  # which transports change
-        self._ways = Ways(host, allow, self._protocols)
+        self._connector = Connector(host, allow, self._protocols)
         self._link_callbacks: list[Callable[[str, bool], object]] = []
         self._linked: set[str] = set()  # as last reported to them
         self._traversal = Traversal(self, relays, read_flag("upnp", upnp), stun, turn)
@@ -223,10 +223,10 @@ class Node(_core.NodeCalls):
             raise RuntimeError("this node has been started already")
         self._loop = asyncio.get_running_loop()
         driver, deliver = io_of(self._loop), self._handlers.deliver
-        make = partial(_core.Node, driver, self._identity._key, deliver, self._link_changed, self._ways)
+        make = partial(_core.Node, driver, self._identity._key, deliver, self._link_changed, self._connector)
         started = self._starting = self._loop.create_future()
         try:
-            core = self._core = await self._ways.start(self._listen, partial(make, **self._options))
+            core = self._core = await self._connector.start(self._listen, partial(make, **self._options))
         finally:
             self._starting = None
             started.set_result(None)
@@ -282,7 +282,7 @@ class Node(_core.NodeCalls):
             self._report_links_down()
             tasks = [task for protocol in self._protocols for task in protocol._node_stopped()]
             try:
-                await self._ways.stop()
+                await self._connector.stop()
                 await self._http.close()
             finally:
                 self._stopping = None
@@ -329,7 +329,7 @@ class Node(_core.NodeCalls):
     @property
     def transport_host(self) -> Host:
         """For code that hands the node open streams, or holds addresses for it."""
-        return self._ways.host
+        return self._connector.host
 
     @property
     def peers(self) -> Peers:
@@ -364,7 +364,7 @@ class Node(_core.NodeCalls):
             self._http.add(peer_id, addresses[0])
             self._added.pop(peer_id, None)
         elif peer_id != self.peer_id:
-            addresses = self._ways.check_all(addresses)
+            addresses = self._connector.check_all(addresses)
             _core.Node.check_peer_id(peer_id)
             self._http.peers.pop(peer_id, None)
             if self._core is not None:
@@ -378,7 +378,7 @@ class Node(_core.NodeCalls):
         """
         check_text(peer_id=peer_id)
         self._added.pop(peer_id, None)
-        self._ways.forget(peer_id)
+        self._connector.forget(peer_id)
         self._http.peers.pop(peer_id, None)
         if self._core is not None and self._core.remove_peer(peer_id):
             self._handlers.drop_from(peer_id)
@@ -394,7 +394,7 @@ class Node(_core.NodeCalls):
             What listens there is no node, or none of this mesh; nothing does; the address is bad.
         """
         check_text(address=address, peer_id=peer_id or "")
-        found: str = await self._running().dial(self._ways.transports.check(address.strip()), peer_id or "")
+        found: str = await self._running().dial(self._connector.transports.check(address.strip()), peer_id or "")
         return found
 
     # -- sending
@@ -735,7 +735,7 @@ class Node(_core.NodeCalls):
         core = self._core
         if core is None:
             raise NodeClosed("the node is not running")
-        counts = self._ways.transports.stats() | core.stats() | self._http.counts | self._handlers.counts
+        counts = self._connector.transports.stats() | core.stats() | self._http.counts | self._handlers.counts
         counts |= {"handlers_running": self._handlers.running, "circuits_carried": 0, "cells_carried": 0}
         for protocol in self._protocols:
             counts |= protocol.node_stats() if protocol.running else {}

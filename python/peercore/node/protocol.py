@@ -109,7 +109,7 @@ class Protocol:
         The newest eight are kept, for 10,000 peers. Bad ones are skipped, and so are Unix sockets, passwords, and
         schemes of plug-ins that are not in use. The peer appears in `Node.peers` once something is sent to it.
         """
-        self.node._ways.learn(peer_id, addresses)
+        self.node._connector.learn(peer_id, addresses)
 
     def added_peers(self) -> set[str]:
         """Return the nodes whose addresses the application has given to `Node.add_peer`."""
@@ -135,7 +135,7 @@ class Protocol:
 
         With `with_quic` and the extra ``quic``, it also listens on QUIC at the host and port of each TCP address.
         """
-        self.node._ways.adds_quic = with_quic
+        self.node._connector.adds_quic = with_quic
         self.node._listen = [] if addresses is None else read_addresses(addresses)
 
     def add_listener(self, address: str) -> str:
@@ -158,7 +158,7 @@ class Protocol:
 
     def dial_nowait(self, address: str, peer_id: str) -> None:
         """Begin what `Node.dial` does. `on_link` or `on_dial_failed` gets the outcome. Raises ValueError."""
-        self.__core().dial_nowait(self.node._ways.transports.check(address), peer_id)
+        self.__core().dial_nowait(self.node._connector.transports.check(address), peer_id)
 
     def release_link(self, peer_id: str) -> bool:
         """Close a link in good order. Neither side dials again until it has something to send.
@@ -194,7 +194,7 @@ class Protocol:
             password, or of a plug-in that is not in use, is bad too.
         """
         check_text(address=address, peer_id=peer_id)
-        if not self.node._ways.transports.may_learn(address):
+        if not self.node._connector.transports.may_learn(address):
             raise ValueError(
                 f"cannot knock at {public_form(address)!r}: it is malformed, not safe to dial, "
                 "or needs a plug-in on whose scheme this node does not listen"
@@ -211,13 +211,15 @@ class Protocol:
         RuntimeError
             The node has such a handler already.
         """
-        core, ways = self.__core(), self.node._ways
-        if ways.knock_responder is not None:
+        core, connector = self.__core(), self.node._connector
+        if connector.knock_responder is not None:
             raise RuntimeError("a protocol on this node answers knocks already")
-        responder = ways.knock_responder = KnockResponder(core, handler, self.spawn, ways.host.connection_timeout)
+        responder = connector.knock_responder = KnockResponder(
+            core, handler, self.spawn, connector.host.connection_timeout
+        )
 
         def stop() -> None:
-            ways.knock_responder = None
+            connector.knock_responder = None
             responder.close()
 
         self.__undo_at_stop.append(stop)

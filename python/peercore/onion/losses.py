@@ -56,7 +56,7 @@ class Losses:
             self._remember(peer_id, packet[MARK], on_lost)
         return lost
 
-    def note_way(self, peer_id: str, packet: bytes, sender: str, came: bytes) -> None:
+    def note_hop(self, peer_id: str, packet: bytes, sender: str, came: bytes) -> None:
         """Remember that what a peer gets is what came from `sender` with the mark `came`."""
         self._remember(peer_id, packet[MARK], functools.partial(self._send_report, sender, came))
 

@@ -491,7 +491,7 @@ class OnionRouter:
                 returning.response.add(content)
 
     def _pass_on(self, peer_id: str, packet: bytes, sender: str, came: bytes) -> None:
-        self._losses.note_way(peer_id, packet, sender, came)
+        self._losses.note_hop(peer_id, packet, sender, came)
         self._forward(peer_id, packet)
 
     def _forward_later(self, peer_id: str, packet: bytes, sender: str, came: bytes, delay: float) -> None:

@@ -98,7 +98,7 @@ class Host:
         Parameters
         ----------
         scheme
-            For `Node.transports`, and to rank the link against other ways.
+            For `Node.transports`, and to rank the link against other addresses.
         source
             The key for `max_links_per_source`, such as the client's IP address; empty for no limit.
         """

@@ -135,12 +135,12 @@ TEST_F(RelayTest, SeveralInARow) {
   EXPECT_EQ(second.counters().opened, 1U);
 }
 
-TEST_F(RelayTest, APassageEndsWithEitherSide) {
+TEST_F(RelayTest, AConnectionEndsWithEitherSide) {
   left.ask(right.node->id(), "there?");
   run_until([&] { return !left.answered.empty(); });
-  EXPECT_EQ(relay->passages(), 1U);
+  EXPECT_EQ(relay->connections(), 1U);
   left.node->leave();
-  run_until([&] { return relay->passages() == 0 && left.node->quiet() && right.node->quiet(); });
+  run_until([&] { return relay->connections() == 0 && left.node->quiet() && right.node->quiet(); });
   EXPECT_EQ(right.node->counters().left, 1U) << "the farewell came through";
 }
 
@@ -168,7 +168,7 @@ TEST_F(RelayTest, APeerThatIsNotThere) {
   right.start();  // and does not listen
   EXPECT_FALSE(dial(left, over, right.node->id())->ok());
   EXPECT_EQ(relay->counters().unreachable, 1U);
-  EXPECT_EQ(relay->passages(), 0U);
+  EXPECT_EQ(relay->connections(), 0U);
 }
 
 TEST_F(RelayTest, RequestsThatAreNone) {
@@ -200,24 +200,24 @@ TEST_F(RelayTest, CallersThatNameNobodyMakeRoomAndTimeOut) {
   run_until([&] { return relay->counters().refused == 20; });
 }
 
-TEST_F(RelayTest, SilentPassagesEnd) {
+TEST_F(RelayTest, SilentConnectionsEnd) {
   Relay::Config config;
   config.max_idle = Seconds{0.05};
   start(config);
   const auto stream = caller(relay_request(right.node->id()));
   run_until([&] { return relay->counters().opened == 1; });
-  run_until([&] { return relay->passages() == 0; });
+  run_until([&] { return relay->connections() == 0; });
 }
 
-TEST_F(RelayTest, HasNoMorePassagesThanItMay) {
+TEST_F(RelayTest, HasNoMoreConnectionsThanItMay) {
   Relay::Config config;
-  config.max_passages = 1;
+  config.max_connections = 1;
   start(config);
   const auto first = caller(relay_request(right.node->id()));
   run_until([&] { return relay->counters().opened == 1; });
   const auto second = caller(relay_request(right.node->id()));
   run_until([&] { return relay->counters().refused == 1; });
-  EXPECT_EQ(relay->passages(), 1U);
+  EXPECT_EQ(relay->connections(), 1U);
 }
 
 TEST_F(RelayTest, ASilentReservationEnds) {
@@ -239,10 +239,10 @@ TEST_F(RelayTest, APeerHoldsFourReservationsAndTheOldestIsCalled) {
   EXPECT_THAT(line_of(*held[4]), ::testing::StartsWith("call "));
 }
 
-TEST_F(RelayTest, ACallThatIsNotFetchedOrIsTurnedAwayFreesItsPassage) {
+TEST_F(RelayTest, ACallThatIsNotFetchedOrIsTurnedAwayFreesItsConnection) {
   Relay::Config config;
   config.request_within = Seconds{0.5};
-  config.max_passages_per_peer = 1;
+  config.max_connections_per_peer = 1;
   start(config);
   const auto held = reserve();
   const auto ignored = caller(relay_request(holder));
@@ -251,10 +251,10 @@ TEST_F(RelayTest, ACallThatIsNotFetchedOrIsTurnedAwayFreesItsPassage) {
   EXPECT_EQ(line_of(*caller("peercore fetch 1 " + late + "\n")), "");
   const auto staying = caller(relay_request(holder));
   caller("peercore fetch 1 " + line_of(*held).substr(5) + "\n")->shutdown();
-  run_until([&] { return relay->counters().opened == 1 && relay->passages() == 0; });
+  run_until([&] { return relay->counters().opened == 1 && relay->connections() == 0; });
 }
 
-TEST_F(RelayTest, ALimitedPassageLosesNothing) {
+TEST_F(RelayTest, ALimitedConnectionLosesNothing) {
   Relay::Config config;
   config.max_bytes_per_second = 500'000;
   start(config);

@@ -54,13 +54,13 @@ def test_who_brought_a_packet_is_told_and_nobody_else() -> None:
         neighbours = Neighbours()
         losses = Losses(neighbours)  # type: ignore[arg-type]
         losses.start()
-        losses.note_way("next", packet(1), "before", packet(2)[MARK])
+        losses.note_hop("next", packet(1), "before", packet(2)[MARK])
         losses._take([said("other", packet(1)[MARK]), said("next", packet(3)[MARK]), said("next", None)])
         losses._take([said("next", packet(1)[MARK]), said("next", packet(1)[MARK])])
         await asyncio.sleep(1)
         assert neighbours.told == [("before", TYPE, packet(2)[MARK])]
         assert losses.counts["reported"] == 1
-        losses.note_way("next", packet(1), "before", packet(2)[MARK])
+        losses.note_hop("next", packet(1), "before", packet(2)[MARK])
         neighbours.running = False
         assert losses.report("next", [packet(1)[MARK]]) == 1
         await asyncio.sleep(1)

@@ -472,7 +472,7 @@ async def test_a_return_to_an_earlier_port_keeps_the_link(left: Node, right: Nod
 async def test_an_idle_dialer_pings_and_is_followed(left: Node, right: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(connection, "KEEP_ALIVE_S", 0.2)
     with contextlib.closing(Nat(endpoint_of(right).address)) as nat:
-        stream = await left._ways.transports.dial(left._ways.transports.check(nat.address), "")
+        stream = await left._connector.transports.dial(left._connector.transports.check(nat.address), "")
         await until(lambda: any(each.is_open for each in endpoint_of(right).connections))
         (accepted,) = endpoint_of(right).connections
         await asyncio.sleep(0.1)

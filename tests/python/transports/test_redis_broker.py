@@ -73,7 +73,7 @@ async def test_a_unix_socket_and_valkey_reach_the_same_server():
         async with pair(address, f"valkey://s3cret@127.0.0.1:{server.port}/right") as (left, right):
             assert await echoes(left, right)
             assert right.addresses == [address.replace(":s3cret@", "")]
-            may_learn = right._ways.transports.may_learn
+            may_learn = right._connector.transports.may_learn
             assert may_learn(f"redis+unix://{server.folder}/redis.sock/other")
             assert not may_learn(f"redis+unix://{server.folder}/another.sock/other")
 

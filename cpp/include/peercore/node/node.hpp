@@ -102,7 +102,7 @@ class Node final : private Connection::Owner {
                  Linked linked);
   /// Responds to a handshake on a stream, as if a listener had accepted it. `source` as in `Transport::Accepted`.
   void accept(std::unique_ptr<net::ByteStream> stream, const std::string& scheme, const std::string& source);
-  /// Records a peer's addresses; the best that works (`Ways`) is used from the first send on. If a linked peer's
+  /// Records a peer's addresses; the best that works (`AddressBook`) is used from the first send on. If a linked peer's
   /// address is not among them, a new link replaces the old one. Errc::invalid_argument for an invalid id.
   [[nodiscard]] Result<Peer*> add_peer(const std::string& peer_id, std::span<const Endpoint> endpoints);
   [[nodiscard]] Result<Peer*> add_peer(const std::string& peer_id, const Endpoint& endpoint) {
@@ -111,7 +111,7 @@ class Node final : private Connection::Owner {
   /// Records a peer without an address, so that messages can wait for `learn`. Errors as `add_peer`.
   [[nodiscard]] Result<Peer*> seek(const std::string& peer_id);
   /// Replaces the addresses that were found or hinted at. They come after those of `add_peer`.
-  void learn(Peer& peer, Ways::Origin origin, const std::vector<Endpoint>& endpoints);
+  void learn(Peer& peer, AddressBook::Origin origin, const std::vector<Endpoint>& endpoints);
   /// Calls `linked` when there is a link or one attempt has failed, possibly at once. Queued messages wait for retries.
   void await_link(Peer& peer, Linked linked);
   /// Forgets the peer's addresses. An open link stays; without one, what waits for the peer fails with Errc::link_lost.
@@ -234,7 +234,7 @@ class Node final : private Connection::Owner {
   void on_dial_failed(Peer& peer, const Route& route, const Error& error);
   void abandon_attempt(Peer& peer);
 
-  // Ways (node_ways.cpp)
+  // Addresses (node_addresses.cpp)
   void dial_next(Peer& peer);
   void check_soon(Peer& peer, Seconds delay);
   void on_check(std::uint64_t peer);
@@ -288,7 +288,7 @@ class Node final : private Connection::Owner {
   }
 
   static constexpr const char* kStopped = "this node was stopped";
-  /// How long a dial has to itself before the other ways are probed: RFC 8305's connection attempt delay.
+  /// How long a dial has to itself before the other addresses are probed: RFC 8305's connection attempt delay.
   static constexpr Seconds kHeadStart{0.25};
 
   Observer& observer_;

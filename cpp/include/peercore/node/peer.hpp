@@ -13,10 +13,10 @@
 #include "peercore/base/result.hpp"
 #include "peercore/link/session.hpp"
 #include "peercore/net/timer_heap.hpp"
+#include "peercore/node/address_book.hpp"
 #include "peercore/node/deliveries.hpp"
 #include "peercore/node/endpoint.hpp"
 #include "peercore/node/probe.hpp"
-#include "peercore/node/ways.hpp"
 
 namespace peercore::node {
 
@@ -34,10 +34,10 @@ class Peer {
   Peer& operator=(const Peer&) = delete;
 
   const std::string id;
-  std::optional<Endpoint> endpoint;  ///< the one of `ways` in use; unset for a peer that has only dialled in
+  std::optional<Endpoint> endpoint;  ///< the one of `addresses` in use; unset for a peer that has only dialled in
   bool wanted = false;               ///< dialled by this node, so redialled when lost
 
-  Ways ways;
+  AddressBook addresses;
   Route route;  ///< of `connection`
   std::vector<std::unique_ptr<Probe>> probes;
   net::Timer check_at;

@@ -28,7 +28,7 @@ namespace peercore::node {
 /// to dial the relay. The link is end to end: the relay cannot read, alter or impersonate, but it sees who talks to
 /// whom, when and how much.
 ///
-/// Not thread-safe. `scheduler` outlives it. Destroying it closes every passage (a pair of forwarded connections).
+/// Not thread-safe. `scheduler` outlives it. Destroying it closes every relayed connection.
 class Relay final {
  public:
   /// Of every request.
@@ -39,18 +39,18 @@ class Relay final {
   struct Config {
     /// The timeout for a client's request, and again for dialling the peer.
     Seconds request_within{10.0};
-    /// The idle timeout of a passage. Links send keep-alives more often.
+    /// The idle timeout of a relayed connection. Links send keep-alives more often.
     Seconds max_idle{600.0};
     /// A reservation ends after this long without a ping. Nodes send one every 5 s.
     Seconds max_reservation_silence{30.0};
-    std::size_t max_passages = 10'000;
-    /// Passages to one peer with a reservation, and new ones a second from one source to all such peers. A node drops
+    std::size_t max_connections = 10'000;
+    /// Connections to one peer with a reservation, and new ones a second from one source to all such peers. A node drops
     /// a stranger after 10 s, so with these defaults one source cannot lock others out.
-    std::size_t max_passages_per_peer = 2'000;
-    double max_passage_rate = 100;
-    /// For each direction of each passage.
+    std::size_t max_connections_per_peer = 2'000;
+    double max_connection_rate = 100;
+    /// For each direction of each relayed connection.
     double max_bytes_per_second = std::numeric_limits<double>::infinity();
-    /// Clients that have no passage or reservation yet, in total and per source. Beyond that the oldest is dropped.
+    /// Clients that have made no request yet, in total and per source. Beyond that the oldest is dropped.
     std::size_t max_waiting = 1024;
     std::size_t max_waiting_per_source = 512;
     /// If set, it decides on each reservation in place of `allow`, once the peer has proved its id. May call `revoke`.
@@ -60,7 +60,7 @@ class Relay final {
   /// Monotonic.
   struct Counters {
     std::uint64_t accepted = 0;
-    std::uint64_t opened = 0;       ///< passages
+    std::uint64_t opened = 0;       ///< relayed connections
     std::uint64_t refused = 0;      ///< no valid request, an unknown peer, or over a limit
     std::uint64_t unreachable = 0;  ///< failed dials to known peers, and calls that were not fetched
     std::uint64_t bytes = 0;        ///< forwarded
@@ -76,25 +76,25 @@ class Relay final {
   [[nodiscard]] Result<Endpoint> listen(const Endpoint& at);
   /// Sets or replaces a peer's address. Errc::invalid_argument for an invalid id.
   [[nodiscard]] Result<void> set_peer(const std::string& peer_id, const Endpoint& at);
-  /// Existing passages stay open.
+  /// Existing relayed connections stay open.
   void forget_peer(const std::string& peer_id) { peers_.erase(peer_id); }
   /// Lets a peer hold reservations. Errc::invalid_argument for an invalid id.
   [[nodiscard]] Result<void> allow(const std::string& peer_id);
-  /// Ends a peer's reservations, and the passages that came through them.
+  /// Ends a peer's reservations, and the relayed connections that came through them.
   void revoke(const std::string& peer_id);
   /// Takes a client as if a listener had accepted it. `begun` is the part of its request that has been read.
   void accept(std::unique_ptr<net::ByteStream> stream, const std::string& source, std::string_view begun = {});
 
-  [[nodiscard]] std::size_t passages() const noexcept { return passages_.size(); }
+  [[nodiscard]] std::size_t connections() const noexcept { return connections_.size(); }
   /// Peers that hold one.
   [[nodiscard]] std::size_t reservations() const noexcept { return reservations_.size(); }
   [[nodiscard]] const Counters& counters() const noexcept { return counters_; }
 
  private:
-  class Passage;
+  class RelayedConnection;
   class Client;
 
-  void open_passage(std::unique_ptr<net::ByteStream> caller, const std::string& peer_id, const std::string& source);
+  void open_connection(std::unique_ptr<net::ByteStream> caller, const std::string& peer_id, const std::string& source);
   [[nodiscard]] bool admit(const std::string& source);
   [[nodiscard]] bool reserve(Client& client);
   void note_gone(const std::string& peer_id);
@@ -105,19 +105,19 @@ class Relay final {
   Config config_;
   Counters counters_;
   Handshakes waiting_;
-  std::vector<char> buffer_;  ///< shared by all passages
+  std::vector<char> buffer_;  ///< shared by all relayed connections
   std::uint64_t last_number_ = 0;
   std::vector<Transport::Handle> listeners_;
   std::unordered_map<std::string, Endpoint> peers_;
   std::unordered_set<std::string> allowed_;
-  std::unordered_map<std::string, std::size_t> passages_to_;            ///< through each peer's reservations; never 0
+  std::unordered_map<std::string, std::size_t> connections_to_;         ///< through each peer's reservations; never 0
   std::unordered_map<std::string, Seconds> gone_until_;                 ///< the peers for `kGoneByte`
   std::unordered_map<std::string, std::vector<Client*>> reservations_;  ///< by peer, the oldest first
-  std::unordered_map<std::string, Passage*> calls_;                     ///< by token, until the peer fetches it
+  std::unordered_map<std::string, RelayedConnection*> calls_;           ///< by token, until the peer fetches it
   std::unordered_map<std::string, Seconds> sources_;                    ///< when each has its full burst again
   Seconds pruned_at_{0};
   std::unordered_map<std::uint64_t, std::unique_ptr<Client>> clients_;
-  std::unordered_map<std::uint64_t, std::unique_ptr<Passage>> passages_;
+  std::unordered_map<std::uint64_t, std::unique_ptr<RelayedConnection>> connections_;
 };
 
 }  // namespace peercore::node

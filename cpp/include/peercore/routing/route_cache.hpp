@@ -55,8 +55,8 @@ class RouteCache {
   template <class Usable>
   [[nodiscard]] const Route* choose(std::string_view destination, const Usable& usable) const {
     if (const auto found = routes_.find(destination); found != routes_.end()) {
-      const auto way = std::find_if(found->second.begin(), found->second.end(), usable);
-      return way == found->second.end() ? nullptr : &*way;
+      const auto route = std::find_if(found->second.begin(), found->second.end(), usable);
+      return route == found->second.end() ? nullptr : &*route;
     }
     return nullptr;
   }
@@ -64,13 +64,13 @@ class RouteCache {
   [[nodiscard]] const auto& all() const noexcept { return routes_; }
 
  private:
-  using Ways = std::vector<Route>;
+  using Routes = std::vector<Route>;
 
   [[nodiscard]] bool aged(const Route& route, Moment now) const noexcept {
     return !route.learnt && now.steady - route.good_at > max_age_;
   }
 
-  std::map<std::string, Ways, std::less<>> routes_;  // none is empty
+  std::map<std::string, Routes, std::less<>> routes_;  // none is empty
   Seconds max_age_;
   bool keep_first_;
 };

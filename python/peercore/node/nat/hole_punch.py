@@ -126,9 +126,9 @@ class HolePunch(Protocol):
         port = self.stun_port_at(relay)
         return await own_side(self, endpoint, seen, IpPort(seen.relay.ip, port) if port else None)
 
-    async def _try_all(self, peer_id: str, *ways: Awaitable[None]) -> None:
-        """Let each way run to its end, since TCP replaces QUIC. Raises the first failure if the link has not moved."""
-        for outcome in await asyncio.gather(*ways, return_exceptions=True):
+    async def _try_all(self, peer_id: str, *attempts: Awaitable[None]) -> None:
+        """Let each attempt finish, since TCP replaces QUIC. Raises the first failure if the link has not moved."""
+        for outcome in await asyncio.gather(*attempts, return_exceptions=True):
             if outcome is not None and (not isinstance(outcome, _FAILURES) or self._is_relayed(peer_id)):
                 raise outcome
 

@@ -194,14 +194,14 @@ class RelayClient:
         await self._send(b"\n")
 
     async def fetch(self, token: str) -> socket.socket:
-        """Return a new connection to the same relay, which carries the passage that it has announced."""
-        passage = await connect(self.connection.family, self.connection.getpeername())
+        """Return a new connection to the same relay, which carries the link that it has announced."""
+        relayed = await connect(self.connection.family, self.connection.getpeername())
         try:
-            await asyncio.get_running_loop().sock_sendall(passage, _request("fetch", token))
+            await asyncio.get_running_loop().sock_sendall(relayed, _request("fetch", token))
         except BaseException:
-            passage.close()
+            relayed.close()
             raise
-        return passage
+        return relayed
 
     async def read_line(self) -> str:
         """Return the relay's next line. May be cancelled and called again."""

@@ -25,7 +25,7 @@ _MAX_FETCHING = 256
 
 
 class Reservation(Protocol):
-    """Holds the reservation, and hands the node the passages that the relay announces.
+    """Holds the reservation, and hands the node the relayed connections that the relay announces.
 
     It can be attached and detached while the node runs.
 

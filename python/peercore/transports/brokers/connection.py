@@ -28,7 +28,7 @@ _MAX_QUEUED = 20_000
 
 
 class Connection:
-    """Connects when it is first used. Its streams end when the broker fails, so that links take another way."""
+    """Connects when it is first used. Its streams end when the broker fails, so that links take another address."""
 
     def __init__(self, host: Host, broker: Broker, login: Login, kind: type[Client], counts: Counter[str]) -> None:
         self._host, self._broker, self._login, self._kind = host, broker, login, kind

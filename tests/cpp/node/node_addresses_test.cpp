@@ -1,4 +1,4 @@
-// Failing and returning ways are tested in the simulation.
+// Failing and returning addresses are tested in the simulation.
 #include <gtest/gtest.h>
 
 #include <optional>
@@ -16,7 +16,7 @@ TEST_F(SeekingTest, MessagesAndWaitersStayUntilAnAddressIsLearned) {
   std::optional<bool> linked;
   right.node->await_link(peer, [&](const Result<Peer*>& result) { linked = static_cast<bool>(result); });
   EXPECT_FALSE(linked.has_value());
-  right.node->learn(peer, Ways::Origin::found, {left.listen()});
+  right.node->learn(peer, AddressBook::Origin::found, {left.listen()});
   run_until([&] { return !right.delivered.empty(); });
   EXPECT_EQ(linked, true);
 }

@@ -1,4 +1,4 @@
-"""What the native node leaves to Python on the way to a peer: who is allowed, where a peer is, and other schemes."""
+"""What the native node leaves to Python when it connects: who is allowed, where a peer is, and other schemes."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def read_allow(allow: Allow) -> Callable[[str], bool] | None:
     return peer_ids.__contains__
 
 
-class Ways:
+class Connector:
     """The transports and learned addresses of one node. Belongs to its event loop."""
 
     def __init__(self, host: Host, allow: Allow, protocols: list[Protocol]) -> None:

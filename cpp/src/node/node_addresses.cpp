@@ -1,4 +1,4 @@
-// The part of Node that keeps each peer on its best way. `Ways` decides; this probes, watches for silence, and dials.
+// The part of Node that keeps each peer on its best address. `AddressBook` decides; this probes, watches for silence, and dials.
 //
 // A link moves by a dial beside it: the new link takes over the session, so nothing is lost or repeated.
 #include <algorithm>
@@ -18,7 +18,7 @@ constexpr Seconds kCheckInterval{1.0};
 constexpr Seconds kIdlePingAfter{15.0};
 // A link that brings this much between two checks is busy. Pings and a protocol's heartbeats stay below it.
 constexpr std::uint64_t kBusyBytes = 256;
-// After this and a few round trips without a response to that ping, the other ways are probed.
+// After this and a few round trips without a response to that ping, the other addresses are probed.
 constexpr Seconds kSilence{1.5};
 
 }  // namespace
@@ -32,13 +32,13 @@ Result<Peer*> Node::add_peer(const std::string& peer_id, std::span<const Endpoin
     return known;
   }
   Peer& peer = *known.value();
-  const bool had_added = peer.ways.has_added();
-  const bool changed = peer.ways.set(Ways::Origin::added, {endpoints.begin(), endpoints.end()});
-  const bool kept = had_added && peer.endpoint && peer.ways.contains(*peer.endpoint);
+  const bool had_added = peer.addresses.has_added();
+  const bool changed = peer.addresses.set(AddressBook::Origin::added, {endpoints.begin(), endpoints.end()});
+  const bool kept = had_added && peer.endpoint && peer.addresses.contains(*peer.endpoint);
   peer.sought = false;
   if (changed && !kept) {
     abandon_attempt(peer);
-    peer.endpoint = peer.ways.next();
+    peer.endpoint = peer.addresses.next();
   }
   if (peer.connection != nullptr && had_added && !kept && peer.endpoint) {
     dial(*peer.endpoint, peer_id, nullptr);  // the old link may lead to a dead or outgoing process
@@ -56,18 +56,18 @@ Result<Peer*> Node::seek(const std::string& peer_id) {
   }
   auto known = find_or_add(peer_id, true);
   if (known) {
-    known.value()->sought = known.value()->ways.size() == 0;
+    known.value()->sought = known.value()->addresses.size() == 0;
   }
   return known;
 }
 
-void Node::learn(Peer& peer, Ways::Origin origin, const std::vector<Endpoint>& endpoints) {
-  if (!peer.ways.set(origin, endpoints)) {
+void Node::learn(Peer& peer, AddressBook::Origin origin, const std::vector<Endpoint>& endpoints) {
+  if (!peer.addresses.set(origin, endpoints)) {
     return;
   }
   peer.sought = false;
-  if (!peer.endpoint || !peer.ways.contains(*peer.endpoint)) {
-    peer.endpoint = peer.ways.next();
+  if (!peer.endpoint || !peer.addresses.contains(*peer.endpoint)) {
+    peer.endpoint = peer.addresses.next();
   }
   if (peer.connection != nullptr) {
     check_soon(peer, Seconds{0});
@@ -96,7 +96,7 @@ void Node::dial_over(std::unique_ptr<net::ByteStream> stream, const std::string&
 }
 
 void Node::dial_next(Peer& peer) {
-  if (const std::optional<Endpoint> next = peer.ways.next()) {
+  if (const std::optional<Endpoint> next = peer.addresses.next()) {
     peer.endpoint = next;
     dial(*next, peer.id, nullptr);
   }
@@ -112,21 +112,21 @@ void Node::check_soon(Peer& peer, Seconds delay) {
 void Node::on_check(std::uint64_t tag) {
   Peer& peer = peer_of(tag);
   const bool linked = peer.connection != nullptr;
-  if (linked ? !peer.ways.has_alternative(peer.route) : peer.dial == 0 && !peer.needs_link()) {
+  if (linked ? !peer.addresses.has_alternative(peer.route) : peer.dial == 0 && !peer.needs_link()) {
     return;
   }
   check_soon(peer, linked ? kCheckInterval : backoff_delay(peer.searches++, kHeadStart, kMaxSearchDelay));
   const Seconds now = scheduler_.now();
   if (linked && !is_silent(peer)) {
     ping_if_due(peer);
-    for (const Endpoint& endpoint : peer.ways.take_due_probes(peer.route, now)) {
+    for (const Endpoint& endpoint : peer.addresses.take_due_probes(peer.route, now)) {
       probe(peer, endpoint);
     }
     return;
   }
   const auto attempt = attempts_.find(peer.dial);
-  if (attempt != attempts_.end() || linked || (peer.connections > 0 && peer.ways.size() > 1)) {
-    for (const Endpoint& endpoint : peer.ways.all()) {
+  if (attempt != attempts_.end() || linked || (peer.connections > 0 && peer.addresses.size() > 1)) {
+    for (const Endpoint& endpoint : peer.addresses.all()) {
       if (attempt == attempts_.end() || attempt->second.route.endpoint != endpoint) {
         probe(peer, endpoint);
       }
@@ -137,7 +137,7 @@ void Node::on_check(std::uint64_t tag) {
   }
 }
 
-// What only the peer sends counts as well, because the peer may know no other way to this node.
+// What only the peer sends counts as well, because the peer may know no other address to this node.
 void Node::ping_if_due(Peer& peer) {
   const Seconds now = scheduler_.now();
   const std::uint64_t received = peer.session->traffic().received;
@@ -166,35 +166,36 @@ void Node::probe(Peer& peer, const Endpoint& endpoint) {
     return;
   }
   peer.probes.push_back(std::make_unique<Probe>(
-      scheduler_, *transport_, identity_, verifier_, endpoint, peer.id, Ways::kProbeTimeout,
+      scheduler_, *transport_, identity_, verifier_, endpoint, peer.id, AddressBook::kProbeTimeout,
       [this, &peer, endpoint](std::optional<Seconds> round_trip) { on_probed(peer, endpoint, round_trip); }));
 }
 
 void Node::on_probed(Peer& peer, const Endpoint& endpoint, std::optional<Seconds> round_trip) {
   std::erase_if(peer.probes, [&](const auto& each) { return each->endpoint() == endpoint; });
   if (!round_trip) {
-    peer.ways.on_failed(endpoint, scheduler_.now());
+    peer.addresses.on_failed(endpoint, scheduler_.now());
     return;
   }
-  peer.ways.on_probed(endpoint, *round_trip);
+  peer.addresses.on_probed(endpoint, *round_trip);
   const bool silent = peer.connection != nullptr && is_silent(peer);
   if (silent && peer.route.endpoint) {
-    peer.ways.on_failed(*peer.route.endpoint, scheduler_.now());
+    peer.addresses.on_failed(*peer.route.endpoint, scheduler_.now());
   }
   if (silent || (peer.connection == nullptr && (peer.dial != 0 || peer.needs_link()))) {
     move_to(peer, endpoint);
-  } else if (const auto better = peer.ways.better_than(peer.route);
+  } else if (const auto better = peer.addresses.better_than(peer.route);
              better && peer.connection != nullptr && peer.dial == 0) {
     move_to(peer, *better);
   }
 }
 
-// The pending dial has been overtaken by a probe that began later. Dropping the other probes keeps a slower way from
+// The pending dial has been overtaken by a probe that began later. Dropping the other probes keeps a slower address from
 // overtaking this one in turn.
 void Node::move_to(Peer& peer, const Endpoint& endpoint) {
   const std::uint64_t overtaken = peer.dial;
   const auto attempt = attempts_.find(overtaken);
-  if (!peer.ways.contains(endpoint) || (attempt != attempts_.end() && attempt->second.route.endpoint == endpoint)) {
+  if (!peer.addresses.contains(endpoint) ||
+      (attempt != attempts_.end() && attempt->second.route.endpoint == endpoint)) {
     return;
   }
   peer.probes.clear();
