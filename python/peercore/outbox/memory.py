@@ -81,19 +81,23 @@ class MemoryStore(Generic[_Entry]):
     def put(self, entry: _Entry, recipient_id: Hashable, due: float | None = None) -> None:
         """Append an entry that is due at once, or at `due`."""
         with self.lock:
-            position = self.last_position = self.last_position + 1
-            key = recipient_id if self._in_order else position
-            if (lane := self._lanes.get(key)) is None:
-                lane = self._lanes[key] = Lane(key)
-            entry.message_id, entry.position, entry.recipient_id = position, position, key
-            entry.due, entry.in_flight, entry.removed = due, False, False
-            entry.lane, entry.previous, entry.next = lane, lane.tail, None
-            self.waiting[position] = lane.tail = entry
-            if entry.previous is not None:
-                entry.previous.next = entry
-            else:
-                lane.head = entry
-                self._place(lane)
+            self.put_locked(entry, recipient_id, due)
+
+    def put_locked(self, entry: _Entry, recipient_id: Hashable, due: float | None = None) -> None:
+        """Do what `put` does, for a caller that holds `lock`."""
+        position = self.last_position = self.last_position + 1
+        key = recipient_id if self._in_order else position
+        if (lane := self._lanes.get(key)) is None:
+            lane = self._lanes[key] = Lane(key)
+        entry.message_id, entry.position, entry.recipient_id = position, position, key
+        entry.due, entry.in_flight, entry.removed = due, False, False
+        entry.lane, entry.previous, entry.next = lane, lane.tail, None
+        self.waiting[position] = lane.tail = entry
+        if entry.previous is not None:
+            entry.previous.next = entry
+        else:
+            lane.head = entry
+            self._place(lane)
 
     def remove(self, entry: _Entry) -> None:
         """Take an entry out, whether it waits or is in flight."""

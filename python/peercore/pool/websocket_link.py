@@ -9,11 +9,13 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from peercore.base.logs import get_logger
-from peercore.base.waiting import wait_for
 
 logger = get_logger("services.connection_pool")
 
 _MAX_PINGS = 8
+
+running_loop: Callable[[], asyncio.AbstractEventLoop | None] = asyncio._get_running_loop
+"""Returns the loop that runs in this thread, or None."""
 
 
 class Heartbeat(dict[str, Any]):
@@ -47,11 +49,12 @@ class Link:
     received: what the metrics counted when last looked at; callers that read the socket themselves count only there.
     reopen: how this side opened it, and opens it again; None for one that was accepted.
     probation: the timer after which one that this side opened counts as stable; None from then on.
+    pings: when each ping that has no pong yet went out, by its timestamp.
     dropped_by_pool: the pool disconnects a silent peer; a `connect` in progress continues.
     """
 
     __slots__ = (
-        "_pings",
+        "pings",
         "closing",
         "flushing",
         "dropped_by_pool",
@@ -73,7 +76,7 @@ class Link:
         self.probation: asyncio.TimerHandle | None = None
         self.flushing: asyncio.Task[None] | None = None
         self.closing: asyncio.Task[None] | None = None
-        self._pings: dict[str, float] = {}
+        self.pings: dict[str, float] = {}
 
     @property
     def unread(self) -> bool:
@@ -82,19 +85,19 @@ class Link:
 
     def pinged(self, timestamp: str, now: float) -> None:
         """A ping with this timestamp went out."""
-        self._pings[timestamp] = now
-        while len(self._pings) > _MAX_PINGS:
-            del self._pings[next(iter(self._pings))]
+        self.pings[timestamp] = now
+        while len(self.pings) > _MAX_PINGS:
+            del self.pings[next(iter(self.pings))]
 
     def round_trip(self, message: Any, now: float) -> float | None:
         """Seconds since the ping for which `message` is ``{"type": "pong", "timestamp": <that of the ping>}``.
 
         None for any other message.
         """
-        if not self._pings or not isinstance(message, dict) or message.get("type") != "pong":
+        if not isinstance(message, dict) or message.get("type") != "pong":
             return None
         timestamp = message.get("timestamp")
-        sent = self._pings.pop(timestamp, None) if isinstance(timestamp, str) else None
+        sent = self.pings.pop(timestamp, None) if isinstance(timestamp, str) else None
         return None if sent is None else max(now - sent, 0.0)
 
     def close_soon(self, begin: Callable[[Link], object]) -> bool:
@@ -111,18 +114,18 @@ class Link:
         return True
 
     async def close(self, timeout: float) -> None:
-        """Close the socket; what goes wrong with that, or takes longer than `timeout` seconds, is only logged."""
+        """Close the socket, and only log errors. It needs a task of its own, which ends after `timeout` seconds."""
+        task = asyncio.current_task()
+        assert task is not None
+        timer = task.get_loop().call_later(timeout, task.cancel)
         # A peer's one reader must not wait on this connection while the next one has messages.
         options = {} if self.reopen is None else {"receive_on": False}
         try:
-            await wait_for(self.websocket.close(**options), timeout)
+            await self.websocket.close(**options)
         except Exception as error:
             logger.debug("Closing a websocket: %s: %s", type(error).__name__, error)
-
-
-def running_loop() -> asyncio.AbstractEventLoop | None:
-    """Return the loop that runs in this thread, None without one."""
-    return asyncio._get_running_loop()
+        finally:
+            timer.cancel()
 
 
 def is_running(task: asyncio.Task[None] | None) -> bool:

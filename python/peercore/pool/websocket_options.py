@@ -58,17 +58,12 @@ def checked(options: WebSocketPoolOptions) -> WebSocketPoolOptions:
     )
 
 
-def peer_config(
-    peer_id: str, endpoint_url: str, given: Mapping[str, Any], defaults: Mapping[str, Any], ignore_unknown: bool
-) -> WebSocketConnectionConfig:
-    """Return the configuration of a peer: its own keywords, else the pool's defaults.
+def apply_options(config: WebSocketConnectionConfig, given: Mapping[str, Any], ignore_unknown: bool) -> None:
+    """Set the fields that a peer's own keywords name.
 
-    Raises TypeError naming the keywords that are no field of it, unless those are to be ignored.
+    Raises TypeError naming the keywords that are no field, unless those are to be ignored.
     """
-    if not given:
-        return WebSocketConnectionConfig(peer_id, endpoint_url, **defaults)
-    unknown = sorted(set(given) - _FIELDS)
-    if unknown and not ignore_unknown:
-        raise TypeError(f"register_peer() got unknown options: {', '.join(unknown)}")
-    known = {name: value for name, value in given.items() if name in _FIELDS}
-    return WebSocketConnectionConfig(peer_id, endpoint_url, **{**defaults, **known})
+    if not ignore_unknown and (unknown := given.keys() - _FIELDS):
+        raise TypeError(f"register_peer() got unknown options: {', '.join(sorted(unknown))}")
+    for name in given.keys() & _FIELDS:
+        setattr(config, name, given[name])

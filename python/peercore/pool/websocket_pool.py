@@ -15,6 +15,7 @@ from typing import Any, Optional
 
 from peercore.base import life_cycle
 from peercore.base.backoff import backoff_delay
+from peercore.base.eager_task import start_eagerly
 from peercore.base.logs import get_logger
 from peercore.base.monitored import monitored
 from peercore.base.task_group import TaskGroup
@@ -28,7 +29,7 @@ from peercore.pool.refusals import CircuitBreakerOpenError, PeerNotRegisteredErr
 from peercore.pool.websocket_link import FAILED, Heartbeat, Link, Reopen, cancel, is_running, running_loop
 from peercore.pool.websocket_offline import OfflineMap, OfflineMessages
 from peercore.pool.websocket_opening import Headers, open_websocket
-from peercore.pool.websocket_options import DEFAULT_MESSAGES_PER_MINUTE, WebSocketPoolOptions, checked, peer_config
+from peercore.pool.websocket_options import DEFAULT_MESSAGES_PER_MINUTE, WebSocketPoolOptions, apply_options, checked
 from peercore.pool.websocket_rate import RateMap, RateWindow
 from peercore.ratelimit.errors import RateLimitExceeded
 
@@ -177,7 +178,7 @@ class WebSocketConnectionPool:
         tasks = [self._cleanup_task, *self._heartbeat_tasks.values(), *self._reconnect_tasks.values()]
         self._cleanup_task = None
         awaited = cancel(*tasks)
-        for peer_id in [*self._connections, *self._configs]:
+        for peer_id in list(self._connections | self._configs):
             self.unregister_peer(peer_id)
         for table in (self._states, self._message_queues, self._message_counters, self._unregistered_ids):
             table.clear()
@@ -213,13 +214,16 @@ class WebSocketConnectionPool:
         **kwargs
             The fields of WebSocketConnectionConfig. Others raise TypeError, unless `ignore_unknown_options` is set.
         """
-        defaults = {
-            "reconnect_interval": self.default_reconnect_interval,
-            "max_reconnect_attempts": self.default_max_reconnect_attempts,
-            "heartbeat_interval": self.default_heartbeat_interval,
-            "max_messages_per_minute": self._options.max_messages_per_minute,
-        }
-        config = peer_config(peer_id, endpoint_url, kwargs, defaults, self._options.ignore_unknown_options)
+        config = WebSocketConnectionConfig(
+            peer_id,
+            endpoint_url,
+            self.default_reconnect_interval,
+            self.default_max_reconnect_attempts,
+            self.default_heartbeat_interval,
+            max_messages_per_minute=self._options.max_messages_per_minute,
+        )
+        if kwargs:
+            apply_options(config, kwargs, self._options.ignore_unknown_options)
         self._configs[peer_id] = config
         self._circuit_breakers[peer_id] = CircuitBreaker(
             config.failure_threshold,
@@ -251,7 +255,8 @@ class WebSocketConnectionPool:
         self._unread.pop(peer_id, None)
         self._message_queues.forget(peer_id)
         self._unregistered_ids.pop(peer_id, None)
-        cancel(self._reconnect_tasks.pop(peer_id, None))
+        if peer_id in self._reconnect_tasks:
+            cancel(self._reconnect_tasks.pop(peer_id))
         logger.info("Unregistered WebSocket peer %s", peer_id, extra={"peer_id": peer_id})
 
     # -- state and metrics
@@ -407,10 +412,10 @@ class WebSocketConnectionPool:
             cancel(self._reconnect_tasks.pop(peer_id, None))
             self._reopen.pop(peer_id, None)  # for a `connect` in progress
         self._unread.pop(peer_id, None)
-        closing = self._detach(peer_id)
-        self._states[peer_id] = WebSocketState.DISCONNECTED
+        self._states[peer_id] = _DISCONNECTED
         self._bound_unregistered(peer_id)
-        if closing is not None:
+        closing = self._detach(peer_id, eagerly=True)
+        if closing is not None and not closing.done():
             await _wait_for_tasks([closing])
 
     async def _attach(self, peer_id: str, link: Link, breaker: Any) -> bool:
@@ -421,21 +426,23 @@ class WebSocketConnectionPool:
         if old is not None:
             self._keep_unread(peer_id, old)
         self._connections[peer_id], self._links[peer_id] = link.websocket, link
-        self._states[peer_id] = WebSocketState.CONNECTED
-        self._bound_unregistered(peer_id)
-        metrics, config = self._metrics.get(peer_id), self._configs.get(peer_id)
-        if metrics is not None:
+        self._states[peer_id] = _CONNECTED
+        if (metrics := self._metrics.get(peer_id)) is not None:
             metrics.record_connection(True)
-        if config is not None and config.heartbeat_interval > 0:
+        if (config := self._configs.get(peer_id)) is None:
+            self._bound_unregistered(peer_id)
+        elif config.heartbeat_interval > 0:
             self._heartbeat_tasks[peer_id] = asyncio.create_task(self._heartbeat_loop(peer_id))
-        self._start_reader(peer_id)
+        if peer_id in self._message_handlers:
+            self._start_reader(peer_id)
         before = None if old is None else old.flushing
         if self._options.flush_on_accept and (before is not None or self._message_queues.get(peer_id)):
             websocket_flush.begin(self, peer_id, link, before)
         if breaker is not None:
             await breaker.record_success()
             await breaker.record_completion()  # v1.2's breaker frees its slot only so
-        self._close_orphaned_links()
+        if self._links_to_close:
+            self._close_orphaned_links()
         if old is not None and old.websocket is not link.websocket:
             self._close(old, peer_id)  # not waited for: its network may be down
         if link.flushing is not None:
@@ -492,7 +499,7 @@ class WebSocketConnectionPool:
             over.popleft()
         return over[0] if over else self._link(peer_id)
 
-    def _detach(self, peer_id: str) -> asyncio.Task[None] | None:
+    def _detach(self, peer_id: str, *, eagerly: bool = False) -> asyncio.Task[None] | None:
         """Take a peer's connection out, end its heartbeat, and close it on its own loop; the task that does so."""
         websocket = self._connections.pop(peer_id, None)
         link = self._links.pop(peer_id, None)
@@ -501,16 +508,22 @@ class WebSocketConnectionPool:
             self._message_counters.pop(peer_id, None)
         if link is None and websocket is not None:  # a caller wrote it into `_connections`
             link = Link(websocket, 0.0, 0)
-        return self._close(link, peer_id) if link is not None else None
+        return self._close(link, peer_id, eagerly=eagerly) if link is not None else None
 
-    def _close(self, link: Link, peer_id: str) -> asyncio.Task[None] | None:
-        """Begin to close a connection, on its own loop; one whose loop is closed waits for the pool's next loop."""
+    def _close(self, link: Link, peer_id: str, *, eagerly: bool = False) -> asyncio.Task[None] | None:
+        """Begin to close a connection, on its own loop; one whose loop is closed waits for the pool's next loop.
+
+        eagerly: the socket's `close` begins within this call, so the pool must be in order before it.
+        """
         config = self._configs.get(peer_id)
         timeout = config.connection_timeout if config is not None else CLOSE_TIMEOUT_S
-        cancel(link.flushing)
+        if link.flushing is not None:
+            cancel(link.flushing)
 
         def begin(which: Link) -> None:
-            which.closing = self._background_tasks.spawn(which.close(timeout))
+            which.closing = (start_eagerly if eagerly else asyncio.create_task)(which.close(timeout))
+            if not which.closing.done():
+                self._background_tasks.keep(which.closing)
 
         if not link.close_soon(begin):
             self._links_to_close.append(link)
@@ -788,10 +801,9 @@ class WebSocketConnectionPool:
         return None
 
     def _note_received(self, peer_id: str, link: Link, data: Any) -> None:
-        metrics = self._metrics.get(peer_id)
-        link.last_traffic = self._options.clock()
-        round_trip = link.round_trip(data, link.last_traffic)
-        if metrics is not None:
+        link.last_traffic = now = self._options.clock()
+        round_trip = link.round_trip(data, now) if link.pings else None
+        if (metrics := self._metrics.get(peer_id)) is not None:
             metrics.record_message(False)
             if round_trip is not None:
                 metrics.record_heartbeat(round_trip * 1000.0)

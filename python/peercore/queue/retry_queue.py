@@ -194,7 +194,7 @@ class MessageQueue:
                     store.remove(dropped)
                     self._counters["dropped_oldest"] += 1
                     self._discard(dropped, "dropped_oldest", None)
-            store.put(entry, entry.message.target_id)
+            store.put_locked(entry, entry.message.target_id)
             self._stats["queued"] += 1
         return dropped
 

@@ -21,8 +21,9 @@ _SPECIAL = frozenset(":<?{*")  # a path without these has no such syntax and is 
 
 def default_burst(requests_per_minute: int) -> int:
     """Burst size where none is given: a sixth of a minute's requests, at least 1. Errors as RateLimitConfig."""
-    if type(requests_per_minute) is not int:
-        RateLimitConfig(requests_per_minute, validate=False)  # names a rate that is no number
+    if type(requests_per_minute) is int:
+        return requests_per_minute // 6 if requests_per_minute >= 6 else 1
+    RateLimitConfig(requests_per_minute, validate=False)  # names a rate that is no number
     return max(1, int(requests_per_minute // 6)) if math.isfinite(requests_per_minute) else 1
 
 
