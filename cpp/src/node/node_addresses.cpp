@@ -1,4 +1,4 @@
-// The part of Node that keeps each peer on its best address. `AddressBook` decides; this probes, watches for silence, and dials.
+// The part of Node that keeps each peer on its best address. `AddressBook` decides; this probes, watches and dials.
 //
 // A link moves by a dial beside it: the new link takes over the session, so nothing is lost or repeated.
 #include <algorithm>
@@ -189,7 +189,7 @@ void Node::on_probed(Peer& peer, const Endpoint& endpoint, std::optional<Seconds
   }
 }
 
-// The pending dial has been overtaken by a probe that began later. Dropping the other probes keeps a slower address from
+// The pending dial has been overtaken by a probe that began later. Dropping the other probes keeps a slower one from
 // overtaking this one in turn.
 void Node::move_to(Peer& peer, const Endpoint& endpoint) {
   const std::uint64_t overtaken = peer.dial;

@@ -26,9 +26,9 @@ from peercore.base.options import read_flag, read_interval
 from peercore.identity import Identity
 from peercore.members import Members
 from peercore.node.arguments import read_addresses
+from peercore.node.connector import Allow, read_allow
 from peercore.node.node import Node
 from peercore.node.protocol import Protocol
-from peercore.node.ways import Allow, read_allow
 from peercore.transports.addresses import advertised, public_form
 
 if TYPE_CHECKING:

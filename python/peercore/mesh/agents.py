@@ -19,8 +19,8 @@ from peercore.agents.stream import Stream
 from peercore.base.monitored import monitored
 from peercore.base.options import check_seconds
 from peercore.mesh.spaces.space import Space
+from peercore.node.connector import Allow
 from peercore.node.node import Node
-from peercore.node.ways import Allow
 
 if TYPE_CHECKING:
     from a2a.client import ClientConfig, ClientFactory

@@ -44,7 +44,7 @@ class Relay final {
     /// A reservation ends after this long without a ping. Nodes send one every 5 s.
     Seconds max_reservation_silence{30.0};
     std::size_t max_connections = 10'000;
-    /// Connections to one peer with a reservation, and new ones a second from one source to all such peers. A node drops
+    /// Connections to one reserved peer, and new ones a second from one source to all such peers. A node drops
     /// a stranger after 10 s, so with these defaults one source cannot lock others out.
     std::size_t max_connections_per_peer = 2'000;
     double max_connection_rate = 100;
