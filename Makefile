@@ -391,14 +391,18 @@ tidy_flags = $(if $(tidy_module),-fmodules -fmodules-cache-path=$(CURDIR)/build/
   -fmodule-map-file=$(CURDIR)/$(TIDY_MODULES) -include $(CURDIR)/tests/lint/$(tidy_module).hpp)
 # A pass is noted under the hash of all that it rests on, outside build/, so that other clones share it as with ccache.
 TIDY_CACHE ?= $(or $(CCACHE_DIR),$(HOME)/.cache)/peercore-tidy
-TIDY_INPUTS := $(sort $(CXX_HEADERS)) .clang-tidy cpp/bindings/.clang-tidy tests/.clang-tidy $(TIDY_MODULES)
+TIDY_INPUTS := .clang-tidy cpp/bindings/.clang-tidy tests/.clang-tidy $(TIDY_MODULES) $(wildcard tests/lint/*.hpp)
+# The source and those of our headers that it includes, so that a changed header is paid for only by its users.
+own_includes = g++ -std=c++20 -MM -MG -nostdinc -nostdinc++ $< \
+  $(addprefix -I,cpp/include cpp/src cpp/bindings tests tests/cpp) | tr -s ' \\' '\n' | grep -E '^(cpp|tests|benchmarks)/'
 build/tidy/inputs: FORCE
 	@{ sha256sum $(TIDY_INPUTS); $(VENV)/bin/clang-tidy --version; $(VENV_PYTHON) -m pybind11 --version; \
 	  dpkg-query -W $(DEBIAN_BUILD) 2>/dev/null || true; } | sed 's|$(CURDIR)||g' | { $(keep); }
-build/tidy/checked/%: % build/tidy/inputs
+build/tidy/checked/%: % build/tidy/inputs $(CXX_HEADERS)
 	@mkdir -p $(@D) $(TIDY_CACHE)
-	@passed=$(TIDY_CACHE)/$$({ cat $^; echo $< $(tidy_flags); sed -n '\|/$<"|p' build/tidy/compile_commands.json; } \
-	  | sed 's|$(CURDIR)||g' | sha256sum | cut -c-64); \
+	@files=$$($(own_includes)); \
+	passed=$(TIDY_CACHE)/$$({ cat $$files build/tidy/inputs; echo $< $(tidy_flags); \
+	  sed -n '\|/$<"|p' build/tidy/compile_commands.json; } | sed 's|$(CURDIR)||g' | sha256sum | cut -c-64); \
 	[ -e $$passed ] || { echo $<; $(VENV)/bin/clang-tidy --quiet -p build/tidy $(addprefix --extra-arg=,$(tidy_flags)) \
 	  $< >$@.log 2>&1; } || { cat $@.log; exit 1; }; \
 	touch $$passed $@
