@@ -41,31 +41,35 @@ _JOIN_WAIT_S = 3.0
 
 @monitored
 class P2PNode:
-    """Offers agents to the other nodes of a mesh, and calls theirs. Use ``async with``, or `start` and `stop`.
+    """Offers agents to other nodes, and calls theirs, without the names and tickets of a `Mesh`.
+
+    Use it with ``async with``, or call `start` and `stop`. docs/how-to/p2p_node.md shows how to use it.
 
     Parameters
     ----------
     identity
-        Its peer id is `node_id`.
+        The node's key pair. Its peer id is the attribute ``node_id``.
     address
-        Where the node is reached, as `listen` of a `Node`. None: it only dials.
+        Where the node listens, in the form of a `Node`'s ``listen``. With None, the node only dials.
     bootstrap_nodes
-        Seeds: addresses of other P2PNodes. The id is checked too with a Peer, ``PEER_ID=ADDRESS`` or
-        ``PEER_ID@ADDRESS``. Those that are away are logged, and tried again.
+        The seeds, which are the addresses of other P2PNodes. To check a seed's id too, give it as a `Peer`, as
+        ``PEER_ID=ADDRESS`` or as ``PEER_ID@ADDRESS``. A seed that is away is logged, and tried again.
     enable_encryption
-        Only True.
+        It must be True, since links are always encrypted.
     allow
-        Who may call: peer ids, or a function of the peer id that is asked for each call. By default all who have the
-        `network_key`; without one, this user's processes on this host. It guards no other handler or protocol.
+        The peer ids that may call this node's agents, or a function of the peer id that is asked for each call. By
+        default, every node with the ``network_key`` may call. Without a key, only this user's processes on this host
+        may call. This rule guards no other handler or protocol.
     **options
-        Those of `Node`. `give_up_after`, here 10 s, is how long a call outlasts the loss of its link.
+        Further options for the `Node`. ``give_up_after`` is how long a call outlasts the loss of its link, and defaults
+        to 10 s here.
 
     Attributes
     ----------
     node
-        The `Node`, for further protocols.
+        The `Node`, on which you can run further protocols.
     peer_registry
-        Has ``list_peers()`` and ``get_peer(node_id)``.
+        The known peers. It has the methods ``list_peers()`` and ``get_peer(node_id)``.
     """
 
     def __init__(
@@ -285,7 +289,10 @@ class P2PNode:
         return rpc.result_response(next(self._ids), result)
 
     async def call_capability(self, capability: str, method: str, params: Any = None) -> dict[str, Any]:
-        """As `call_agent`, to the providers in turn. It tries the next one only if the call cannot have run."""
+        """Call the providers of a capability in turn, and return the response as `call_agent` does.
+
+        It tries another provider only if the call cannot have run.
+        """
         self._core.calls_made += 1
         try:
             result = await self._call_provider(capability, method, rpc.encode_params(method, params))

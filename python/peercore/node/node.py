@@ -65,55 +65,70 @@ _MAX_SPIN_US = 10_000
 class Node(_core.NodeCalls):
     """Exchanges messages and requests with other nodes, over encrypted and authenticated links.
 
-    Payloads are whatever `peercore.cbor` encodes; JSON for peers with an HTTP address. An acknowledged message arrived
-    exactly once, unless the peer's process died: its successor may get the last ones again. Use ``async with``, or
-    `start` and `stop`. A started node belongs to its event loop, and lives until it is stopped or that loop is closed.
+    Use it with ``async with``, or call `start` and `stop`. A started node belongs to its event loop, and lives until it
+    is stopped or that loop is closed. docs/how-to/nodes.md shows how to use it.
+
+    A payload is any value that `peercore.cbor` encodes. For a peer with an HTTP address, it must be JSON. An
+    acknowledged message has arrived exactly once, unless the peer's process died. In that case the peer's next process
+    may get the last messages again.
 
     Parameters
     ----------
     identity
-        Peers know this node by `identity.peer_id`.
+        The node's key pair. Peers know this node by ``identity.peer_id``.
     listen
-        One address or several: ``tcp://host:port`` (port 0: any), ``unix:///path``, ``tls://host:port`` for
-        networks that admit only TLS, or another scheme of docs/how-to/transports.md. With None, nobody can dial it.
+        The address or addresses to listen on, such as ``tcp://host:port`` or ``unix:///path``. Port 0 means any free
+        port. docs/how-to/transports.md has the other schemes. With None, nobody can dial this node.
     allow
-        Who gets a link, whichever side dials: peer ids (empty: nobody), or a quick, plain function of the peer id.
+        The peer ids that get a link, whichever side dials, or a quick, plain function of the peer id. An empty list
+        admits nobody.
     network_key
-        32 secret bytes. The node links only with nodes that have the same; others do not even learn its id.
+        32 secret bytes. The node links only with nodes that have the same key. Other nodes do not even learn its id.
     relays
-        ``relay://host:port`` addresses at which to keep a reservation, so that peers reach this node behind a NAT.
+        The ``relay://host:port`` addresses at which the node keeps a reservation, so that peers reach it behind a NAT.
     upnp
-        Ask the router for a port that leads to this node, even if `listen` has none for it. Needs the extra ``upnp``.
-    stun, turn
-        Servers for a node that listens on ``quic://``. ``stun:HOST:PORT`` adds the outside address to `addresses`.
-        ``turn:USER:PASSWORD@HOST:PORT`` carries links that would stay on a relay; also with ``?transport=tcp``, or as
-        ``turns:`` for TLS. User and password are percent-encoded.
-    queue_policy, max_queue_bytes, queue
-        When a peer's send queue is full, "block" makes senders wait, "error" raises SendQueueFull, and "spill" stores
-        messages, also those for absent peers, in `queue`: a PersistentOfflineQueue for this node alone.
-        Each peer and priority has its own queue, so one peer can take five times `max_queue_bytes`.
-    max_handlers, max_message_rate
-        Async handlers at a time, and messages a second from each peer (0: no limit). Beyond them peers have to wait.
+        Ask the router for a port that leads to this node, even if `listen` has no port for it. This needs the extra
+        ``upnp``.
+    stun
+        Servers as ``stun:HOST:PORT``, for a node that listens on ``quic://``. The node asks them for its outside
+        address, and adds that to `addresses`.
+    turn
+        Servers as ``turn:USER:PASSWORD@HOST:PORT``, for a node that listens on ``quic://``. They carry links that would
+        otherwise stay on a relay. Append ``?transport=tcp`` for TCP, or write ``turns:`` for TLS. Percent-encode the
+        user and the password.
+    queue_policy
+        What happens when a peer's send queue is full. ``"block"`` makes senders wait, and ``"error"`` raises
+        `SendQueueFull`. ``"spill"`` stores the messages in `queue`, and also stores messages for absent peers there.
+    max_queue_bytes
+        The size of one send queue. Each peer has a queue for each priority, so one peer can take five times as much.
+    queue
+        The `PersistentOfflineQueue` for ``"spill"``. Only this node may use it.
+    max_handlers
+        How many async handlers may run at once. Beyond that, peers have to wait.
+    max_message_rate
+        How many messages a second each peer may send. Beyond that, the peer has to wait. 0 sets no limit.
     keep_alive_interval, answer_timeout
-        Seconds of silence after which a link is pinged, and then closed.
+        The seconds of silence after which the node pings a link, and the seconds after which it then closes the link.
     max_links_per_source
-        Links from one IP address, which may be a load balancer's.
+        How many links may come from one IP address. Behind a load balancer, all links come from its address.
     give_up_after
-        Seconds for which messages wait for an unreachable peer, while the node redials it.
+        The seconds for which messages wait for an unreachable peer, while the node redials it.
     spin_us
-        Microseconds (at most 10,000; try 50) to poll for a response or the next message instead of sleeping. Lowers
-        latency, but delays the loop's other work by up to a millisecond.
+        The microseconds for which the node polls for a response or the next message instead of sleeping. The limit is
+        10,000, and 50 is a good first value. Polling lowers latency, but delays the loop's other work by up to a
+        millisecond.
     tls_certificate
-        PEM file with certificate and key for ``tls://``. None: an ephemeral self-signed one; links do not rely on it.
+        A PEM file with the certificate and key for ``tls://``. With None, the node uses an ephemeral self-signed
+        certificate. The security of a link does not rely on the certificate.
     onion_relay
-        Forward the onion packets of others.
+        Forward the onion packets of other nodes.
     shared_memory
-        A link to a loopback address uses shared memory if both nodes allow it. False makes it real TCP.
+        Let a link to a loopback address use shared memory, if both nodes allow it. With False, the link stays on TCP.
     max_bandwidth
-        Bytes a second for all that the node sends, shared evenly by the peers. None: no limit.
+        The limit in bytes a second for all that the node sends. The peers share it evenly. None sets no limit.
     shared_compression
         Compress the small messages to a peer against each other. Their lengths can then betray a secret to someone who
-        adds text of their own (CRIME): send secrets with ``compress=False``.
+        adds text of their own, as in the CRIME attack. Send secrets with ``compress=False``.
 
     Raises
     ------
@@ -210,8 +225,12 @@ class Node(_core.NodeCalls):
 
         Raises
         ------
-        OSError, ValueError, ImportError
-            An address cannot be listened on; it is bad, or of an unknown scheme; a scheme or option needs an extra.
+        OSError
+            The node cannot listen on an address.
+        ValueError
+            An address is invalid, or has an unknown scheme.
+        ImportError
+            A scheme or an option needs an extra that is not installed.
         """
         if self._has_outlived_its_loop():
             await self.stop()
@@ -389,9 +408,13 @@ class Node(_core.NodeCalls):
         Raises
         ------
         WrongPeerError
-            `peer_id` is given, and the node there has another.
-        HandshakeError, PeerConnectError, ValueError
-            What listens there is no node, or none of this mesh; nothing does; the address is bad.
+            `peer_id` is given, and the node at the address has another id.
+        HandshakeError
+            The program at the address is not a node, or the node does not belong to this network.
+        PeerConnectError
+            Nothing listens at the address.
+        ValueError
+            The address is invalid.
         """
         check_text(address=address, peer_id=peer_id or "")
         found: str = await self._running().dial(self._connector.transports.check(address.strip()), peer_id or "")
@@ -649,7 +672,7 @@ class Node(_core.NodeCalls):
         return NodeApplication(self, app, **limits)
 
     def speaks_links(self, peer_id: str) -> bool:
-        """Whether what is sent to the peer now goes over a link; else by HTTP, or the peer is unknown."""
+        """Whether messages to the peer now go over a link. It is False for an HTTP peer and for an unknown peer."""
         if self._core is None:
             return False
         return self._http.has_link(self._core, peer_id) if peer_id in self._http.peers else self._core.knows(peer_id)
@@ -657,7 +680,7 @@ class Node(_core.NodeCalls):
     # -- as v1.2's peer service, for MessageRouter
 
     async def send_message(self, target_id: str, message_type: str, payload: Any) -> bool:
-        """As `send`, but False whenever the peer does not get the message."""
+        """Send like `send`, but return False whenever the peer does not get the message."""
         self._running()
         try:
             return await self.send(target_id, message_type, payload)
@@ -696,7 +719,7 @@ class Node(_core.NodeCalls):
         self._limits.set(self._core, peer_id, rate)
 
     def bandwidth(self, peer_id: str) -> Bandwidth:
-        """Return the figures of the line to a peer. Raises UnknownPeer."""
+        """Return the measurements of the network path to a peer. Raises `UnknownPeer` if the peer is not known."""
         check_text(peer_id=peer_id)
         figures = self._core.bandwidth(peer_id) if self._core is not None else None
         if figures is None and peer_id not in self._known():
