@@ -17,46 +17,61 @@ from peercore.queue.store import QueueStore
 
 @monitored
 class PersistentOfflineQueue(QueueInspection):
-    """Messages for agents that are not there, in an SQLite file that v1.2 processes can share, or on PostgreSQL.
+    """Keeps messages for absent agents, in an SQLite file that v1.2 processes can share, or on PostgreSQL.
 
-    When `enqueue` returns, the message is on disk. Delivery is at least once; a receiver recognises a duplicate by its
-    `message_id`. May be used from several event loops and threads. Calls raise sqlite3's exceptions, as in v1.2, and
-    those of `peercore.queue.errors`.
+    When `enqueue` returns, the message is on disk. Delivery is at least once, and a receiver recognises a duplicate by
+    its ``message_id``. Several event loops and threads may use the queue. Calls raise sqlite3's exceptions, as in v1.2,
+    and the queue's exceptions in `peercore.errors`.
 
     Parameters
     ----------
     db_path
-        The file. Its folder is created at once, the file by the first call. Or a ``postgresql://`` URL, which
-        `PEERCORE_QUEUE_URL` also gives in place of the default.
+        The SQLite file, or a ``postgresql://`` URL. The file's folder is created at once, and the file by the first
+        call. The variable ``PEERCORE_QUEUE_URL`` replaces the default path with a URL.
     max_payload_bytes, max_messages, max_bytes, max_messages_per_recipient, max_bytes_per_recipient
-        Limits on pending messages; None: no limit.
+        The limits on pending messages. None sets no limit.
     on_full
-        "error" raises QueueFull, "drop_oldest" deletes the oldest message, "block" waits for room.
+        What `enqueue` does at a limit. ``"error"`` raises `QueueFull`, ``"drop_oldest"`` deletes the oldest message,
+        and ``"block"`` waits for room.
     lease_seconds
         How long the messages that `mark_peer_online` and `get_messages_for_retry` return are kept from other callers.
-    online_batch, respect_backoff
-        Max messages that `mark_peer_online` returns, and whether it leaves out those whose retry is not due.
+    online_batch
+        How many messages `mark_peer_online` returns at most.
+    respect_backoff
+        Let `mark_peer_online` leave out the messages whose retry is not due.
     retry_jitter
-        The fraction (0 to 1) by which retry delays are lengthened at random.
-    return_expired, raise_on_corrupt, keep_failed
-        Whether lists include expired messages, an unreadable row fails its list, and cleanup keeps failed messages.
-    precise_created_at, text_timestamps, compact_json
-        Store `created_at` with microseconds; return times as the stored text; store payloads without spaces.
-    journal_mode, busy_timeout
-        "delete", "wal", or None to keep the file's; and the seconds to wait for the locks of other processes.
-    read_only, strict_close
-        Create and change nothing; raise sqlite3.ProgrammingError for calls after `close`.
+        The fraction, from 0 to 1, by which retry delays are lengthened at random.
+    return_expired
+        Include expired messages in the lists that methods return.
+    raise_on_corrupt
+        Let an unreadable row fail the call that lists it.
+    keep_failed
+        Let `cleanup_expired` keep failed messages.
+    precise_created_at
+        Store ``created_at`` with microseconds.
+    text_timestamps
+        Return times as the text that is stored.
+    compact_json
+        Store payloads without spaces.
+    journal_mode
+        SQLite's journal mode, ``"delete"`` or ``"wal"``. None keeps the file's mode.
+    busy_timeout
+        The seconds to wait for the locks of other processes.
+    read_only
+        Create nothing and change nothing.
+    strict_close
+        Raise ``sqlite3.ProgrammingError`` for calls after `close`.
     clock
-        Returns epoch seconds.
+        A function that returns the seconds since the epoch.
     compat
-        "v1.2" selects v1.2's behaviour for all of these.
+        ``"v1.2"`` selects v1.2's behaviour for all of these options.
 
     Raises
     ------
     TypeError, ValueError
-        For an option of the wrong type or out of range, or a URL of another scheme.
+        An option has the wrong type or is out of range, or the URL has another scheme.
     ModuleNotFoundError
-        For a URL, without the extra `postgres`.
+        `db_path` is a URL, and the extra ``postgres`` is not installed.
     """
 
     def __init__(self, db_path: str = DEFAULT_PATH, **options: Any) -> None:

@@ -98,9 +98,10 @@ class EndpointRateLimiter:
         return self._endpoint_configs.get(path, self.default_config)
 
     async def check(self, client_id: str, path: str) -> tuple[bool, dict[str, Any]]:
-        """Check one request of a client for a path: (allowed, info) as TokenBucketRateLimiter.check_rate_limit.
+        """Check one request of a client for a path. Return ``(allowed, info)``, as the inner limiter does.
 
-        The key is "<client_id>:<path>", the configuration that of the path; a template that matches takes its place.
+        The bucket's key is ``<client_id>:<path>``, and the path's limit applies. If the path matches a template of
+        `set_limit`, the template takes the place of the path.
         """
         if self._has_templates and path not in self._endpoint_configs:
             path = matching_template(self._endpoint_configs, str(path)) or path

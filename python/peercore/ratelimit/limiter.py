@@ -41,47 +41,51 @@ _SWEEP_SLICE = 4096
 
 @monitored
 class TokenBucketRateLimiter(_core.RateLimiter):
-    """Token buckets by key. Thread-safe; needs no running event loop; works without `start()`.
+    """Limits requests with one token bucket for each key.
 
-    Any hashable object is a key; in a shared store, any whose `repr` tells its value.
+    The limiter is thread-safe, needs no running event loop, and works without `start`. Any hashable object can be a
+    key. In a shared store, a key's `repr` must show its value.
 
     Parameters
     ----------
     default_config
-        For keys without a configuration of their own; if falsy, `RateLimitConfig()`.
+        The limits for keys that have no configuration of their own. The default is ``RateLimitConfig()``.
     cleanup_interval
-        Seconds between cleanups while started. A full bucket that has been idle for twice as long is dropped.
+        The seconds between cleanups while the limiter is started. A cleanup drops each full bucket that has been idle
+        for twice as long.
     max_buckets
-        None: no limit. Beyond it full buckets are evicted first, then the least recently used.
+        How many buckets the limiter keeps. Beyond that it evicts full buckets first, and then the least recently used.
+        None sets no limit.
     clock
-        Returns seconds; replaces the system clocks, but not that of a Redis server.
+        A function that returns seconds. It replaces the system clocks, but not the clock of a Redis server.
     integer_retry_after
-        Report `retry_after` as v1.2 did: a whole number that is up to one second too long.
+        Report ``retry_after`` as v1.2 did, as a whole number that is up to one second too long.
     enforce_window
-        Also deny more than `requests_per_minute` requests in one window.
+        Also deny more than ``requests_per_minute`` requests in one window.
     max_waiters
-        Maximum number of callers waiting in `acquire`.
+        How many callers may wait in `acquire`.
     compat
-        "v1.2" selects v1.2's behaviour for all of these options.
+        ``"v1.2"`` selects v1.2's behaviour for all of these options.
     store
-        Where the buckets are: "shm://NAME" for the processes of one host, a Redis URL for many hosts,
-        "memory://" for this process. None: what the variable PEERCORE_LIMITER_STORE says, or else this process.
+        Where the buckets are kept: ``"memory://"`` for this process, ``"shm://NAME"`` for the processes of one host, or
+        a Redis URL for many hosts. The default is the variable ``PEERCORE_LIMITER_STORE``, or else this process.
     name
-        Limiters of one name in one store share their buckets. None: it follows from the class, `default_config` and
-        the order of creation among equal limiters.
+        Limiters with the same name and store share their buckets. The default name is derived from the class, from
+        `default_config`, and from the order in which equal limiters were created.
     on_store_error
-        What decides while Redis is away: "local" (this process's own buckets), "allow" or "deny".
+        What the limiter does while Redis is unreachable. ``"local"`` uses this process's own buckets, ``"allow"``
+        allows every request, and ``"deny"`` denies every request.
     store_timeout
-        Seconds that Redis may stay silent before it counts as away.
+        The seconds for which Redis may stay silent before it counts as unreachable.
 
     Raises
     ------
     TypeError, ValueError
-        For an argument of the wrong type or out of range.
+        An argument has the wrong type, or is out of range.
     OSError
-        If the file of an shm:// store cannot be opened.
+        The file of an ``shm://`` store cannot be opened.
     ModuleNotFoundError
-        For a Redis store without redis-py.
+        The store is Redis, and redis-py is not installed.
     """
 
     __slots__ = (

@@ -46,46 +46,56 @@ def _seed() -> int:
 
 @monitored
 class DistributedRegistry(_core.DistributedRegistry):
-    """The cluster's agents as this node knows them, kept equal to what the others know by gossip.
+    """This node's copy of the cluster's list of agents. Gossip keeps it equal to the copies of the other nodes.
 
-    Queries come from indexes. Entries that it returns are the stored ones: assigning to them changes the registry.
-    Received entries are checked first. Rejected ones are counted by reason in `get_stats()["rejected"]` and raise
-    nothing. Each call is atomic under the GIL. Any event loop may be used, or none.
+    The entries that queries return are the stored objects, so assigning to them changes the registry. The registry
+    checks each entry that it receives. A rejected entry raises nothing, and is counted by reason in
+    ``get_stats()["rejected"]``. Each call is atomic under the GIL. The registry works with any event loop, or with
+    none.
 
     Parameters
     ----------
     node_id, local_registry, gossip_interval, cleanup_interval, anti_entropy_interval, tombstone_ttl
-        As in v1.2; times in seconds.
+        These have the same meaning as in v1.2. Times are in seconds.
     max_gossip_peers
-        Nodes that a round goes to; 0: all.
+        To how many nodes each round of gossip goes. 0 means all nodes.
     merge_policy
-        "join", or "v1.2" for its order-dependent rule.
+        ``"join"``, or ``"v1.2"`` for v1.2's rule, whose result depends on the order in which entries arrive.
     restart_safe
-        Continue this node's stamps from what other nodes remember of it.
-    emit_public_key, extended_digest
-        Send public keys and v2 signatures; find differences by sketches with peers that know them.
+        After a restart, continue this node's stamps from what other nodes remember of it.
+    emit_public_key
+        Send public keys and v2 signatures with the entries.
+    extended_digest
+        Find differences by sketches, with the peers that support them.
     digest_target
-        "peer", or "self" to address digests to this node, as v1.2 does.
-    keep_own_expired, show_tombstones
-        As in v1.2: cleanup keeps this node's expired entries; queries return tombstones.
-    copy_on_read, reject_naive
-        Queries return copies; times without an offset are rejected instead of read as UTC.
+        ``"peer"``, or ``"self"`` to address digests to this node, as v1.2 does.
+    keep_own_expired
+        Let cleanup keep this node's expired entries, as v1.2 does.
+    show_tombstones
+        Let queries return tombstones, as v1.2 does.
+    copy_on_read
+        Let queries return copies of the entries.
+    reject_naive
+        Reject times without a UTC offset, instead of reading them as UTC.
     max_clock_drift
-        Seconds that a stamp or heartbeat may be ahead of this node's clock; None: no limit.
+        The seconds by which a stamp or heartbeat may be ahead of this node's clock. None sets no limit.
     max_entries, max_bytes, max_message_entries
-        Limits on what other nodes can make it store.
-    validator, require_signatures
-        Checks signatures. Unsigned entries are then rejected, unless `require_signatures` is False.
+        The limits on what other nodes can make this registry store.
+    validator
+        The object that checks the signatures of entries.
+    require_signatures
+        With a validator, unsigned entries are rejected unless this is False.
     identity
-        Signs what this node registers, changes and removes, in the validator's scheme.
+        The key that signs what this node registers, changes and removes, in the validator's scheme.
     bootstrap
-        Node ids or `BootstrapPeer` objects that are known from the start.
+        The node ids or `BootstrapPeer` objects that are known from the start.
     transport
-        A `peercore.Node` that carries the gossip; `node_id` is its peer id.
+        A `peercore.Node` that carries the gossip. `node_id` must be its peer id.
     clock
-        Returns epoch seconds. `is_alive` and `is_expired` of an entry use the system clock.
+        A function that returns the seconds since the epoch. An entry's ``is_alive`` and ``is_expired`` still use the
+        system clock.
     compat
-        "v1.2" selects v1.2's behaviour for the options that are left at None.
+        ``"v1.2"`` selects v1.2's behaviour for the options that are left at None.
     """
 
     def __init__(

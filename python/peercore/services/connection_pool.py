@@ -1,4 +1,4 @@
-"""v1.2's `services.connection_pool`, native.
+"""v1.2's `services.connection_pool`: pools of HTTP and WebSocket connections to peers, with circuit breakers.
 
 Importing it needs neither aiohttp nor FastAPI, configures no logging, opens no socket and starts no thread.
 """

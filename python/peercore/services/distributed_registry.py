@@ -1,4 +1,4 @@
-"""v1.2's `services.distributed_registry`, native.
+"""v1.2's `services.distributed_registry`: a registry of agents that several nodes share by gossip.
 
 Importing it configures no logging, opens no file and starts no thread.
 """

@@ -1,4 +1,4 @@
-"""v1.2's `services.entry_validator`, native package's version.
+"""v1.2's `services.entry_validator`: signs registry entries, and checks their signatures.
 
 Importing it configures no logging, opens no file and starts no thread.
 """

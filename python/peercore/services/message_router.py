@@ -1,4 +1,4 @@
-"""v1.2's `services.message_router`, native.
+"""v1.2's `services.message_router`: routes messages to one peer, to all peers, or by capability.
 
 Importing it configures no logging, opens no file and starts no thread; the peer service and the registry are looked for
 when they are needed.

@@ -1,4 +1,4 @@
-"""v1.2's `services.multi_hop_router`, native.
+"""v1.2's `services.multi_hop_router`: forwards messages over several nodes to their destination.
 
 Importing it configures no logging, opens no file and starts no thread.
 """

@@ -1,4 +1,4 @@
-"""v1.2's `services.persistent_offline_queue`, on the native engine.
+"""v1.2's `services.persistent_offline_queue`: keeps messages on disk until they are delivered.
 
 Importing it configures no logging, opens no file and starts no thread.
 """

@@ -1,4 +1,4 @@
-"""v1.2's `services.rate_limiter`, native.
+"""v1.2's `services.rate_limiter`: token buckets, with decorators and ASGI middleware.
 
 Importing it needs neither FastAPI nor Starlette and configures no logging. `check_rate_limit`, the FastAPI dependency,
 is made on first use, because its signature holds a `Depends` object.

@@ -1,4 +1,4 @@
-"""v1.2's `services.registry`, native package's version.
+"""v1.2's `services.registry`: a registry of the agents on one host, kept in a file.
 
 Importing it configures no logging, opens no file and starts no thread.
 """
