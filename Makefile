@@ -117,7 +117,7 @@ endef
 
 .PHONY: help demo test test-cpp test-python test-slow test-all released soak bench sanitize sanitize-address \
         sanitize-thread sanitize-python coverage fuzz lint format deps-build deps deps-bench deps-check package \
-        cpp-tests test-outside bench-guard dist clean FORCE
+        cpp-tests test-outside bench-guard docs dist clean FORCE
 
 help:  ## this list
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## */\1\t/' | expand -t 14
@@ -245,6 +245,10 @@ cpp-tests: | deps-build
 	$(call step,Building the C++ tests)
 	@$(call cmake_configure,build/unit,-DPEERCORE_PYTHON=OFF)
 	@cmake --build build/unit
+
+docs: $(STAMPS)/package $(STAMPS)/extra-docs  ## the manual as a site in build/docs/; checks links and docstrings
+	$(call step,Manual)
+	$(KEPT_BYTECODE) $(VENV_PYTHON) docs/site/build.py build/docs
 
 # --- measuring --------------------------------------------------------------------------------------------------------
 

@@ -39,7 +39,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        what: [lint, test-slow, demo DEMO_ACTS=, fuzz, sanitize-address, sanitize-thread, sanitize-python]
+        what: [lint, docs, test-slow, demo DEMO_ACTS=, fuzz, sanitize-address, sanitize-thread, sanitize-python]
     steps:
       - uses: actions/checkout@v4
         with:

@@ -113,7 +113,7 @@ def doctor(
         raise typer.Exit(0 if report["ok"] else 1)
 
 
-_PARTS = {
+PARTS = {
     "mesh": "Found or join a mesh, manage its members, and call their agents.",
     "bench": "Measure native services beside plain Python ones.",
     "demo": "Show the services at work, abuse and kill -9 included.",
@@ -129,22 +129,26 @@ _PARTS = {
 }
 
 
+def load_part(name: str) -> Any:
+    """Import ``peercore.cli.<name>`` and return the command of its ``app``, or else of its function of that name."""
+    module = importlib.import_module(f"peercore.cli.{name}")
+    part = getattr(module, "app", None)
+    if part is None:
+        part = new_app()
+        part.command(name)(getattr(module, name))
+    return command_of(part)
+
+
 def _run_part(context: typer.Context) -> None:
-    """Import ``peercore.cli.<command>`` and run its ``app``, or else its function of that name."""
     name = str(context.info_name)
     with reported(name, ImportError):
-        module = importlib.import_module(f"peercore.cli.{name}")
-        part = getattr(module, "app", None)
-        if part is None:
-            part = new_app()
-            part.command(name)(getattr(module, name))
         # Not by calling it: typer would end the program when stdout breaks, and with the code of a failed check.
-        command = command_of(part)
+        command = load_part(name)
         with command.make_context(f"{PROGRAM} {name}", context.args) as inner:
             command.invoke(inner)
 
 
-for _name, _summary in _PARTS.items():
+for _name, _summary in PARTS.items():
     app.command(_name, help=_summary, context_settings=_PASS_ON, add_help_option=False)(_run_part)
 
 

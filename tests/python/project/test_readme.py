@@ -173,6 +173,7 @@ def heading_anchors(page: Path) -> set[str]:
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
 def test_links_lead_somewhere(page: Path) -> None:
+    """In the repository. `make docs` checks the site, where some links lead to generated pages instead."""
     for link, anchor in re.findall(r"\]\(([^)#:]+)(?:#([^)]*))?\)", page.read_text()):
         assert (page.parent / link).exists(), link
         assert not anchor or anchor in heading_anchors(page.parent / link), f"{link}#{anchor}"
