@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import threading
 import weakref
 from collections.abc import AsyncIterator, Coroutine, Iterator, Mapping
 from contextlib import asynccontextmanager
@@ -11,6 +12,7 @@ from typing import Any
 
 from peercore import _core
 from peercore.base import life_cycle, loop_io
+from peercore.base.fork import reset_after_fork
 from peercore.base.monitored import monitored
 from peercore.base.native import native
 from peercore.base.task_group import TaskGroup
@@ -43,10 +45,10 @@ class SessionsView(Mapping[str, Peer]):
         return peer
 
     def __iter__(self) -> Iterator[str]:
-        return iter([peer_id for peer_id, peer in self._peers.items() if peer.connections])
+        return iter([peer_id for peer_id, peer in dict(self._peers).items() if peer.connections])
 
     def __len__(self) -> int:
-        return sum(1 for peer in self._peers.values() if peer.connections)
+        return sum(1 for peer in list(self._peers.values()) if peer.connections)
 
     def __repr__(self) -> str:
         return f"SessionsView({list(self)!r})"
@@ -124,6 +126,8 @@ class PooledConnectionManager(_core.HttpPool):
         self._cleanup_task: asyncio.Task[None] | None = None
         self._finishing = TaskGroup()
         self._loop_lock: asyncio.Lock | None = None
+        self._peers_lock = threading.RLock()  # any thread may be the first to use a peer, a monitor's too
+        reset_after_fork(self, _renew_lock)
         weakref.finalize(self, _close_all, self._peers).atexit = False
 
     @property
@@ -144,13 +148,14 @@ class PooledConnectionManager(_core.HttpPool):
 
         `compat="v1.2"` keeps the statistics. The manager can be used again afterwards.
         """
-        self._pools.clear()
-        self._circuit_breakers.clear()
-        if not self._options.v1_2:
-            self._metrics.clear()
-        sessions = [each for peer in self._peers.values() for each in peer.sessions.take_own()]
-        for peer_id in list(self._peers):
-            self._close_peer(peer_id)
+        with self._peers_lock:
+            self._pools.clear()
+            self._circuit_breakers.clear()
+            if not self._options.v1_2:
+                self._metrics.clear()
+            sessions = [each for peer in self._peers.values() for each in peer.sessions.take_own()]
+            for peer_id in list(self._peers):
+                self._close_peer(peer_id)
         for session in sessions:
             await session.aclose()
         loop_io.sweep()
@@ -194,37 +199,39 @@ class PooledConnectionManager(_core.HttpPool):
             if unknown and not self._options.ignore_unknown_options:
                 raise TypeError(f"register_peer() got an unexpected keyword argument {unknown[0]!r}")
             vars(config).update((name, value) for name, value in kwargs.items() if name in self._config_fields)
-        known = self._find_peer(peer_id) if peer_id in self._pools else None
-        if known is not None and not self._options.v1_2:
-            known.reconfigure(config, tls)
-            self._pools[peer_id] = config
-            self._publish(known)
-            return config
-        breaker = CircuitBreaker(
-            config.failure_threshold, config.recovery_timeout, config.half_open_max_calls, compat=self._options.compat
-        )
-        metrics = ConnectionMetrics()
-        if tls or known is not None:  # the files of `tls` may be gone by the first request
-            self._peers[peer_id] = peer = Peer(config, breaker, metrics, self._options, tls)
-            self._publish(peer)
-        self._circuit_breakers[peer_id], self._metrics[peer_id], self._pools[peer_id] = breaker, metrics, config
+        with self._peers_lock:
+            known = self._find_peer(peer_id) if peer_id in self._pools else None
+            if known is not None and not self._options.v1_2:
+                known.reconfigure(config, tls)
+                self._pools[peer_id] = config
+                self._publish(known)
+                return config
+            breaker, metrics = self._new_breaker(config), ConnectionMetrics()
+            if tls or known is not None:  # the files of `tls` may be gone by the first request
+                self._peers[peer_id] = peer = Peer(peer_id, config, breaker, metrics, self._options, tls)
+                self._publish(peer)
+            self._circuit_breakers[peer_id], self._metrics[peer_id], self._pools[peer_id] = breaker, metrics, config
         if known is not None:
             known.close()
         return config
 
+    def _new_breaker(self, config: PeerConnectionPool) -> CircuitBreaker:
+        return CircuitBreaker(
+            config.failure_threshold, config.recovery_timeout, config.half_open_max_calls, compat=self._options.compat
+        )
+
     def _find_peer(self, peer_id: str) -> Peer | None:
         """Return a registered peer. It is made at its first use: that takes five times as long as registering."""
-        while (peer := self._peers.get(peer_id)) is None:
-            try:
-                config, breaker, metrics = self._pools[peer_id], self._circuit_breakers[peer_id], self._metrics[peer_id]
-            except KeyError:
-                return None
-            made = Peer(config, breaker, metrics, self._options, {})
-            if self._peers.setdefault(peer_id, made) is made:
-                self._publish(made)
-                if self._pools.get(peer_id) is not made.config:  # another thread has unregistered it meanwhile
-                    self._close_peer(peer_id)
-        return peer
+        if (peer := self._peers.get(peer_id)) is not None:
+            return peer
+        with self._peers_lock:
+            if (peer := self._peers.get(peer_id)) is None and (config := self._pools.get(peer_id)) is not None:
+                # Callers may have emptied v1.2's two tables, which does not unregister a peer.
+                breaker = self._circuit_breakers.get(peer_id) or self._new_breaker(config)
+                metrics = self._metrics.get(peer_id) or ConnectionMetrics()
+                peer = self._peers[peer_id] = Peer(peer_id, config, breaker, metrics, self._options, {})
+                self._publish(peer)
+            return peer
 
     def _find_native(self, peer_id: str) -> tuple[Any, ...] | None:
         """For the native methods, when `_natives` lacks a peer."""
@@ -248,11 +255,12 @@ class PooledConnectionManager(_core.HttpPool):
 
         Needs no running loop. An unknown id is ignored.
         """
-        self._pools.pop(peer_id, None)
-        self._circuit_breakers.pop(peer_id, None)
-        self._metrics.pop(peer_id, None)
-        if peer_id in self._peers:
-            self._close_peer(peer_id)
+        with self._peers_lock:
+            self._pools.pop(peer_id, None)
+            self._circuit_breakers.pop(peer_id, None)
+            self._metrics.pop(peer_id, None)
+            if peer_id in self._peers:
+                self._close_peer(peer_id)
 
     def _close_peer(self, peer_id: str) -> None:
         self._natives.pop(peer_id, None)
@@ -418,6 +426,10 @@ class PooledConnectionManager(_core.HttpPool):
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} peers={len(self._pools)} with_connections={len(self._sessions)}>"
+
+
+def _renew_lock(manager: PooledConnectionManager) -> None:
+    manager._peers_lock = threading.RLock()
 
 
 def _close_all(peers: Mapping[str, Peer]) -> None:

@@ -46,13 +46,14 @@ class Peer:
 
     def __init__(
         self,
+        peer_id: str,
         config: PeerConnectionPool,
         breaker: CircuitBreaker,
         metrics: ConnectionMetrics,
         options: HttpPoolOptions,
         tls: dict[str, Any],
     ) -> None:
-        self.peer_id = config.peer_id
+        self.peer_id = peer_id
         self.config = config
         self.breaker = breaker
         self.metrics = metrics

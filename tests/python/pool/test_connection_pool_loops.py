@@ -62,6 +62,44 @@ async def some(pool: PooledConnectionManager, count: int = 20) -> None:
     assert await asyncio.gather(*(pool.get(PEER, "/") for _ in range(count))) == [OK] * count
 
 
+# -- a peer's first use
+
+
+async def test_a_scrape_in_a_thread_leaves_a_peer_alone_that_is_registered_again() -> None:
+    with ScriptedServer(FLAWLESS) as server:
+        async with PooledConnectionManager() as pool:
+            pool.register_peer(PEER, "http://127.0.0.1:1")
+            publish, paused, resumed = pool._publish, threading.Event(), threading.Event()
+
+            def pause_once(peer: Peer) -> None:
+                if not paused.is_set():
+                    paused.set()
+                    resumed.wait(0.2)  # runs out if the pool makes the other thread wait
+                publish(peer)
+
+            pool._publish = pause_once
+            scraping = asyncio.get_running_loop().run_in_executor(None, pool.snapshot)
+            assert paused.wait(CHILD_S)
+            pool.unregister_peer(PEER)
+            pool.register_peer(PEER, server.url)
+            assert await pool.get(PEER, "/") == OK
+            resumed.set()
+            await scraping
+            assert await pool.get(PEER, "/") == OK
+            assert len(server.connections) == 1
+
+
+async def test_changes_before_the_first_use_neither_unregister_a_peer_nor_take_another_ones_id() -> None:
+    with ScriptedServer(FLAWLESS) as first, ScriptedServer(FLAWLESS) as second:
+        async with PooledConnectionManager() as pool:
+            pool.register_peer("first", first.url)
+            pool.register_peer("second", second.url).peer_id = "first"
+            pool._metrics.clear()
+            pool._circuit_breakers.clear()
+            assert [await pool.get(peer, "/") for peer in ("first", "second", "first")] == [OK] * 3
+            assert (len(first.requests), len(second.requests)) == (2, 1)
+
+
 # -- loops
 
 
