@@ -113,11 +113,11 @@ class Link:
             return False
         return True
 
-    async def close(self, timeout: float) -> None:
+    async def close(self, timeout: float | None) -> None:
         """Close the socket, and only log errors. It needs a task of its own, which ends after `timeout` seconds."""
         task = asyncio.current_task()
         assert task is not None
-        timer = task.get_loop().call_later(timeout, task.cancel)
+        timer = None if timeout is None else task.get_loop().call_later(timeout, task.cancel)
         # A peer's one reader must not wait on this connection while the next one has messages.
         options = {} if self.reopen is None else {"receive_on": False}
         try:
@@ -125,7 +125,8 @@ class Link:
         except Exception as error:
             logger.debug("Closing a websocket: %s: %s", type(error).__name__, error)
         finally:
-            timer.cancel()
+            if timer is not None:
+                timer.cancel()
 
 
 def is_running(task: asyncio.Task[None] | None) -> bool:

@@ -224,7 +224,6 @@ class WebSocketConnectionPool:
         )
         if kwargs:
             apply_options(config, kwargs, self._options.ignore_unknown_options)
-        self._configs[peer_id] = config
         self._circuit_breakers[peer_id] = CircuitBreaker(
             config.failure_threshold,
             config.recovery_timeout,
@@ -232,7 +231,7 @@ class WebSocketConnectionPool:
             clock=None if self._options.clock is time.monotonic else self._options.clock,
             compat=self._options.compat,
         )
-        self._metrics[peer_id] = WebSocketMetrics()
+        self._configs[peer_id], self._metrics[peer_id] = config, WebSocketMetrics()  # the breaker may refuse a setting
         self._unregistered_ids.pop(peer_id, None)
         if message_handler is not None:
             self._message_handlers[peer_id] = message_handler

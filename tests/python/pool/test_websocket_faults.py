@@ -34,6 +34,23 @@ def in_virtual_time(**options):
     return decorate
 
 
+@in_virtual_time(peer={"connection_timeout": None})
+async def test_a_socket_without_a_timeout_is_closed(pool):
+    replaced, websocket = await connected(pool), await connected(pool)
+    await pool.disconnect("p")
+    await until(lambda: replaced.closed)
+    assert websocket.closed == 1
+
+
+@in_virtual_time()
+async def test_a_refused_registration_changes_nothing(pool):
+    before = dict(pool._configs)
+    for peer_id in ("p", "new"):
+        with pytest.raises(TypeError):
+            pool.register_peer(peer_id, "ws://127.0.0.1:2/ws", failure_threshold="5")
+    assert pool._configs == before
+
+
 @in_virtual_time(peer={"heartbeat_interval": 30.0})
 async def test_pings_flow(pool):
     websocket = await connected(pool)
