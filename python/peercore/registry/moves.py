@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import weakref
 from collections.abc import Awaitable, Callable, Mapping, MutableMapping
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeGuard
 
 from peercore.base.url import without_credentials
 
@@ -62,29 +62,40 @@ def probe(node: Node, peer_id: str, address: str) -> None:
 
 
 async def resend(
-    service: Any, listed: Mapping[str, Any], send: Callable[[list[str]], Awaitable[list[bool]]]
+    service: Any,
+    listed: Mapping[str, Any],
+    send: Callable[[list[str]], Awaitable[list[bool]]],
+    tried: Mapping[str, Any] | None = None,
 ) -> set[str]:
     """After failed sends, try the peers for which a registry lists another address; return those that were reached.
 
     These keep the new address, the others get theirs back. `send` says for each peer whether the message arrived.
+    `tried` has the peers' addresses from before the failed sends. Another failed send may have replaced them since.
     """
-    previous = {}
+    previous, moved = {}, []
     for peer_id, address in listed.items():
         known = service.peers.get(peer_id) if _can_set_addresses(service) else None
-        if isinstance(known, str) and isinstance(address, str) and "" != known.rstrip("/") != address.rstrip("/"):
+        if _differs(known, address):
             with contextlib.suppress(ValueError):
                 _set_address(service, peer_id, address)
                 previous[peer_id] = known
+                moved.append(peer_id)
+        elif known and tried and _differs(tried.get(peer_id), address):
+            moved.append(peer_id)
     reached: set[str] = set()
     try:
-        if previous:
-            arrived = await send(list(previous))
-            reached = {peer_id for peer_id, ok in zip(previous, arrived, strict=True) if ok}
+        if moved:
+            arrived = await send(moved)
+            reached = {peer_id for peer_id, ok in zip(moved, arrived, strict=True) if ok}
     finally:
         for peer_id in previous.keys() - reached:
             if service.peers.get(peer_id) == listed[peer_id]:
                 _set_address(service, peer_id, previous[peer_id])
     return reached
+
+
+def _differs(known: Any, listed: Any) -> TypeGuard[str]:
+    return isinstance(known, str) and isinstance(listed, str) and "" != known.rstrip("/") != listed.rstrip("/")
 
 
 def _can_set_addresses(service: Any) -> bool:

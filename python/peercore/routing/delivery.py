@@ -151,16 +151,22 @@ async def _send_to_each(router: MessageRouter, message: Message, endpoints: Mapp
     """Send to each peer of `endpoints` (peer -> its address in the registry, or None), following those that moved."""
     service = router._peer_service
     unsettled = {} if router._options.v1_2 else addresses.sync(service, endpoints, router._agents)
+    known = addresses.known_to(service) if unsettled else {}
+    tried = {peer: known.get(peer) for peer in unsettled}
     outcomes = await _fan_out(router, message, list(endpoints), unsettled)
     if unsettled:
         if outcomes.count(True) < len(outcomes):
-            outcomes = await _resend(router, message, dict(zip(endpoints, outcomes, strict=True)), unsettled)
+            outcomes = await _resend(router, message, dict(zip(endpoints, outcomes, strict=True)), unsettled, tried)
         addresses.remember(service, unsettled, router._registry_peers)
     return outcomes
 
 
 async def _resend(
-    router: MessageRouter, message: Message, outcomes: dict[str, Outcome], unsettled: Mapping[str, str]
+    router: MessageRouter,
+    message: Message,
+    outcomes: dict[str, Outcome],
+    unsettled: Mapping[str, str],
+    tried: Mapping[str, Any],
 ) -> list[Outcome]:
     """Try the registry's address of the peers that were not reached, and return all outcomes."""
 
@@ -168,7 +174,7 @@ async def _resend(
         return [outcome is True for outcome in await _fan_out(router, message, peers, unsettled)]
 
     failed = {peer: address for peer, address in unsettled.items() if outcomes[peer] is not True}
-    outcomes |= dict.fromkeys(await moves.resend(router._peer_service, failed, send), True)
+    outcomes |= dict.fromkeys(await moves.resend(router._peer_service, failed, send, tried), True)
     return list(outcomes.values())
 
 

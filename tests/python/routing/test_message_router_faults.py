@@ -177,6 +177,26 @@ async def test_a_node_follows_an_agent_that_has_moved(tmp_path: Any, distributed
         assert got == [{"n": 0}, {"n": 1}, {"n": 2}]
 
 
+@pytest.mark.parametrize("strategy", [MULTICAST, ANYCAST])
+async def test_all_concurrent_messages_follow_an_agent_that_has_moved(strategy: RoutingStrategy) -> None:
+    class Service:
+        def __init__(self) -> None:
+            self.peers = {"b": "http://old"}
+
+        async def send_message(self, peer: str, message_type: str, payload: Any) -> bool:
+            address = self.peers[peer]
+            await asyncio.sleep(0)
+            return address == "http://new"
+
+    service = Service()
+    router = MessageRouter(service)
+    router.registry = DistributedRegistry("here")
+    await router.registry.register_local("b", "Agent", "http://new", ["cap"])
+    results = await asyncio.gather(*(router.route_message({"n": n}, strategy, capability="cap") for n in range(3)))
+    assert [result.recipients for result in results] == [["b"]] * 3
+    assert service.peers == {"b": "http://new"}
+
+
 async def test_a_slow_peer_of_a_multicast_delays_nobody() -> None:
     at_once = [f"p{number}" for number in range(20)]
     gate = asyncio.Event()
