@@ -8,6 +8,7 @@ import logging
 import pkgutil
 import re
 from collections.abc import Iterator
+from functools import cache
 from typing import Any
 
 from docutils import nodes
@@ -21,6 +22,8 @@ from peercore import Mesh
 from peercore.node import Protocol
 
 ENTRY = DOCS / "reference/api.md"
+# Users get these from a method and never construct them, so the reference leaves out their constructors.
+_HANDED_OUT = re.compile(r"\.(spaces\.\w+|Circuit|Gateway|groups\.Group|Job|Member|Receipt|Subscription|Tasks|Timer)$")
 
 
 def write_api(sources: Sources) -> None:
@@ -118,6 +121,8 @@ def _lacks_docstring(value: Any) -> bool:
 
 def _class(name: str, cls: type, members: dict[str, Any], homes: dict[Any, str]) -> str:
     lines = [f".. auto{'exception' if issubclass(cls, BaseException) else 'class'}:: {name}"]
+    if _HANDED_OUT.search(name):
+        lines[0] += "()"
     if members:
         lines += [f":members: {', '.join(members)}", ":undoc-members:"]
     if issubclass(cls, BaseException) or any(base in homes for base in cls.__bases__):
@@ -137,19 +142,23 @@ def _tidy(app: Sphinx, doctree: nodes.document) -> None:
             node.replace_self(nodes.inline("", node["reftarget"]))
         node.attributes.pop("refspecific", None)
     for text in list(doctree.findall(nodes.Text)):
-        if text == " -- ":  # between a parameter and its description
-            text.parent.replace(text, nodes.Text(" – "))
+        if text.startswith((" -- ", ") -- ")):  # between a parameter and its description
+            text.parent.replace(text, nodes.Text(text.replace("--", "–", 1)))
 
 
 def _link_class(app: Sphinx, env: BuildEnvironment, node: pending_xref, text: nodes.TextElement) -> nodes.Node | None:
     """Link a short name, such as `Node` or `Mesh.send`, to the only public object that it can mean."""
     if node.get("refdomain") != "py" or not re.match(r"[A-Z]", target := node["reftarget"]):
         return None
-    objects = env.domains.python_domain.objects
-    found = [each for name, each in objects.items() if name.endswith(f".{target}") and not each.aliased]
-    if len(found) != 1:
+    if len(found := _objects_named(env, target)) != 1:
         return None
     return make_refnode(app.builder, node["refdoc"], found[0].docname, found[0].node_id, text)
+
+
+@cache
+def _objects_named(env: BuildEnvironment, short_name: str) -> list[Any]:
+    objects = env.domains.python_domain.objects
+    return [each for name, each in objects.items() if name.endswith(f".{short_name}") and not each.aliased]
 
 
 def setup(app: Sphinx) -> dict[str, bool]:

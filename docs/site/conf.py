@@ -19,6 +19,7 @@ suppress_warnings = ["misc.highlighting_failure"]  # an excerpt with "…" is no
 
 default_role = "py:obj"
 add_module_names = False
+autodoc_use_type_comments = False
 python_maximum_signature_line_length = 110
 python_use_unqualified_type_names = True
 toc_object_entries_show_parents = "hide"
