@@ -74,7 +74,7 @@ class WebSocketConnectionPool:
     default_reconnect_interval, default_max_reconnect_attempts
         Seconds before the first attempt to reconnect, doubled after each failure; and the number of attempts.
     default_heartbeat_interval
-        Seconds between pings; 0 or less sends none.
+        Seconds between pings; None, 0 or less sends none.
     max_messages_per_minute
         Live messages to one peer in any 60 s, unless `register_peer` sets it. None is no limit.
     flush_on_accept
@@ -430,7 +430,7 @@ class WebSocketConnectionPool:
             metrics.record_connection(True)
         if (config := self._configs.get(peer_id)) is None:
             self._bound_unregistered(peer_id)
-        elif config.heartbeat_interval > 0:
+        elif _has_heartbeat(config):
             self._heartbeat_tasks[peer_id] = asyncio.create_task(self._heartbeat_loop(peer_id))
         if peer_id in self._message_handlers:
             self._start_reader(peer_id)
@@ -838,7 +838,7 @@ class WebSocketConnectionPool:
     async def _heartbeat_loop(self, peer_id: str) -> None:
         """Ping a peer every `heartbeat_interval` seconds for as long as its present connection lasts."""
         link = self._link(peer_id)
-        while link is not None and (config := self._configs.get(peer_id)) is not None and config.heartbeat_interval > 0:
+        while link is not None and (config := self._configs.get(peer_id)) is not None and _has_heartbeat(config):
             await asyncio.sleep(config.heartbeat_interval)
             if self._link(peer_id) is not link:
                 return
@@ -882,6 +882,10 @@ class WebSocketConnectionPool:
         metrics = self._metrics.get(peer_id)
         if metrics is not None:
             metrics.record_heartbeat(seconds * 1000.0)
+
+
+def _has_heartbeat(config: WebSocketConnectionConfig) -> bool:
+    return (config.heartbeat_interval or 0) > 0
 
 
 def _mark_stable(link: Link, reopen: Reopen, breaker: CircuitBreaker) -> None:

@@ -89,6 +89,15 @@ async def test_a_scrape_in_a_thread_leaves_a_peer_alone_that_is_registered_again
             assert len(server.connections) == 1
 
 
+@pytest.mark.parametrize("name", ["max_connections", "max_keepalive", "keepalive_timeout"])
+async def test_the_first_request_names_a_setting_that_was_given_as_text(name: str) -> None:
+    with ScriptedServer(FLAWLESS) as server:
+        async with PooledConnectionManager() as pool:
+            pool.register_peer(PEER, server.url, **{name: "3"})
+            with pytest.raises(TypeError, match=f"{name} must be a number, not '3'"):
+                await pool.get(PEER, "/")
+
+
 async def test_changes_before_the_first_use_neither_unregister_a_peer_nor_take_another_ones_id() -> None:
     with ScriptedServer(FLAWLESS) as first, ScriptedServer(FLAWLESS) as second:
         async with PooledConnectionManager() as pool:

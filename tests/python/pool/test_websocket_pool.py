@@ -92,6 +92,14 @@ async def test_any_object_with_the_four_methods_is_a_websocket():
     websocket.close.assert_awaited_once_with()
 
 
+async def test_a_heartbeat_interval_of_none_sends_no_pings():
+    async with WebSocketConnectionPool() as pool:
+        pool.register_peer("p", "ws://there", heartbeat_interval=None)
+        await connected(pool, "p")
+        assert pool.is_connected("p")
+        assert pool._heartbeat_tasks == {}
+
+
 async def test_ids_that_are_not_registered_are_accepted_without_metrics_and_heartbeat():
     pool = WebSocketConnectionPool(default_heartbeat_interval=0.001)
     websocket = await connected(pool, "guest")
