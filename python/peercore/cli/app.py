@@ -114,7 +114,7 @@ def doctor(
 
 
 PARTS = {
-    "mesh": "Found or join a mesh, manage its members, and call their agents.",
+    "mesh": "Create or join a mesh, manage its members, and call their agents.",
     "bench": "Measure native services beside plain Python ones.",
     "demo": "Show the services at work, abuse and kill -9 included.",
     "queue": "Look into an offline queue's file and repair it.",

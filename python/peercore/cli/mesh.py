@@ -72,7 +72,7 @@ class _Commands(TyperGroup):
         return super().parse_args(ctx, args)
 
 
-app = new_app("Found or join a mesh, manage its members, and call their agents.", _EPILOG)
+app = new_app("Create or join a mesh, manage its members, and call their agents.", _EPILOG)
 app.add_typer(mesh_space.app, name="space")
 
 
@@ -91,7 +91,7 @@ Target = Annotated[str, argument("TARGET", "MEMBER:AGENT as `ls` shows it, or an
 
 @app.command()
 def up(
-    create: Annotated[bool, typer.Option("--create", help="Found a mesh, if the folder is new.")] = False,
+    create: Annotated[bool, typer.Option("--create", help="Create a mesh, if the folder is new.")] = False,
     join: Join = None,
     name: Name = None,
     serve: Annotated[Texts, option("NAME=COMMAND", "A stdio MCP server to offer to the members.")] = None,
@@ -113,7 +113,7 @@ def up(
 ) -> None:
     """Run this member until Ctrl-C or SIGTERM.
 
-    Once it is ready, it prints a line of JSON with its name, its addresses and, if it has founded the mesh, a ticket
+    Once it is ready, it prints a line of JSON with its name, its addresses and, if it has created the mesh, a ticket
     for one joiner. --serve, --config, --listen, --advertise and --push-origin may be given several times.
     """
     servers = _servers_in(serve or [])

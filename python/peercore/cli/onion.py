@@ -27,8 +27,8 @@ from peercore.node.errors import TooFewRelays, UnknownPeer
 from peercore.services.distributed_registry import DistributedRegistry
 
 _EPILOG = f"""\b
-Relays tell each other who there is: the address of one of them is enough. One for other machines has to listen on
-the address by which they reach it, not on 0.0.0.0.
+Relays learn of each other by gossip, so --join needs the address of only one relay. A relay announces the first
+address at which it listens, with the host's own address in place of 0.0.0.0. The others must be able to dial it there.
 Exit codes: 0 done, 1 not confirmed or too few relays, 2 wrong usage, 130 interrupted.
 
 \b

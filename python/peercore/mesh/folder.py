@@ -54,10 +54,10 @@ class Folder:
         reset_after_fork(self, Folder._unlock)  # or a child that outlives this process would keep the lock
 
     def without_mesh(self) -> ValueError:
-        """Return the error for a start that neither founds nor joins."""
+        """Return the error for a start that neither creates a mesh nor joins one."""
         what = "a member without a folder" if self.path is None else f"the folder {self.path}"
         return ValueError(
-            f"{what} belongs to no mesh: found one with create=True (--create), or give a ticket as join= (--join)"
+            f"{what} belongs to no mesh: create one with create=True (--create), or give a ticket as join= (--join)"
         )
 
     def part(self, name: str) -> Path | None:
@@ -91,7 +91,7 @@ class Folder:
     async def settings(self) -> dict[str, Any]:
         """Return all that `set` and `settle` have written."""
         rows = "SELECT name, value FROM settings"
-        # Without this mark, a folder that has lost its database would pass for new, and found another mesh.
+        # Without this mark, a folder that has lost its database would pass for new, and create another mesh.
         was_settled = self.path is not None and (self.path / _SETTLED).exists()
         settings = await self._transact(lambda db: {name: cbor.decode(value) for name, value in db.execute(rows)})
         if was_settled and "proof" not in settings:

@@ -61,7 +61,7 @@ class Mesh(Participant):
         The folder that holds this member's key and all its state. Only one `Mesh` can run on a folder at a time. With
         None, the member keeps nothing on disk.
     create
-        Found a new mesh. It is ignored once the folder belongs to a mesh.
+        Create a new mesh. It is ignored once the folder belongs to a mesh.
     join
         A ticket from `invite`, with which this member joins a mesh. Once the folder belongs to that mesh, the ticket
         only supplies addresses of other members.
@@ -109,7 +109,7 @@ class Mesh(Participant):
     node
         The `Node` on which this member runs.
     has_founded
-        Whether this object founded the mesh when it started.
+        Whether this object created the mesh when it started.
 
     Raises
     ------
@@ -291,7 +291,7 @@ class Mesh(Participant):
         if not self._may_found:
             return await super()._settle()
         if self._ticket is not None:
-            raise ValueError("a new member either founds a mesh or joins one: give create= or a ticket, not both")
+            raise ValueError("a new member either creates a mesh or joins one: give create= or a ticket, not both")
         await self._folder.settle([Admission.found(self.node.identity, self._wanted_name)])
         self.has_founded = True
 

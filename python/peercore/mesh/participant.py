@@ -74,7 +74,7 @@ class Participant:
     # -- life cycle
 
     async def start(self) -> None:
-        """Start this member and connect to the others. If the folder is new, first join or found the mesh.
+        """Start this member and connect to the others. If the folder is new, first join or create the mesh.
 
         Raises
         ------

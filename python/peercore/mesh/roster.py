@@ -131,7 +131,7 @@ class Roster:
     def sign_removal(self, identity: Identity, peer_id: str) -> Removal:
         """Return the removal of a member and of the ticket that it came with. Raises NotPermitted."""
         if peer_id == self.founder:
-            raise NotPermitted(f"{self.names[peer_id]!r} has founded the mesh, and cannot be removed")
+            raise NotPermitted(f"{self.names[peer_id]!r} is the mesh's founder, and cannot be removed")
         is_admin = self.members[peer_id].is_admin
         act = "remove an admin" if is_admin else "remove a member"
         own = self.check_admin(identity.peer_id, act, concerns_admin=is_admin)

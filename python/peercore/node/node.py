@@ -457,7 +457,7 @@ class Node(_core.NodeCalls):
         TimeoutError
             The deadline has passed. asyncio's before CPython 3.11.
         UnknownPeer, SendQueueFull, MessageTooLarge
-            The limit is 64 MB.
+            A message can have at most 64 MiB.
         TypeError, ValueError
             The payload cannot be encoded.
         """
