@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from dataclasses import dataclass, field
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from peercore import cbor
 from peercore.base.options import check_choice, check_seconds
@@ -12,11 +12,12 @@ from peercore.groups.errors import InvalidToken, NotAMember
 from peercore.groups.invitation import read_token, write_token
 from peercore.groups.sending import MAX_MESSAGE_BYTES, Receipt
 from peercore.groups.session import Session
-from peercore.identity import check_peer_id
 from peercore.members import Members
-from peercore.node import Protocol
 from peercore.node.errors import MessageTooLarge
 from peercore.roles import MEMBER, ROLES
+
+if TYPE_CHECKING:
+    from peercore.groups.protocol import Groups
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,7 +39,8 @@ class Group:
     running.
     """
 
-    def __init__(self, protocol: Protocol, session: Session) -> None:
+    def __init__(self, protocol: Groups, session: Session) -> None:
+        self._peer_id_of = protocol._peer_id_of
         self._members, self._session, self._replica = Members.of(protocol.node), session, session.replica
 
     @property
@@ -62,6 +64,8 @@ class Group:
     async def add(self, peer_id: str, role: str = MEMBER) -> None:
         """Add a peer to the group, or change a member's role. The peer need not be running.
 
+        In a mesh, `peer_id` may also be a member's name.
+
         Raises
         ------
         NotPermitted
@@ -69,22 +73,24 @@ class Group:
             last owner must keep it.
         ValueError
             The peer id or the role is invalid.
+        UnknownPeer
+            The mesh has no member of that name.
         """
-        check_peer_id(peer_id)
-        await self._session.change(peer_id, _role_of(role))
+        await self._session.change(await self._peer_id_of(peer_id), _role_of(role))
 
     async def remove(self, peer_id: str) -> None:
         """Remove a member and change the group's keys. Messages that are pending for that member fail.
 
-        It raises the same errors as `add`, and `NotAMember` if the peer is not in the group.
+        In a mesh, `peer_id` may also be a name, even that of a member that was removed from the mesh. The method raises
+        the same errors as `add`, and `NotAMember` if the peer is not in the group.
         """
-        check_peer_id(peer_id)
+        removed = await self._peer_id_of(peer_id, self._replica.roles)
 
         def check() -> None:
-            if peer_id not in self._replica.roles:
+            if removed not in self._replica.roles:
                 raise NotAMember(f"{peer_id} is not a member of the group")
 
-        await self._session.change(peer_id, None, check=check)
+        await self._session.change(removed, None, check=check)
 
     async def leave(self) -> None:
         """Leave the group. Messages that this node has sent before are still delivered.

@@ -7,7 +7,7 @@ import contextlib
 import os
 import time
 from collections import Counter
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from operator import attrgetter
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -116,20 +116,22 @@ class Groups(Protocol):
         return handler
 
     async def create(self, name: str, members: Iterable[str] = ()) -> Group:
-        """Return a new group with this node as its owner, and these peer ids as members.
+        """Return a new group with this node as its owner, and `members` as its other members.
+
+        `members` is a list of peer ids. In a mesh, the names of members work too.
 
         Raises
         ------
         TypeError, ValueError
             A bad name or peer id.
+        UnknownPeer
+            The mesh has no member of that name.
         GroupError
             Too many members or groups, or a full disk. There is no group then.
         """
         if not isinstance(name, str) or isinstance(members, str):
-            raise TypeError('expected a name and a list of peer ids, as in create("team", members=[bob.peer_id])')
-        peers = list(members)
-        for peer in peers:
-            check_peer_id(peer)
+            raise TypeError('expected a name and a list of members, as in create("team", members=[bob.peer_id])')
+        peers = [await self._peer_id_of(each) for each in list(members)]
         if (count := len({*peers, self.node.peer_id})) > MAX_MEMBERS:
             raise GroupError(f"a group may have {MAX_MEMBERS} members, not {count}")
         self._check_running()
@@ -149,6 +151,11 @@ class Groups(Protocol):
         session.announce()
         await session.settle(peers)
         return group
+
+    async def _peer_id_of(self, member: str, listed: Collection[str] = ()) -> str:
+        """Return the peer id that a program means. A mesh also takes names, and prefers the peers in `listed`."""
+        check_peer_id(member)
+        return member
 
     async def join(self, token: str, *, timeout: float = 30.0) -> Group:
         """Ask the node that made a token to add this one, and return the group. A member keeps its role.
@@ -336,7 +343,9 @@ class Groups(Protocol):
 
     def _check_running(self) -> None:
         if not self._is_open:
-            raise NodeClosed("Groups is not running: use `async with Groups(node)` on a started node")
+            raise NodeClosed(
+                "Groups is not running: start the mesh, or use `async with Groups(node)` on a started node"
+            )
 
     # -- the set of groups
 

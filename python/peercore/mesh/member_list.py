@@ -129,8 +129,12 @@ class MemberList(Mapping[str, Member]):
 
     def had_member(self, key: str) -> bool:
         """Return whether a name or peer id is that of a removed member."""
-        named = (each.peer_id for each in self._roster.admissions() if each.name == key)
-        return any(map(self.is_removed, (key, *named)))
+        return any(map(self.is_removed, (key, *self.admitted_as(key))))
+
+    def admitted_as(self, name: str) -> list[str]:
+        """Return the peer ids of all that have joined under a name, also if they were removed or forgotten."""
+        names = self._roster.names
+        return [each.peer_id for each in self._roster.admissions() if names.get(each.peer_id, each.name) == name]
 
     def name_in(self, peer_id: str, proof: object) -> str | None:
         """Return the name of a member that may have been forgotten, or None if its proof does not hold."""

@@ -22,6 +22,7 @@ from peercore.mesh.door import Door
 from peercore.mesh.folder import Folder
 from peercore.mesh.gateway.gateways import Gateways
 from peercore.mesh.gateway.overview import Overview
+from peercore.mesh.groups import MeshGroups
 from peercore.mesh.hubs import Hubs
 from peercore.mesh.mail import Mail
 from peercore.mesh.member_list import PRESENCE, Member, logger
@@ -155,7 +156,8 @@ class Mesh(Participant):
         self.mail = Mail(self.node, self.members, self.hubs, home.part("mail"), hub)
         self._waker = Waker(self.node, self.mail, home.path and home.path / "wake.db", origins, hub)
         self._sleeper = Sleeper(self.node, self.mail, wake)
-        self.topics, self.groups = Topics(self.node), Groups(self.node, home.part("groups"))
+        self.topics = Topics(self.node)
+        self.groups: Groups = MeshGroups(self.node, home.part("groups"), self.members, self.mail.find)
         self._spaces = Spaces(self.node, self.members, self._roster, home, space_quota)
         self._coupling = Coupling(self.node, self.members, home, half_life)
         self.agents.set_coupling(self._coupling)

@@ -12,11 +12,16 @@ _NAME = re.compile(rf"\w[\w.-]{{0,{_MAX_LENGTH - 1}}}")
 _ID_DIGITS = 12
 
 
+def is_name(value: object) -> bool:
+    """Return whether a member may have `value` as its name."""
+    return isinstance(value, str) and _NAME.fullmatch(value) is not None
+
+
 def check_name(name: object) -> str:
     """Return `name` if a member may have it. Raises TypeError or ValueError."""
     if not isinstance(name, str):
         raise TypeError(f"a member's name must be a str, not {type(name).__name__}")
-    if not _NAME.fullmatch(name):
+    if not is_name(name):
         # A long text may be a ticket in the wrong place.
         shown = repr(name) if len(name) <= _MAX_LENGTH else f"a text of {len(name)} characters"
         raise ValueError(

@@ -273,7 +273,9 @@ class Topics(Protocol):
 
     def _running(self) -> Overlay:
         if self._overlay is None:
-            raise NodeClosed("topics are not running: use `async with Topics(node)` on a started node")
+            raise NodeClosed(
+                "topics are not running: start the mesh, or use `async with Topics(node)` on a started node"
+            )
         return self._overlay
 
     # -- publishing

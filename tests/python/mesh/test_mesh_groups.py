@@ -3,8 +3,11 @@
 import asyncio
 import stat
 
+import pytest
 from waiting import until
 
+from peercore import Mesh
+from peercore.errors import NotAMember, UnknownPeer
 from peercore.groups.invitation import read_token
 from tests.python.groups.members import delivered
 
@@ -53,3 +56,29 @@ async def test_who_is_removed_from_the_mesh_neither_reads_nor_speaks_in_its_grou
 async def test_a_token_has_the_advertised_address(meshes):
     server = await meshes.found(advertise="tcp://127.0.0.1:1")
     assert read_token((await server.groups.create("team")).invite()).addresses == server.addresses
+
+
+async def test_members_are_given_by_name_or_by_peer_id(meshes):
+    server = await meshes.found()
+    ann, ben = await meshes.join(server, "ann"), await meshes.join(server, "ben")
+    team = await ann.groups.create("team", ["ben", ann.node.peer_id])  # Ann may not have heard of Ben yet
+    await team.add("server", "viewer")
+    assert team.members == {ann.node.peer_id: "owner", ben.node.peer_id: "member", server.node.peer_id: "viewer"}
+    await team.remove("server")
+    with pytest.raises(NotAMember, match="server is not"):
+        await team.remove("server")
+    with pytest.raises(UnknownPeer, match="no member 'bne'"):
+        await ann.groups.create("other", ["bne"])
+    assert ann.groups.all() == [team]
+
+
+async def test_a_name_removes_the_listed_member_and_not_a_newcomer_of_that_name(meshes):
+    server = await meshes.found()
+    await meshes.join(server, "ben")
+    team = await server.groups.create("team", ["ben"])
+    await server.remove("ben")
+    async with Mesh(None, join=await server.invite("ben"), listen=None) as newcomer:
+        assert newcomer.name == "ben"
+        await team.remove("ben")
+        await team.add("ben")
+        assert team.members.keys() == {server.node.peer_id, newcomer.node.peer_id}

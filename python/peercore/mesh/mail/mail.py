@@ -91,7 +91,7 @@ class Mail(Protocol):
         """
         check_text(name=name, message_type=message_type)
         encoded = cbor.encode(payload)
-        member = await self._find(name)
+        member = await self.find(name)
         if self.members.is_removed(self.node.peer_id):
             raise NotAllowed("this member was removed from the mesh")
         route = self._route(member.peer_id)
@@ -177,7 +177,8 @@ class Mail(Protocol):
         """Complete a write even if the caller is cancelled. A row that no backlog knows would arrive out of order."""
         return await asyncio.shield(self._writes.spawn(write))
 
-    async def _find(self, name: str) -> Member:
+    async def find(self, name: str) -> Member:
+        """Return a member, after a short wait if it may only just have joined. Raises UnknownPeer or NodeClosed."""
         end = time.monotonic() + _NEWS_TIMEOUT_S
         async with self._lookups.setdefault(name, asyncio.Lock()):  # no later send overtakes one that waits here
             while self.running:
