@@ -36,6 +36,7 @@ class Watched:
         self.growth = Growth()
         self._owner = weakref.ref(thing)
         self._failed = False
+        self.is_up = False  # as of the last reading; a pool without peers has no figures, and is up all the same
 
     @property
     def title(self) -> str:
@@ -55,6 +56,7 @@ class Watched:
 
     def figures(self, thing: Any, *, probe: bool = False) -> dict[str, Any]:
         """Return what the component tells now. Raises what it raises; that is logged when it begins."""
+        self.is_up = False
         try:
             figures = self.component.read(thing)
             if probe and self.component.probe is not None:
@@ -72,7 +74,7 @@ class Watched:
                 )
             self._failed = True
             raise
-        self._failed = False
+        self._failed, self.is_up = False, True
         return figures
 
     def health(self, thing: Any) -> dict[str, Any]:

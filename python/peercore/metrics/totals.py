@@ -9,7 +9,7 @@ from peercore.metrics.components import COMPONENTS, Metric
 from peercore.metrics.health import DEGRADED, HEALTHY, worst
 
 Report = dict[str, Any]
-"""What `Monitor.health` says of a component, with its `name`, its `title`, and the figures `inherited` by a fork."""
+"""What `Monitor.health` says of a component, with its `name`, its `title`, `up`, and what a fork has `inherited`."""
 Figures = dict[str, Any]
 
 
@@ -29,7 +29,7 @@ class Totals:
                 figures = _combined(kind, figures, _counters(kind, report["inherited"]), _subtract)
             elif number in before:
                 figures = _counters(kind, before[number]["figures"])
-            now[number] = report | {"figures": figures, "up": bool(report["figures"])}
+            now[number] = report | {"figures": figures}
         for number in before.keys() - now.keys():
             ended = before[number]
             counted = {"figures": _counters(ended["component"], ended["figures"]), "up": False, "reasons": []}

@@ -62,7 +62,8 @@ class _Reporter:
         report = watched.health(watched.thing)
         if False in (report["figures"].get("running"), report["figures"].get("has_peer_service")):
             report |= {"status": HEALTHY, "reasons": []}  # the program need not use all that it makes
-        return report | {"name": watched.name, "title": watched.title, "inherited": self._inherited.get(number, {})}
+        inherited = self._inherited.get(number, {})
+        return report | {"name": watched.name, "title": watched.title, "up": watched.is_up, "inherited": inherited}
 
     def _after_fork(self) -> None:
         self._lock = threading.RLock()

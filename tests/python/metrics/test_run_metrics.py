@@ -123,6 +123,17 @@ def test_a_forked_worker_does_not_count_again_what_its_parent_did_and_a_frozen_o
     assert done.stdout.split() == ["[2]", "True"], done.stderr
 
 
+def test_a_pool_without_peers_is_up():
+    code = """if True:
+        import sys, urllib.request
+        from services.connection_pool import PooledConnectionManager, WebSocketConnectionPool
+        pools = PooledConnectionManager(), WebSocketConnectionPool()
+        print(urllib.request.urlopen(f"http://127.0.0.1:{sys.argv[1]}/metrics").read().decode())
+    """
+    done = python("-m", "peercore", "run", f"--metrics={(port := free_port())}", "-c", code, port)
+    assert sample_values(done.stdout, "peercore_up") == [1, 1], done.stderr
+
+
 def test_buckets_in_shared_memory_count_once_and_a_decorator_is_named_after_its_line():
     code = """if True:
         import os, signal, sys, urllib.request
