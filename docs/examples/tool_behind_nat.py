@@ -36,8 +36,11 @@ async def main(state: Path) -> None:
             for note in result.structured_content["result"]:
                 print("found:", note)
 
-        # The link is encrypted end to end. The hub forwards bytes that it cannot read.
-        print("link to home:", laptop.node.transports[laptop.members["home"].peer_id])
+            # If both members have dialled at once, one link replaces the other, and for a moment neither is listed.
+            while (transport := laptop.node.transports.get(home.node.peer_id)) is None:  # noqa: ASYNC110
+                await asyncio.sleep(0.01)
+            # The link is encrypted end to end. The hub forwards bytes that it cannot read.
+            print("link to home:", transport)
 
 
 if __name__ == "__main__":

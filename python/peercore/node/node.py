@@ -747,7 +747,10 @@ class Node(_core.NodeCalls):
 
     @property
     def transports(self) -> dict[str, str]:
-        """Peer id -> the scheme in use, such as "tcp", for every open link."""
+        """Peer id -> the scheme in use, such as "tcp", for every open link.
+
+        A peer is missing for a moment while a new link replaces its old link, as after both nodes have dialled at once.
+        """
         return self._core.transports() if self._core is not None else {}
 
     def get_stats(self) -> dict[str, int]:
