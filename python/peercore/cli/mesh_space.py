@@ -85,7 +85,7 @@ def set_(
 
     async def act(ask: _Ask) -> None:
         await ask("set", map=map_name, key=key, value=given)
-        await _sync(ask)
+        await _sync(ask, has_written=True)
 
     _run(context, act)
 
@@ -127,7 +127,7 @@ def append(
 
     async def act(ask: _Ask) -> None:
         event = await ask("append", kind=kind, payload=given, to=to or [])
-        await _sync(ask)
+        await _sync(ask, has_written=True)
         await _print([event])
 
     _run(context, act)
@@ -206,9 +206,9 @@ def _run(context: typer.Context, act: Callable[[_Ask], Awaitable[None]], *, may_
     run_delegate(mesh, visit)
 
 
-async def _sync(ask: _Ask) -> None:
-    if failure := await ask("sync"):
-        logger.warning("Not all reachable members are up to date: %s", failure)
+async def _sync(ask: _Ask, *, has_written: bool = False) -> None:
+    if warning := await ask("sync", has_written=has_written):
+        logger.warning("%s", warning)
 
 
 async def _whole(ask: _Ask, name: str) -> Any:

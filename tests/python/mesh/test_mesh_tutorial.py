@@ -17,6 +17,7 @@ PAGE = (Path(__file__).parents[3] / "docs/tutorials/start_a_mesh.md").read_text(
 FILES = re.findall(r'```python title="(.*?)"\n(.*?)```', PAGE, re.S)
 STEPS = re.findall(r"```sh\n(.*?)```.*?```text\n(.*?)```", PAGE[PAGE.index("## 2. ") :], re.S)
 KEEPS_RUNNING = re.compile(r"^peercore mesh (up|worker) ", re.M)
+FIRST_WRITE = re.compile(rb".*stored only at 'server'.*\n")  # the one warning that the page announces
 
 
 def matches(printed, shown):
@@ -25,7 +26,7 @@ def matches(printed, shown):
 
 async def output_of(child):
     output, errors = await asyncio.wait_for(child.communicate(), SAFETY_S)
-    assert (child.returncode, errors) == (0, b"")
+    assert (child.returncode, FIRST_WRITE.sub(b"", errors, count=1)) == (0, b"")
     return output
 
 

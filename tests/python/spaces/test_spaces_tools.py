@@ -28,10 +28,11 @@ async def started(home, line):
         await child.communicate()
 
 
-async def run(home, line, error=""):
+async def run(home, line, error="", warning=""):
     async with started(home, line) as child:
         output, errors = await asyncio.wait_for(child.communicate(), SAFETY_S)
-    assert (child.returncode, errors.count(b"\n"), error in errors.decode()) == (bool(error), bool(error), True), errors
+    text = error or warning
+    assert (child.returncode, errors.count(b"\n"), text in errors.decode()) == (bool(error), bool(text), True), errors
     return [json.loads(each) for each in output.splitlines()]
 
 
@@ -111,7 +112,7 @@ async def test_a_watch_goes_on_while_the_member_starts_and_stops(meshes):
         shared["c"] = 2
         assert await next_json(watch) == {"name": "m", "key": "c", "value": 2, "deleted": False, "author": "ann"}
         await ann.stop()
-        await run(home, "set m d -3")
+        await run(home, "set m d -3", warning="stored only at 'ann'")
         assert (await next_json(watch))["key"] == "d"
         watch.terminate()
         assert await watch.communicate() == (b"", b"")
@@ -125,6 +126,16 @@ async def test_reading_commands_make_no_new_space(meshes):
     assert ann.get_stats()["spaces_held"] == 0
     (await ann.space("plan")).map("m")["k"] = 1
     assert await run(home, "get m k") == [1]
+
+
+@pytest.mark.slow
+async def test_a_write_that_reaches_no_other_copy_says_so(meshes):
+    ann, home = await meshes.found("ann"), meshes.root / "ben"
+    await (await meshes.join(ann, "ben")).stop()
+    await run(home, "append note", warning="no other reachable member has opened the space 'plan'")
+    space = await ann.space("plan")
+    await run(home, "set m k 1")
+    assert (space.map("m")["k"], len(list(space.history()))) == (1, 1)
 
 
 async def test_values_that_json_cannot_hold_hide_no_others(meshes):

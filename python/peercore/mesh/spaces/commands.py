@@ -71,10 +71,7 @@ class CommandServer(Protocol):
         if operation in Tools.NAMES:
             return await getattr(Tools(space), operation)(**arguments)
         if operation == "sync":
-            try:
-                return await space.sync()
-            except OSError as error:  # another member's full disk must not fail the command
-                return str(error)
+            return await self._sync(space, arguments.get("has_written", False))
         if operation != "watch":
             raise ValueError(f"the running member does not know the operation {operation!r:.50}")
         # A command that has lost a response asks for everything again.
@@ -83,6 +80,20 @@ class CommandServer(Protocol):
             self._watches[peer_id] = _Watch(space)
             self.spawn(self._expire(peer_id, self._watches[peer_id]))
         return {**await self._watches[peer_id].take(), "is_new": is_new}
+
+    async def _sync(self, space: Space, has_written: bool) -> str | None:
+        """Return what the command should warn of, if anything."""
+        try:
+            await space.sync()
+        except OSError as error:  # another member's full disk must not fail the command
+            return f"Not all reachable members are up to date: {error}"
+        own = self._members.own
+        if has_written and all(self._members.acting(each) is own for each in space._replica.exchange.partners):
+            return (
+                f"The change is stored only at {own.name!r}, because no other reachable member has opened the space "
+                f"{space.name!r}. Other members can fetch it only while {own.name!r} is running."
+            )
+        return None
 
     async def _on_request(self, message: Message) -> list[Any]:
         if self._members.acting(message.sender) is not self._members.own:
