@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from peercore import cbor
 from peercore.members import Members
-from peercore.mesh.member_list import Member, MemberList
+from peercore.mesh.member_list import Member, MemberList, logger
 from peercore.mesh.tasks.backlog import Backlog, Choice, Lane
 from peercore.mesh.tasks.job_state import JobState, Placement
 from peercore.mesh.tasks.room import Room, amounts_in
@@ -31,6 +31,9 @@ from peercore.mesh.tasks.wire import (
 
 if TYPE_CHECKING:
     from peercore.mesh.tasks.submitter import Submitter
+
+_UNSERVED_S = 30.0
+"""How long jobs wait without a suitable worker before the log says so. A worker that restarts is back sooner."""
 
 
 class _Remote(Session):
@@ -53,6 +56,7 @@ class Dispatcher:
         self.backlog = Backlog()
         self.workers: dict[str, _Remote] = {}
         self._unwatch: list[Any] = []
+        self._warn_at: dict[str, float] = {}  # by route, while none of its waiting jobs suits a worker
 
     def start(self) -> None:
         """Begin to receive, now that the store is open."""
@@ -111,10 +115,26 @@ class Dispatcher:
             worker.send(*item)
 
     def check(self) -> None:
-        """Look for lost frames, and renew claims."""
+        """Look for lost frames, renew claims, and report the jobs that no worker can take."""
         for worker in self.workers.values():
             if worker.is_wanted or not worker.is_ready or worker.peer_id in self._submitter.placed:
                 worker.send("ping")
+        self._report_unserved(self._wire.loop.time())
+
+    def _report_unserved(self, now: float) -> None:
+        """Warn once for each class of tasks. A forgotten `serve` or a misspelt name would otherwise just hang."""
+        waiting = {lane.demand.route for lane in self.backlog.lanes}
+        served = set()
+        for lane in self.backlog.lanes:
+            route = lane.demand.route
+            if route not in served and any(lane.suits(each.names, each.capacity) for each in self.workers.values()):
+                served.add(route)
+        self._warn_at = {route: self._warn_at.get(route, now + _UNSERVED_S) for route in waiting - served}
+        for route in [route for route, due in self._warn_at.items() if due <= now]:
+            self._warn_at[route] = math.inf
+            is_offered = any(route in each.capacity.slots for each in self.workers.values())
+            cause = "no running worker meets their needs= and where=" if is_offered else "no running member serves it"
+            logger.warning("Jobs of the task %s are waiting, because %s", route.rpartition(".")[0], cause)
 
     def _open(self, peer_id: str, run: bytes) -> _Remote:
         worker = self.workers[peer_id] = _Remote(self._wire, peer_id, TO_WORKER, os.urandom(8))

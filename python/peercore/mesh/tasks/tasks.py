@@ -220,6 +220,8 @@ class Tasks:
         if not isinstance(task, Task):
             raise TypeError(f"submit takes an instance of a Task, not {task!r:.100}")
         fields = encode_within("the task's fields", fields_of(task), MAX_FIELDS_BYTES)
+        if isinstance(after, Job):
+            raise TypeError("after takes a list of jobs: write after=[job]")
         inputs = [await self._read_input(each) for each in after]
         spec = Spec(
             fields,
