@@ -232,7 +232,8 @@ def payload_in(text: str, name: str = "PAYLOAD") -> Any:
         _check_text(text)
         return json.loads(text)
     except ValueError as error:
-        raise typer.BadParameter(f"not JSON: {error}", param_hint=name) from None
+        hint = """. A text needs double quotes that the shell keeps, as in '"hello"'""" if text[:1].isalpha() else ""
+        raise typer.BadParameter(f"not JSON: {error}{hint}", param_hint=name) from None
     except RecursionError:
         raise typer.BadParameter("nested too deeply", param_hint=name) from None
 

@@ -130,6 +130,7 @@ REFUSED: dict[str, list[tuple[list[str], int, str]]] = {
         *each(NO_KEY, NOWHERE, "note", "--identity", "FILE", code=2),
         ([NOWHERE], 2, "TYPE"),
         ([NOWHERE, "note", "{"], 2, "not JSON"),
+        ([NOWHERE, "note", "hello"], 2, "needs double quotes"),
         ([NOWHERE, "note", DEEP, "--identity", "new.pem"], 2, "nested too deeply"),
         ([NOWHERE, "note"], 1, "refused"),
         ([NOWHERE, "note", "--", "-5"], 1, "refused"),
