@@ -192,7 +192,8 @@ def program_in(word: str, param_hint: str) -> str:
     except ValueError as error:
         raise typer.BadParameter(str(error), param_hint=param_hint) from None
     if shutil.which(program) is None:
-        raise typer.BadParameter(f"no such program: {word!r}", param_hint=param_hint)
+        hint = ". No shell runs the command, so put `env` in front to set a variable" if "=" in word else ""
+        raise typer.BadParameter(f"no such program: {word!r}{hint}", param_hint=param_hint)
     return program
 
 

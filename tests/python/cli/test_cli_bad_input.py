@@ -78,7 +78,11 @@ REFUSED: dict[str, list[tuple[list[str], int, str]]] = {
     "agent connect": [([], 2, "NODE:NAME"), ([f"{PEER}:b"], 2, "--bootstrap")],
     "agent id": [([], 2, "--identity"), *each(NO_KEY, "--identity", "FILE", code=2)],
     "agent ls": [([], 2, "--bootstrap"), (["--bootstrap", "nonsense"], 2, "nonsense")],
-    "agent serve": [(["name"], 2, "COMMAND"), (["name", "--", "nonsense"], 2, "no such program")],
+    "agent serve": [
+        (["name"], 2, "COMMAND"),
+        (["name", "--", "nonsense"], 2, "no such program"),
+        (["name", "--", "TZ=UTC", "date"], 2, "put `env` in front"),
+    ],
     "bench": [
         (["nonsense"], 2, "no benchmark"),
         (["--against", "missing"], 2, "does not exist"),

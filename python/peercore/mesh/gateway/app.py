@@ -53,7 +53,7 @@ class Gateway:
         self._catalog = Catalog(mesh.agents)
         self._mcp = McpEndpoint(self._open_session, self._replies, self._tasks)
         self._monitor = Monitor(mesh=mesh)
-        self._router = Router(self._routes(), lifespan=self._lifespan)
+        self._router = Router(self._routes(), default=_refuse_path, lifespan=self._lifespan)
         self._inner: ASGIApp = partial(_reporting_errors, self._route)  # within CORS, so that a page can read them
         if self.guard.origins:
             self._inner = CORSMiddleware(
@@ -137,6 +137,10 @@ class Gateway:
         if target.member in self._mesh.members:
             on_agent(f"{self._mesh.members[target.member].peer_id}:{target.agent}")
         return await self._mesh.agents.open_session(":".join(target))
+
+
+async def _refuse_path(scope: Scope, receive: Receive, send: Send) -> None:
+    raise HTTPException(404, "no such path: MCP is at /mcp and /mcp/MEMBER/AGENT, and A2A at /a2a/MEMBER/AGENT")
 
 
 def _is_public(scope: Scope) -> bool:
