@@ -130,7 +130,7 @@ class Groups(Protocol):
             Too many members or groups, or a full disk. There is no group then.
         """
         if not isinstance(name, str) or isinstance(members, str):
-            raise TypeError('expected a name and a list of members, as in create("team", members=[bob.peer_id])')
+            raise TypeError("expected a name and a list of members, each as a peer id or, in a mesh, as a name")
         peers = [await self._peer_id_of(each) for each in list(members)]
         if (count := len({*peers, self.node.peer_id})) > MAX_MEMBERS:
             raise GroupError(f"a group may have {MAX_MEMBERS} members, not {count}")
