@@ -64,7 +64,7 @@ Result<Place> Session::send(const Message& message, const SendOptions& options) 
   const std::size_t payload_bytes = message.payload_bytes();
   if (payload_bytes > kMaxPayloadBytes) {
     return Error{Errc::link_too_large, "the payload has " + std::to_string(payload_bytes) +
-                                           " bytes; the maximum is 64 MB, so send it in parts"};
+                                           " bytes; the maximum is 64 MiB, so send it in parts"};
   }
   const Priority priority = needs_urgent_lane(message, payload_bytes) ? Priority::critical : message.priority;
   if (!can_take(payload_bytes, priority)) {

@@ -11,10 +11,10 @@ namespace peercore::link {
 Result<void> Settings::validate() const {
   const auto invalid = [](const char* what) { return Error{Errc::invalid_config, what}; };
   if (max_queue_bytes < kSmallMessage) {
-    return invalid("max_queue_bytes must be at least 64 KB");
+    return invalid("max_queue_bytes must be at least 64 KiB");
   }
   if (max_unfinished_bytes < kMaxMessageBytes) {
-    return invalid("max_unfinished_bytes must be at least 64 MB plus a message header");
+    return invalid("max_unfinished_bytes must be at least 64 MiB plus a message header");
   }
   if (window_bytes < kSmallMessage || window_bytes > (std::size_t{1} << 30U)) {
     return invalid("window_bytes must be from 64 KB to 1 GB");
