@@ -223,9 +223,10 @@ $(STAMPS)/venv: $(STAMPS)/tools | deps-build
 	$(VENV_PYTHON) -m pip install --disable-pip-version-check $(BUILD_TOOLS)
 	@touch $@
 
+# With build isolation: some packages come as source and need setuptools, which an environment lacks from Python 3.12 on.
 $(STAMPS)/extra-%: pyproject.toml $(STAMPS)/venv
 	$(call step,Python packages for $*)
-	$(VENV_PYTHON) -m pip install -q --disable-pip-version-check --no-build-isolation --only-deps ".[$*]"
+	$(VENV_PYTHON) -m pip install -q --disable-pip-version-check --only-deps ".[$*]"
 	@touch $@
 
 # The list as well as the files: a deleted module has to disappear from the installed package too.
