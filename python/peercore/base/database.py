@@ -51,7 +51,7 @@ class Database:
                 self.path.touch(0o600, exist_ok=False)
             self.path.chmod(0o600)
         try:
-            self._db = sqlite3.connect(self.path or ":memory:", _BUSY_TIMEOUT_S, check_same_thread=False)
+            self._db = sqlite3.connect(self.path or ":memory:", timeout=_BUSY_TIMEOUT_S, check_same_thread=False)
             if is_exclusive:
                 self._db.execute("PRAGMA locking_mode = EXCLUSIVE")
         except sqlite3.Error as error:
