@@ -131,7 +131,7 @@ class Saver:
         log.stored = last
         self._cached += batches
         self._cached_bytes += sum(batch.size for batch in batches)
-        while self._cached_bytes > _CACHED_BYTES:
+        while self._cached and (self._cached_bytes > _CACHED_BYTES or self._cached[0].pieces is None):  # or delivered
             oldest = self._cached.popleft()
             oldest.pieces = None
             self._cached_bytes -= oldest.size

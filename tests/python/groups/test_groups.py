@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import gc
 import os
 import sqlite3
 import stat
@@ -14,6 +15,7 @@ from waiting import SAFETY_S, until
 
 from peercore import Node
 from peercore.groups import GroupError, Groups, InvalidToken, NotAMember, NotPermitted, handling, records
+from peercore.groups.sending import Batch
 from peercore.node.errors import NodeClosed
 from peercore.signed import id_of
 from tests.python.groups.members import delivered
@@ -30,6 +32,17 @@ async def test_members_who_know_only_the_creator_reach_each_other(start):
     assert await receipt.wait(0) == {ann.id: "pending", cat.id: "delivered"}
     assert [(each.group_id, each.sender, each.payload) for each in messages] == [(team.id, ben.id, {"n": b"1"})]
     assert (cat.team.name, cat.team.members) == ("team", {ann.id: "owner", ben.id: "member", cat.id: "member"})
+
+
+async def test_a_sender_with_a_directory_keeps_nothing_of_delivered_messages(start, tmp_path):
+    def batches():
+        return sum(isinstance(each, Batch) for each in gc.get_objects())
+
+    ann, ben = await start(1, tmp_path / "ann"), await start(2)
+    team, before = await ann.create(ben), batches()
+    for number in range(20):
+        assert await delivered(await team.send(number)) == {ben.id}
+    assert batches() - before < 5
 
 
 async def test_roles_removal_and_leaving(start):
