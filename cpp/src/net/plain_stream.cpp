@@ -1,5 +1,8 @@
 #include "peercore/net/plain_stream.hpp"
 
+#include <netinet/in.h>
+#include <netinet/tcp.h>
+
 #include <array>
 #include <cerrno>
 #include <cstring>
@@ -17,6 +20,16 @@ struct alignas(cmsghdr) Control {
 };
 
 }  // namespace
+
+// The system goes on sending what a closed socket has left. With the settings of `tune_tcp`, it would repeat that to a
+// silent peer every second for a quarter of an hour. With its defaults, it backs off and soon gives up.
+PlainStream::~PlainStream() {
+  constexpr int kRtoMaxMs = 44;  // TCP_RTO_MAX_MS, which the headers of older systems lack
+  const auto set = [&](int name, int ms) { return ::setsockopt(fd(), IPPROTO_TCP, name, &ms, sizeof ms) == 0; };
+  if (socket_.is_open() && !guard_.forked() && set(TCP_USER_TIMEOUT, 0)) {  // that fails for a Unix socket
+    set(kRtoMaxMs, 120'000);
+  }
+}
 
 bool PlainStream::is_usable() {
   if (guard_.forked()) {

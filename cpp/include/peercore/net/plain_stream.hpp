@@ -16,6 +16,9 @@ class PlainStream final : public Stream {
  public:
   /// Takes a connected non-blocking socket.
   PlainStream(SystemCalls& calls, FileDescriptor socket) noexcept : calls_(calls), socket_(std::move(socket)) {}
+  PlainStream(const PlainStream&) = delete;
+  PlainStream& operator=(const PlainStream&) = delete;
+  ~PlainStream() override;
 
   [[nodiscard]] Io read(char* into, std::size_t size) override;
   [[nodiscard]] Io write(std::string_view head, std::string_view body = {}) override;
