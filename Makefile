@@ -2,7 +2,7 @@
 #
 #   make PYTHON=python3.12 test    another interpreter (the virtual environment is made anew when it changes)
 #   make FUZZ_S=600 fuzz           seconds per fuzzer
-#   make SOAK_S=600 soak           seconds of the whole product under load and faults
+#   make SOAK_S=600 soak           seconds of the services, and again of a mesh, under load and faults
 #   make PYTEST_ARGS="-k overlay" test
 #   make SANITIZED=tests/python/node sanitize-python
 
@@ -191,13 +191,15 @@ build/released/%/peercore: | $(STAMPS)/venv
 	  --no-deps --target build/released/$* ./build/released/$*/source)
 	@rm -rf build/released/$*/source
 
-soak: package deps cpp-tests  ## long versions of the tests, then all services under load and faults for SOAK_S (1800) s
+soak: package deps cpp-tests  ## long versions of the tests, then services and a mesh under faults, SOAK_S s each
 	$(call step,C++ tests with the long crash images and a thousand simulated clusters)
 	PEERCORE_SOAK=1 $(call ctest_run,build/unit)
 	$(call step,Long Python tests)
 	$(VENV_PYTHON) -m pytest -m soak $(PYTEST_ARGS)
 	$(call step,All services under load and faults for $(SOAK_S) s)
 	$(VENV_PYTHON) -m tests.soak.run --seconds $(SOAK_S) --report build/soak/report.json
+	$(call step,A whole mesh under load and faults for $(SOAK_S) s)
+	$(KEPT_BYTECODE) $(VENV_PYTHON) -m tests.soak.mesh.run --seconds $(SOAK_S) --report build/soak/mesh/report.json
 
 # --- what is needed ---------------------------------------------------------------------------------------------------
 

@@ -11,7 +11,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import faulthandler
-import inspect
 import json
 import logging
 import os
@@ -37,7 +36,7 @@ from peercore.services.distributed_registry import DistributedRegistry
 from peercore.services.multi_hop_router import MultiHopRouter
 from peercore.services.persistent_offline_queue import DeliveryWorker, PersistentOfflineQueue
 from peercore.services.rate_limiter import RateLimitConfig, RateLimitMiddleware, TokenBucketRateLimiter
-from tests.soak.journal import ANSWER, ARRIVED, WRONG, tell
+from tests.soak.journal import ANSWER, ARRIVED, WRONG, obey, tell
 from tests.soak.member import Member
 from tests.soak.traffic import TALK, Traffic, padding
 
@@ -235,16 +234,6 @@ class Agent:
         """What this agent knows of the others, and what it has to do."""
         entries = {entry.entity_id: entry.endpoint for entry in self.registry.get_all_entries()}
         return {"entries": entries, "tasks": len(asyncio.all_tasks()), **await self.member.look()}
-
-
-async def obey(agent: Agent) -> None:
-    """Carry out orders, `[NAME, ARGUMENT …]`, until standard input ends."""
-    orders = asyncio.StreamReader()
-    await asyncio.get_running_loop().connect_read_pipe(lambda: asyncio.StreamReaderProtocol(orders), sys.stdin)
-    while line := await orders.readline():
-        name, *arguments = json.loads(line)
-        result = getattr(agent, f"do_{name}")(*arguments)
-        tell(ANSWER, json.dumps(await result if inspect.isawaitable(result) else result))
 
 
 async def live(task: Task) -> None:

@@ -6,13 +6,28 @@ import asyncio
 import random
 import signal
 from collections import Counter
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Awaitable, Callable, Collection, Mapping
 
 from tests.soak.process import AgentProcess
 
 KINDS = KILL, FREEZE, FULL_DISK, STEP, CUT = "kill", "freeze", "full-disk", "clock-step", "cut"
 LARGEST_STEP_S = 25.0
 """Either way. Clocks of registries may differ by a minute."""
+
+Fault = Callable[[float], Awaitable[None]]
+"""Brings a fault and ends it. Its argument, from 0 to 1, says how bad the fault is."""
+
+
+async def recur(
+    faults: Mapping[str, Fault], dice: random.Random, interval: float, until: float, counts: Counter[str]
+) -> None:
+    """Bring one of the faults about every `interval` seconds, until that time of the loop, and count them by kind."""
+    clock = asyncio.get_running_loop().time
+    while faults and clock() + (pause := dice.expovariate(1 / interval)) < until:
+        await asyncio.sleep(pause)
+        kind = dice.choice([*faults])
+        counts[kind] += 1
+        await faults[kind](dice.random())
 
 
 class Trouble:
@@ -28,7 +43,7 @@ class Trouble:
         self._dice = random.Random(f"{seed} {agent.name} faults")
         self._interval = interval
         self._counts = counts
-        bring: dict[str, Callable[[float], Awaitable[None]]] = {
+        bring: dict[str, Fault] = {
             KILL: self._kill,
             FREEZE: self._freeze,
             FULL_DISK: self._fill_disk,
@@ -39,12 +54,7 @@ class Trouble:
 
     async def run(self, until: float) -> None:
         """Go on until that time of the loop; then everything is as it should be again."""
-        clock = asyncio.get_running_loop().time
-        while self._faults and clock() + (pause := self._dice.expovariate(1 / self._interval)) < until:
-            await asyncio.sleep(pause)
-            fault = self._dice.choice([*self._faults])
-            self._counts[fault] += 1
-            await self._faults[fault](self._dice.random())
+        await recur(self._faults, self._dice, self._interval, until, self._counts)
         await self._agent.ask("step", 0.0)
 
     async def _kill(self, share: float) -> None:

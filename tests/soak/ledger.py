@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field
 
 from tests.soak.journal import ACCEPTED, ARRIVED, REFUSED, SENDING
@@ -61,7 +62,8 @@ class Account:
 class Ledger:
     """Takes in the journals of all agents, in whatever order their lines come."""
 
-    def __init__(self) -> None:
+    def __init__(self, promises: Mapping[str, str] = PROMISES) -> None:
+        self._promises = promises
         self._messages: dict[tuple[str, str], _Message] = {}
         self._missing: set[tuple[str, str]] = set()
 
@@ -86,7 +88,7 @@ class Ledger:
 
     def accounts(self) -> dict[str, Account]:
         """Add everything up."""
-        found = {way: Account(promise) for way, promise in PROMISES.items()}
+        found = {way: Account(promise) for way, promise in self._promises.items()}
         for (way, _), message in self._messages.items():
             self._enter(found[way], message)
         return found
@@ -95,7 +97,7 @@ class Ledger:
         """Return a line for each message that keeps an account from balancing."""
         found = []
         for (way, message_id), message in self._messages.items():
-            alone = Account(PROMISES[way])
+            alone = Account(self._promises[way])
             self._enter(alone, message)
             if not alone.balances:
                 named = [name for name in ("lost", "undone", "twice", "astray") if asdict(alone)[name]]

@@ -6,13 +6,12 @@ import asyncio
 import json
 import signal
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import asdict, replace
 from pathlib import Path
 from typing import Any
 
 from peercore.bench.child_environment import without_leak_check
-from tests.soak.agent import Task
 from tests.soak.disk import Disk
 from tests.soak.journal import ANSWER, WRONG
 from tests.soak.ledger import Ledger
@@ -22,12 +21,17 @@ _STOP_S = 40.0
 _LONGEST_LINE = 1 << 22
 
 
-class AgentProcess:
-    """One agent. wrong: called with a text for whatever must not happen."""
+class Process:
+    """Runs `command` with the task as JSON, and enters its journal in the ledger.
 
-    def __init__(self, task: Task, disk: Disk, log: Path, ledger: Ledger, wrong: Callable[[str], None]) -> None:
+    task: a dataclass with `name` and `life`. wrong: called with a text for whatever must not happen.
+    """
+
+    def __init__(
+        self, command: Sequence[str], task: Any, log: Path, ledger: Ledger, wrong: Callable[[str], None]
+    ) -> None:
         self.task = task
-        self.disk = disk
+        self._command = command
         self._log = log
         self._ledger = ledger
         self._wrong = wrong
@@ -46,11 +50,16 @@ class AgentProcess:
         assert self._process is not None
         return self._process.pid
 
+    @property
+    def is_running(self) -> bool:
+        """Whether a life has begun and has not ended."""
+        return self._process is not None and self._process.returncode is None
+
     async def start(self) -> None:
         """Begin a life; return when the agent answers."""
         with self._log.open("ab") as log:
             self._process = await asyncio.create_subprocess_exec(
-                *(sys.executable, "-m", "tests.soak.agent", json.dumps(asdict(self.task))),
+                *(*self._command, json.dumps(asdict(self.task))),
                 stdin=asyncio.subprocess.PIPE,
                 stdout=asyncio.subprocess.PIPE,
                 stderr=log,
@@ -73,7 +82,7 @@ class AgentProcess:
                 self._ledger.note(self.name, life, mark, *rest.split(" "))
 
     async def ask(self, *order: Any) -> Any:
-        """Give an order, see `agent.obey`, and return the answer. Raises TimeoutError, and OSError when it is gone."""
+        """Give an order, see `journal.obey`, and return the answer. Raises TimeoutError, or OSError if it is gone."""
         assert self._process is not None
         assert self._process.stdin is not None
         self._process.stdin.write(json.dumps(order).encode() + b"\n")
@@ -97,17 +106,13 @@ class AgentProcess:
     async def kill(self) -> None:
         """End this life as a crash would; `start` begins the next one."""
         assert self._process is not None
-        assert self._listening is not None
         self._process.kill()
-        await self._process.wait()
-        await self._listening
-        self.task = replace(self.task, life=self.task.life + 1)
+        await self._end_life()
 
     async def stop(self) -> None:
         """End in good order, and say when it was none."""
         if self._process is None or self._process.returncode is not None:
             return
-        assert self._listening is not None
         self._process.terminate()
         try:
             await asyncio.wait_for(self._process.wait(), _STOP_S)
@@ -116,6 +121,22 @@ class AgentProcess:
             self._process.send_signal(signal.SIGUSR1)
             await asyncio.sleep(1)
             self._process.kill()
-        await self._listening
+        await self._end_life()
         if self._process.returncode or self._answers.empty():
             self._wrong(f"{self.name} ended with {self._process.returncode}; see {self._log}")
+        self._answers = asyncio.Queue()
+
+    async def _end_life(self) -> None:
+        assert self._process is not None
+        assert self._listening is not None
+        await self._process.wait()
+        await self._listening
+        self.task = replace(self.task, life=self.task.life + 1)
+
+
+class AgentProcess(Process):
+    """An agent with all services of v1.2, and its disk."""
+
+    def __init__(self, task: Any, disk: Disk, log: Path, ledger: Ledger, wrong: Callable[[str], None]) -> None:
+        super().__init__([sys.executable, "-m", "tests.soak.agent"], task, log, ledger, wrong)
+        self.disk = disk

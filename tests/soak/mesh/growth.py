@@ -1,0 +1,75 @@
+"""Tells what grows by design from leaks, by comparing each member at the rests between the rounds."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from tests.soak.mesh.holdings import Holdings
+from tests.soak.resources import SLACK as PROCESS_SLACK
+
+SLACK = PROCESS_SLACK | {
+    "children": 0,
+    "tasks": 8,
+    "heap_kib": 1024,
+    "python_blocks": 3000,
+    "files": 2,
+    "files_mib": 4,  # SQLite reuses free pages and its log, but does not give them back
+    "spaces/spaces.db:state_batches": 30,  # the number of live keys varies
+}
+"""By how much a figure may exceed that of a member's first rest. The rows of the other tables may not grow at all."""
+BY_DESIGN = {
+    "resident_mib": {"events": 0.001, "jobs": 0.001},  # SQLite's caches fill, up to their limit
+    "heap_kib": {"starts": 4},  # a node remembers `max_peers` peers, and a space remembers each run that has written
+    "python_blocks": {"starts": 20},
+    "files_mib": {"events": 0.001, "jobs": 0.001},
+    "spaces/spaces.db:event_batches": {"events": 1},  # nobody prunes the log
+    "spaces/spaces.db:event_tips": {"starts": 1},
+    "spaces/spaces.db:state_batches": {"starts": 1, "successions": 8},  # the keys of removed members stay
+    "spaces/spaces.db:authors": {"successions": 1},
+    "jobs.db:peercore_jobs": {"jobs": 1},  # a job is kept for a day
+    "jobs.db:peercore_job_inputs": {"jobs": 1},
+    "mesh.db:statements": {"successions": 2},  # a removal and an admission
+    "mesh.db:uses": {"successions": 1},
+    "groups/groups.db:changes": {"successions": 2},
+}
+"""By how much more a figure may grow for each of its causes."""
+BOUNDED = {"mesh.db:settings": 4, "groups/groups.db:peers": 11, "mail/letters.db:sqlite_sequence": 1}
+"""Tables that may still be filling at the first rest, and their rows when they are full."""
+IDLE_BYTES, BYTES_PER_RELAYED_LINK = 1200, 1500
+"""What an idle member may send each second. Both ends of a relayed link try to make it direct, with a hub's help.
+
+These are limits and no slack, because traffic that faults leave behind is already there at the first rest."""
+
+
+@dataclass(frozen=True)
+class Rest:
+    """The mesh after a round. causes: how many events, starts of members and successions there have been so far."""
+
+    causes: dict[str, int]
+    members: dict[str, Holdings]
+
+
+def growth(rests: list[Rest]) -> list[str]:
+    """Return in words what has grown more than it may, within one life of a member, and who sends too much."""
+    found = []
+    firsts: dict[tuple[str, int], Rest] = {}
+    for number, rest in enumerate(rests, 1):
+        for name, held in rest.members.items():
+            texts = _excess(name, firsts.setdefault((name, held.life), rest), rest)
+            if held.idle_bytes > (limit := IDLE_BYTES + BYTES_PER_RELAYED_LINK * held.relayed_links):
+                texts.append(f"it sends {held.idle_bytes} bytes a second while idle, and the limit is {limit}")
+            found += [f"at rest {number}, {name}: {text}" for text in texts]
+    return found
+
+
+def _excess(name: str, first: Rest, later: Rest) -> list[str]:
+    before, after = first.members[name], later.members[name]
+    causes = {cause: count - first.causes[cause] for cause, count in later.causes.items()}
+    causes["jobs"] = after.jobs - before.jobs
+    found = []
+    for figure, value in (after.figures | after.rows).items():
+        start = (before.figures | before.rows).get(figure, 0)
+        by_design = sum(each * causes[cause] for cause, each in BY_DESIGN.get(figure, {}).items())
+        if value > (limit := max(start + SLACK.get(figure, 0) + by_design, BOUNDED.get(figure, 0))):
+            found.append(f"{figure} went from {start:g} to {value:g}, and the limit is {limit:g}")
+    return found

@@ -1,0 +1,288 @@
+"""The account of all that the manual promises to the members of a mesh.
+
+The members' journals have these lines. An id is `MEMBER.LIFE.NUMBER`, and a time is of the machine's monotonic clock.
+
+    + WAY ID TIME TO          a message is begun; TO is `*` for a way that leads to many
+    = WAY ID TIME [NAME …]    it is accepted; one that leads to many is owed to these members
+    - WAY ID TIME [WHY …]     it is refused, and `?` in place of `-` says that its fate is unknown
+    < WAY ID                  it has arrived; a task arrives at its submitter when it ends
+    @ roster - TIME NAME …    the members that this one lists
+    ~ stall - TIME TIME       this member's event loop stood still
+"""
+
+from __future__ import annotations
+
+import math
+from collections import Counter, defaultdict
+from dataclasses import dataclass, field
+from typing import Any, NamedTuple
+
+from tests.soak.journal import ACCEPTED, ARRIVED, SENDING, UNSURE
+from tests.soak.ledger import ONCE, ONCE_A_LIFE, Ledger
+from tests.soak.mesh.seats import HUBS, PUBLIC, VISITOR, seat_of
+
+ROSTER, STALL = "@", "~"
+CALL, TOOL, MAIL, TOPIC, GROUP, EVENT, TASK, WRITE = "call", "tool", "mail", "topic", "group", "event", "task", "write"
+"""A tool is called over HTTP through the gateway. Writes do not arrive anywhere: `compare` looks for them."""
+PROMISES = {CALL: ONCE, TOOL: ONCE} | dict.fromkeys((MAIL, TOPIC, GROUP, EVENT, TASK), ONCE_A_LIFE)
+RECOVERY_S = 30.0
+"""After the end of a fault, calls may fail for so long. Members retry a dead member every 15 s."""
+REPAIR_S = 120.0
+"""Topics repair a loss for so long. A member that is out of touch for longer only has to count what it has missed."""
+KEYS = 8
+"""Each member's writes go round so many keys, so that the state does not grow."""
+_TO_MANY, _ORDERED = (TOPIC, GROUP, EVENT), (MAIL, TOPIC, GROUP, EVENT)
+
+
+class Id(NamedTuple):
+    """A message's id. Those of one sender compare in the order of its calls."""
+
+    sender: str
+    life: int
+    number: int
+
+    @classmethod
+    def read(cls, text: str) -> Id:
+        sender, life, number = text.split(".")
+        return cls(sender, int(life), int(number))
+
+    @property
+    def key(self) -> str:
+        """Where the write with this id goes in the shared map."""
+        return f"{self.sender}/{self.number % KEYS}"
+
+
+@dataclass(slots=True)
+class _Call:
+    to: str
+    begun: float
+    ended: float = math.inf
+    failure: str = ""
+
+
+@dataclass
+class _Writes:
+    """Of one member. Each write also adds 1 to the member's counter. latest: by key, of the acknowledged ones."""
+
+    begun: int = 0
+    acknowledged: int = 0
+    latest: dict[str, Id] = field(default_factory=dict)
+
+
+class MeshLedger(Ledger):
+    """Adds order, messages to many, writes, removals and times without faults to the account of messages."""
+
+    def __init__(self) -> None:
+        super().__init__(PROMISES)
+        self._begun: dict[tuple[str, str], float] = {}
+        self._calls: dict[tuple[str, str], _Call] = {}
+        self._writes: defaultdict[str, _Writes] = defaultdict(_Writes)
+        self._last: dict[tuple[object, ...], tuple[Id, int]] = {}
+        self._disorder: list[str] = []
+        self._windows: defaultdict[str, list[tuple[float, float]]] = defaultdict(list)
+        self._members: set[str] = set()
+        self._events: list[str] = []
+        self._rosters: dict[str, set[str]] = {}
+        self._unlisted_at: dict[str, float] = {}
+        self._removed: set[str] = set()
+        self._beyond_repair: Counter[str] = Counter()  # topics' messages, by the member that has missed them
+
+    # -- what the run does
+
+    def join(self, member: str) -> None:
+        """Enter a new member with a folder. It is owed all events, also those from before its time."""
+        self._members.add(member)
+        for event in self._events:
+            self._owe(EVENT, event, member)
+
+    def remove(self, member: str) -> None:
+        """Enter a removal. What is still on its way from or to that member may be dropped."""
+        self._members.discard(member)
+        self._removed.add(member)
+        self._rosters.pop(member, None)
+        for key in list(self._missing):
+            self._release_if_removed(*key)
+
+    def disturb(self, member: str, begun: float, ended: float) -> None:
+        """Enter the time of a fault."""
+        self._windows[member].append((begun, ended + RECOVERY_S))
+
+    def who_lists(self, member: str) -> list[str]:
+        """Return those who take a member for one, by their last word."""
+        return sorted(name for name, roster in self._rosters.items() if member in roster)
+
+    # -- what the members say
+
+    def note(self, agent: str, life: int, mark: str, way: str, message_id: str, *more: str) -> None:
+        """Take in a line of a journal."""
+        if mark == ROSTER:
+            self._note_roster(agent, float(more[0]), set(more[1:]))
+        elif mark == STALL:
+            self.disturb(agent, *map(float, more))
+        elif way == WRITE:
+            self._note_write(mark, Id.read(message_id))
+        elif mark == ARRIVED:
+            self._note_arrival(agent, life, way, message_id)
+        elif mark == SENDING:
+            self._begun[way, message_id] = float(more[0])
+            if way not in _TO_MANY:
+                super().note(agent, life, SENDING, way, message_id, more[1])
+            if way in (CALL, TOOL):
+                self._calls[way, message_id] = _Call(more[1], float(more[0]))
+        elif way not in _TO_MANY:
+            super().note(agent, life, mark, way, message_id)
+            self._release_if_removed(way, message_id)
+            if call := self._calls.get((way, message_id)):
+                call.ended, call.failure = float(more[0]), "" if mark == ACCEPTED else " ".join(more[1:]) or "failed"
+        elif mark == ACCEPTED:
+            if way == EVENT:
+                self._events.append(message_id)
+            for member in self._members if way == EVENT else more[1:]:
+                self._owe(way, message_id, member)
+
+    def _owe(self, way: str, message_id: str, member: str) -> None:
+        copy = f"{message_id}>{member}"
+        super().note("", 0, SENDING, way, copy, member)
+        super().note("", 0, ACCEPTED, way, copy)
+        self._release_if_removed(way, copy)
+
+    def _release_if_removed(self, way: str, copy: str) -> None:
+        message = self._messages[way, copy]
+        is_of_removed = not self._removed.isdisjoint((copy.partition(".")[0], message.to))
+        if is_of_removed and (way, copy) in self._missing and way not in (CALL, TOOL):
+            message.told = UNSURE
+            self._missing.discard((way, copy))
+
+    def _note_arrival(self, member: str, life: int, way: str, message_id: str) -> None:
+        copy = message_id
+        if way in _TO_MANY:
+            copy = f"{message_id}>{member}"
+            super().note(member, life, SENDING, way, copy, member)
+        super().note(member, life, ARRIVED, way, copy)
+        if way in _ORDERED:
+            self._check_order(member, life, way, Id.read(message_id))
+
+    def _check_order(self, member: str, life: int, way: str, arrived: Id) -> None:
+        """After a restart only a sender's last message may come again. Topics keep no order across any restart."""
+        stream = (way, arrived.sender, member, *((arrived.life, life) if way == TOPIC else ()))
+        last, last_life = self._last.get(stream, (None, life))
+        if last and (arrived < last or (arrived == last and life == last_life)):
+            self._disorder.append(f"{way} to {member}, life {life}: out of order; {arrived} came after {last}")
+        self._last[stream] = arrived, life
+
+    def _note_write(self, mark: str, write: Id) -> None:
+        writes = self._writes[write.sender]
+        writes.begun += mark == SENDING
+        if mark == ACCEPTED:
+            writes.acknowledged += 1
+            writes.latest[write.key] = max(write, writes.latest.get(write.key, write))
+
+    def _note_roster(self, member: str, at: float, roster: set[str]) -> None:
+        if member not in self._removed:
+            for name in self._rosters.get(member, set()) - roster:
+                self._unlisted_at[name] = max(at, self._unlisted_at.get(name, at))
+            self._rosters[member] = roster
+
+    # -- the verdict
+
+    def compare(self, looks: dict[str, dict[str, Any]]) -> list[str]:
+        """Return in words what is not yet as it must be at rest. looks: by member, from `Member.do_look`."""
+        found = [f"{way} {copy} has not arrived" for way, copy in self._missing if not self._has_expired(way, copy)]
+        roster = dict.fromkeys((look["name"] for look in looks.values()), "alive")
+        beats = {name: look["beat"] for name, look in looks.items() if name != VISITOR}
+        for name, look in looks.items():
+            expected = {"roster": roster, "presence": beats, "retained": beats, "backlog": {}}
+            if name != VISITOR:
+                expected["group"] = dict.fromkeys(self._members, True)
+                found += self._compare_writes(name, look["space"])
+            for what, value in expected.items():
+                if differences := _differences(look[what], value):
+                    found.append(f"the {what} of {name} is wrong: {differences}")
+        first, *others = (name for name in looks if name != VISITOR)
+        for name in others:
+            if differences := _differences(looks[name]["space"], looks[first]["space"]):
+                found.append(f"the spaces of {name} and {first} differ: {differences:.300}")
+        return found
+
+    def close_rest(self, looks: dict[str, dict[str, Any]]) -> list[str]:
+        """Stop waiting for what is missing. Return who has missed more of a topic than it counts as lost."""
+        for way, copy in self._missing:
+            if self._has_expired(way, copy):
+                self._messages[way, copy].told = UNSURE
+                self._beyond_repair[self._messages[way, copy].to] += 1
+        self._missing.clear()
+        return [
+            f"{name} has missed {count} messages of a topic, and counts only {looks[name]['lost']} as lost"
+            for name, count in self._beyond_repair.items()
+            if looks[name]["lost"] < count
+        ]
+
+    def _has_expired(self, way: str, copy: str) -> bool:
+        """Whether faults kept a topic's message from its subscriber for as long as it could be repaired."""
+        message_id, _, member = copy.partition(">")
+        if way != TOPIC:
+            return False
+        published = apart_until = self._begun[way, message_id]
+        for begun, ended in sorted(self._windows[member] + self._windows[Id.read(message_id).sender]):
+            if begun <= apart_until:
+                apart_until = max(apart_until, ended)
+        return published + REPAIR_S <= apart_until
+
+    def _compare_writes(self, member: str, space: dict[str, Any]) -> list[str]:
+        found = []
+        for author, writes in self._writes.items():
+            count, is_removed = space["counters"].get(author, 0), author in self._removed
+            if not (0 if is_removed else writes.acknowledged) <= count <= writes.begun:
+                found.append(f"{member} counts {count} writes of {author}, not {writes.acknowledged} to {writes.begun}")
+            for key, write in () if is_removed else writes.latest.items():
+                if key not in space["map"] or Id.read(space["map"][key]) < write:
+                    found.append(f"{member} lacks the acknowledged write {write}")
+        return found
+
+    def faults(self) -> list[str]:
+        """Return a line for each broken promise."""
+        failed = [
+            f"{way} {message_id} to {call.to} failed from {call.begun:.1f} to {call.ended:.1f}, "
+            f"outside all faults: {call.failure}"
+            for (way, message_id), call in self._calls.items()
+            if call.failure and self._is_undisturbed(message_id, call)
+        ]
+        return [*super().faults(), *self._disorder, *failed, *self._faults_of_arrivals()]
+
+    def _is_undisturbed(self, message_id: str, call: _Call) -> bool:
+        involved = [Id.read(message_id).sender, call.to]
+        if any(seat_of(name).site != PUBLIC for name in involved):
+            involved += HUBS  # either may relay the link
+        windows = (window for name in involved for window in self._windows[name])
+        return not any(begun <= call.ended and call.begun <= ended for begun, ended in windows)
+
+    def _faults_of_arrivals(self) -> list[str]:
+        found = [f"{name} was removed, and {by} list it" for name in self._removed if (by := self.who_lists(name))]
+        for (way, copy), message in self._messages.items():
+            message_id = copy.partition(">")[0]
+            ends = {message_id.partition(".")[0], message.to}
+            if (begun := self._begun.get((way, message_id))) is None:
+                found.append(f"{way} {copy} was never sent")
+            elif message.arrivals and len(ends) == 2:
+                late = [name for name in ends & self._removed if begun > self._unlisted_at.get(name, math.inf)]
+                found += [f"{way} {copy} arrived, though all knew of the removal of {name}" for name in late]
+        return found
+
+    def totals(self) -> dict[str, int]:
+        """Return how much the checks beyond the accounts had to judge."""
+        totals: Counter[str] = Counter()
+        for (_, message_id), call in self._calls.items():
+            when = "outside_faults" if self._is_undisturbed(message_id, call) else "during_faults"
+            totals[f"calls_{when}"] += 1
+            totals[f"calls_{when}_failed"] += bool(call.failure)
+        totals["writes_acknowledged"] = sum(writes.acknowledged for writes in self._writes.values())
+        totals["events_begun"] = sum(way == EVENT for way, _ in self._begun)
+        totals["events_acknowledged"] = len(self._events)
+        totals["topic_messages_beyond_repair"] = self._beyond_repair.total()
+        totals["members_removed"] = len(self._removed)
+        return dict(sorted(totals.items()))
+
+
+def _differences(found: dict[str, Any], expected: dict[str, Any]) -> str:
+    keys = sorted(key for key in found.keys() | expected.keys() if found.get(key) != expected.get(key))
+    return "; ".join(f"{key} is {found.get(key)}, not {expected.get(key)}" for key in keys)

@@ -1,0 +1,188 @@
+"""The processes of the mesh, and the faults that befall them."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import random
+import shutil
+import signal
+import sys
+import time
+from collections import Counter
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from tests.soak.faults import CUT, FREEZE, KILL, Fault, recur
+from tests.soak.mesh.ledger import MeshLedger
+from tests.soak.mesh.member import Part
+from tests.soak.mesh.network import SITES_WITH_NAT, Network
+from tests.soak.mesh.seats import FOUNDER, HUBS, REPLACEABLE, SEATS, STEADY, VISITOR
+from tests.soak.process import Process
+
+RESTART, OUTAGE, REPLACE = "restart", "outage", "replace"
+KINDS = KILL, RESTART, FREEZE, CUT, OUTAGE, REPLACE
+_FAULT_EVERY_S, _OUTAGE_EVERY_S, _REPLACE_EVERY_S = 90.0, 240.0, 120.0
+"""For each member, for each site, and for the mesh. If 30 minutes are a week, each member has two faults a day."""
+_LONGEST_S = 45.0
+"""Long enough to be taken for dead, and to be forgotten if the member has no folder."""
+_NEWS_S = 180.0
+_OUTCAST_S = 15.0
+"""How long a removed member goes on sending and listening after all know of its removal."""
+
+
+async def together(*work: Any) -> list[Any]:
+    """As `asyncio.gather`, but nothing runs on after an error or a cancellation."""
+    tasks = [asyncio.ensure_future(each) for each in work]
+    try:
+        return await asyncio.gather(*tasks)
+    finally:
+        for task in tasks:
+            task.cancel()
+        await asyncio.wait(tasks)
+
+
+class Team:
+    """members: the present process of each seat. counts: of the faults, by kind. diary: all faults, with times."""
+
+    def __init__(
+        self, network: Network, ledger: MeshLedger, first: Part, logs: Path, wrong: Callable[[str], None]
+    ) -> None:
+        """first: the part of the founder. The others get its seed and pace, and folders beside its own."""
+        self.members: dict[str, Process] = {}
+        self.counts: Counter[str] = Counter()
+        self.diary: list[dict[str, Any]] = []
+        self._network, self._ledger, self._first, self._logs, self._wrong = network, ledger, first, logs, wrong
+        self._busy = {name: asyncio.Lock() for name in (*SEATS, *SITES_WITH_NAT)}
+        self._successors = Counter(SEATS.keys())
+
+    async def start(self) -> None:
+        """Found the mesh, and let all join. The hubs come first, so that the visitors' ticket names them."""
+        begun = time.monotonic()
+        await self._begin(FOUNDER, self._first)
+        for seats in (HUBS, SEATS.keys() - {FOUNDER, *HUBS}):
+            await self._admit({seat: seat for seat in seats})
+        for name in SEATS:
+            self._ledger.disturb(name, begun, time.monotonic())
+
+    async def ask_all(self, *order: Any) -> dict[str, Any]:
+        """Give all members an order, and return their answers by name."""
+        answers = await together(*(each.ask(*order) for each in self.members.values()))
+        return {each.name: answer for each, answer in zip(self.members.values(), answers, strict=True)}
+
+    async def stop(self) -> None:
+        """End all members in good order."""
+        await together(*(each.stop() for each in self.members.values()))
+
+    async def kill(self) -> None:
+        """End what still runs, even if it is frozen."""
+        await asyncio.gather(*(each.kill() for each in self.members.values() if each.is_running))
+
+    async def _begin(self, seat: str, part: Part) -> None:
+        command = self._network.hosts[seat].command(sys.executable, "-m", "tests.soak.mesh.member")
+        (log := self._logs / f"{part.name}.log").unlink(missing_ok=True)
+        self.members[seat] = Process(command, part, log, self._ledger, self._wrong)
+        if part.folder:
+            self._ledger.join(part.name)
+        await self.members[seat].start()
+
+    async def _admit(self, names: dict[str, str]) -> None:
+        """Let new members join at once. names: by seat."""
+        founder, first, parts = self.members[FOUNDER], self._first, {}
+        for seat, name in names.items():
+            folder = None if seat == VISITOR else str(Path(first.folder).with_name(name))
+            parts[seat] = Part(name, 0, first.seed, folder, await founder.ask("invite", name), first.pace)
+        await together(*(self._begin(seat, part) for seat, part in parts.items()))
+        for name in set(names.values()) - {VISITOR}:
+            await founder.ask("add_to_group", name)
+
+    # -- faults
+
+    async def trouble(self, seed: str, kinds: set[str], rate: float, until: float) -> None:
+        """Bring faults at `rate` times their usual frequency, until that time of the loop. None outlasts the call."""
+
+        def plan(name: str, interval: float, faults: dict[str, Fault]) -> Any:
+            chosen = {kind: fault for kind, fault in faults.items() if kind in kinds}
+            return recur(chosen, random.Random(f"{seed} {name}"), interval / rate, until, self.counts)
+
+        plans = [plan(site, _OUTAGE_EVERY_S, {OUTAGE: partial(self._outage, site)}) for site in SITES_WITH_NAT]
+        plans.append(plan(REPLACE, _REPLACE_EVERY_S, {REPLACE: self._replace}))
+        for name, seat in SEATS.items():
+            faults = {FREEZE: partial(self._freeze, name), CUT: partial(self._cut, name)}
+            if seat.fate != STEADY:
+                faults |= {kind: partial(self._interrupt, kind, name) for kind in (KILL, RESTART)}
+            plans.append(plan(name, _FAULT_EVERY_S, faults))
+        await together(*plans, asyncio.sleep(until - asyncio.get_running_loop().time()))
+
+    @asynccontextmanager
+    async def _fault(self, kind: str, place: str) -> AsyncIterator[None]:
+        """Wait for the end of other faults at a seat or site, and enter this one's time in the ledger."""
+
+        def names() -> set[str]:
+            return {self.members[name].name for name, seat in SEATS.items() if place in (name, seat.site)}
+
+        async with self._busy[place]:
+            before, begun = names(), time.monotonic()
+            try:
+                yield
+            finally:
+                hit, ended = sorted(before | names()), time.monotonic()
+                self.diary.append({"kind": kind, "members": hit, "begun": round(begun, 1), "ended": round(ended, 1)})
+                for name in hit:
+                    self._ledger.disturb(name, begun, ended)
+
+    async def _interrupt(self, kind: str, seat: str, share: float) -> None:
+        async with self._fault(kind, seat):
+            member = self.members[seat]
+            await (member.kill() if kind == KILL else member.stop())
+            await _last(share)
+            await member.start()
+            await member.ask("stir")
+
+    async def _freeze(self, seat: str, share: float) -> None:
+        async with self._fault(FREEZE, seat):
+            self.members[seat].signal(signal.SIGSTOP)
+            await _last(share)
+            self.members[seat].signal(signal.SIGCONT)
+
+    async def _cut(self, seat: str, share: float) -> None:
+        async with self._fault(CUT, seat):
+            with self._network.cut(seat):
+                await _last(share)
+
+    async def _outage(self, site: str, share: float) -> None:
+        async with self._fault(OUTAGE, site):
+            with self._network.outage(site):
+                await _last(share)
+
+    async def _replace(self, share: float) -> None:
+        """Remove a member while it runs. It goes on trying for a while, and then a new member takes its seat."""
+        seats = [name for name, seat in SEATS.items() if seat.fate == REPLACEABLE]
+        seat, founder = seats[int(share * len(seats))], self.members[FOUNDER]
+        async with self._fault(REPLACE, seat):
+            old = self.members[seat]
+            async with self._busy[FOUNDER]:
+                self._ledger.disturb(old.name, time.monotonic(), math.inf)
+                self._ledger.remove(old.name)
+                peer_id = await founder.ask("remove", old.name)
+            deadline = time.monotonic() + _NEWS_S
+            while self._ledger.who_lists(old.name) and time.monotonic() < deadline:
+                await asyncio.sleep(0.5)
+            if unaware := self._ledger.who_lists(old.name):
+                self._wrong(f"{unaware} have not learned of the removal of {old.name} in {_NEWS_S:g} s")
+            await asyncio.sleep(_OUTCAST_S)
+            await old.stop()
+            shutil.rmtree(old.task.folder)
+            self._successors[seat] += 1
+            async with self._busy.get(SEATS[seat].site, asyncio.Lock()), self._busy[FOUNDER]:
+                await founder.ask("remove_from_group", peer_id)
+                await self._admit({seat: f"{seat}-{self._successors[seat]}"})
+            await self.members[seat].ask("stir")
+
+
+async def _last(share: float) -> None:
+    """Most faults are short, near the time after which a member is taken for dead."""
+    await asyncio.sleep(_LONGEST_S * share**2)

@@ -1,0 +1,158 @@
+"""The ledger of the mesh's soak: stories that balance, and one that does not for each promise."""
+
+from __future__ import annotations
+
+import copy
+
+import pytest
+
+from tests.soak.mesh.growth import Rest, growth
+from tests.soak.mesh.holdings import Holdings
+from tests.soak.mesh.ledger import MeshLedger
+
+MEMBERS = "ann", "bea", "cal"
+
+
+def ledger_of(story):
+    """A line is `MEMBER LIFE` and a line of its journal, or a call of the run such as `remove bea`."""
+    ledger = MeshLedger()
+    for name in MEMBERS:
+        ledger.join(name)
+    for first, second, *rest in map(str.split, filter(None, story.split(";"))):
+        if second.isdigit():
+            ledger.note(first, int(second), *rest)
+        else:
+            getattr(ledger, first)(second, *map(float, rest))
+    return ledger
+
+
+def sent(way, number, to, owed="", at=100):
+    return f"ann 0 + {way} ann.0.{number} {at} {to}; ann 0 = {way} ann.0.{number} {at} {owed};"
+
+
+def arrived(way, *numbers, at="bea 0"):
+    return "".join(f"{at} < {way} ann.0.{number};" for number in numbers)
+
+
+def failed_call(to):
+    return f"ann 0 + call ann.0.1 100 {to}; ann 0 ? call ann.0.1 105 timed out;"
+
+
+TWO_MAILS = sent("mail", 1, "bea") + sent("mail", 2, "bea")
+TWO_IN_GROUP = sent("group", 1, "*", "bea") + sent("group", 2, "*", "bea")
+TWO_IN_TOPIC = sent("topic", 1, "*", "bea") + sent("topic", 2, "*", "bea")
+EVENT = sent("event", 1, "*") + arrived("event", 1) + arrived("event", 1, at="ann 0")
+REMOVAL = "ann 0 @ roster - 0 ann bea; cal 0 @ roster - 0 cal bea; remove bea; ann 0 @ roster - 50 ann;"
+KNOWN_REMOVAL = REMOVAL + "cal 0 @ roster - 60 cal;"
+STORIES = {
+    "mail in order": (TWO_MAILS + arrived("mail", 1, 2), ""),
+    "the last mail again after a crash": (TWO_MAILS + arrived("mail", 1) + arrived("mail", 1, 2, at="bea 1"), ""),
+    "older mail again after a crash": (TWO_MAILS + arrived("mail", 1, 2) + arrived("mail", 1, at="bea 1"), "order"),
+    "mail out of order": (TWO_MAILS + arrived("mail", 2, 1), "out of order"),
+    "mail twice": (TWO_MAILS + arrived("mail", 1, 2, 2), "twice"),
+    "mail lost": (TWO_MAILS + arrived("mail", 2), "lost"),
+    "mail dropped with its receiver": (TWO_MAILS + "remove bea", ""),
+    "mail lost, and another is removed": (TWO_MAILS + "remove cal", "lost"),
+    "a group in order": (arrived("group", 1, 2) + TWO_IN_GROUP, ""),
+    "a group out of order": (TWO_IN_GROUP + arrived("group", 2, 1), "out of order"),
+    "a group misses a member": (sent("group", 1, "*", "bea cal") + arrived("group", 1), "to cal: lost"),
+    "a topic anew after a restart": (TWO_IN_TOPIC + arrived("topic", 1, 2) + arrived("topic", 1, at="bea 1"), ""),
+    "a topic out of order": (TWO_IN_TOPIC + arrived("topic", 2, 1), "out of order"),
+    "a topic that nobody sent": (arrived("topic", 1), "never sent"),
+    "an event on every copy": (EVENT + arrived("event", 1, at="cal 0"), ""),
+    "an event not on every copy": (EVENT, "to cal: lost"),
+    "an event that a newcomer lacks": (EVENT + arrived("event", 1, at="cal 0") + "join dot", "to dot: lost"),
+    "a task that ends": (sent("task", 1, "ann") + arrived("task", 1, at="ann 1"), ""),
+    "a task that never ends": (sent("task", 1, "ann"), "lost"),
+    "a call that fails without a fault": (failed_call("bea"), "outside all faults: timed out"),
+    "a call that fails in a fault": (failed_call("bea") + "disturb bea 104 120", ""),
+    "a call that fails just after a fault": (failed_call("bea") + "disturb ann 60 80", ""),
+    "a call that fails long after a fault": (failed_call("bea") + "disturb bea 10 60", "outside all faults"),
+    "a call that fails in a stall": (failed_call("bea") + "bea 0 ~ stall - 99 103", ""),
+    "a relayed call that fails with a hub": (failed_call("cal") + "disturb hub2 100 101", ""),
+    "a direct call that fails with a hub": (failed_call("bea") + "disturb hub2 100 101", "outside all faults"),
+    "a call that runs twice": (sent("call", 1, "bea") + arrived("call", 1) + arrived("call", 1, at="bea 1"), "twice"),
+    "to a removed member before all know": (KNOWN_REMOVAL + sent("topic", 1, "*", at=55) + arrived("topic", 1), ""),
+    "to a removed member": (KNOWN_REMOVAL + sent("topic", 1, "*") + arrived("topic", 1), "removal of bea"),
+    "from a removed member": (KNOWN_REMOVAL + "bea 0 + mail bea.0.1 61 ann; ann 0 < mail bea.0.1", "removal of bea"),
+    "a removal that one never learns of": (REMOVAL, "['cal'] list it"),
+}
+
+
+@pytest.mark.parametrize(("story", "fault"), STORIES.values(), ids=STORIES)
+def test_a_story_balances_or_its_fault_is_named(story, fault):
+    found = "\n".join(ledger_of(story).faults())
+    assert fault in found if fault else not found
+
+
+WRITES = "ann 0 + write ann.0.9 1 *; ann 0 = write ann.0.9 1; ann 0 + write ann.0.17 2 *"
+AT_REST = {
+    "roster": dict.fromkeys(MEMBERS, "alive"),
+    "beat": [0, 1],
+    "presence": {name: [0, 1] for name in MEMBERS},
+    "retained": {name: [0, 1] for name in MEMBERS},
+    "group": dict.fromkeys(MEMBERS, True),
+    "backlog": {},
+    "space": {"map": {"ann/1": "ann.0.9"}, "counters": {"ann": 1}},
+}
+DISPUTES = {
+    "none": ("backlog", {}, ""),
+    "taken for dead": ("roster", {"cal": "dead"}, "cal is dead, not alive"),
+    "old presence": ("presence", {"cal": [0, 0]}, "the presence of bea"),
+    "old retained message": ("retained", {"cal": [0, 0]}, "the retained of bea"),
+    "a stranger in the group": ("group", {"dot": True}, "the group of bea"),
+    "mail that stays": ("backlog", {"mail_waiting": 1}, "mail_waiting is 1"),
+    "a write is missing": ("space", {"map": {}}, "lacks the acknowledged write"),
+    "an older write has won": ("space", {"map": {"ann/1": "ann.0.1"}}, "lacks the acknowledged write"),
+    "an unacknowledged write on one copy": ("space", {"map": {"ann/1": "ann.0.17"}}, "spaces of bea and ann differ"),
+    "too few counted": ("space", {"counters": {}}, "counts 0 writes of ann"),
+    "too many counted": ("space", {"counters": {"ann": 3}}, "counts 3 writes of ann"),
+}
+
+
+@pytest.mark.parametrize(("what", "change", "dispute"), DISPUTES.values(), ids=DISPUTES)
+def test_the_members_agree_at_rest_or_the_dispute_is_named(what, change, dispute):
+    looks = {name: {"name": name, **copy.deepcopy(AT_REST)} for name in MEMBERS}
+    looks["bea"][what] |= change
+    found = "\n".join(ledger_of(WRITES).compare(looks))
+    assert dispute in found if dispute else not found
+
+
+@pytest.mark.parametrize(
+    ("faults", "counted", "problem"),
+    [
+        ("disturb bea 95 150; disturb bea 170 200", 1, ""),
+        ("disturb bea 95 150; disturb bea 170 200", 0, "counts only 0 as lost"),
+        ("disturb bea 95 150; disturb bea 190 300", 1, "to bea: lost"),
+        ("disturb cal 0 300", 1, "to bea: lost"),
+    ],
+)
+def test_a_topic_may_lose_only_what_is_beyond_repair_and_has_to_count_it(faults, counted, problem):
+    ledger = ledger_of(sent("topic", 1, "*", "bea") + faults)
+    found = "\n".join(ledger.close_rest({"bea": {"lost": counted}}) + ledger.faults())
+    assert problem in found if problem else not found
+
+
+def rest(events=0, life=0, idle_bytes=600, relayed_links=0, rows=(), **figures):
+    held = Holdings(life, 0, idle_bytes, relayed_links, {"descriptors": 50, "heap_kib": 9000} | figures, dict(rows), {})
+    return Rest({"events": events, "starts": 13, "successions": 0}, {"ann": held})
+
+
+EVENTS = "spaces/spaces.db:event_batches"
+LATER_RESTS = {
+    "flat": (rest(descriptors=53), ""),
+    "descriptors": (rest(descriptors=70), "descriptors went from 50 to 70"),
+    "memory": (rest(heap_kib=11000), "heap_kib went"),
+    "another life": (rest(life=1, heap_kib=11000), ""),
+    "a log that grows with its events": (rest(events=90, rows={EVENTS: 90}), ""),
+    "a log that grows by itself": (rest(events=90, rows={EVENTS: 91}), "event_batches went"),
+    "rows that nothing explains": (rest(events=90, rows={"mail/letters.db:messages": 1}), "messages went"),
+    "idle traffic": (rest(idle_bytes=4000), "4000 bytes a second"),
+    "idle traffic of relayed links": (rest(idle_bytes=4000, relayed_links=3), ""),
+}
+
+
+@pytest.mark.parametrize(("later", "problem"), LATER_RESTS.values(), ids=LATER_RESTS)
+def test_growth_is_by_design_or_is_named(later, problem):
+    found = "\n".join(growth([rest(), later]))
+    assert problem in found if problem else not found

@@ -1,0 +1,212 @@
+"""What a member sends, drawn from a seed, and what it tells the journal about each message."""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import itertools
+import random
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
+from typing import TYPE_CHECKING, Any
+
+from peercore.errors import RpcError, TaskFailed
+from peercore.tasks import Task
+from tests.soak.journal import ACCEPTED, ARRIVED, REFUSED, SENDING, UNSURE, WRONG, tell
+from tests.soak.mesh.ledger import CALL, EVENT, GROUP, KEYS, MAIL, TASK, TOOL, TOPIC, WRITE, Id
+from tests.soak.mesh.seats import GATEWAY, SEATS, STEADY, VISITOR, seat_of
+
+if TYPE_CHECKING:
+    from tests.soak.mesh.member import Member
+
+Message = dict[str, str]
+Outcome = tuple[object, ...]
+"""A mark of the journal, and the words that go with it."""
+
+_WEIGHTS = {CALL: 6, MAIL: 4, TOPIC: 2, GROUP: 1, WRITE: 1, EVENT: 1, TASK: 2}
+_CALL_TIMEOUT_S = 25.0
+_BEAT_EVERY = 40
+_LONGEST = {CALL: 300_000, MAIL: 300_000, TOPIC: 20_000, GROUP: 20_000}
+"""Of the text in a message. Mail above 256 KiB takes another path. What is stored for good stays short."""
+_STEADY = [name for name, seat in SEATS.items() if seat.fate == STEADY]
+_HELLO = {"protocolVersion": "2025-06-18", "capabilities": {}, "clientInfo": {"name": "soak", "version": "1"}}
+
+
+def _text(message_id: str, length: int) -> str:
+    return hashlib.shake_128(message_id.encode()).hexdigest(length // 2)
+
+
+def checked(message: Message, sender: str | None = None) -> str:
+    """Return the id of a message that has arrived, and report it if it is damaged or under another's name."""
+    message_id = message["id"]
+    if message["text"] != _text(message_id, len(message["text"])) or sender not in (None, Id.read(message_id).sender):
+        tell(WRONG, "message", message_id, f"is damaged, or not from {sender}")
+    return message_id
+
+
+class Work(Task):
+    """Takes long enough for faults to hit it. With `stumbles`, its first attempt raises."""
+
+    seconds: float
+    stumbles: bool
+
+    async def process(self) -> str:
+        await self.progress(0.5)
+        await asyncio.sleep(self.seconds)
+        if self.stumbles and self.attempt == 1:
+            raise ValueError("stumbled")
+        return self.id
+
+    async def success(self, result: str) -> None:
+        if result != self.id:
+            tell(WRONG, TASK, self.id, f"has the result of {result}")
+        tell(ARRIVED, TASK, self.id)
+
+    async def failure(self, error: TaskFailed) -> None:
+        if error.type != "WorkerDied":
+            tell(WRONG, TASK, self.id, f"has failed: {error!r}")
+        tell(ARRIVED, TASK, self.id)
+
+
+class Traffic:
+    """Sends messages at the member's pace."""
+
+    def __init__(self, member: Member) -> None:
+        self._member, self._mesh, self._part = member, member.mesh, member.part
+        self._dice = random.Random(f"{self._part.seed} {self._part.name} {self._part.life}")
+        self._numbers = itertools.count()
+        self._weights = {CALL: 3, TOPIC: 1} if self._part.name == VISITOR else _WEIGHTS
+        if self._part.name == GATEWAY:
+            self._weights = _WEIGHTS | {TOOL: 5}
+        self._ways: dict[str, Callable[[str, Message], Awaitable[Outcome]]] = {
+            CALL: self._call,
+            TOOL: self._tool,
+            MAIL: self._mail,
+            TOPIC: self._topic,
+            GROUP: self._group,
+            WRITE: self._write,
+            EVENT: self._event,
+            TASK: self._task,
+        }
+        self._last_job: Any = None
+
+    @asynccontextmanager
+    async def gateway(self) -> AsyncIterator[None]:
+        """Serve the gateway on this host's loopback, and be its client."""
+        from tests.support.gateways import serving  # only one member pays for importing these
+
+        async with serving(self._mesh) as self._http:
+            yield
+
+    async def run(self) -> None:
+        """Send until it is cancelled; then let what is under way end."""
+        dice, part = self._dice, self._part
+        under_way: set[asyncio.Task[None]] = set()
+        try:
+            while True:
+                await asyncio.sleep(dice.expovariate(part.pace))
+                (way,) = dice.choices([*self._weights], [*self._weights.values()])
+                peers = [name for name in self._mesh.members if seat_of(name).name not in (VISITOR, part.name)]
+                if not peers or (way == GROUP and not self._mesh.groups.all()):
+                    continue
+                message_id = f"{part.name}.{part.life}.{(number := next(self._numbers))}"
+                length = int(_LONGEST.get(way, 100) ** dice.random() ** 2)
+                to = dice.choice(peers) if way in (CALL, TOOL, MAIL) else part.name if way == TASK else "*"
+                each = asyncio.create_task(self._send(way, to, {"id": message_id, "text": _text(message_id, length)}))
+                under_way.add(each)
+                each.add_done_callback(under_way.discard)
+                if number % _BEAT_EVERY == 0 and part.name != VISITOR:
+                    await self._member.beat()
+        finally:
+            if under_way:
+                await asyncio.wait(under_way)
+
+    async def _send(self, way: str, to: str, message: Message) -> None:
+        tell(SENDING, way, message["id"], time.monotonic(), to)
+        try:
+            mark, *words = await self._ways[way](to, message)
+        except Exception as error:
+            mark, words = UNSURE, [repr(error)]
+            if not self._mesh.is_removed and to in (*self._mesh.members, "*"):
+                tell(WRONG, way, message["id"], f"to {to}: unexpected {error!r}")
+        tell(mark, way, message["id"], time.monotonic(), *words)
+
+    async def _call(self, to: str, message: Message) -> Outcome:
+        try:
+            result = await self._mesh.call(f"{to}:echo", "echo", message, timeout=_CALL_TIMEOUT_S)
+        except RpcError as error:
+            return _failure(error.as_json())
+        assert result == message["id"], result
+        return (ACCEPTED,)
+
+    async def _tool(self, to: str, message: Message) -> Outcome:
+        """One MCP session, with the agent itself or with the catalog of the whole mesh."""
+        path, tool = self._dice.choice([(f"/mcp/{to}/{to}-tools", "talk"), ("/mcp", f"{to}-tools_talk")])
+        try:
+            return await asyncio.wait_for(self._session(path, tool, message), _CALL_TIMEOUT_S)
+        except asyncio.TimeoutError:
+            return UNSURE, path, "timed out"
+
+    async def _session(self, path: str, tool: str, message: Message) -> Outcome:
+        headers = {"Accept": "application/json"}
+
+        async def post(**request: Any) -> Any:
+            return await self._http.post(path, json={"jsonrpc": "2.0", **request}, headers=headers)
+
+        greeting = await post(id=1, method="initialize", params=_HELLO)
+        if "mcp-session-id" not in greeting.headers:
+            return REFUSED, path, greeting.status_code, greeting.text
+        headers["Mcp-Session-Id"] = greeting.headers["mcp-session-id"]
+        try:
+            await post(method="notifications/initialized")
+            response = await post(id=2, method="tools/call", params={"name": tool, "arguments": message})
+        finally:
+            await self._http.delete(path, headers=headers)
+        if response.status_code != 200 or "json" not in response.headers["content-type"]:
+            return UNSURE, path, response.status_code, response.text
+        if "error" in (body := response.json()):
+            return *_failure(body["error"]), path
+        assert body["result"]["id"] == message["id"], body
+        return (ACCEPTED,)
+
+    async def _mail(self, to: str, message: Message) -> Outcome:
+        await self._mesh.send(to, MAIL, message)
+        return (ACCEPTED,)
+
+    async def _topic(self, _: str, message: Message) -> Outcome:
+        """Topics keep nothing on disk, so a message is owed only to the members that are never killed."""
+        return (ACCEPTED, *_STEADY) if await self._mesh.topics.publish("talk", message, qos=1) else (UNSURE,)
+
+    async def _group(self, _: str, message: Message) -> Outcome:
+        (team,), members = self._mesh.groups.all(), self._mesh.members
+        before = team.members.keys() - {self._mesh.node.peer_id}
+        await team.send(message)
+        return ACCEPTED, *(members[each].name for each in before & team.members.keys() if each in members)
+
+    async def _write(self, _: str, message: Message) -> Outcome:
+        """Write to keys of its own, where the ledger knows the right value, and to some that all members fight over."""
+        space, dice = self._member.space, self._dice
+        space.map("latest")[Id.read(message["id"]).key] = message["id"]
+        space.counter(self._part.name).add()
+        space.map("contested")[str(dice.randrange(KEYS))] = message["id"]
+        space.map("contested").pop(str(dice.randrange(KEYS)), None)
+        space.set("flags").add(str(dice.randrange(KEYS)))
+        space.set("flags").discard(str(dice.randrange(KEYS)))
+        await space.flush()
+        return (ACCEPTED,)
+
+    async def _event(self, _: str, message: Message) -> Outcome:
+        await self._member.space.append("note", message)
+        return (ACCEPTED,)
+
+    async def _task(self, _: str, message: Message) -> Outcome:
+        dice = self._dice
+        after = [self._last_job] if self._last_job and dice.random() < 0.2 else []
+        work = Work(8 * dice.random() ** 2, stumbles=dice.random() < 0.1)
+        self._last_job = await self._mesh.tasks.submit(work, id=message["id"], retries=1, after=after)
+        return (ACCEPTED,)
+
+
+def _failure(error: dict[str, Any]) -> Outcome:
+    return REFUSED if error.get("data") == {"may_have_run": False} else UNSURE, error["message"]
