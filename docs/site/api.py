@@ -23,7 +23,9 @@ from peercore.node import Protocol
 
 ENTRY = DOCS / "reference/api.md"
 # Users get these from a method and never construct them, so the reference leaves out their constructors.
-_HANDED_OUT = re.compile(r"\.(spaces\.\w+|Circuit|Gateway|groups\.Group|Job|Member|Receipt|Subscription|Tasks|Timer)$")
+_HANDED_OUT = re.compile(
+    r"\.(spaces\.\w+|(Inbound)?Circuit|Gateway|groups\.Group|Job|Member|Receipt|Subscription|Tasks|Timer)$"
+)
 
 
 def write_api(sources: Sources) -> None:
