@@ -12,8 +12,13 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 import pytest
+from hypothesis import HealthCheck, settings
 
 collect_ignore = ["data"]  # the example stack there has tests of its own, which python/test_example_stack.py runs
+
+# By default Hypothesis fails an example that takes 200 ms, as any example can on a busy machine or under an emulator.
+settings.register_profile("untimed", settings.default, deadline=None, suppress_health_check=[HealthCheck.too_slow])
+settings.load_profile("untimed")
 
 if TYPE_CHECKING:
     from peercore.bench.certificates import Authority
