@@ -52,6 +52,7 @@ DEBIAN_BENCH := libbenchmark-dev wrk serf
 SERVICES := nginx redis-server postgresql pgbouncer nats-server mosquitto rabbitmq-server epmd epmd.socket miniupnpd serf \
   coturn
 DEBIAN_CHECK := clang-$(CLANG) libclang-rt-$(CLANG)-dev clang-format-$(CLANG) $(DEBIAN_BENCH)
+DEBIAN_CROSS := g++-aarch64-linux-gnu qemu-user
 
 step = @printf '\n==> %s\n' '$(1)'
 # Rewrites the target only when the text changed, so that what depends on it is rebuilt only then.
@@ -117,7 +118,7 @@ endef
 
 .PHONY: help demo test test-cpp test-python test-slow test-all released soak bench sanitize sanitize-address \
         sanitize-thread sanitize-python coverage fuzz lint format deps-build deps deps-bench deps-check package \
-        cpp-tests test-outside bench-guard docs dist clean FORCE
+        cpp-tests test-outside bench-guard docs dist dist-arm clean FORCE
 
 help:  ## this list
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## */\1\t/' | expand -t 14
@@ -437,6 +438,61 @@ dist: $(STAMPS)/package $(STAMPS)/extra-dist  ## sdist, a manylinux wheel from i
 	@build/dist/venv/bin/python -m pip install -q --disable-pip-version-check build/dist/*.whl cryptography
 	@cd build/dist && venv/bin/python -W error "$(CURDIR)/tests/wheel_alone.py"
 	@rm -rf build/dist/venv build/dist/plain build/dist/source && ls -l build/dist
+
+# The environment build/arm/venv has Debian's Python for arm64, under qemu. CMake, the compiler and pip run natively.
+ARM_PYTHON := $(CURDIR)/build/arm/venv/bin/python
+ARM_TOOLCHAIN := $(CURDIR)/tests/arm/toolchain.cmake
+ARM_LIBRARIES := libstdc++6 python3 libpython3-dev $(filter lib% zlib%,$(DEBIAN_BUILD))
+# The lines of a file in tests/arm, without its comments.
+arm_list = $$(grep -v -e '^\#' -e '^$$' tests/arm/$(1))
+arm_install = $(VENV_PYTHON) -m pip install -q --disable-pip-version-check --no-compile --upgrade --only-binary :all: \
+  $(patsubst %,--platform manylinux_2_%_aarch64,$(shell seq 17 36)) \
+  --python-version "$$($(ARM_PYTHON) -c 'import platform; print(platform.python_version())')" \
+  --target "$$($(ARM_PYTHON) -c 'import sysconfig; print(sysconfig.get_path("purelib"))')"
+ARM_STEPS := arm-wheel arm-test-cpp arm-test-python
+.PHONY: $(ARM_STEPS)
+$(ARM_STEPS) $(STAMPS)/arm-venv: export QEMU_LD_PREFIX := $(CURDIR)/build/arm/sysroot
+$(ARM_STEPS) $(STAMPS)/arm-venv: export PYTHONDONTWRITEBYTECODE :=
+
+dist-arm:  ## the wheel for aarch64 in build/arm/dist, and tests of it under qemu
+	@$(MAKE) arm-wheel
+	@$(MAKE) arm-test-cpp
+	@$(MAKE) arm-test-python
+
+$(STAMPS)/arm-sysroot: tests/arm/make_sysroot
+	@$(call install_debian,$(DEBIAN_BUILD) $(DEBIAN_CROSS))
+	$(call step,Debian packages for arm64)
+	@$< build/arm/sysroot $(ARM_LIBRARIES)
+	@mkdir -p $(@D) && touch $@
+
+$(STAMPS)/arm-venv: tests/arm/python tests/arm/requirements.txt $(STAMPS)/arm-sysroot | $(STAMPS)/venv
+	$(call step,Python packages for aarch64)
+	@rm -rf build/arm/venv && install -D $< $(ARM_PYTHON)
+	@printf 'home = %s/usr/bin\ninclude-system-site-packages = false\n' "$$QEMU_LD_PREFIX" >build/arm/venv/pyvenv.cfg
+	@$(arm_install) $(filter-out "pip%,$(BUILD_TOOLS)) -r tests/arm/requirements.txt
+	@touch $@
+
+arm-wheel: $(STAMPS)/arm-venv $(STAMPS)/extra-dist
+	$(call step,Wheel for aarch64)
+	@rm -rf build/arm/dist build/arm/plain
+	@$(call watched,dist-arm,CMAKE_TOOLCHAIN_FILE=$(ARM_TOOLCHAIN) SKBUILD_BUILD_DIR=build/arm/wheel \
+	  SKBUILD_CMAKE_DEFINE='PEERCORE_WERROR=ON;PEERCORE_PORTABLE=ON' \
+	  $(ARM_PYTHON) -c 'from scikit_build_core.build import build_wheel; build_wheel("build/arm/plain")')
+	@PATH="$(CURDIR)/$(VENV)/bin:$$PATH" $(VENV_PYTHON) -m auditwheel repair -w build/arm/dist \
+	  --ldpaths "$$QEMU_LD_PREFIX/usr/lib/aarch64-linux-gnu:$$QEMU_LD_PREFIX/lib/aarch64-linux-gnu" build/arm/plain/*.whl
+	@$(arm_install) --no-deps build/arm/dist/*.whl
+
+# Not the simulations and the fuzzers' regressions: they run the same code, and take longer than all the unit tests.
+arm-test-cpp: $(STAMPS)/arm-sysroot
+	$(call step,C++ tests for aarch64 under qemu)
+	@$(call cmake_configure,build/arm/unit,--toolchain $(ARM_TOOLCHAIN) -DPEERCORE_PYTHON=OFF)
+	@cmake --build build/arm/unit --target $(patsubst tests/cpp/%,%_tests,$(wildcard tests/cpp/*))
+	$(call ctest_run,build/arm/unit) -E '^(sim|fuzz)\.|_NOT_BUILT'"$$(printf '|%s' $(call arm_list,cpp_left_out.txt))"
+
+arm-test-python:
+	$(call step,The wheel for aarch64 under qemu)
+	@cd build/arm && $(ARM_PYTHON) -W error $(CURDIR)/tests/wheel_alone.py
+	$(ARM_PYTHON) -m pytest $(WORKERS) $(call arm_list,python_tests.txt) $(PYTEST_ARGS)
 
 clean:  ## remove build/
 	rm -rf build
