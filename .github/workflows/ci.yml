@@ -16,20 +16,21 @@ env:
 # The images are Debian 12 with the Python of their name, which uses Debian's SQLite. `make` installs what else is needed.
 jobs:
   test:
-    name: Python ${{ matrix.python }}
-    runs-on: ubuntu-latest
+    name: Python ${{ matrix.python }} on ${{ matrix.runner }}
+    runs-on: ${{ matrix.runner }}
     container: python:${{ matrix.python }}-bookworm
     strategy:
       fail-fast: false
       matrix:
         python: ["3.10", "3.11", "3.12", "3.13", "3.14"]
+        runner: [ubuntu-latest, ubuntu-24.04-arm]
     steps:
       - uses: actions/checkout@v4
       - uses: actions/cache@v4
         with:
           path: /ccache
-          key: test-${{ matrix.python }}-${{ github.sha }}
-          restore-keys: test-${{ matrix.python }}-
+          key: test-${{ runner.arch }}-${{ matrix.python }}-${{ github.sha }}
+          restore-keys: test-${{ runner.arch }}-${{ matrix.python }}-
       - run: make test
 
   check:
@@ -39,7 +40,8 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        what: [lint, docs, test-slow, demo DEMO_ACTS=, fuzz, sanitize-address, sanitize-thread, sanitize-python]
+        what: [lint, docs, test-slow, demo DEMO_ACTS=, fuzz, sanitize-address, sanitize-thread, sanitize-python,
+          dist-arm]
     steps:
       - uses: actions/checkout@v4
         with:

@@ -10,20 +10,21 @@ env:
 
 jobs:
   build:
-    name: Python ${{ matrix.python }}
-    runs-on: ubuntu-latest
+    name: Python ${{ matrix.python }} on ${{ matrix.runner }}
+    runs-on: ${{ matrix.runner }}
     container: python:${{ matrix.python }}-bookworm
     strategy:
       matrix:
         python: ["3.10", "3.11", "3.12", "3.13", "3.14"]
+        runner: [ubuntu-latest, ubuntu-24.04-arm]
     steps:
       - uses: actions/checkout@v4
       - run: make dist
       # One of the jobs gives the source distribution, which is the same in all of them.
-      - run: test "${{ matrix.python }}" = 3.11 || rm build/dist/*.tar.gz
+      - run: test "${{ matrix.python }} ${{ runner.arch }}" = "3.11 X64" || rm build/dist/*.tar.gz
       - uses: actions/upload-artifact@v4
         with:
-          name: dist-${{ matrix.python }}
+          name: dist-${{ runner.arch }}-${{ matrix.python }}
           path: build/dist/peercore-*
           if-no-files-found: error
 
