@@ -5,8 +5,14 @@ from __future__ import annotations
 import gc
 import itertools
 import sys
+import sysconfig
 import threading
 from collections.abc import Callable
+
+import pytest
+
+FREE_THREADED = bool(sysconfig.get_config_var("Py_GIL_DISABLED"))
+collects_at_the_threshold = pytest.mark.skipif(FREE_THREADED, reason="a low threshold starts no collection here")
 
 
 def in_threads(work: Callable[[int], object], count: int) -> None:

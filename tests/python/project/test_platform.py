@@ -3,14 +3,14 @@
 import shutil
 import subprocess
 import sys
-import sysconfig
 from pathlib import Path
 
 import pytest
+from interpreter import FREE_THREADED
 
 ROOT = Path(__file__).parents[3]
 CMAKE = shutil.which("cmake") or "cmake"
-free_threaded = pytest.mark.skipif(not sysconfig.get_config_var("Py_GIL_DISABLED"), reason="this Python has the GIL")
+free_threaded = pytest.mark.skipif(not FREE_THREADED, reason="this Python has the GIL")
 
 
 def refusal(*arguments):

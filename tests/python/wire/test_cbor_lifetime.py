@@ -4,13 +4,12 @@ import contextlib
 import datetime as dt
 import gc
 import sys
-import sysconfig
 from collections.abc import Callable
 from typing import Any
 
 import pytest
 from cbor_values import MESSAGE
-from interpreter import blocks_kept_by, in_threads
+from interpreter import blocks_kept_by, collects_at_the_threshold, in_threads
 
 from peercore.cbor import CborError, decode, encode
 
@@ -69,7 +68,7 @@ def test_shared_objects_are_counted_right() -> None:
     assert all(abs(now - then) < 100 for now, then in zip(after, before, strict=True))
 
 
-@pytest.mark.skipif(bool(sysconfig.get_config_var("Py_GIL_DISABLED")), reason="a low threshold starts no collection")
+@collects_at_the_threshold
 def test_unfinished_lists_are_hidden_from_the_collector() -> None:
     inside: list[object] = []
 

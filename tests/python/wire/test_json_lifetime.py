@@ -7,7 +7,7 @@ import sys
 from collections.abc import Callable
 
 import pytest
-from interpreter import blocks_kept_by, in_threads
+from interpreter import blocks_kept_by, collects_at_the_threshold, in_threads
 from json_texts import mutated, outcome, python_reads, random_value
 
 from peercore._core import json_body, read_json
@@ -66,6 +66,7 @@ def test_a_key_is_one_object() -> None:
     assert next(iter(first)) is next(iter(second))
 
 
+@collects_at_the_threshold
 def test_reading_inside_a_garbage_collection() -> None:
     inside: list[object] = []
 
