@@ -19,15 +19,21 @@ struct alignas(cmsghdr) Control {
   std::array<char, CMSG_SPACE(PlainStream::kMaxDescriptors * sizeof(int))> bytes;
 };
 
+// The system goes on sending what a socket has left when it is closed or shut down. With the settings of `tune_tcp`, it
+// would repeat that to a silent peer every second for a quarter of an hour. With its defaults, it backs off.
+void restore_default_timers(int fd) noexcept {
+  constexpr int kRtoMaxMs = 44;  // TCP_RTO_MAX_MS, which the headers of older systems lack
+  const auto set = [&](int name, int ms) { return ::setsockopt(fd, IPPROTO_TCP, name, &ms, sizeof ms) == 0; };
+  if (set(TCP_USER_TIMEOUT, 0)) {  // that fails for a Unix socket
+    set(kRtoMaxMs, 120'000);
+  }
+}
+
 }  // namespace
 
-// The system goes on sending what a closed socket has left. With the settings of `tune_tcp`, it would repeat that to a
-// silent peer every second for a quarter of an hour. With its defaults, it backs off and soon gives up.
 PlainStream::~PlainStream() {
-  constexpr int kRtoMaxMs = 44;  // TCP_RTO_MAX_MS, which the headers of older systems lack
-  const auto set = [&](int name, int ms) { return ::setsockopt(fd(), IPPROTO_TCP, name, &ms, sizeof ms) == 0; };
-  if (socket_.is_open() && !guard_.forked() && set(TCP_USER_TIMEOUT, 0)) {  // that fails for a Unix socket
-    set(kRtoMaxMs, 120'000);
+  if (socket_.is_open() && !guard_.forked()) {
+    restore_default_timers(socket_.get());
   }
 }
 
@@ -139,6 +145,7 @@ std::uint32_t PlainStream::wanted_events(bool reading, bool writing) const noexc
 
 void PlainStream::shutdown() noexcept {
   if (socket_.is_open() && !guard_.forked()) {
+    restore_default_timers(socket_.get());
     // It fails only when the connection is gone already.
     static_cast<void>(calls_.shutdown(socket_.get(), SHUT_WR));
   }
