@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from tests.soak.mesh.holdings import Holdings
+from tests.soak.mesh.seats import SEATS
 from tests.soak.resources import SLACK as PROCESS_SLACK
 
 SLACK = PROCESS_SLACK | {
@@ -15,6 +16,7 @@ SLACK = PROCESS_SLACK | {
     "files": 2,
     "files_mib": 4,  # SQLite reuses free pages and its log, but does not give them back
     "spaces/spaces.db:state_batches": 30,  # the number of live keys varies
+    "spaces/spaces.db:authors": 3,  # the newest member of each replaceable seat may not have written yet
 }
 """By how much a figure may exceed that of a member's first rest. The rows of the other tables may not grow at all."""
 BY_DESIGN = {
@@ -50,12 +52,18 @@ class Rest:
 
 
 def growth(rests: list[Rest]) -> list[str]:
-    """Return in words what has grown more than it may, within one life of a member, and who sends too much."""
+    """Return in words what has grown more than it may, and who sends too much.
+
+    A process is compared with its first rest after a whole round, in which it has warmed up.
+    """
     found = []
     firsts: dict[tuple[str, int], Rest] = {}
+    warm = {(name, 0) for name in SEATS}
     for number, rest in enumerate(rests, 1):
         for name, held in rest.members.items():
-            texts = _excess(name, firsts.setdefault((name, held.life), rest), rest)
+            process = name, held.life
+            texts = _excess(name, firsts.setdefault(process, rest), rest) if process in warm else []
+            warm.add(process)
             if held.idle_bytes > (limit := IDLE_BYTES + BYTES_PER_RELAYED_LINK * held.relayed_links):
                 texts.append(f"it sends {held.idle_bytes} bytes a second while idle, and the limit is {limit}")
             found += [f"at rest {number}, {name}: {text}" for text in texts]

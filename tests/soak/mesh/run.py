@@ -66,11 +66,7 @@ class Week:
                 await team.trouble(f"{options.seed} {number}", set(options.faults), options.rate, until)
                 await self._settle()
                 self.rests.append(await self._measure())
-                print(
-                    f"{loop.time() - begun:5.0f} s  round {number}: {team.counts.total()} faults so far, "
-                    f"settled after {self.settled_after[-1]:.0f} s, {len(self.problems())} problems",
-                    flush=True,
-                )
+                self._end_round(loop.time() - begun)
             await team.stop()
         except (OSError, asyncio.TimeoutError) as error:
             self.note_wrong(f"the run has ended early: {error}")
@@ -101,13 +97,22 @@ class Week:
         holdings = await together(*map(measure, members))
         return Rest(causes, {each.name: held for each, held in zip(members, holdings, strict=True)})
 
+    def _end_round(self, seconds: float) -> None:
+        """Write the report so far, so that a problem can be looked into while the run goes on."""
+        report = self.write_report()
+        print(
+            f"{seconds:5.0f} s  round {len(self.rests)}: {self.team.counts.total()} faults so far, "
+            f"settled after {self.settled_after[-1]:.0f} s, {len(report['problems'])} problems",
+            flush=True,
+        )
+
     def problems(self) -> list[str]:
         """Return all that keeps the run from passing."""
         return [*self.wrong, *self.ledger.faults(), *growth(self.rests)]
 
-    def report(self) -> dict[str, Any]:
-        """Return everything. Times are of the machine's monotonic clock, as in the problems and the members' logs."""
-        return {
+    def write_report(self) -> dict[str, Any]:
+        """Write and return everything. All times are of the machine's monotonic clock."""
+        report = {
             "seed": self.options.seed,
             "seconds": self.options.seconds,
             "problems": self.problems(),
@@ -118,6 +123,8 @@ class Week:
             "diary": self.team.diary,
             "rests": list(map(asdict, self.rests)),
         }
+        self.options.report.write_text(json.dumps(report, indent=1) + "\n", encoding="utf-8")
+        return report
 
 
 def show(report: dict[str, Any]) -> None:
@@ -161,8 +168,7 @@ def main() -> int:
         sys.exit(f"The soak of the mesh needs root and network namespaces: {error}")
     except (KeyboardInterrupt, asyncio.CancelledError):
         return 130
-    report = week.report()
-    options.report.write_text(json.dumps(report, indent=1) + "\n", encoding="utf-8")
+    report = week.write_report()
     show(report)
     verdict = f"{len(report['problems'])} problems" if report["problems"] else "Balanced"
     print(f"{verdict}. Report: {options.report}")

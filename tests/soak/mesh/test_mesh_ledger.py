@@ -156,3 +156,8 @@ LATER_RESTS = {
 def test_growth_is_by_design_or_is_named(later, problem):
     found = "\n".join(growth([rest(), later]))
     assert problem in found if problem else not found
+
+
+def test_a_restarted_member_is_judged_once_it_has_run_for_a_whole_round():
+    (found,) = growth([rest(life=1, heap_kib=heap) for heap in (5000, 9000, 9000, 11000)])
+    assert found.startswith("at rest 4, ann: heap_kib went from 9000 to 11000")
