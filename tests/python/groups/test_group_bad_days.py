@@ -155,6 +155,7 @@ def distant(monkeypatch):
         return await request(channel, group, peer, *rest)
 
     monkeypatch.setattr(Channel, "request", delayed)
+    monkeypatch.setattr("peercore.groups.session.SETTLE_S", SAFETY_S)  # or a stall of a second would end the wait
     return peers
 
 
