@@ -43,6 +43,11 @@ class Saver:
         return history.lineage is not self._lineage or history.heads != self._heads
 
     @property
+    def has_new_cursors(self) -> bool:
+        """Whether a recipient has come further than the disk says. The next write then frees batches."""
+        return self._replica.log.cursors != self._cursors
+
+    @property
     def has_new_copies(self) -> bool:
         """Whether the copies differ from those on disk."""
         return bool(self._replica.copies.size_in_memory or self._replica.copies.dropped)

@@ -123,7 +123,7 @@ class Session:
             random.shuffle(peers)
             for peer in itertools.islice(filter(self._streams_for, peers), FANOUT):
                 self.offer(peer)
-        if self.saver.is_dirty:
+        if self.saver.is_dirty or self.saver.has_new_cursors:
             self.saver.save_soon()
         self.save_copies_soon()
 
@@ -285,7 +285,7 @@ class Session:
             replica.on_failure(peer)
             contact.retry &= peer in self.log.cursors and self._gossip.on_failure(peer)
             raise
-        self.saver.is_dirty |= request.waiting or not self.is_member
+        self.saver.is_dirty |= not self.is_member
         contact.informed = response.in_sync and not contact.again
         return more
 

@@ -85,6 +85,20 @@ async def test_copies_are_bounded_and_go_when_the_absent_member_has_them(start, 
     await until(lambda: len(cat.got) == 10 and not ben.groups.get_stats()["copies_bytes"])
 
 
+async def test_a_sender_deletes_from_its_disk_what_another_member_has_delivered(start, tmp_path, monkeypatch):
+    monkeypatch.setattr(protocol, "_TICK_S", 0.05)
+    ann, ben, cat = await start(1, tmp_path / "ann"), await start(2), await start(3, tmp_path / "cat")
+    team, address = await ann.create(ben, cat), cat.node.addresses[0]
+    await cat.stop()
+    receipt = await team.send("hello")
+    await until(lambda: receipt.status[ben.id] == "delivered")
+    await ann.stop()
+    cat = await start(3, tmp_path / "cat", address)
+    await until(lambda: cat.got == ["hello"] and not ben.groups.get_stats()["copies_bytes"])
+    ann = await start(1, tmp_path / "ann")
+    await until(lambda: not list(ann.groups._store.load_batches(bytes.fromhex(team.id))))
+
+
 async def test_copies_beyond_the_limit_do_not_spoil_the_others(start, tmp_path):
     ann, ben, cat = await start(1), await start(2, max_backlog_bytes=50_000), await start(3, tmp_path)
     team = await ann.create(ben, cat)
