@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 from dataclasses import dataclass
 from pathlib import Path
 from statistics import median
@@ -10,7 +11,6 @@ from typing import NamedTuple
 
 SHORTEST_S = 120.0
 """Of a life to be judged: before that caches fill and connections are made."""
-_MIB = 1 << 20
 SLACK = {"resident_mib": 6.0, "descriptors": 8.0, "threads": 2.0}
 """By how much the last quarter may exceed the second: allocators keep what they had in a busy moment, connections come
 and go, and a pool starts its threads when they are first needed."""
@@ -47,13 +47,16 @@ class Trend:
 
 
 def look(pid: int, at: float) -> Sample:
-    """Measure a process. Raises OSError when it is gone."""
+    """Measure a process. Raises OSError when it is gone.
+
+    The memory leaves out the pages of mapped files, such as libraries. The system reads and drops those as it likes.
+    """
     process = Path("/proc") / str(pid)
-    pages = int((process / "statm").read_text(encoding="ascii").split()[1])
-    if not pages:
+    status = (process / "status").read_text(encoding="ascii")
+    if not (kib := re.findall(r"^Rss(?:Anon|Shmem):\s+(\d+)", status, re.MULTILINE)):
         raise ProcessLookupError(pid)  # dead, and not yet waited for
     descriptors, threads = len(os.listdir(process / "fd")), len(os.listdir(process / "task"))
-    return Sample(at, pages * os.sysconf("SC_PAGE_SIZE") / _MIB, descriptors, threads)
+    return Sample(at, sum(map(int, kib)) / 1024, descriptors, threads)
 
 
 def trends(lives: dict[tuple[str, int], list[Sample]]) -> list[Trend]:

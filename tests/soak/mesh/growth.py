@@ -35,8 +35,13 @@ BY_DESIGN = {
     "groups/groups.db:changes": {"successions": 2},
 }
 """By how much more a figure may grow for each of its causes."""
-BOUNDED = {"mesh.db:settings": 4, "groups/groups.db:peers": 11, "mail/letters.db:sqlite_sequence": 1}
-"""Tables that may still be filling at the first rest, and their rows when they are full."""
+BOUNDED = {
+    "links_kib": 5 << 10,  # the links' pools keep the buffers of their busiest moment, up to a limit
+    "mesh.db:settings": 4,
+    "groups/groups.db:peers": 11,
+    "mail/letters.db:sqlite_sequence": 1,
+}
+"""What may still be filling at the first rest, and its size when it is full."""
 IDLE_BYTES, BYTES_PER_RELAYED_LINK = 1200, 1500
 """What an idle member may send each second. Both ends of a relayed link try to make it direct, with a hub's help.
 
@@ -64,10 +69,15 @@ def growth(rests: list[Rest]) -> list[str]:
             process = name, held.life
             texts = _excess(name, firsts.setdefault(process, rest), rest) if process in warm else []
             warm.add(process)
-            if held.idle_bytes > (limit := IDLE_BYTES + BYTES_PER_RELAYED_LINK * held.relayed_links):
+            if held.idle_bytes > (limit := _idle_limit(held)):
                 texts.append(f"it sends {held.idle_bytes} bytes a second while idle, and the limit is {limit}")
             found += [f"at rest {number}, {name}: {text}" for text in texts]
     return found
+
+
+def _idle_limit(held: Holdings) -> int:
+    """The sockets of a killed process send for 15 more minutes. A first life has no such excuse."""
+    return IDLE_BYTES + BYTES_PER_RELAYED_LINK * held.relayed_links + (held.orphans_bytes if held.life else 0)
 
 
 def _excess(name: str, first: Rest, later: Rest) -> list[str]:

@@ -17,6 +17,7 @@ from tests.soak.process import Process
 from tests.soak.resources import look
 
 _SPANS, _SAMPLES_IN_SPAN, _SAMPLE_S = 3, 5, 2.0
+_HEADER_BYTES, _SEGMENT_BYTES = 66, 1448
 
 
 @dataclass(frozen=True)
@@ -24,7 +25,8 @@ class Holdings:
     """Of one member at one rest.
 
     jobs: that it has submitted in this life. idle_bytes: that it sends in a second. relayed_links: that it has, or
-    carries as a hub. rows: of each table in its folder. details: for whoever hunts a leak.
+    carries as a hub. rows: of each table in its folder. details: for whoever hunts a leak. orphans_bytes: the part of
+    idle_bytes that the system repeats for sockets which no process holds.
     """
 
     life: int
@@ -34,6 +36,7 @@ class Holdings:
     figures: dict[str, float]
     rows: dict[str, int]
     details: dict[str, dict[str, int]]
+    orphans_bytes: int = 0
 
 
 async def measure(member: Process) -> Holdings:
@@ -45,13 +48,14 @@ async def measure(member: Process) -> Holdings:
             await asyncio.sleep(_SAMPLE_S)
             samples.append(look(pid, 0))
             tasks.append(await member.ask("count_tasks"))
-        rates.append((_bytes_sent(pid) - before) / (time.monotonic() - begun))
+        rates.append((round((_bytes_sent(pid) - before) / (time.monotonic() - begun)), _orphans_bytes(pid)))
     inner, folder = await member.ask("measure"), member.task.folder and Path(member.task.folder)
     files, rows = (_files_in(folder), _rows_in(folder)) if folder else ({}, {})
-    carried = inner["stats"].get("relay_passages", 0)
+    carried, links_kib = inner["stats"].get("relay_passages", 0), inner["stats"]["memory_bytes"] >> 10
     figures = {
         "resident_mib": round(samples[-1].resident_mib, 1),
-        "heap_kib": inner.pop("heap_kib"),
+        "heap_kib": inner.pop("heap_kib") - links_kib,
+        "links_kib": links_kib,
         "python_blocks": inner.pop("python_blocks"),
         "descriptors": min(each.descriptors for each in samples) - 2 * carried,  # a link may use either hub
         "threads": samples[-1].threads,
@@ -61,7 +65,8 @@ async def measure(member: Process) -> Holdings:
         "files_mib": round(sum(files.values()) / 2**20, 1),
     }
     jobs, relayed = inner["stats"]["tasks_submitted"], carried + inner["transports"].get("relay", 0)
-    return Holdings(member.task.life, jobs, round(min(rates)), relayed, figures, rows, inner | {"files": files})
+    idle, orphans = min(rates)
+    return Holdings(member.task.life, jobs, idle, relayed, figures, rows, inner | {"files": files}, orphans)
 
 
 class _MallocInfo(ctypes.Structure):
@@ -85,6 +90,16 @@ def _bytes_sent(pid: int) -> int:
     """Return what the host of a process has sent to other hosts, with all headers."""
     lines = Path(f"/proc/{pid}/net/dev").read_text(encoding="ascii").splitlines()
     return sum(int(line.partition(":")[2].split()[8]) for line in lines if line.strip().startswith("to-"))
+
+
+def _orphans_bytes(pid: int) -> int:
+    """Return the size of one packet of each TCP socket on a process's host that has no owner and gets no response."""
+    total = 0
+    for line in Path(f"/proc/{pid}/net/tcp").read_text(encoding="ascii").splitlines()[1:]:
+        _, _, _, _, queues, _, retransmissions, _, _, inode, *_ = line.split()
+        if inode == "0" and int(retransmissions, 16):
+            total += _HEADER_BYTES + min(int(queues.partition(":")[0], 16), _SEGMENT_BYTES)
+    return total
 
 
 def _children(pid: int) -> int:

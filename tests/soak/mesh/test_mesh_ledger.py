@@ -133,8 +133,9 @@ def test_a_topic_may_lose_only_what_is_beyond_repair_and_has_to_count_it(faults,
     assert problem in found if problem else not found
 
 
-def rest(events=0, life=0, idle_bytes=600, relayed_links=0, rows=(), **figures):
-    held = Holdings(life, 0, idle_bytes, relayed_links, {"descriptors": 50, "heap_kib": 9000} | figures, dict(rows), {})
+def rest(events=0, life=0, idle_bytes=600, relayed_links=0, orphans_bytes=0, rows=(), **figures):
+    figures = {"descriptors": 50, "heap_kib": 9000} | figures
+    held = Holdings(life, 0, idle_bytes, relayed_links, figures, dict(rows), {}, orphans_bytes)
     return Rest({"events": events, "starts": 13, "successions": 0}, {"ann": held})
 
 
@@ -149,6 +150,10 @@ LATER_RESTS = {
     "rows that nothing explains": (rest(events=90, rows={"mail/letters.db:messages": 1}), "messages went"),
     "idle traffic": (rest(idle_bytes=4000), "4000 bytes a second"),
     "idle traffic of relayed links": (rest(idle_bytes=4000, relayed_links=3), ""),
+    "the sockets of a killed process": (rest(life=1, idle_bytes=1800, orphans_bytes=1200), ""),
+    "sockets that a living process has left": (rest(idle_bytes=1800, orphans_bytes=1200), "1800 bytes a second"),
+    "pools that fill": (rest(links_kib=2000), ""),
+    "pools beyond their limit": (rest(links_kib=6000), "links_kib went"),
 }
 
 
