@@ -1,9 +1,12 @@
-"""CBOR (RFC 8949): Python values as bytes, the same value always the same bytes (section 4.2.1), and back.
+"""Encodes Python values as CBOR (RFC 8949), and decodes them again.
 
-Use it for what other programs are to read, or what is to be signed or compared. None, bool, int of any size, float,
-str, bytes, list, dict, set and datetime keep their kind. A tuple comes back as a list, a bytearray or memoryview as
-bytes, a frozenset as a set; in a key or a set, where only hashable values may stand, lists are read as tuples and sets
-as frozensets. An object of a derived class is written as one of its base.
+The same value always gives the same bytes, as section 4.2.1 of the RFC specifies. So you can use the encoding for data
+that you sign or compare, and for data that other programs read.
+
+None, bool, int of any size, float, str, bytes, list, dict, set and datetime keep their type. A tuple is decoded as a
+list, a bytearray or memoryview as bytes, and a frozenset as a set. A dict's keys and a set's items must be hashable, so
+lists in those places are decoded as tuples, and sets as frozensets. An instance of a subclass is encoded like an
+instance of its base class.
 """
 
 from __future__ import annotations
@@ -16,4 +19,4 @@ __all__ = ["CborError", "decode", "encode"]
 
 
 class CborError(ValueError):
-    """Invalid or unsupported CBOR. The message says what is wrong, and at which byte."""
+    """The data is invalid or unsupported CBOR. The error's text says what is wrong, and at which byte."""

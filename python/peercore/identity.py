@@ -49,11 +49,13 @@ _Self = TypeVar("_Self", bound="Identity")
 
 
 class Identity:
-    """An Ed25519 key pair and its peer id. Immutable and thread-safe.
+    """An Ed25519 key pair and its peer id. An identity is immutable and thread-safe.
 
-    Make one with `create`, `load`, `load_or_create` or `from_seed`. The private key never appears in a `repr`, log or
-    pickle, and is wiped on destruction. Two identities are equal when their public keys are. In a path, ``~`` is the
-    home folder.
+    Make one with `create`, `load`, `load_or_create` or `from_seed`. In the paths that these methods take, a leading
+    ``~`` means the home folder. Two identities are equal if their public keys are equal.
+
+    The private key never appears in a `repr` or a log, and pickling an identity raises TypeError. The key is wiped from
+    memory when the identity is destroyed.
     """
 
     __slots__ = ("_key", "_public_key", "_peer_id", "__weakref__")
@@ -68,7 +70,13 @@ class Identity:
 
     @classmethod
     def create(cls: type[_Self]) -> _Self:
-        """Return a new identity from the operating system's random numbers. Raises RuntimeError without any."""
+        """Return a new identity, made from the operating system's random numbers.
+
+        Raises
+        ------
+        RuntimeError
+            The operating system provides no random numbers.
+        """
         return cls(_core.SigningKey.generate())
 
     @classmethod
@@ -78,13 +86,13 @@ class Identity:
         Parameters
         ----------
         seed
-            32 bytes, as PyNaCl's `bytes(key)` and `cryptography`'s `private_bytes_raw()` return; or 64, the seed and
-            the public key.
+            The 32 bytes of the private key, as PyNaCl's ``bytes(key)`` and cryptography's ``private_bytes_raw()``
+            return them. The method also accepts 64 bytes, which are the private key followed by the public key.
 
         Raises
         ------
         ValueError
-            For another length, or a public key that does not match the seed.
+            The seed has another length, or its public key does not match its private key.
         """
         raw = memoryview(seed).cast("B")
         if len(raw) not in (SEED_BYTES, SEED_BYTES + PUBLIC_KEY_BYTES):
@@ -96,16 +104,19 @@ class Identity:
 
     @classmethod
     def load(cls: type[_Self], path: str | os.PathLike[str]) -> _Self:
-        """Read a PKCS #8 key (PEM or DER), as `save` and `openssl genpkey -algorithm ed25519` write it.
+        """Return the identity in a key file.
 
-        Text and certificates around the key are ignored. No error shows any of the content.
+        The file holds a PKCS #8 key as PEM or DER. `save` and ``openssl genpkey -algorithm ed25519`` write such files.
+        Text and certificates around a PEM key are ignored. Error messages never show the file's content.
 
         Raises
         ------
+        PermissionError
+            The file's group or other users have access to the file.
         OSError
-            If the file cannot be read; PermissionError if group or others have access to it.
+            The file cannot be read.
         ValueError
-            If it holds no Ed25519 key.
+            The file does not hold exactly one unencrypted Ed25519 private key.
         """
         name = _key_path(path)
         descriptor = os.open(name, os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK)
@@ -126,15 +137,16 @@ class Identity:
 
     @classmethod
     def load_or_create(cls: type[_Self], path: str | os.PathLike[str]) -> _Self:
-        """Return the identity in a file; if there is no file, create one with mode 0600, and its folder.
+        """Return the identity in a key file. If the file does not exist, first create it with a new key.
 
-        Processes that do this at the same time all get the same identity. A new file is logged as a warning, because
-        a mistyped path makes a key that no peer knows.
+        A new file gets the mode 0600, and a missing folder is created too. The method logs a warning when it creates
+        the file, because a mistyped path would make a key that no peer knows. Processes that call the method at the
+        same time all get the same identity.
 
         Raises
         ------
         OSError, ValueError
-            As `load` and `save`. A file that cannot be read is never replaced.
+            The causes are those of `load` and `save`. A file that cannot be read is never replaced.
         """
         name = _key_path(path)
         if not os.path.lexists(name):
@@ -147,12 +159,14 @@ class Identity:
         return cls.load(name)
 
     def save(self, path: str | os.PathLike[str], *, overwrite: bool = False) -> None:
-        """Write the private key atomically, with mode 0600.
+        """Write the private key to a PEM file with the mode 0600. The write is atomic.
 
         Raises
         ------
+        FileExistsError
+            The file exists, and `overwrite` is False.
         OSError
-            If the file cannot be written; FileExistsError if it exists and `overwrite` is False.
+            The file cannot be written.
         """
         name = _key_path(path)
         try:
@@ -162,29 +176,34 @@ class Identity:
             raise FileNotFoundError(error.errno, error.strerror, os.path.dirname(name) or os.curdir) from None
 
     def export_seed(self) -> bytes:
-        """Return the private key, 32 bytes. Python cannot wipe the copy, so export it only if you must."""
+        """Return the 32 bytes of the private key. Python cannot wipe this copy, so export the key only if you must."""
         return self._key.export_seed()
 
     @property
     def public_key(self) -> bytes:
-        """The public key: 32 bytes, as PyNaCl and `cryptography` have it raw."""
+        """The 32 bytes of the public key, in the raw form that PyNaCl and cryptography use."""
         return self._public_key
 
     @property
     def peer_id(self) -> str:
-        """SHA-256 of the public key: 64 lower-case hexadecimal digits."""
+        """The SHA-256 of the public key, as 64 lower-case hexadecimal digits."""
         return self._peer_id
 
     def sign(self, message: bytes | bytearray | memoryview) -> bytes:
-        """Return the Ed25519 signature (RFC 8032) of a bytes-like message: 64 bytes. About 30 microseconds."""
+        """Return the Ed25519 signature (RFC 8032) of a bytes-like message. A signature has 64 bytes."""
         return self._key.sign(message)
 
     @staticmethod
     def verify(public_key: bytes, message: bytes, signature: bytes) -> bool:
-        """Return whether `signature` is valid for `message` under `public_key`. All three are bytes-like.
+        """Return whether `signature` is a valid signature of `message` by the owner of `public_key`.
 
-        False also for a key or signature of another length, and for small-order keys, with which one signature fits
-        many messages. Raises TypeError for other types. About 70 microseconds, without the GIL.
+        The result is False if the key or the signature has the wrong length. It is also False for a key of small order,
+        because one signature fits many messages under such a key. The check releases the GIL.
+
+        Raises
+        ------
+        TypeError
+            An argument is not bytes-like.
         """
         return _core.verify_signature(public_key, message, signature)
 

@@ -1,4 +1,4 @@
-"""Encryption for an identity: libsodium's sealed box, on the X25519 form of an Ed25519 key."""
+"""Encrypts data for one identity. The format is libsodium's sealed box, with the X25519 form of the Ed25519 key."""
 
 from __future__ import annotations
 
@@ -9,9 +9,10 @@ __all__ = ["seal", "unseal"]
 
 
 def seal(recipient_public_key: bytes, data: bytes | bytearray | memoryview) -> bytes:
-    """Return `data` encrypted so that only one identity can read it; 48 bytes longer.
+    """Encrypt `data` so that only the identity with this public key can read it, and return the result.
 
-    The result does not prove who made it: sign it, or what is in it.
+    The result is 48 bytes longer than the data. It does not prove who made it. If the recipient must know the sender,
+    sign the data or the result.
 
     Raises
     ------
@@ -22,11 +23,11 @@ def seal(recipient_public_key: bytes, data: bytes | bytearray | memoryview) -> b
 
 
 def unseal(identity: Identity, sealed: bytes | bytearray | memoryview) -> bytes:
-    """Return the data that `seal` was given.
+    """Decrypt what `seal` has encrypted for this identity, and return the data.
 
     Raises
     ------
     ValueError
-        It is damaged, or sealed for another identity.
+        The sealed data is damaged, or was sealed for another identity.
     """
     return _core.unseal(identity._key, sealed)

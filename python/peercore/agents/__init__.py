@@ -1,4 +1,4 @@
-"""Agents on the mesh: MCP servers, A2A handlers and functions, called from any node by name or capability."""
+"""Agents are MCP servers, A2A handlers and functions that other nodes call by name or by capability."""
 
 from peercore.agents.access import caller
 from peercore.agents.node import P2PNode

@@ -106,19 +106,24 @@ class P2PNode:
     # -- lifecycle
 
     async def start(self, host: str | None = None, port: int | None = None) -> None:
-        """Listen, start the agents, and join through the seeds, for which it waits three seconds at most.
+        """Listen, start the agents, and join the other nodes through the seeds.
+
+        The call waits at most three seconds for the seeds.
 
         Parameters
         ----------
         host, port
-            Where to bind, in place of those in `address`.
+            The host and the port to bind to, in place of those in the node's first ``address``.
 
         Raises
         ------
         ValueError
-            Others than this host could reach the node, and nothing says who may call; or an address or seed is bad.
+            An address or a seed is invalid. Or other hosts could reach the node, and neither ``allow`` nor
+            ``network_key`` says who may call.
         OSError, ImportError
-            As `Node.start`.
+            `Node.start` has failed.
+        RuntimeError
+            The node is already running.
         """
         if self._core.running and not self._core.has_outlived_its_loop:
             raise RuntimeError("this node has been started already")
@@ -155,7 +160,10 @@ class P2PNode:
                 logger.warning("The seed %s has not responded within %g s", public_form(seed.address), _JOIN_WAIT_S)
 
     async def stop(self) -> None:
-        """Withdraw the agents, give running calls two seconds, and end all processes. Safe to call at any time."""
+        """Withdraw the agents, end the processes of stdio servers, and stop the node.
+
+        Running calls get two seconds to finish. You can call this method at any time.
+        """
         try:
             await self._core.host.close()
         finally:
@@ -166,7 +174,10 @@ class P2PNode:
 
     @property
     def address(self) -> str | None:
-        """Where others reach this node, with the port that the system chose; None if they cannot dial it."""
+        """The address at which others reach this node, or None if the node does not listen.
+
+        While the node runs, the address has the port that the system chose.
+        """
         return next(iter(self._advertised() or map(public_form, self._addresses)), None)
 
     def _advertised(self) -> list[str]:
@@ -174,11 +185,12 @@ class P2PNode:
         return list(dict.fromkeys(public + advertised(self.node.addresses)))
 
     def get_stats(self) -> dict[str, int]:
-        """Return gauges (`agents`, `peers`, `calls_running`, `sessions`) and counters.
+        """Return the gauges ``agents``, ``peers``, ``calls_running`` and ``sessions``, and the counters of calls.
 
-        A call to this node's agents ends in `calls_succeeded`, `calls_failed`, `calls_refused` or `calls_cancelled`.
-        `calls_made` are this node's own, and `calls_made_failed` those that gave an error. The requests within a
-        session count only where they are served. `callers_denied` counts the greetings of peers that may not call.
+        Each finished call to this node's agents counts in one of ``calls_succeeded``, ``calls_failed``,
+        ``calls_refused`` and ``calls_cancelled``. ``calls_made`` counts the calls that this node has made, and
+        ``calls_made_failed`` counts those that gave an error. The requests within a session count only on the node that
+        serves them. ``callers_denied`` counts how often a peer that may not call has introduced itself.
         """
         return self._core.get_stats() | {"peers": len(self.peer_registry.list_peers())}
 
@@ -193,32 +205,34 @@ class P2PNode:
         allow: Allow = None,
         roots: bool | None = None,
     ) -> None:
-        """Offer an agent, before or after `start`.
+        """Offer an agent to other nodes. You can call this before or after `start`.
 
         Parameters
         ----------
         name
-            Without ":" or "/", and not "node".
+            The agent's name. It must not contain ":" or "/", and must not be "node".
         agent
-            An `MCPServer`; a list, the command of a stdio MCP server; an A2A `DefaultRequestHandler`; or an async
-            function of ``(method, params)`` that returns the result or raises `RpcError`.
+            One of four things: an ``MCPServer``, the command of a stdio MCP server as a list, an A2A
+            ``DefaultRequestHandler``, or an async function of ``(method, params)``. The function returns the result or
+            raises `RpcError`.
         capabilities
-            By which others find it, besides the names of its MCP tools.
+            Further names by which callers find the agent. The names of its MCP tools count as capabilities too.
         allow
-            Which of the node's callers may call this agent: peer ids, or a function of the peer id.
+            The peer ids that may call this agent, or a function of the peer id. A caller must also pass the node's own
+            ``allow``.
         roots
-            Whether a caller's roots reach an MCP server. A file server serves them in place of the folders that it
-            was given. By default they do, and the first time is logged as a warning.
+            Whether a caller's MCP roots reach the server. A file server serves those roots in place of the folders that
+            it was given. By default the roots do reach the server, and the first time is logged as a warning.
 
         Raises
         ------
         TypeError, ValueError
-            The agent is none of these; the name is bad or taken.
+            The agent is of another kind, or the name is invalid or taken.
         """
         self._core.host.register(name, agent, capabilities, read_allow(allow), roots)
 
     def unregister_agent(self, name: str) -> bool:
-        """Withdraw an agent, and return whether there was one. Its running calls get two seconds."""
+        """Withdraw an agent, and return whether it was registered. Its running calls get two seconds to finish."""
         return self._core.host.unregister(name)
 
     def list_agents(self) -> list[str]:
@@ -242,7 +256,15 @@ class P2PNode:
     # -- other nodes
 
     async def connect_to_peer(self, peer: Peer) -> bool:
-        """Join through a node, as through a seed. Return False if it is not there. Raises ValueError."""
+        """Use a peer as a seed, and return whether this node has joined through it.
+
+        If the first attempt fails, the node does not try that seed again.
+
+        Raises
+        ------
+        ValueError
+            The peer's address or id is invalid.
+        """
         joined = False
         try:
             joined = await self._members.add_seed(peer.address, peer.node_id or None)
@@ -252,31 +274,43 @@ class P2PNode:
         return joined
 
     async def disconnect_from_peer(self, node_id: str) -> bool:
-        """End this node's calls and sessions with another, and stop listing it. Return whether it was listed."""
+        """End this node's calls and sessions with another node, and stop listing that node.
+
+        The result says whether the node was listed. `connect_to_peer` undoes the disconnection. So does a call to that
+        node, if other nodes still report it.
+        """
         was_listed = self.peer_registry.get_peer(node_id) is not None
         self._core.client.leave(node_id)
         self._members.disconnect(node_id)
         return was_listed
 
     async def find_agents(self, capability: str) -> list[str]:
-        """Return the agents with a capability, this node's too, as sorted targets: ``"<node id>:<name>"``."""
+        """Return the sorted targets (``"<node id>:<name>"``) of all agents with this capability.
+
+        This node's own agents are included.
+        """
         await self._core.host.settled()
         return [f"{node_id}:{name}" for node_id, name in self.peer_registry.providers(capability)]
 
     # -- calls
 
     async def call_agent(self, target: str, method: str, params: Any = None) -> dict[str, Any]:
-        """Call an agent, at most once, and return the JSON-RPC response. Cancelling it cancels the agent's work.
+        """Call an agent, and return the JSON-RPC response.
+
+        The agent runs the call at most once. The call has no time limit, and cancelling it cancels the agent's work.
 
         Parameters
         ----------
         target
-            ``"<node id>:<name>"``, or the name of a local agent.
+            ``"<node id>:<name>"``, or only the name for an agent of this node.
+        method, params
+            The JSON-RPC method and its parameters, such as ``"tools/call"`` and a dict for an MCP server.
 
         Returns
         -------
         dict
-            With "result" or "error". The ``data`` of the mesh's own errors is ``{"may_have_run": bool}``.
+            The response has the key ``"result"`` or ``"error"``, so a failed call raises no exception. If the error
+            comes from peercore and not from the agent, its ``data`` is ``{"may_have_run": bool}``.
         """
         self._core.calls_made += 1
         try:
@@ -289,9 +323,10 @@ class P2PNode:
         return rpc.result_response(next(self._ids), result)
 
     async def call_capability(self, capability: str, method: str, params: Any = None) -> dict[str, Any]:
-        """Call the providers of a capability in turn, and return the response as `call_agent` does.
+        """Call one of the agents that have a capability, and return the response as `call_agent` does.
 
-        It tries another provider only if the call cannot have run.
+        The agents take turns from one call to the next. If a call fails, the node tries another agent only when the
+        call cannot have run.
         """
         self._core.calls_made += 1
         try:
@@ -302,10 +337,13 @@ class P2PNode:
             return rpc.error_response(next(self._ids), error)
 
     async def handle_request(self, request: Mapping[str, Any] | str | bytes) -> dict[str, Any]:
-        """Return the response to a JSON-RPC request of this node's own, given as a dict or as JSON.
+        """Route a JSON-RPC request to an agent, and return the response. The call is made in this node's name.
 
-        Its method is ``<node id>:<agent>/<method>``, ``local:<agent>/<method>``, ``node/<method>``, or else one of the
-        first local agent.
+        The request is a dict or a JSON text, and its method selects the agent. ``<node id>:<agent>/<method>`` goes to
+        an agent of that node, and ``local:<agent>/<method>`` goes to an agent of this node. ``node/<method>`` goes to
+        the built-in agent ``node``. Any other method goes to the first agent that was registered on this node.
+
+        A malformed request gives a response with an error.
         """
         if isinstance(request, str | bytes):
             try:
@@ -357,19 +395,29 @@ class P2PNode:
     # -- the official clients
 
     def mcp_transport(self, target: str) -> AbstractAsyncContextManager[tuple[Any, Any]]:
-        """Return a transport for ``mcp.Client``: one session with an agent. Entering may raise MCPError."""
+        """Return a transport with which ``mcp.Client`` opens one session with an agent.
+
+        The target has the same form as in `call_agent`. Entering the transport raises ``MCPError`` if the session
+        cannot be opened.
+        """
         from peercore.agents.mcp_transport import transport
 
         return transport(partial(self._open_session, target))
 
     async def a2a_card(self, target: str) -> AgentCard:
-        """Return an A2A agent's card, with the interface ``peercore://<node id>/<agent>``. Raises A2AClientError."""
+        """Return an A2A agent's card, whose interface is ``peercore://<node id>/<agent>``.
+
+        Raises
+        ------
+        A2AClientError
+            The card could not be fetched.
+        """
         from peercore.agents.a2a_sdk import card_of
 
         return await card_of(self.call_agent, target)
 
     def a2a_factory(self, config: ClientConfig | None = None) -> ClientFactory:
-        """Return the SDK's factory of clients, which reaches ``peercore://`` interfaces through this node."""
+        """Return an A2A SDK client factory whose clients reach ``peercore://`` interfaces through this node."""
         from peercore.agents.a2a_sdk import factory
 
         return factory(self.call_agent, self._open_session, config)

@@ -27,7 +27,17 @@ class Details(NamedTuple):
 
 @dataclass
 class Peer:
-    """Another node: its id, where it listens ("" if nowhere), and its agents with their capabilities."""
+    """Another node, as a `P2PNode` lists it or takes it as a seed.
+
+    Attributes
+    ----------
+    node_id
+        The node's peer id.
+    address
+        The address at which the node listens. It is empty if the node does not listen.
+    agents
+        A dict from the name of each of the node's agents to that agent's capabilities.
+    """
 
     node_id: str
     address: str = ""

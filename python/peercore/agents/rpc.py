@@ -23,19 +23,25 @@ _encode = json.JSONEncoder(ensure_ascii=False, allow_nan=False, check_circular=F
 
 
 class RpcError(Exception):
-    """A JSON-RPC error. A function agent raises it to respond with this `code`, `message` and `data`."""
+    """A JSON-RPC error, with the attributes ``code``, ``message`` and ``data``.
+
+    `Mesh.call` raises it when a call fails. An agent that is a function raises it to respond with an error.
+    """
 
     def __init__(self, code: int, message: str, data: Any = None) -> None:
         super().__init__(message)
         self.code, self.message, self.data = code, message, data
 
     def as_json(self) -> dict[str, Any]:
-        """Return the error object of a response."""
+        """Return this error as the ``error`` object of a JSON-RPC response."""
         return {"code": self.code, "message": self.message} | ({} if self.data is None else {"data": self.data})
 
     @staticmethod
     def from_json(error: Any) -> RpcError:
-        """Return the error of a response, however malformed."""
+        """Return the `RpcError` for the ``error`` object of a JSON-RPC response.
+
+        A malformed object gives an error with the code -32603, which stands for an internal error.
+        """
         match error:
             case {"code": int(code), "message": str(message)}:
                 return RpcError(code, message, error.get("data"))

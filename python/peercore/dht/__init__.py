@@ -1,4 +1,7 @@
-"""A Kademlia distributed hash table that speaks the wire of the `kademlia` package: docs/how-to/discovery.md."""
+"""A Kademlia distributed hash table (DHT) that speaks the wire protocol of the ``kademlia`` package.
+
+docs/how-to/discovery.md shows how to use it.
+"""
 
 from peercore.dht.dht import Dht, Value
 

@@ -42,23 +42,26 @@ _LOOPBACK_FOR = {"0.0.0.0": "127.0.0.1", "::": "::1"}
 
 @monitored
 class Dht:
-    """A node of a Kademlia network. ``async with`` joins and leaves it.
+    """A node of a Kademlia network. Use it with ``async with``, or call `start` and `stop`.
 
-    It belongs to one event loop, but serves other nodes from a native thread, also while that loop is busy.
+    A started node belongs to its event loop. It serves other nodes from a native thread, so it responds even while that
+    loop is busy. The methods that use the network raise RuntimeError while the node is not running.
 
     Parameters
     ----------
     listen
-        ``udp://host:port``; port 0 takes a free one. ``udp://[::]:port`` serves IPv4 and IPv6.
+        The address to listen on, as ``udp://host:port``. Port 0 means any free port. ``udp://[::]:port`` serves both
+        IPv4 and IPv6.
     bootstrap
-        Addresses of other nodes. Those that do not answer are retried in the background.
+        The seeds, which are the addresses of other DHT nodes. The node retries in the background those that do not
+        respond.
     network_key
-        32 secret bytes. The node then talks only with nodes that have the same, and encrypts its datagrams.
+        32 secret bytes. The node then encrypts its datagrams, and talks only with nodes that have the same key.
 
     Raises
     ------
     TypeError, ValueError
-        For a malformed address or key.
+        An address or the key is malformed.
     """
 
     def __init__(
@@ -85,26 +88,30 @@ class Dht:
 
     @property
     def address(self) -> str:
-        """The URL of the socket; once started, with the real port."""
+        """The ``udp://`` address on which the node listens. After the start, the address has the real port."""
         return str(self._address)
 
     @property
     def running(self) -> bool:
-        """Whether it is started."""
+        """Whether the node has started, and has not been stopped."""
         return self._core is not None
 
     @property
     def joins(self) -> int:
-        """How often the node has joined through a seed that had not answered before."""
+        """How often the node has joined the network through a seed that had not responded before."""
         return self._joins
 
     async def start(self) -> None:
-        """Listen, and join through the first seed that answers. If none does, log a warning and go on alone.
+        """Listen, and join the network through the first seed that responds.
+
+        If no seed responds, the node logs a warning, runs alone, and keeps retrying the seeds.
 
         Raises
         ------
         OSError
-            If the address is in use, or not this host's.
+            The address is in use, or does not belong to this host.
+        RuntimeError
+            The node is already running.
         """
         address = (await resolve(self._listen))[0]
         if self._core is not None:
@@ -127,7 +134,7 @@ class Dht:
             raise
 
     async def stop(self) -> None:
-        """Close the socket. Calls that are waiting raise RuntimeError. The values held here are dropped."""
+        """Close the socket, and drop the values that this node holds. Pending calls raise RuntimeError."""
         core, self._core = self._core, None
         if core is None or self._loop is None:
             return
@@ -146,24 +153,25 @@ class Dht:
     __aexit__ = life_cycle.leave
 
     async def set(self, key: object, value: Value) -> bool:
-        """Store a value on the 20 nodes that are closest to its key. Anybody may read and replace it.
+        """Store a value on the 20 nodes that are closest to its key. Any node of the network may read and replace it.
 
         Parameters
         ----------
         key
-            Bytes; anything else stands for its `str`.
+            The key as bytes. For any other object, the key is ``str(key)``.
         value
-            An int of 64 bits, a float, a bool, or a str or bytes of up to 8,137 bytes.
+            An int that fits in 64 bits, a float, a bool, or a str or bytes of up to 8,137 bytes.
 
         Returns
         -------
         bool
-            Whether another node has stored it. A node that is alone keeps it for those that join.
+            Whether another node has stored the value. A node that is alone keeps the value for the nodes that join
+            later.
 
         Raises
         ------
         TypeError, ValueError
-            For another value.
+            The value has another type, or is too large.
         """
         if not isinstance(value, Value):
             raise TypeError(f"a DHT value must be an int, float, bool, str or bytes, not {type(value).__name__}")
@@ -172,30 +180,44 @@ class Dht:
         return (await self._call(_core.Dht.set, _digest(key), value))[0]
 
     async def get(self, key: object) -> Value | None:
-        """Return the value for a key, or None if no node that answers has one."""
+        """Return the value for a key, or None if none of the nodes that respond has a value for it."""
         value: Value | None = (await self._call(_core.Dht.get, _digest(key), None))[1]
         return value
 
     async def join(self, seeds: Iterable[Address]) -> bool:
-        """Add seeds with numeric addresses, and return whether the node has joined through one."""
+        """Add further seeds, and return whether the node has joined the network through one of them.
+
+        Each seed is a ``peercore.dht.addresses.Address`` whose host is an IP address. Host names are not resolved.
+        """
         usable = [(_LOOPBACK_FOR.get(seed.host, seed.host), seed.port) for seed in seeds if not self._obstacle(seed)]
         return (await self._call(_core.Dht.join, usable))[0]
 
     async def get_signed(self, digest: bytes) -> bytes | None:
-        """Return the newest valid entries of a record or provider page (docs/formats/dht.md), or None."""
+        """Return the newest valid entries that the network has under a key, or None if it has none.
+
+        `Discovery` reads its records and provider pages with this method. docs/formats/dht.md describes both formats,
+        and how `digest` is derived.
+        """
         value: bytes | None = (await self._call(_core.Dht.collect, digest, None))[1]
         return value
 
     async def set_signed(self, digest: bytes, value: bytes) -> bytes | None:
-        """Merge a record or provider page with what the network has, store the result there, and return it.
+        """Merge signed entries with those that the network has under a key, store the result there, and return it.
 
-        None means that it was refused: by this node, or by all others that responded.
+        `Discovery` writes its records and provider pages with this method. The result is None if this node has refused
+        the value, or if all other nodes that responded have refused it.
         """
         merged: bytes | None = (await self._call(_core.Dht.publish, digest, value))[1]
         return merged
 
     def get_stats(self) -> dict[str, int]:
-        """Return the numbers of contacts and values, and counters. Raises RuntimeError unless it is running."""
+        """Return the current numbers of contacts and stored values, and the node's counters.
+
+        Raises
+        ------
+        RuntimeError
+            The node is not running.
+        """
         return self._started().stats()
 
     def __repr__(self) -> str:

@@ -1,4 +1,7 @@
-"""Finding nodes by id or capability, with no central registry: docs/how-to/discovery.md."""
+"""Finds nodes by peer id or by capability, without a central registry.
+
+docs/how-to/discovery.md shows how to use it.
+"""
 
 from peercore.discovery.discovery import Discovery
 from peercore.discovery.records import Record

@@ -42,28 +42,37 @@ _PEER_ID = re.compile("[0-9a-f]{64}")
 
 @monitored
 class Discovery(Protocol):
-    """Lets a node find others, and be found, by peer id or capability. ``async with`` joins and publishes.
+    """Lets a node find other nodes by peer id or by capability, and lets them find this node.
 
-    While it runs, `Node.send` and `Node.request` need only a peer's id, and the node's membership, if it has
-    one, joins the others in the DHT.
+    Use it with ``async with``. Entering joins a distributed hash table (DHT), and publishes the node's record there.
+
+    While the discovery runs, `Node.send` and `Node.request` need only a peer's id. If the node runs a membership, that
+    membership joins the members that it finds in the DHT.
 
     Parameters
     ----------
     listen
-        The ``udp://host:port`` of its DHT node. Name a port if it is to be a seed.
+        The ``udp://host:port`` on which the DHT node listens. Give a fixed port if others are to use this node as a
+        seed.
     bootstrap
-        Addresses of other DHT nodes. None: those of PEERCORE_BOOTSTRAP_PEERS and PEERCORE_BOOTSTRAP_FILE.
+        The seeds, which are the addresses of other DHT nodes. With None, they come from the variables
+        ``PEERCORE_BOOTSTRAP_PEERS`` and ``PEERCORE_BOOTSTRAP_FILE``.
     capabilities
-        The names under which `find` returns this node to others, besides the capabilities of its agents.
+        The names under which other nodes `find` this node. The capabilities of the node's agents count too.
     registry
-        A `DistributedRegistry`, whose entries are found too.
+        A `DistributedRegistry` that the discovery searches in addition to the DHT.
     lan
-        Find seeds on the local network, and be one, by mDNS. Needs the extra ``lan``.
+        Find seeds on the local network by mDNS, and announce this node as a seed there. This needs the extra ``lan``.
+
+    Attributes
+    ----------
+    dht
+        The `Dht` node, in which you can also store your own values.
 
     Raises
     ------
     TypeError, ValueError
-        For a malformed address or capability, or a bootstrap file that cannot be read.
+        An address or a capability is malformed, or the bootstrap file cannot be read.
     """
 
     def __init__(
@@ -98,7 +107,7 @@ class Discovery(Protocol):
 
     @property
     def address(self) -> str:
-        """The address of its DHT node, which others can take as a seed."""
+        """The address of the DHT node, which other nodes can use as a seed."""
         return self.dht.address
 
     async def __aenter__(self: _Self) -> _Self:
@@ -145,14 +154,16 @@ class Discovery(Protocol):
         stack.push_async_callback(self._withdraw, asyncio.ensure_future(self._keep_published(state)))
 
     async def find(self, capability: str) -> list[Record]:
-        """Return the records of the other nodes that have a capability: the registry's first, each peer once.
+        """Return one `Record` for each other node that has a capability. The nodes from the registry come first.
 
-        A node that has crashed is listed until its record expires.
+        A node that has crashed is listed until its record expires, which takes up to 30 minutes in the DHT.
 
         Raises
         ------
+        TypeError, ValueError
+            The capability is not a str, or is empty.
         RuntimeError
-            It is not running.
+            The discovery is not running.
         """
         await self._has_joined.wait()
         in_dht = await records.find_providers(self.dht, records.check_capability(capability))
@@ -178,7 +189,7 @@ class Discovery(Protocol):
         return addresses
 
     def get_stats(self) -> dict[str, int]:
-        """Return its counters. Those of its DHT node are in ``dht.get_stats()``."""
+        """Return the counters of searches and publications. ``dht.get_stats()`` returns those of the DHT node."""
         return dict(self._counters)
 
     def _registered(self, peer_id: str) -> list[str]:

@@ -21,7 +21,7 @@ _MAX_CAPABILITY_BYTES, _MAX_ADDRESS_BYTES = 5000, 2900
 
 @dataclass(frozen=True)
 class Record:
-    """Where a node is, and what it says that it can do."""
+    """A node that `Discovery.find` has found, with its addresses and the capabilities that it claims to have."""
 
     peer_id: str
     addresses: list[str]

@@ -4,15 +4,18 @@ from peercore.node.errors import NodeError
 
 
 class GroupError(NodeError):
-    """Base of the errors below; by itself, a limit that is reached or a directory that cannot be used."""
+    """The base class of the errors of groups.
+
+    It is also raised directly, when a limit is reached or the directory of the groups cannot be used.
+    """
 
 
 class NotPermitted(GroupError, PermissionError):
-    """The member's role does not allow this."""
+    """The member's role in the group or the mesh does not allow the action, or the member was removed from the mesh."""
 
 
 class NotAMember(NotPermitted, LookupError):
-    """This node has left the group or was removed, or the peer to remove is not in it."""
+    """This node has left the group or was removed from it, or the peer that is to be removed is not in the group."""
 
 
 class InvalidToken(GroupError, ValueError):
@@ -20,4 +23,4 @@ class InvalidToken(GroupError, ValueError):
 
 
 class BacklogFull(GroupError):
-    """Undelivered messages take `max_backlog_bytes`, and no member takes any. The message was not sent."""
+    """The undelivered messages fill ``max_backlog_bytes``, and no member takes any. The new message was not sent."""

@@ -103,13 +103,17 @@ class Group:
         await self.remove(self._replica.me)
 
     def invite(self, *, role: str = MEMBER, ttl: float = 86_400.0) -> str:
-        """Return a token with which any number of nodes can `Groups.join`, while this node runs. Keep it secret.
+        """Return a token with which other nodes can call `Groups.join`. Keep the token secret.
+
+        The token admits any number of nodes, but only while this node runs. It becomes invalid when it expires or is
+        revoked. It also becomes invalid when this node, or a member that joined with the token, is removed or demoted.
 
         Parameters
         ----------
+        role
+            The role that the new members get.
         ttl
-            Seconds until it expires. It also ends with `revoke`, or when this node or one who joined with it is removed
-            or demoted.
+            The seconds until the token expires.
 
         Raises
         ------
@@ -123,14 +127,14 @@ class Group:
         return write_token(self._replica.identity, history, role, expires, self._members.own_addresses())
 
     async def revoke(self, token: str) -> None:
-        """End an invitation, whoever has made it. Those who have joined with it stay.
+        """Make a token invalid, whichever member has made it. Members that have joined with the token stay.
 
         Raises
         ------
         NotPermitted
-            Only owners and admins may.
+            This node is neither an owner nor an admin.
         InvalidToken
-            It is damaged, or of another group.
+            The token is damaged, or belongs to another group.
         """
         invitation = read_token(token)
         if invitation.group != self._replica.history.id:

@@ -105,10 +105,10 @@ class Groups(Protocol):
     # -- for programs
 
     def on_message(self, handler: _Handler) -> _Handler:
-        """Set the plain or async handler of every group's messages. Works as a decorator.
+        """Set the handler that receives each `GroupMessage` of all groups. This method also works as a decorator.
 
-        A sender's next message in a group waits until the handler has returned. Its exceptions are logged.
-        Until there is a handler, messages wait, and are pending at their senders.
+        The handler may be plain or async, and its exceptions are logged. A sender's next message in a group waits until
+        the handler has returned. While there is no handler, messages wait, and their senders see them as pending.
         """
         check_handler(handler)
         self._handler = handler
@@ -123,11 +123,12 @@ class Groups(Protocol):
         Raises
         ------
         TypeError, ValueError
-            A bad name or peer id.
+            The name or a peer id is invalid.
         UnknownPeer
             The mesh has no member of that name.
         GroupError
-            Too many members or groups, or a full disk. There is no group then.
+            The group would have too many members, this node has too many groups, or the disk is full. No group is
+            created in that case.
         """
         if not isinstance(name, str) or isinstance(members, str):
             raise TypeError("expected a name and a list of members, each as a peer id or, in a mesh, as a name")
@@ -158,18 +159,20 @@ class Groups(Protocol):
         return member
 
     async def join(self, token: str, *, timeout: float = 30.0) -> Group:
-        """Ask the node that made a token to add this one, and return the group. A member keeps its role.
+        """Join a group with a token from `Group.invite`, and return the group.
+
+        The node that made the token must be running. If this node is already a member, it keeps its role.
 
         Raises
         ------
         InvalidToken
-            It is damaged or has expired, or the inviter refuses it. The text says why.
+            The token is damaged or has expired, or the inviter has refused it. The error's text says why.
         LinkLost, asyncio.TimeoutError
             The inviter cannot be reached within `timeout` seconds.
         VersionMismatch
             The inviter runs a release before 0.7.0.
         GroupError
-            This node has created or joined `max_groups` groups.
+            This node has already created or joined ``max_groups`` groups.
         """
         invitation, end = read_token(token), time.monotonic() + check_seconds("timeout", timeout)
         self._check_running()
@@ -201,7 +204,7 @@ class Groups(Protocol):
         return group
 
     def get(self, group_id: str) -> Group | None:
-        """Return a group of which this node is a member, or None."""
+        """Return the group with this id, or None if this node is not a member of such a group."""
         try:
             group = self._groups.get(bytes.fromhex(group_id))
         except ValueError:
@@ -216,10 +219,11 @@ class Groups(Protocol):
         return [group for group in list(self._groups.values()) if group._session.is_member]
 
     def get_stats(self) -> dict[str, int]:
-        """Return gauges and counters.
+        """Return the gauges and counters of all groups together.
 
-        `pending`, `delivered` and `failed` count a message once for each recipient, and in exactly one of the three.
-        `received` counts the calls of the handler, and `unhandled` the messages that have had to wait for one.
+        A sent message counts once for each recipient, in exactly one of ``pending``, ``delivered`` and ``failed``.
+        ``received`` counts the calls of the handler. ``unhandled`` counts the messages that had to wait because no
+        handler was set.
         """
         logs = [session.log for session in self._sessions()]
         return {

@@ -1,4 +1,8 @@
-"""Sealed messages that wait on disk for agents that sleep or cannot be dialled."""
+"""A mailbox keeps encrypted messages on disk for nodes that are absent or cannot be dialled.
+
+`Mailbox` is the server, and `MailboxClient` sends and receives through it. docs/how-to/mailbox.md shows how to use
+them.
+"""
 
 from peercore.mailbox.client import MailboxClient
 from peercore.mailbox.envelope import MailMessage

@@ -52,21 +52,25 @@ _OLD_RETRY_DELAYS_S = (1.0, 4.0)  # at a mailbox of release 0.6.0
 
 @monitored
 class MailboxClient(Protocol):
-    """Registers at a mailbox, and passes what waits there to the node's handlers, one at a time. Use ``async with``.
+    """Sends messages through a `Mailbox`, and receives the messages that wait there for this node.
 
-    Entering raises NotAllowed, or the errors of `Node.request` if the mailbox cannot be reached. Later it reconnects.
+    Use it with ``async with``. The client passes the messages to the node's handlers, one at a time.
+
+    Entering registers the node at the mailbox. It raises `NotAllowed` if the mailbox does not serve this node, and the
+    errors of `Node.request` if the mailbox cannot be reached. If the link is lost later, the client reconnects.
 
     Parameters
     ----------
     mailbox_peer_id
-        A peer that the node can reach.
+        The peer id of the mailbox's node. This node must be able to reach that peer.
     directory
-        Where it notes which messages it has handled. None: in memory, so a later client cannot tell a replay.
+        The folder in which the client records which messages it has handled. With None, the record is only in memory,
+        so a later client cannot recognize a message that is delivered again.
 
     Raises
     ------
     ValueError, OSError
-        For a bad peer id, or if what is in `directory` cannot be read.
+        The peer id is invalid, or the record in `directory` cannot be read.
     """
 
     def __init__(self, node: Node, mailbox_peer_id: str, *, directory: str | os.PathLike[str] | None = None) -> None:
@@ -85,21 +89,28 @@ class MailboxClient(Protocol):
         self.claim(delivery_type(mailbox_peer_id), self._on_delivery)
 
     async def send(self, peer_id: str, message_type: str, payload: Any = None, *, ttl: float | None = None) -> None:
-        """Seal a message for a peer, and return when it is on the mailbox's disk. Calls keep their order.
+        """Encrypt a message for a peer, and return once the message is on the mailbox's disk.
+
+        The messages to one peer are stored in the order of the calls.
 
         Parameters
         ----------
         payload
-            Whatever `peercore.cbor` encodes, below 10 MiB.
+            Any value that `peercore.cbor` encodes in less than 10 MiB.
         ttl
-            Seconds after which it is deleted undelivered; at most, and by default, the mailbox's.
+            The seconds after which the mailbox deletes the message if it is still undelivered. The mailbox's own
+            ``ttl`` is both the default and the maximum.
 
         Raises
         ------
-        NotAllowed, UnknownRecipient, MailboxFull, MessageTooLarge, TypeError, ValueError
-            Nothing was stored.
+        NotAllowed, UnknownRecipient, MailboxFull
+            The mailbox has refused the message. Nothing was stored.
+        MessageTooLarge, TypeError, ValueError
+            The payload is too large or cannot be encoded, or an argument is invalid. Nothing was stored.
         MailboxError, LinkLost, asyncio.TimeoutError
-            The mailbox has failed, and may have stored it.
+            The mailbox has failed or cannot be reached. It may have stored the message.
+        NodeClosed
+            The client is not running.
         """
         check_text(message_type=message_type)
         check_peer_id(peer_id)
@@ -118,10 +129,12 @@ class MailboxClient(Protocol):
         self._counts["sent"] += 1
 
     def get_stats(self) -> dict[str, int]:
-        """Return how many messages were `sent`, and how the deliveries ended.
+        """Return the counters of sent messages and of deliveries.
 
-        received: a handler returned. replayed, invalid: refused. unhandled: the message stays at the mailbox, and each
-        further attempt counts again.
+        ``sent`` counts the messages that the mailbox has stored for this client. ``received`` counts the messages whose
+        handler has returned. ``replayed`` counts the messages that were dropped as duplicates, and ``invalid`` those
+        that could not be decrypted or verified. ``unhandled`` counts the deliveries whose handler was missing or
+        failed. Such a message stays at the mailbox, and each further attempt counts again.
         """
         return dict(self._counts)
 

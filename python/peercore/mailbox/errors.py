@@ -6,15 +6,18 @@ from peercore.node.errors import MessageTooLarge, NodeError
 
 
 class MailboxError(NodeError):
-    """The peer is no working mailbox, or has responded with what cannot be true."""
+    """The base class of the errors of mailboxes and of `Mesh.send`.
+
+    It is also raised directly, when the peer runs no working mailbox, its response is invalid, or the storage fails.
+    """
 
 
 class NotAllowed(MailboxError, PermissionError):
-    """The mailbox does not serve this node, or the recipient."""
+    """The mailbox does not serve this node or the recipient. In a mesh, the cause may be that a member was removed."""
 
 
 class UnknownRecipient(MailboxError, LookupError):
-    """The recipient has never registered, so there is no key to seal a message with."""
+    """The recipient has never registered at the mailbox, so there is no key with which to encrypt the message."""
 
 
 class MailboxFull(MailboxError):

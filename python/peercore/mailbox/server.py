@@ -59,23 +59,26 @@ class _Client:
 
 @monitored
 class Mailbox(Protocol):
-    """Keeps messages for its clients until they collect them. It can neither read nor forge them. Use ``async with``.
+    """A server that keeps messages for its clients until they collect them. Use it with ``async with``.
+
+    The mailbox can neither read nor forge the messages.
 
     Parameters
     ----------
     queue
-        In a file or on PostgreSQL, and for this mailbox alone, with `on_full="error"`. The caller closes it.
+        The `PersistentOfflineQueue` that stores the messages, in a file or on PostgreSQL. It must have
+        ``on_full="error"``, and only this mailbox may use it. The mailbox does not close the queue.
     allow
-        The peers that may send and receive.
+        The ids of the peers that may send and receive.
     max_messages, max_bytes
-        The quota of each recipient.
+        How many messages, and how many bytes, may wait for each recipient.
     ttl
-        Seconds after which an undelivered message is deleted.
+        The seconds after which an undelivered message is deleted.
 
     Raises
     ------
     TypeError, ValueError
-        For a bad peer id, an option out of range, or a queue with another `on_full`.
+        A peer id is invalid, an option is out of range, or the queue has another ``on_full``.
     """
 
     def __init__(
@@ -109,10 +112,15 @@ class Mailbox(Protocol):
         self.claim(REQUEST_TYPE, self._on_request)
 
     def get_stats(self) -> dict[str, int]:
-        """Return counters of messages and of refusals (`refused_…`), and how many clients are `online`.
+        """Return the mailbox's counters and gauges.
 
-        stored + found = delivered + dead + expired + purged + waiting. found: it was in the queue at the start, or an
-        operator has replayed it. delivered: a handler has returned. purged: by an operator.
+        ``stored`` counts the messages that clients have sent. ``found`` counts the messages that were in the queue at
+        the start, or that an operator has replayed. Each of those messages is in exactly one of ``waiting``,
+        ``delivered``, ``dead``, ``expired`` and ``purged``. ``delivered`` means that the recipient's handler has
+        returned, and ``purged`` means that an operator has deleted the message.
+
+        The keys that begin with ``refused_`` count the refused requests by reason. ``online`` is the number of clients
+        that are registered at the moment.
         """
         waiting = sum(len(box.backlog.mails) for box in self._boxes.values())
         online = sum(client.registration is not None for client in self._clients.values())

@@ -1,4 +1,7 @@
-"""Who is there, where, and with what: the membership under all protocols of a node (docs/concepts/membership.md)."""
+"""The membership protocol, which tracks which nodes are alive, where they are, and what they offer.
+
+All protocols of a node share one membership. docs/concepts/membership.md explains how it works.
+"""
 
 from peercore.members.members import Members
 from peercore.members.records import Entry

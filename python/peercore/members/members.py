@@ -35,22 +35,29 @@ class _Holder(Protocol):
 
 
 class Members(Protocol):
-    """The other nodes of a mesh, their records, and whether they live. Get it with `Members.of`.
+    """A node's membership, which lists the other nodes with their records and their status.
 
-    It runs while it has a section and its node runs, and then leaves in good order. It belongs to the node's loop.
+    Get it with `Members.of`. It belongs to the node's event loop.
+
+    Each node signs a record with its addresses and with named sections, in which protocols publish their data. The
+    membership runs while this node's record has a section and the node is running. When the membership stops, it tells
+    the others that this node has left.
 
     Attributes
     ----------
     own
-        This node's entry.
+        This node's `Entry`.
     neighbours
-        The few linked members with which this one exchanges news. The relation is symmetric.
+        The peer ids of the few linked members with which this node exchanges updates. If one node is a neighbour of
+        another, the reverse holds too.
     own_addresses
-        Returns the addresses for the record. It is polled.
+        A function that returns the addresses for this node's record. The membership calls it every second. You may
+        replace it.
     accepts
-        Gets the peer id and the sections of a verified record, and returns whether to take it and pass it on.
+        A function that receives the peer id and the sections of a verified record. It returns whether to keep the
+        record and pass it on. By default, every record is accepted.
     on_invalid
-        Gets the id of a peer that has sent malformed or forged data.
+        A function that receives the id of a peer that has sent malformed or forged data.
     """
 
     def __init__(self, holder: Protocol) -> None:
@@ -71,7 +78,7 @@ class Members(Protocol):
 
     @classmethod
     def of(cls, node: Node) -> Members:
-        """Return the node's only membership."""
+        """Return the node's membership. The first call for a node creates it."""
         holder = _Holder(node)
         if existing := holder.attached(_Holder):
             return existing[0].members
@@ -82,19 +89,21 @@ class Members(Protocol):
     # -- this node's record
 
     def set_section(self, name: str, value: Any) -> None:
-        """Put a CBOR value into the record. The changes of one turn of the loop are signed together.
+        """Set a section of this node's record to any value that `peercore.cbor` encodes.
+
+        The changes that you make in one iteration of the event loop are signed and sent together.
 
         Raises
         ------
         ValueError
-            The record would pass 1 MiB. The old value stays.
+            The record would be larger than 1 MiB. The section keeps its old value.
         """
         self._sections = records.checked_copy(self._sections | {name: value})
         self._start_if_due()
         self._announce_soon()
 
     def remove_section(self, name: str) -> None:
-        """Take a section out of the record, if it is there. Without any, this node leaves."""
+        """Remove a section from this node's record, if it is there. When no section is left, this node leaves."""
         self._sections = {key: value for key, value in self._sections.items() if key != name}
         if self._sections.keys() <= {dial_back.SECTION}:
             self.detach()
@@ -108,49 +117,77 @@ class Members(Protocol):
     # -- the others
 
     def get(self, peer_id: str) -> Entry | None:
-        """Return another node's entry, in any status."""
+        """Return the entry of another node, whatever its status, or None if that node is not listed."""
         return driver.entries.get(peer_id) if (driver := self._driver) else None
 
     def all(self) -> list[Entry]:
-        """Return the other nodes' entries, in any status."""
+        """Return the entries of all other nodes, whatever their status."""
         return list(driver.entries.values()) if (driver := self._driver) else []
 
     def successors(self, section: str, count: int) -> list[Entry]:
-        """Return the first living members after this one in the ring of ids that have the section and an address."""
+        """Return up to `count` members that follow this node in the order of the peer ids.
+
+        The order wraps around after the highest id. Only living members that have the section and an address count.
+        """
         having = (each for each in self.all() if each.is_living and each.addresses and section in each.sections)
         return heapq.nsmallest(count, having, key=lambda each: (each.peer_id < self.own.peer_id, each.peer_id))
 
     def watch(self, callback: Callable[[Entry], object]) -> Callable[[], None]:
-        """Have `callback` called for each change of another node's record or status. Return what ends this."""
+        """Add a plain callback that receives another node's `Entry` whenever its record or status changes.
+
+        The result is a function that removes the callback.
+        """
         return self._subscribers.entries.add(callback)
 
     def watch_neighbours(self, callback: Callable[[str, bool], object]) -> Callable[[], None]:
-        """As `watch`, with a peer id and whether it is now a neighbour. A new one's records are known by then."""
+        """Add a plain callback that is called as ``callback(peer_id, is_neighbour)`` when the neighbours change.
+
+        When the callback learns of a new neighbour, this node already has that neighbour's records. The result is a
+        function that removes the callback.
+        """
         return self._subscribers.neighbours.add(callback)
 
     def keep(self, predicate: Callable[[str], bool]) -> Callable[[], None]:
-        """Go on listing and trying the dead or left members whose id `predicate` accepts. Return what ends this."""
+        """Keep the members for whose peer id `predicate` returns true, even after they have died or left.
+
+        The membership goes on listing those members and trying to reach them. The result is a function that removes the
+        predicate.
+        """
         return self._subscribers.keepers.add(predicate)
 
     def remember(self, signed: bytes, has_left: bool = False) -> Entry:
-        """Take a record from a file or a third party. If its node is unknown, it is "dead" until it is heard of.
+        """Add a signed record that comes from a file or a third party, and return the entry of its node.
 
-        With `has_left` it is "left" instead, but not gone, since it may have started again.
+        Parameters
+        ----------
+        signed
+            The record, as the attribute ``signed`` of an `Entry` holds it.
+        has_left
+            A node that was not listed has the status ``"dead"`` until there is news of it. With True, its status is
+            ``"left"`` instead. Its ``is_gone`` stays False, because the node may have started again.
 
         Raises
         ------
         ValueError
-            The record is forged or malformed, `accepts` refuses it, or the table is full.
+            The record is forged or malformed, ``accepts`` refuses it, or the table of members is full.
+        NodeClosed
+            The membership is not running.
         """
         return self._require_driver().remember(records.verify(signed), has_left)
 
     def expel(self, peer_id: str) -> None:
-        """Forget a member now, as "left". Only `accepts` keeps it from coming back."""
+        """Forget a member at once. The watchers see its status as ``"left"``.
+
+        The member can come back, unless ``accepts`` refuses its record.
+        """
         if self._driver:
             self._driver.expel(peer_id)
 
     def get_stats(self) -> dict[str, int]:
-        """Return the other members by status, the neighbours, and the counters of this run. Safe from any thread."""
+        """Return the number of other members in each status, the number of neighbours, and the counters.
+
+        The counters begin at 0 each time the membership starts. You can call this method from any thread.
+        """
         stats = dict.fromkeys(("alive", "suspect", "dead", "left", "invalid", "probes", "refutations", "repairs"), 0)
         if driver := self._driver:
             stats.update(Counter(each.status for each in self.all()), invalid=driver.invalid, **driver.core.counters())
@@ -159,57 +196,85 @@ class Members(Protocol):
     # -- links
 
     def ask_to_dial(self, peer_id: str) -> bool:
-        """Ask a living member without a link to dial this node, as happens by itself when a message waits for it.
+        """Ask a living member that has no link to this node to dial this node.
 
-        Returns whether to wait for that: the request is new, and this node has an address.
+        The membership does this by itself when a message waits for a member that cannot be dialled.
+
+        Returns
+        -------
+        bool
+            Whether it is worth waiting for the link. That is the case if the request is new and this node has an
+            address.
         """
         return self._driver is not None and self._driver.dial_back.ask(peer_id)
 
     def is_asked_to_dial(self, peer_id: str) -> bool:
-        """Return whether a living member asks this node to dial it, and still has no link."""
+        """Return whether a living member has asked this node to dial it, and still has no link to this node."""
         return self._driver is not None and self._driver.dial_back.is_asked_by(peer_id)
 
     @property
     def is_standing_by(self) -> bool:
-        """Whether a newer run has this node's key. Any dial would take a link from that."""
+        """Whether a node that started later runs with the same key as this node.
+
+        This node should not dial during that time, because each dial would take a link away from the newer node.
+        """
         return self._driver is not None and self._driver.core.rival() is not None
 
     # -- joining
 
     def add_seed(self, address: str, peer_id: str | None = None) -> asyncio.Future[bool]:
-        """Join through the node at an address, now and whenever it is not alive. Return the first attempt's result."""
+        """Join through the node at an address, and join through it again whenever it is not listed as alive.
+
+        With `peer_id`, the node at the address must have that id.
+
+        Returns
+        -------
+        asyncio.Future
+            Its result says whether the first attempt has succeeded. It raises ValueError if the address is invalid.
+
+        Raises
+        ------
+        NodeClosed
+            The membership is not running.
+        """
         return self._require_driver().joiner.add_seed(address, peer_id)
 
     def remove_seed(self, key: str) -> None:
-        """Stop joining through a seed, named by its id or else its address."""
+        """Stop joining through a seed. `key` is the seed's peer id if `add_seed` got one, and otherwise its address."""
         if self._driver:
             self._driver.joiner.remove_seed(key)
 
     def suggest(self, peer_id: str, addresses: Iterable[str]) -> None:
-        """Try now to join through a node, unless it is known to be alive. The addresses are untrusted."""
+        """Try at once to join through a node, unless that node is known to be alive.
+
+        The addresses count as untrusted hints, as in `Protocol.learn_addresses`.
+        """
         if self._driver:
             self._driver.joiner.suggest(peer_id, list(addresses))
 
     @property
     def is_joining(self) -> bool:
-        """Whether first attempts are under way, and there is no neighbour yet."""
+        """Whether this node has no neighbour yet, and its first attempts to join are still in progress."""
         return self._driver is not None and not self.neighbours and self._driver.joiner.has_first_attempts()
 
     async def joined(self, timeout: float) -> None:
-        """Wait while `is_joining`, for at most `timeout` seconds."""
+        """Wait until `is_joining` is False, but for at most `timeout` seconds. A timeout raises no error."""
         await poll_until(lambda: not self.is_joining, timeout)
 
     def disconnect(self, peer_id: str) -> None:
-        """Be no neighbour of a node until `reconnect`, or until either side adds the other as a seed."""
+        """Stop being a neighbour of a node, and remove it from the seeds.
+
+        This holds until you call `reconnect`, or until either node adds the other as a seed.
+        """
         self.remove_seed(peer_id)
         self._set_disconnected(peer_id, True)
 
     def reconnect(self, peer_id: str) -> None:
-        """Undo `disconnect`."""
+        """Allow a node to become a neighbour again after `disconnect`."""
         self._set_disconnected(peer_id, False)
 
     def is_disconnected(self, peer_id: str) -> bool:
-        """Return whether `disconnect` holds for a node."""
+        """Return whether `disconnect` is in effect for a node."""
         try:
             return (driver := self._driver) is not None and driver.core.is_disconnected(peer_id)
         except ValueError:  # it is no peer id

@@ -34,24 +34,26 @@ class Record(NamedTuple):
 
 @dataclass(eq=False)
 class Entry:
-    """One member, as this node sees it. The object follows all changes until the member is forgotten.
+    """What this node knows about one member. The object follows later changes until the member is forgotten.
 
     Attributes
     ----------
     run
-        Random bytes that are new at each start.
+        Random bytes that change each time the member starts.
     addresses, sections
-        As the member has signed them, and otherwise untrusted. They stay when it dies or leaves.
+        The content of the member's record. The member has signed it, but nothing else proves it. The values stay when
+        the member dies or leaves.
     signed
-        The record, for `Members.remember`.
+        The signed record as bytes, which `Members.remember` accepts.
     status
-        "alive", "suspect", "dead" or "left".
+        ``"alive"``, ``"suspect"``, ``"dead"`` or ``"left"``.
     rtt
-        The round trip in seconds, if a link has measured it.
+        The round-trip time in seconds, or None if no link has measured it.
     is_gone
-        Whether its process is known to have ended. A member that is only silent is not gone.
+        Whether the member's process is known to have ended. It is False for a member that is only silent.
     is_forgotten
-        Set for the last call of the watchers.
+        Whether the membership has dropped this entry. The callbacks of `Members.watch` see True in their last call for
+        the entry.
     """
 
     peer_id: str
@@ -67,11 +69,11 @@ class Entry:
 
     @property
     def is_living(self) -> bool:
-        """Whether it is alive or only suspect."""
+        """Whether the member's status is ``"alive"`` or ``"suspect"``."""
         return self.status in ("alive", "suspect")
 
     def show(self, record: Record) -> None:
-        """Take the content of a record."""
+        """Copy the content of a record into this entry. Only the membership calls this method."""
         self.run, self.signed = record.run, record.signed
         self.addresses, self.sections = record.addresses, record.sections
 

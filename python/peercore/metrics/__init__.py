@@ -1,4 +1,6 @@
-"""Figures, health and a dashboard of whatever a process has of peercore::
+"""Metrics, health checks and a dashboard for the peercore components of a process.
+
+A component is an object such as a node, a queue or a rate limiter. You give each component a name::
 
     from peercore import metrics
 
@@ -6,7 +8,7 @@
     monitor.health()                                                    # {"status": "healthy", "reasons": [], ...}
     app = monitor.asgi_app(app)                                         # GET /metrics and GET /health
 
-What there is, how to alert on it, and how to run all this: `docs/how-to/monitoring.md`.
+docs/how-to/monitoring.md shows how to serve the metrics and alert on them.
 """
 
 from __future__ import annotations
@@ -20,11 +22,25 @@ __all__ = ["Monitor", "dashboard", "register"]
 
 
 def register(registry: Any = None, /, **components: Any) -> Monitor:
-    """Show components to Prometheus, each under the name that it is given here; return their Monitor.
+    """Create a `Monitor` for the components, register it with Prometheus, and return it.
 
-    registry: a `prometheus_client.CollectorRegistry`; None: the one that `prometheus_client` serves. To be called once
-    for each: what comes later goes to `Monitor.add`. Raises ImportError without the package, ValueError when the
-    registry has a monitor already, and what Monitor raises.
+    Call this function once for each registry. To watch further components later, use `Monitor.add`.
+
+    Parameters
+    ----------
+    registry
+        A ``prometheus_client.CollectorRegistry``. None means the default registry of ``prometheus_client``.
+    **components
+        The components to watch. Each keyword becomes the name of its component.
+
+    Raises
+    ------
+    ImportError
+        The extra ``metrics`` is not installed.
+    ValueError
+        The registry already has a monitor.
+    TypeError
+        An object is not a component that peercore can monitor.
     """
     from peercore.metrics.prometheus import REGISTRY
 

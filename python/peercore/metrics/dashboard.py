@@ -58,7 +58,10 @@ _UNITS = {"_bytes_total": "Bps", "_total": "cps", "_bytes": "bytes", "_seconds":
 
 
 def dashboard() -> dict[str, Any]:
-    """Return the dashboard as Grafana imports it: `python -m peercore dashboard > peercore.json` writes it."""
+    """Return the Grafana dashboard as a dict, in the form that Grafana imports as JSON.
+
+    The command ``python -m peercore dashboard > peercore.json`` writes the same dashboard to a file.
+    """
     panels = list(_panels())
     return {
         "uid": "peercore",

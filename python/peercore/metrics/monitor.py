@@ -94,13 +94,19 @@ class Watched:
 
 
 class Monitor:
-    """Watches components, each under the name that it is given: ``Monitor(orders=queue, api=limiter, node=node)``.
+    """Reads the metrics and the health of components, as in ``Monitor(orders=queue, api=limiter, node=node)``.
 
-    Components are read on demand and cost nothing in between. They are held by weak reference; closed ones count as
-    down. May be used from any thread, without an event loop.
+    Each keyword becomes the name of its component. The monitor reads a component only when it is asked, and costs
+    nothing in between. It holds the components by weak reference. A closed component counts as down. You can use the
+    monitor from any thread, and it needs no event loop.
 
-    It is a collector: ``prometheus_client.REGISTRY.register(monitor)``, or `peercore.metrics.register` in one go.
-    Raises TypeError for an object that is no component of peercore.
+    A monitor is a Prometheus collector, so you can pass it to ``prometheus_client.REGISTRY.register``.
+    `peercore.metrics.register` creates and registers a monitor in one step.
+
+    Raises
+    ------
+    TypeError
+        An object is not a component that peercore can monitor.
     """
 
     _registry: Any = None
@@ -111,21 +117,36 @@ class Monitor:
         self.add(**components)
 
     def add(self, /, **components: Any) -> None:
-        """Watch these as well, in the place of those that had their names. Errors as in the constructor."""
+        """Watch further components. A component replaces an earlier component of the same name.
+
+        Raises
+        ------
+        TypeError
+            An object is not a component that peercore can monitor.
+        """
         others = [watched for watched in self._watched.values() if watched.name not in components]
         new = [Watched(kind, name, thing) for name, thing in components.items() for kind in kinds_of(thing)]
         new += [Watched(kind, each.name, each.thing, is_inner=True) for each in new for kind in each.component.inner]
         self._watched = {watched.title: watched for watched in [*others, *new]}
 
     def health(self) -> dict[str, Any]:
-        """Tell how the components are: a dict that has a JSON form.
+        """Return the health of all components, as a dict that can be encoded as JSON.
 
-        status: "healthy"; "degraded" when something works less well than it should; "unhealthy" when something does not
-        work. reasons: list of str, a sentence for each thing that is wrong. components: name -> dict of `component`
-        (str, its kind), `status`, `reasons`, and `figures`, all that the component counts.
+        Some checks look at how a counter has grown recently. They take effect from the second call on, because the
+        first call has nothing to compare with.
 
-        What is said of "the last … s" is seen from the second call on: the first one has nothing to compare with. May
-        take a second when a queue's file is locked; on an event loop use ``await asyncio.to_thread(monitor.health)``.
+        The call may block for a second while a queue's file is locked. On an event loop, use
+        ``await asyncio.to_thread(monitor.health)``.
+
+        Returns
+        -------
+        dict
+            ``status`` is the worst status of any component. It is ``"healthy"``, ``"degraded"`` if something works less
+            well than it should, or ``"unhealthy"`` if something does not work. ``reasons`` is a list with one sentence
+            for each problem.
+
+            ``components`` maps each name to a dict with that component's own ``status`` and ``reasons``. In that dict,
+            ``component`` is the kind of the component, and ``figures`` holds all its counters and gauges.
         """
         components: dict[str, Any] = {}
         for watched, thing in self._alive():
@@ -139,7 +160,13 @@ class Monitor:
         }
 
     def collect(self) -> Iterator[Family]:
-        """Yield the figures of now as `prometheus_client` wants them. Raises ImportError without that package."""
+        """Yield the current metrics for ``prometheus_client``, which calls this method at each scrape.
+
+        Raises
+        ------
+        ImportError
+            The extra ``metrics`` is not installed.
+        """
         from peercore.metrics.families import families
 
         yield from families(
@@ -147,7 +174,7 @@ class Monitor:
         )
 
     def describe(self) -> Iterator[Family]:
-        """Yield the metrics without samples: what `prometheus_client` compares names of when registering."""
+        """Yield the metrics without samples. ``prometheus_client`` uses them to detect duplicate names."""
         from peercore.metrics.families import families
 
         yield from families(())
@@ -155,24 +182,26 @@ class Monitor:
     def asgi_app(self, app: Any = None) -> MonitorApplication:
         """Return an ASGI application that serves ``GET /health`` and ``GET /metrics``.
 
-        /health is what `health` returns, with status 200, or 503 when that is "unhealthy". /metrics is the text that
-        Prometheus scrapes, with what else is in the registry. Both take HEAD too.
+        ``/health`` responds with the result of `health`. Its HTTP status is 503 if that result is ``"unhealthy"``, and
+        otherwise 200. ``/metrics`` responds with the text that Prometheus scrapes, which includes the other metrics of
+        the registry. Both paths also accept HEAD.
 
         Parameters
         ----------
         app
-            Gets all requests, these two included, so its middleware and authentication apply to them. Where it has a
-            /health or /metrics of its own, the monitor's keys and metrics are added to that response. Without an
-            application, there is no authentication.
+            Your own ASGI application. It receives all requests, including those for the two paths, so its middleware
+            and authentication apply to them. If it has its own ``/health`` or ``/metrics``, the monitor adds its keys
+            or metrics to that response. Without an application, there is no authentication.
         """
         from peercore.metrics.asgi import MonitorApplication
 
         return MonitorApplication(self, app)
 
     def answer_to(self, *peer_ids: str) -> Handler:
-        """Return a handler that returns `health` to these peers only.
+        """Return a message handler that responds to the given peers with the result of `health`.
 
-        ``node.on("status", monitor.answer_to(peer_id))`` is what ``python -m peercore status`` asks. Others get None.
+        Any other sender gets None. Set the handler with ``node.on("status", monitor.answer_to(peer_id))``. The command
+        ``python -m peercore status`` sends requests of that type.
         """
 
         async def tell(message: Any) -> Any:

@@ -1,4 +1,4 @@
-"""Encrypted links between peers, and `Protocol`, the interface for what is built on them."""
+"""Encrypted links between peers, and `Protocol`, the base class for your own protocols on those links."""
 
 from functools import partial
 from typing import TYPE_CHECKING, Any

@@ -25,22 +25,23 @@ _HTTP_STEP_S = 0.01
 
 @dataclass(frozen=True)
 class Bandwidth:
-    """The line to one peer, as `Node.bandwidth` found it.
+    """The measurements of the network path to one peer, which `Node.bandwidth` returns.
 
     Attributes
     ----------
     rate
-        Bytes a second that the path carries for this node, at most its limits. Only load reveals it: until then it is a
-        guess from single messages, and 0 without any.
+        The bytes a second that the path carries for this node. It is never above the node's own limits. The node can
+        measure the rate only under load. Until then, the rate is an estimate from single messages, or 0 if there were
+        none.
     rtt
-        The smoothed round-trip time in seconds; None without a link, or before its first message.
+        The smoothed round-trip time in seconds. It is None without a link, and before the link's first message.
     congestion
-        How long a new message would wait behind the others: "light" from 50 ms, "moderate" from 0.5 s, "severe" from
-        2 s. "none" while the line keeps up.
+        How long a new message would wait behind the queued messages. The level is ``"light"`` from 50 ms,
+        ``"moderate"`` from 0.5 s, and ``"severe"`` from 2 s. It is ``"none"`` while the path keeps up.
     bytes_sent, bytes_received
-        On the wire, over all links with the peer.
+        The bytes on the wire, summed over all links with the peer.
     compression_ratio
-        What would have been sent without compression, divided by `bytes_sent`; 1.0 or more.
+        The bytes that the node would have sent without compression, divided by ``bytes_sent``. It is at least 1.0.
     """
 
     rate: float = 0.0

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 
 class NodeError(Exception):
-    """Base of all errors of this module."""
+    """The base class of the errors that a node raises about its links, peers and messages."""
 
 
 class HandshakeError(NodeError, ConnectionError):
@@ -12,24 +12,24 @@ class HandshakeError(NodeError, ConnectionError):
 
 
 class ProtocolViolation(NodeError, ConnectionError):
-    """The peer sent what the wire format does not allow; its link has been ended."""
+    """The peer has sent data that the wire format does not allow. The node has closed the link."""
 
 
 class LinkLost(NodeError, ConnectionError):
-    """The peer could not be reached, or not again, before it had acknowledged the message."""
+    """The peer stayed unreachable, and has not acknowledged the message. The message may still have arrived."""
 
 
 class WrongPeerError(HandshakeError, LinkLost):
-    """Another node than the expected peer responds at its address."""
+    """The node that responds at the peer's address has another peer id."""
 
     @property
     def answered(self) -> str:
-        """Peer id of the node that responded; the error's text begins with it."""
+        """The peer id of the node that responded. The error's text begins with this id."""
         return str(self).partition(" ")[0]
 
 
 class MessageTooLarge(NodeError, ValueError):
-    """A message larger than the limit of either side. It was not sent."""
+    """A message is larger than the limit of the sender or the receiver. It was not sent."""
 
 
 class SendQueueFull(NodeError):
@@ -37,7 +37,11 @@ class SendQueueFull(NodeError):
 
 
 class UnknownPeer(NodeError, LookupError):
-    """No address of this peer is known, and it has no link to this node."""
+    """The node knows no address of the peer, and has no link to it.
+
+    A mesh also raises this error for a name that no member has. Onion routing raises it for a peer without a valid
+    card.
+    """
 
 
 class NodeClosed(NodeError, RuntimeError):
@@ -45,11 +49,11 @@ class NodeClosed(NodeError, RuntimeError):
 
 
 class RequestFailed(NodeError):
-    """The peer's handler raised an exception, or has none for this type of message. The text says which."""
+    """The peer's handler has raised an exception, or the peer has no handler for the type. The text says which."""
 
 
 class VersionMismatch(NodeError):
-    """Two nodes speak different versions of a protocol on top of their link. The text names both."""
+    """Two nodes speak different versions of a protocol on top of their link. The text names both versions."""
 
 
 def version_mismatch(protocol: str, older_peer_id: str, old: int, new: int) -> VersionMismatch:
@@ -61,7 +65,10 @@ def version_mismatch(protocol: str, older_peer_id: str, old: int, new: int) -> V
 
 
 class MessageTypeInUse(NodeError, ValueError):
-    """A message type that a protocol claims has another handler on the node, or the other way round."""
+    """A handler cannot be set for a message type, because a protocol needs that type for itself.
+
+    Either a protocol has already claimed the type, or a protocol tries to claim a type that already has a handler.
+    """
 
 
 class TooFewRelays(NodeError, LookupError):
@@ -69,4 +76,4 @@ class TooFewRelays(NodeError, LookupError):
 
 
 class Unconfirmed(NodeError, ConnectionError):
-    """No confirmation came back over the relays. The message may still have arrived."""
+    """No confirmation came back over the onion relays in time. The message may still have arrived."""

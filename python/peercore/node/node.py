@@ -109,6 +109,15 @@ class Node(_core.NodeCalls):
         How many messages a second each peer may send. Beyond that, the peer has to wait. 0 sets no limit.
     keep_alive_interval, answer_timeout
         The seconds of silence after which the node pings a link, and the seconds after which it then closes the link.
+    connection_timeout
+        The seconds that one attempt to connect may take.
+    max_idle_time
+        The seconds after which the node closes a link that has carried no message.
+    max_peers
+        How many peers the node keeps state for. When the table is full, the node forgets the peer that has been absent
+        longest. If it can forget none, it refuses the links of new peers that dial it.
+    max_connections_per_peer
+        How many connections one peer may have at a time. A link needs two while it moves to another address.
     max_links_per_source
         How many links may come from one IP address. Behind a load balancer, all links come from its address.
     give_up_after
@@ -221,7 +230,7 @@ class Node(_core.NodeCalls):
     # -- lifecycle
 
     async def start(self) -> None:
-        """Listen, and start the attached protocols.
+        """Listen on the node's addresses, and start the attached protocols.
 
         Raises
         ------
@@ -231,6 +240,8 @@ class Node(_core.NodeCalls):
             An address is invalid, or has an unknown scheme.
         ImportError
             A scheme or an option needs an extra that is not installed.
+        RuntimeError
+            The node is already running.
         """
         if self._has_outlived_its_loop():
             await self.stop()
@@ -268,7 +279,11 @@ class Node(_core.NodeCalls):
             raise
 
     async def stop(self, timeout: float = 5.0) -> None:
-        """Let handlers finish and queued messages leave, for at most `timeout` seconds. Safe to call at any time."""
+        """Stop the node, and close its links. You can call this method at any time.
+
+        Running handlers and queued messages first get up to `timeout` seconds to finish. Handlers that are still
+        running after that are cancelled.
+        """
         timeout = read_timeout(timeout)
         if self._starting is not None:
             await asyncio.shield(self._starting)
@@ -337,40 +352,52 @@ class Node(_core.NodeCalls):
 
     @property
     def addresses(self) -> list[str]:
-        """Where the node is reached now, with the ports that the system chose; empty while it does not run."""
+        """The addresses at which the node can be reached, with the ports that the system chose.
+
+        The list is empty while the node is not running.
+        """
         return list(self._addresses)
 
     @property
     def network_key(self) -> bytes | None:
-        """The key of the node's private mesh, or None."""
+        """The key that was given as ``network_key``, or None."""
         return self._network_key
 
     @property
     def transport_host(self) -> Host:
-        """For code that hands the node open streams, or holds addresses for it."""
+        """The node's `Host`, through which your code can hand open streams to the node, or add addresses to it."""
         return self._connector.host
 
     @property
     def peers(self) -> Peers:
-        """Peer id -> address of every peer that is known, linked or not."""
+        """A read-only mapping from the id of each known peer to its address, whether or not the peer has a link.
+
+        The mapping follows later changes. The address is empty for a peer that has only dialled this node.
+        """
         return Peers(self)
 
     def add_peer(self, peer_id: str, address: str | Iterable[str]) -> None:
-        """Set a peer's addresses. It is dialled when something is sent, or at once if the one in use is replaced.
+        """Set the addresses of a peer, in place of those from an earlier call.
+
+        The node dials the peer when it has something to send. If you replace the address that is in use, the node dials
+        at once.
 
         Parameters
         ----------
         peer_id
-            The node's own id, which registries list too, is ignored.
+            The peer's id. The node ignores its own id, so you can pass every entry of a registry.
         address
-            As in `listen`, a relay's (``relay://…``), or the ``http://`` URL of a v1.2 service. Messages to the latter
-            are posted to its ``/message``; if a native node responds there, they switch to a link.
-            Of several, in any order and none of them ``http://``, the node uses the best that works.
+            One address or several. An address has a form of ``listen``, or is the ``relay://`` address of a relay.
+            Among several addresses, the node uses the best that works, whatever their order.
+
+            The address may also be the ``http://`` or ``https://`` URL of a v1.2 service, and must then be the only
+            address. The node posts that peer's messages to ``/message``. If a peercore node responds at the URL, the
+            two nodes switch to a link.
 
         Raises
         ------
         ValueError
-            A bad address or peer id.
+            The peer id or an address is invalid, or the list of addresses is empty.
         """
         given = list(address) if isinstance(address, Iterable) and not isinstance(address, str) else [address]
         check_text(peer_id=peer_id, address="" if all(isinstance(each, str) for each in given) else address)
@@ -391,9 +418,12 @@ class Node(_core.NodeCalls):
             self._added[peer_id] = addresses
 
     def remove_peer(self, peer_id: str) -> None:
-        """Forget a peer's address. An open link stays; without one, what waits for the peer fails with LinkLost.
+        """Forget the addresses of a peer.
 
-        If `allow` now refuses the peer, its link closes at once, and its messages that no handler has got are dropped.
+        An open link stays. If there is no link, the messages that wait for the peer fail with `LinkLost`.
+
+        The node also asks ``allow`` about the peer again. If ``allow`` refuses the peer, the link closes at once. The
+        node then drops the peer's messages that no handler has received yet.
         """
         check_text(peer_id=peer_id)
         self._added.pop(peer_id, None)
@@ -432,34 +462,48 @@ class Node(_core.NodeCalls):
         deadline: float | None = None,
         compress: bool = True,
     ) -> bool:
-        """Send a message. Those of one priority and similar size keep their order. A cancelled one may still arrive.
+        """Send a message to a peer, and wait until the peer has it.
+
+        Messages keep their order if they have the same priority and size class. The classes are up to 64 KiB, up to
+        4 MiB, and larger. A cancelled call may still deliver the message.
 
         Parameters
         ----------
+        message_type
+            The type that selects the peer's handler.
         priority
-            "critical" (or "urgent"), "high", "normal", "low" or "background". Under load each gets twice the share of
-            the next, and the background yields to other programs. It has no effect over HTTP.
+            ``"critical"``, ``"high"``, ``"normal"``, ``"low"`` or ``"background"``. ``"urgent"`` is another name for
+            ``"critical"``. Under load, each priority gets twice the bandwidth of the next lower one. Background
+            messages also yield to the traffic of other programs. The priority has no effect over HTTP.
         deadline
-            Seconds within which the message must begin to leave, or it never arrives. It is not stored in `queue`.
+            The seconds within which the message must begin to leave this node. After that, the message is never sent. A
+            message with a deadline is never stored in the node's ``queue``.
         compress
-            False keeps the message uncompressed.
+            With False, the node does not compress the message.
 
         Returns
         -------
         bool
-            True when the peer has the message and has called its handler, if any. False when it was stored in `queue`
-            to follow later, or a v1.2 service refused it.
+            True means that the peer has the message, and has called its handler if it has one. False means that the
+            message was stored in the node's ``queue`` for later, or that a v1.2 service has refused it.
 
         Raises
         ------
+        UnknownPeer
+            The node knows no address of the peer, and has no link to it.
         LinkLost
-            The peer stays unreachable; its subclass WrongPeerError when another node has the peer's address.
-        TimeoutError
-            The deadline has passed. asyncio's before CPython 3.11.
-        UnknownPeer, SendQueueFull, MessageTooLarge
-            A message can have at most 64 MiB.
+            The peer has stayed unreachable for ``give_up_after`` seconds. If another node responds at the peer's
+            address, the error is the subclass `WrongPeerError`.
+        asyncio.TimeoutError
+            The deadline has passed.
+        SendQueueFull
+            The peer's send queue is full, and ``queue_policy`` does not let senders wait.
+        MessageTooLarge
+            The message is larger than 64 MiB.
         TypeError, ValueError
-            The payload cannot be encoded.
+            An argument is invalid, or the payload cannot be encoded.
+        NodeClosed
+            The node is not running.
         """
         self._running(peer_id, message_type)
         options = read_send_options(priority, compress)
@@ -478,7 +522,14 @@ class Node(_core.NodeCalls):
     async def send_many(
         self, peer_id: str, message_type: str, payloads: Iterable[Any], *, priority: str = NORMAL, compress: bool = True
     ) -> bool:
-        """As `send` for each payload, but ten times as fast. After an error, the earlier messages are still sent."""
+        """Send one message for each payload, and return whether the peer has all of them.
+
+        Over a link, this is faster than one `send` for each payload. It is not faster over HTTP, or with
+        ``queue_policy="spill"``.
+
+        The options and errors are those of `send`. If one payload causes an error, the messages before it are still
+        sent.
+        """
         core, batch = self._running(peer_id, message_type), list(payloads)
         options = read_send_options(priority, compress)
         if self._spill is not None or peer_id in self._http.peers:
@@ -488,17 +539,22 @@ class Node(_core.NodeCalls):
 
     @native("node.post")
     def post(self, peer_id: str, message_type: str, *payloads: Any) -> Awaitable[bool]:
-        """Queue messages without waiting, also from plain callbacks: the fastest way for a few at a time.
+        """Queue one message for each payload, and return without waiting.
+
+        This is the fastest way to send a few messages at a time. It also works in a plain callback.
 
         Returns
         -------
         Awaitable
-            The result of `send_many`. It may be ignored.
+            Awaiting it gives the same result as `send_many`. You need not await it.
 
         Raises
         ------
         SendQueueFull
-            There is no room, and others wait for it or `queue_policy` forbids waiting. Other errors as `send`.
+            The send queue has no room, and either other senders already wait for room or ``queue_policy`` does not let
+            senders wait. Over HTTP or with ``"spill"``, it means that 1,000 calls for this peer are in progress.
+        NodeError, TypeError, ValueError
+            The other errors are those of `send`.
         """
         core = self._running(peer_id, message_type)
         if self._spill is None and peer_id not in self._http.peers:
@@ -518,23 +574,29 @@ class Node(_core.NodeCalls):
         priority: str = NORMAL,
         compress: bool = True,
     ) -> Any:
-        """Send a request and return what the peer's handler returns; from a v1.2 service, the response's JSON.
+        """Send a request, and return what the peer's handler returns.
 
-        A request that times out or is cancelled before it has left this node never runs; one that has left may.
+        For a v1.2 service, the result is the JSON of its response.
+
+        If the call times out or is cancelled before the request has left this node, the peer never runs the request. A
+        request that has already left may still run.
 
         Parameters
         ----------
         timeout
-            Seconds; None for no limit.
+            The seconds to wait for the response. None sets no limit.
         priority, compress
-            As in `send`, for the response too.
+            They have the same meaning as in `send`, and also apply to the response.
 
         Raises
         ------
         RequestFailed
-            With the text of the exception that the handler raised.
-        TimeoutError
-            asyncio's before CPython 3.11. Other errors as `send`.
+            The peer's handler has raised an exception, whose text the error contains. Or the peer has no handler for
+            the type.
+        asyncio.TimeoutError
+            No response has arrived within `timeout` seconds.
+        NodeError, TypeError, ValueError
+            The other errors are those of `send`.
         """
         core, options = self._running(peer_id, message_type), read_send_options(priority, compress)
         timeout = read_timeout(timeout)
@@ -567,7 +629,7 @@ class Node(_core.NodeCalls):
 
     @property
     def onion(self) -> OnionRouter:
-        """Messages over relays that do not know both ends: ``await node.onion.send(…)``, ``.request(…)``."""
+        """The node's `OnionRouter`, which sends messages over relays to hide who talks to whom."""
         if self._onion is None:
             from peercore.onion.router import OnionRouter
 
@@ -575,7 +637,11 @@ class Node(_core.NodeCalls):
         return self._onion
 
     async def broadcast(self, message_type: str, payload: Any = None) -> dict[str, bool]:
-        """Send to every peer that is known, all at once. Return peer id -> whether its node has the message."""
+        """Send a message to all known peers concurrently.
+
+        The result is a dict from each peer id to whether that peer has confirmed the message. The errors are those of
+        `broadcast_message`.
+        """
         return await self.broadcast_message(message_type, payload)
 
     async def _send_now(
@@ -605,19 +671,21 @@ class Node(_core.NodeCalls):
     def on(self, message_type: str, handler: _Handler, *, together: bool = False) -> _Handler: ...
 
     def on(self, message_type: str, handler: Any = None, *, together: bool = False) -> Any:
-        """Set the handler of a message type, in place of an earlier one. Without `handler`, return a decorator.
+        """Set the handler for messages of one type. Without a handler argument, this method returns a decorator.
 
-        Messages of the first five seconds after the start wait for their handler; later ones without one are dropped.
+        The handler replaces any earlier handler of that type. During the first five seconds after the start, a message
+        without a handler waits for one. After that, the node drops such messages.
 
         Parameters
         ----------
         message_type
-            "*" for all types that have no other handler.
+            The handler for the type ``"*"`` receives every type that has no handler of its own.
         handler
-            Plain or async. Gets a `peercore.Message`; its result is the response to a request. Each call runs in a
-            copy of the context (`contextvars`) in which the node was started.
+            A plain or async function that receives a `peercore.Message`. For a request, its result is the response.
+            Each call runs in a copy of the `contextvars` context in which the node was started.
         together
-            The handler gets a list of the messages that arrived together, and cannot respond. Faster for small ones.
+            Give the handler a list of the messages that arrived together, which is faster for small messages. Such a
+            handler cannot respond, and its type cannot be ``"*"``.
 
         Raises
         ------
@@ -637,10 +705,13 @@ class Node(_core.NodeCalls):
             protocol.on_type_claimed(message_type, owner)
 
     def on_link(self, callback: _LinkCallback) -> _LinkCallback:
-        """Add a plain or async ``callback(peer_id, up)`` for links, whichever side dialled. Works as a decorator.
+        """Add a callback that the node calls as ``callback(peer_id, up)`` when a link opens or closes.
 
-        For each peer, calls alternate: True before the first message of a link, False after its last. A link ends when
-        the peer is lost or restarts, either node stops, or after `max_idle_time`. Exceptions are logged.
+        The callback may be plain or async, and its exceptions are logged. This method also works as a decorator.
+
+        The calls for one peer alternate, whichever side has dialled. ``up`` is True before the first message of a link,
+        and False after its last message. A link closes when the peer is lost or restarts, when either node stops, or
+        when the link has been idle for ``max_idle_time``.
         """
         check_handler(callback)
         self._link_callbacks.append(callback)
@@ -665,14 +736,27 @@ class Node(_core.NodeCalls):
     def asgi_app(self, app: Any = None, **limits: int) -> NodeApplication:
         """Return an ASGI application that passes what v1.2 peers post to ``/message`` to this node's handlers.
 
-        Such a message has `verified` False: its sender is not authenticated. The handler's result is the response's
-        `reply`. A WebSocket at ``/link`` with the subprotocol ``peercore`` becomes a link, if the node runs on the
-        server's loop. `app` gets all other requests and WebSockets. `limits`: `max_body_bytes`, 16 MiB by default.
+        The sender of such a message is not authenticated, so the message's ``verified`` is False. The handler's result
+        becomes the field ``reply`` of the HTTP response.
+
+        The application also accepts links. A WebSocket at ``/link`` with the subprotocol ``peercore`` becomes a link,
+        provided that the node runs on the server's event loop.
+
+        Parameters
+        ----------
+        app
+            An ASGI application that receives all other requests and WebSockets.
+        **limits
+            The only limit is ``max_body_bytes``, the largest size of a request's body. Its default is 16 MiB.
         """
         return NodeApplication(self, app, **limits)
 
     def speaks_links(self, peer_id: str) -> bool:
-        """Whether messages to the peer now go over a link. It is False for an HTTP peer and for an unknown peer."""
+        """Return whether messages to the peer go over a link, which need not be open yet.
+
+        The result is False for a peer that is reached only by HTTP, for an unknown peer, and while the node is not
+        running.
+        """
         if self._core is None:
             return False
         return self._http.has_link(self._core, peer_id) if peer_id in self._http.peers else self._core.knows(peer_id)
@@ -680,7 +764,10 @@ class Node(_core.NodeCalls):
     # -- as v1.2's peer service, for MessageRouter
 
     async def send_message(self, target_id: str, message_type: str, payload: Any) -> bool:
-        """Send like `send`, but return False whenever the peer does not get the message."""
+        """Send a message like `send`, but return False where `send` raises a `NodeError`. This is v1.2's method.
+
+        It still raises `NodeClosed` if the node is not running at the time of the call.
+        """
         self._running()
         try:
             return await self.send(target_id, message_type, payload)
@@ -690,9 +777,17 @@ class Node(_core.NodeCalls):
     async def broadcast_message(
         self, message_type: str, payload: Any, exclude_peers: Iterable[str] | None = None
     ) -> dict[str, bool]:
-        """Send to all peers but some, all at once. Return peer id -> whether it arrived.
+        """Send a message concurrently to all known peers, except those in `exclude_peers`.
 
-        Raises TypeError or ValueError for a payload that can be encoded for none of them.
+        Returns
+        -------
+        dict[str, bool]
+            For each peer id, whether that peer has confirmed the message.
+
+        Raises
+        ------
+        TypeError, ValueError
+            The payload cannot be encoded for any of the peers.
         """
         excluded = {exclude_peers} if isinstance(exclude_peers, str) else set(exclude_peers or ())
         targets = [peer_id for peer_id in self.peers if peer_id not in excluded]
@@ -706,12 +801,14 @@ class Node(_core.NodeCalls):
     # -- bandwidth
 
     def set_bandwidth(self, peer_id: str, rate: float | None) -> None:
-        """Limit what is sent to one peer to `rate` bytes a second; None lifts the limit. The peer may still be unknown.
+        """Limit what the node sends to one peer to `rate` bytes a second. A `rate` of None removes the limit.
+
+        You can set the limit before the node knows the peer.
 
         Raises
         ------
         ValueError
-            The rate is zero or less, or the peer id is bad.
+            The rate is zero or less, or the peer id is invalid.
         """
         check_text(peer_id=peer_id)
         if peer_id not in self._http.peers:
@@ -727,9 +824,12 @@ class Node(_core.NodeCalls):
         return Bandwidth(*figures or ())
 
     def on_congestion(self, callback: _CongestionCallback) -> _CongestionCallback:
-        """Add a plain or async ``callback(peer_id, level)`` for each new `Bandwidth.congestion`. Works as a decorator.
+        """Add a callback that the node calls as ``callback(peer_id, level)`` when a peer's congestion changes.
 
-        A level rises at once, falls after a second, and is "none" when the link has ended. Exceptions are logged.
+        The callback may be plain or async, and its exceptions are logged. This method also works as a decorator.
+
+        The levels are those of ``congestion`` in `Bandwidth`. The node reports a higher level at once, and a lower
+        level after a second. When a link closes, its level becomes ``"none"``.
         """
         check_handler(callback)
         self._limits.callbacks.append(callback)
@@ -739,24 +839,32 @@ class Node(_core.NodeCalls):
 
     @property
     def links(self) -> dict[str, float | None]:
-        """Peer id -> round-trip time in seconds, for every open link.
+        """A dict from the id of each peer with an open link to the round-trip time in seconds.
 
-        Measured after the first message, and every `keep_alive_interval` from then on; None until then.
+        The time is None until the link has carried a message. From then on, the node measures it every
+        ``keep_alive_interval`` seconds.
         """
         return self._core.links() if self._core is not None else {}
 
     @property
     def transports(self) -> dict[str, str]:
-        """Peer id -> the scheme in use, such as "tcp", for every open link.
+        """A dict from the id of each peer with an open link to the scheme of that link, such as ``"tcp"``.
 
         A peer is missing for a moment while a new link replaces its old link, as after both nodes have dialled at once.
         """
         return self._core.transports() if self._core is not None else {}
 
     def get_stats(self) -> dict[str, int]:
-        """Return counters since the start (links, messages, bytes, failures) and gauges (peers, links).
+        """Return the node's counters and gauges.
 
-        `round_trip_us` is the median of `links` in microseconds, `longest_round_trip_us` the slowest; 0 without any.
+        The counters count links, messages, bytes and failures since the start. The gauges include the current numbers
+        of peers and links. ``round_trip_us`` is the median of the times in `links`, and ``longest_round_trip_us`` is
+        the longest of them. Both are in microseconds, and are 0 if no time has been measured.
+
+        Raises
+        ------
+        NodeClosed
+            The node is not running.
         """
         core = self._core
         if core is None:

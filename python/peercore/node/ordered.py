@@ -45,22 +45,30 @@ class _Incomplete:
 
 
 class OrderedStream:
-    """One message type of a protocol, to and from all peers. The protocol calls `clear` in its `on_start`.
+    """Carries messages of any size in order, for one message type of a protocol, to and from all peers.
 
-    A message arrives whole or not at all, and never before an earlier one. A link that is lost and comes back loses
-    nothing. Messages are lost without notice when the node gives the peer up (`give_up_after`) or either side restarts,
-    and a restarted peer may get the last messages of its predecessor again. A protocol that must know numbers them.
+    The protocol must call `clear` in its ``on_start``.
+
+    A message arrives whole or not at all, and never before an earlier message. No message is lost when a link breaks
+    and resumes. Messages are lost without notice when the node gives the peer up after ``give_up_after``, or when
+    either side restarts. A restarted peer may also get the last messages of its previous process again. A protocol that
+    must detect these cases has to number its messages.
 
     Parameters
     ----------
+    protocol, message_type
+        The stream claims this message type for this protocol.
     on_message
-        A plain function of the sender's id and the message. It raises ValueError for an invalid message.
+        A plain function that receives the sender's peer id and the message. It should raise ValueError for an invalid
+        message.
     max_bytes
-        The size of the largest encoded message, in both directions.
+        The largest size of an encoded message, for both sending and receiving.
     on_invalid
-        Gets the sender's id and the error, for a malformed piece or an invalid message.
+        A function that receives the sender's peer id and the ValueError, when a peer has sent malformed data or an
+        invalid message.
     accepts_large
-        Whether a peer may send messages above 128 KiB. Those of other peers are dropped, and take no memory.
+        A function of the peer id that returns whether the peer may send messages above 128 KiB. The stream drops the
+        large messages of other peers without buffering them.
     """
 
     def __init__(
@@ -80,13 +88,21 @@ class OrderedStream:
         protocol.claim(message_type, self._on_piece)
 
     def post(self, peer_id: str, message: Any) -> None:
-        """Queue whatever `peercore.cbor` encodes, and dial the peer if need be. After an error nothing is queued.
+        """Queue a message for a peer, and dial the peer if there is no link.
+
+        The message is any value that `peercore.cbor` encodes. If the call raises an error, nothing was queued.
 
         Raises
         ------
         SendQueueFull
-            64 MiB wait already, beyond the node's own queue. A sender that awaits `drain` never gets there.
-        MessageTooLarge, NodeClosed, UnknownPeer
+            64 MiB already wait for the peer in this stream, in addition to the node's send queue. This does not happen
+            to a sender that awaits `drain` after each message.
+        MessageTooLarge
+            The encoded message is larger than ``max_bytes``.
+        UnknownPeer
+            The node knows no address of the peer, and has no link to it.
+        NodeClosed
+            The protocol is not running.
         """
         data = cbor.encode(message)
         if len(data) > self._max_bytes:
@@ -108,18 +124,24 @@ class OrderedStream:
         return peer_id in self._backlogs and not self._backlogs[peer_id].task.done()
 
     async def drain(self, peer_id: str) -> None:
-        """Wait while `is_congested`. That also ends when the peer is given up or the protocol stops."""
+        """Wait until `is_congested` is False.
+
+        The wait also ends if the node gives the peer up, or if the protocol stops.
+        """
         while self.is_congested(peer_id):
             await asyncio.wait([self._backlogs[peer_id].task])
 
     def discard(self, peer_id: str) -> None:
-        """Drop what waits here for a peer, and its incomplete message. What the node has queued is still sent."""
+        """Drop the messages that wait for a peer in this stream, and any partly received message from that peer.
+
+        What is already in the node's send queue is still sent.
+        """
         self._drop_incomplete(peer_id)
         if backlog := self._backlogs.pop(peer_id, None):
             backlog.task.cancel()
 
     def clear(self) -> None:
-        """Forget what an earlier run of the protocol has left."""
+        """Drop the waiting and partly received messages that an earlier run of the protocol has left behind."""
         self._backlogs.clear()
         self._incomplete.clear()
 

@@ -28,23 +28,28 @@ _Result = TypeVar("_Result")
 
 
 class Timer:
-    """What `Protocol.call_later` and `Protocol.every` return."""
+    """The handle of a timer, which `Protocol.call_later` and `Protocol.every` return."""
 
     def __init__(self, active: dict[Timer, asyncio.TimerHandle]) -> None:
         self._active = active
 
     def cancel(self) -> None:
-        """Prevent further calls. One that has begun goes on."""
+        """Prevent further calls of the callback. A call that has already begun continues."""
         if handle := self._active.pop(self, None):
             handle.cancel()
 
 
 class Protocol:
-    """Base class of a protocol on a node: it owns message types, timers and tasks, which end when it does.
+    """The base class for a protocol on a node. A protocol owns message types, timers and tasks.
 
-    It runs while it is attached and its node runs, also again after a restart of the node. ``async with``, or
-    `start` and `stop`, attach and detach it. It sends with ``self.node.send``, ``request`` and ``post``. Its callbacks
-    run on the node's event loop, in a copy of the context in which the node was started; their exceptions are logged.
+    A protocol runs while it is attached to a running node, and runs again when that node restarts. To attach and detach
+    it, use ``async with``, or call `start` and `stop`. docs/how-to/nodes.md shows how to write a protocol.
+
+    A protocol sends with the methods of ``self.node``, such as `Node.send`, `Node.request` and `Node.post`. Its timers
+    and tasks end when it stops. `call_later`, `every` and `spawn` raise `NodeClosed` while it is not running.
+
+    The protocol's callbacks run on the node's event loop, in a copy of the `contextvars` context in which the node was
+    started. Their exceptions are logged.
     """
 
     def __init__(self, node: Node) -> None:
@@ -61,85 +66,119 @@ class Protocol:
     # -- for subclasses to override
 
     def on_start(self) -> None:
-        """Set timers and spawn tasks here. An exception fails `attach` or `Node.start`."""
+        """Override this method to set timers and spawn tasks when the protocol starts.
+
+        An exception makes `attach` or `Node.start` fail.
+        """
 
     def on_stop(self) -> None:
-        """Called at `detach` and at the beginning of `Node.stop`. What is posted here is still sent."""
+        """Override this method to act when the protocol stops.
+
+        It is called by `detach`, and at the beginning of `Node.stop`. Messages that it posts are still sent.
+        """
 
     def on_link(self, peer_id: str, up: bool) -> Awaitable[None] | None:
-        """As a callback of `Node.on_link`, from `on_start` to `on_stop`; first for the links that are open already."""
+        """Override this method, plain or async, to learn when a link opens or closes.
+
+        The arguments are those of a callback of `Node.on_link`. The node calls the method between `on_start` and
+        `on_stop`. It first reports the links that are already open.
+        """
         return None
 
     def on_dial_failed(self, peer_id: str, address: str, cause: str) -> Awaitable[None] | None:
-        """Called for each failed dial that named a peer. The node goes on dialling while messages wait.
+        """Override this method, plain or async, to learn of each failed dial to a given peer id.
+
+        The node keeps dialling while messages wait for the peer.
 
         Parameters
         ----------
         cause
-            "refused": the peer proved its id and turned this node away, by its `allow` or a limit on links.
-            "gone": nothing listens at this address, another node does, or the relay there has just seen the peer go.
-            "other": anything else, such as a timeout or a relay that is down.
+            ``"refused"`` means that the peer has proved its id and then turned this node away, because of its ``allow``
+            or a limit on links. ``"gone"`` means that nothing listens at the address, that another node listens there,
+            or that the relay at the address has just seen the peer go. ``"other"`` stands for any other cause, such as
+            a timeout or a relay that is down.
         """
         return None
 
     def on_type_claimed(self, message_type: str, owner: Protocol | None) -> None:
-        """Called while attached, when a message type gets a handler: a protocol's, or (None) the application's."""
+        """Override this method to learn when a message type gets a handler, while this protocol is attached.
+
+        `owner` is the protocol that has claimed the type, or None if the application has set the handler.
+        """
 
     def node_stats(self) -> dict[str, int]:
-        """Return counters to add to `Node.get_stats`."""
+        """Override this method to return counters that `Node.get_stats` includes while the protocol runs."""
         return {}
 
     async def find_addresses(self, peer_id: str) -> list[str]:
-        """Return where a peer may be, the best first; they are used after those from `Node.add_peer`.
+        """Override this method to return the addresses at which a peer may be, with the best address first.
 
-        The node asks while messages wait for a peer that has no address, or none that works: again with back-off,
-        and for `connection_timeout` at most. If no protocol knows the peer, the messages fail with UnknownPeer.
+        The node calls the method while messages wait for a peer that has no working address. It repeats the call with
+        backoff, and gives each call at most ``connection_timeout`` seconds. It dials the returned addresses after those
+        from `Node.add_peer`. If no protocol knows the peer, the messages fail with `UnknownPeer`.
         """
         return []
 
     # -- addresses
 
     def advertised_addresses(self) -> list[str]:
-        """Return the node's addresses, fit to tell others: the host's own for 0.0.0.0, loopback last, no passwords."""
+        """Return the node's addresses in a form that others can dial.
+
+        The host's own addresses take the place of ``0.0.0.0``. Loopback addresses come last, and passwords are removed.
+        """
         return advertised(self.node.addresses)
 
     def learn_addresses(self, peer_id: str, addresses: Iterable[str]) -> None:
-        """Give the node untrusted hints of where a peer is, to be dialled when no other address works.
+        """Give the node untrusted hints of where a peer is. The node dials them when no other address works.
 
-        The newest eight are kept, for 10,000 peers. Bad ones are skipped, and so are Unix sockets, passwords, and
-        schemes of plug-ins that are not in use. The peer appears in `Node.peers` once something is sent to it.
+        The node keeps the newest eight hints of each peer, for up to 10,000 peers. It skips malformed addresses, Unix
+        sockets, addresses with a password, and the schemes of plug-ins that are not in use. The peer appears in
+        `Node.peers` once something is sent to it.
         """
         self.node._connector.learn(peer_id, addresses)
 
     def added_peers(self) -> set[str]:
-        """Return the nodes whose addresses the application has given to `Node.add_peer`."""
+        """Return the ids of the peers that the application has given to `Node.add_peer`, except those with a URL."""
         return set(self.node._added)
 
     def url_of(self, peer_id: str) -> str | None:
-        """Return the URL at which the node reaches a v1.2 service, or None if it has none."""
+        """Return the URL of a peer that the node reaches by HTTP, or None for any other peer."""
         peer = self.node._http.peers.get(peer_id)
         return None if peer is None else peer.url
 
     async def addresses_behind(self, url: str, peer_id: str) -> list[str]:
-        """Ask the HTTP service at `url` where the node `peer_id` takes links. Raises ValueError for a bad URL."""
+        """Ask the HTTP service at `url` for the addresses at which the node `peer_id` accepts links, and return them.
+
+        Raises
+        ------
+        ValueError
+            The URL is invalid.
+        """
         return await self.node._http.ask_for_addresses(peer_id, url)
 
     def add_send_hook(self, hook: Callable[[str], None]) -> None:
-        """Have `hook` called with the peer id before each send, until the protocol stops. It may add that peer."""
+        """Make the node call ``hook(peer_id)`` before each send, until the protocol stops.
+
+        The hook may add that peer with `Node.add_peer`. Some calls that name no peer, such as `Node.dial`, run the hook
+        with an empty peer id.
+        """
         self.__loop()
         self.node._before_send.append(hook)
         self.__undo_at_stop.append(lambda: self.node._before_send.remove(hook))
 
     def set_listen(self, addresses: str | Iterable[str] | None, *, with_quic: bool = False) -> None:
-        """Replace the node's `listen`, from its next start on.
+        """Replace the addresses that the node was given as ``listen``. The change applies from the node's next start.
 
-        With `with_quic` and the extra ``quic``, it also listens on QUIC at the host and port of each TCP address.
+        With `with_quic` and the extra ``quic``, the node also listens on QUIC at the host and port of each TCP address.
         """
         self.node._connector.adds_quic = with_quic
         self.node._listen = [] if addresses is None else read_addresses(addresses)
 
     def add_listener(self, address: str) -> str:
-        """Listen at one more TCP, TLS or Unix address until the node stops, and return it with its port."""
+        """Make the node listen at one more TCP, TLS or Unix address until the node stops.
+
+        The result is that address with its real port.
+        """
         bound = self.__core().listen(address)
         self.node.transport_host.add_address(bound)
         return bound
@@ -147,31 +186,50 @@ class Protocol:
     # -- links
 
     def address_in_use(self, peer_id: str) -> str | None:
-        """Return the address at which the node dialled the peer's link, or its last one. None if the peer dialled."""
+        """Return the address at which this node dialled its current or latest link to the peer.
+
+        The result is None if the peer dialled that link, or if the node is not running.
+        """
         core = self.__live_core()
         return None if core is None else core.address_in_use(peer_id)
 
     def relay_to_punch_through(self, peer_id: str) -> tuple[str, bool] | None:
-        """Return the relay of a link and whether this node dialled. None without one, or if the peer cannot punch."""
+        """Return the address of the relay that carries the link to a peer, and whether this node dialled that link.
+
+        Hole punching uses these two values. The result is None if the link does not go over a relay, or if the peer
+        does not support hole punching.
+        """
         core = self.__live_core()
         return None if core is None else core.relay_of(peer_id)
 
     def dial_nowait(self, address: str, peer_id: str) -> None:
-        """Begin what `Node.dial` does. `on_link` or `on_dial_failed` gets the outcome. Raises ValueError."""
+        """Begin to dial a peer at an address, and return without waiting.
+
+        The node reports the outcome to `on_link` or `on_dial_failed`.
+
+        Raises
+        ------
+        ValueError
+            The address or the peer id is invalid.
+        """
         self.__core().dial_nowait(self.node._connector.transports.check(address), peer_id)
 
     def release_link(self, peer_id: str) -> bool:
-        """Close a link in good order. Neither side dials again until it has something to send.
+        """Close the link to a peer in an orderly way. Neither side dials again until it has something to send.
 
-        Returns False if the link stays, because a message has yet to leave or a response is outstanding.
+        Returns
+        -------
+        bool
+            False means that the link stays open, because a message has yet to leave or a response is outstanding.
         """
         core = self.__live_core()
         return core is None or core.release_link(peer_id)
 
     def serve_as_relay(self) -> None:
-        """Make the node's TCP and Unix listeners a relay's too, until the protocol stops.
+        """Make the node's TCP and Unix listeners also serve as a relay, until the protocol stops.
 
-        Those whom the node's `allow` admits get reservations. `Node.remove_peer` ends those of a peer that it refuses.
+        The peers that the node's ``allow`` admits may hold reservations. To end a peer's reservations, make ``allow``
+        refuse the peer, and then call `Node.remove_peer`.
         """
         core = self.__core()
         core.set_relaying(True)
@@ -180,18 +238,21 @@ class Protocol:
     # -- knocks
 
     async def knock(self, address: str, peer_id: str, request: bytes) -> bytes:
-        """Send one request on a connection of its own, and return the response. Each has at most 16,000 bytes.
+        """Send one request to a peer on a separate connection, and return the response.
 
-        Both nodes prove their ids, and the network key applies. It is no link: neither node's `allow` is asked, and a
-        link between them is not disturbed. Connecting, and then the rest, may each take `connection_timeout`.
+        A knock is not a link. Neither node consults its ``allow``, and a link between the two nodes is not disturbed.
+        Both nodes still prove their peer ids, and the network key applies.
+
+        The request and the response can each have at most 16,000 bytes. Connecting may take ``connection_timeout``
+        seconds, and the rest of the exchange may take as long again.
 
         Raises
         ------
         ConnectionError
-            The peer is not there, answers no knocks, or does not respond in time.
+            The peer is not at the address, does not accept knocks, or has not responded in time.
         ValueError
-            A bad address or peer id, or too long a request. The address may come from the network, so one with a
-            password, or of a plug-in that is not in use, is bad too.
+            The address or the peer id is invalid, or the request is too long. The address may have come from the
+            network, so it is also invalid if it has a password, or the scheme of a plug-in that is not in use.
         """
         check_text(address=address, peer_id=peer_id)
         if not self.node._connector.transports.may_learn(address):
@@ -202,14 +263,15 @@ class Protocol:
         return await knock(self.__core(), address, peer_id, request)
 
     def answer_knocks(self, handler: KnockHandler) -> None:
-        """Respond to knocks with ``await handler(peer_id, request)``, until the protocol stops. Anybody may knock.
+        """Respond to each `knock` with the result of ``await handler(peer_id, request)``, until the protocol stops.
 
-        If the handler raises, or takes longer than `connection_timeout`, the connection closes without a response.
+        Any node may knock, even one that ``allow`` refuses. If the handler raises an exception or takes longer than
+        ``connection_timeout``, the connection closes without a response.
 
         Raises
         ------
         RuntimeError
-            The node has such a handler already.
+            The node already has a handler for knocks.
         """
         core, connector = self.__core(), self.node._connector
         if connector.knock_responder is not None:
@@ -228,7 +290,7 @@ class Protocol:
 
     @property
     def running(self) -> bool:
-        """Whether it is attached to a running node. True until the node has finished stopping."""
+        """Whether the protocol is attached to a running node. It stays True until the node has finished stopping."""
         return self.__running
 
     @property
@@ -237,16 +299,20 @@ class Protocol:
         return self.node._has_outlived_its_loop()
 
     def attached(self, kind: type[_Result]) -> list[_Result]:
-        """Return the protocols of a class that are attached to this node."""
+        """Return the protocols on this node that are instances of the class `kind`."""
         return [protocol for protocol in self.node._protocols if isinstance(protocol, kind)]
 
     def attach(self) -> None:
-        """Claim the message types, and start now or when the node does.
+        """Attach the protocol to its node, and claim its message types.
+
+        The protocol starts at once if the node is running. Otherwise it starts with the node.
 
         Raises
         ------
         MessageTypeInUse
-            A type has a handler on this node already. Nothing is claimed then.
+            One of the types already has a handler on this node. No type is claimed in that case.
+        RuntimeError
+            The protocol is already attached.
         """
         if self in self.node._protocols:
             raise RuntimeError(f"this {type(self).__name__} is attached already: call detach() first")
@@ -261,7 +327,10 @@ class Protocol:
             raise
 
     def detach(self) -> None:
-        """Stop, cancel timers and tasks, and release the message types. Does nothing if it is not attached."""
+        """Stop the protocol, cancel its timers and tasks, and release its message types.
+
+        The call does not wait for the tasks to end. It does nothing if the protocol is not attached.
+        """
         if self in self.node._protocols:
             self.node._protocols.remove(self)
             self._node_stopped()
@@ -269,11 +338,11 @@ class Protocol:
 
     # These call `async with`'s methods and not the reverse, since a subclass may have a `start` of another meaning.
     async def start(self) -> None:
-        """Do what entering ``async with`` does."""
+        """Attach and start the protocol, as entering ``async with`` does."""
         await self.__aenter__()
 
     async def stop(self) -> None:
-        """Do what leaving ``async with`` does. Safe to call at any time."""
+        """Detach the protocol and wait for its tasks, as leaving ``async with`` does. You can call it at any time."""
         await self.__aexit__(None, None, None)
 
     async def __aenter__(self: _Self) -> _Self:
@@ -288,14 +357,17 @@ class Protocol:
     # -- receiving
 
     def claim(self, message_type: str, handler: Handler, *, together: bool = False) -> None:
-        """Handle a message type as with `Node.on`, but exclusively, and only while attached.
+        """Set the protocol's handler for a message type. The arguments are those of `Node.on`.
 
-        The handler gets only messages that arrive over a link, so their `sender` is authenticated.
+        The handler applies while the protocol is attached, and nobody else can replace it during that time. It receives
+        only messages that arrive over a link, so their ``sender`` is authenticated.
 
         Raises
         ------
         MessageTypeInUse
-            The protocol is attached, and the type has another protocol's or the application's handler.
+            The protocol is attached, and another protocol or the application already has a handler for the type.
+        ValueError
+            The type is ``"*"``.
         """
         check_message_handler(message_type, handler, together)
         if message_type == DEFAULT_TYPE:
@@ -305,10 +377,19 @@ class Protocol:
         self.__handlers[message_type] = handler, together
 
     def claim_replaced(self, message_type: str, protocol: str, old: int, new: int) -> None:
-        """Claim the message type of version `old` of a protocol, of which this is version `new`.
+        """Claim the message type of an older version of this protocol, and refuse the messages of that type.
 
-        Such a message is logged as an error that names both versions, and a request fails with the same text.
-        One without a payload is not logged, so that a node of version `new` can send it to learn a peer's version.
+        The node logs such a message as an error that names both versions. A request fails with the same text. A message
+        without a payload is not logged, so a node of the new version can send one to learn a peer's version.
+
+        Parameters
+        ----------
+        message_type
+            The type that the older version uses.
+        protocol
+            The protocol's name in the text of the error.
+        old, new
+            The numbers of the older version and of this version.
         """
         throttle = LogThrottle(3, 60.0)
 
@@ -321,7 +402,7 @@ class Protocol:
         self.claim(message_type, refuse)
 
     def add_receive_hook(self, hook: _core.ReceiveHook) -> None:
-        """Let native code see and consume messages before they are decoded, until the protocol stops."""
+        """Let a C++ ``ReceiveHook`` see and consume messages before they are decoded, until the protocol stops."""
         self.__loop()
         assert self.node._core is not None
         self.node._core.add_hook(hook)
@@ -337,18 +418,20 @@ class Protocol:
         Parameters
         ----------
         message
-            Has the attributes of a `peercore.Message`.
+            An object with the attributes of a `peercore.Message`.
         on_result
-            Gets what the handler returns.
+            A function that receives the handler's result.
         on_failure
-            Gets a text for the sender if there is no handler, or it or `on_result` raises, or it is cancelled.
+            A function that receives an error text for the sender. It is called if there is no handler, if the handler
+            is cancelled, or if the handler or `on_result` raises an exception.
         """
         self.node._handlers.dispatch(message, on_result, on_failure)
 
     async def wait_for_earlier_responses(self, request: _core.Message) -> None:
-        """Return when no response to the sender of `request` waits for room on its link.
+        """Wait until the earlier responses to the sender of `request` have found room in the send queue.
 
-        A handler awaits this before it makes a large response, so that those of a slow peer do not pile up.
+        Await this method in a handler before you build a large response. Responses to a slow peer then do not pile up
+        in memory.
         """
         await self.node._handlers.wait_for_earlier_responses(request)
 
@@ -357,16 +440,24 @@ class Protocol:
     def send_nowait(
         self, peer_id: str, message_type: str, *payloads: Any, undo: list[Callable[[], object]] | None = None
     ) -> int:
-        """Queue as many messages as the peer's link has room for, and return how many. Nothing confirms them.
+        """Queue one message for each payload while the peer's send queue has room, and return how many were queued.
+
+        The caller gets no confirmation of these messages. If other senders already wait for room, nothing is queued.
 
         Parameters
         ----------
         undo
-            Gets a function that withdraws those that have not left this node.
+            A list to which the method appends a function. That function withdraws the messages that have not left this
+            node yet.
 
         Raises
         ------
-        NodeClosed, UnknownPeer, MessageTooLarge
+        UnknownPeer
+            The node knows no address of the peer, and has no link to it.
+        MessageTooLarge
+            A message is larger than 64 MiB.
+        NodeClosed
+            The protocol is not running.
         """
         core = self.__core()
         if peer_id in self.node._waiters:
@@ -374,7 +465,10 @@ class Protocol:
         return core.send_nowait(peer_id, message_type, list(payloads), undo)
 
     def if_unreachable(self, peer_id: str, callback: Callable[[], object]) -> None:
-        """Dial a peer that has no link, and call `callback` if the first attempt fails. Queued messages still wait."""
+        """Dial a peer that has no link, and call ``callback()`` if the first attempt fails.
+
+        Queued messages keep waiting for the peer after that failure. The method does nothing if the peer has a link.
+        """
 
         def on_done(attempt: _core.LoopFuture) -> None:
             if attempt.exception() is not None and self.__running:
@@ -384,9 +478,11 @@ class Protocol:
             attempt.add_done_callback(on_done)
 
     def expect(self, peer_id: str) -> Callable[[], None]:
-        """Exempt a peer from backpressure, as a pending request does, until the returned function is called.
+        """Exempt a peer from backpressure until you call the returned function.
 
-        For responses that arrive as one-way messages: the busy handlers may be waiting for them.
+        Use this method while you wait for a response that arrives as a one-way message. Without the exemption, busy
+        handlers could keep the node from reading the very message that they wait for. A pending `Node.request` exempts
+        its peer in the same way.
         """
         core = self.__core()
         core.expect(peer_id, True)
@@ -395,7 +491,7 @@ class Protocol:
     # -- timers and tasks; these raise NodeClosed unless the protocol is running
 
     def call_later(self, delay: float, callback: Callable[[], object]) -> Timer:
-        """Call `callback`, plain or async, after `delay` seconds."""
+        """Call a plain or async `callback` once, after `delay` seconds. The returned `Timer` can cancel the call."""
         timer, loop = Timer(self.__timers), self.__loop()
 
         def fire() -> None:
@@ -406,7 +502,10 @@ class Protocol:
         return timer
 
     def every(self, interval: float, callback: Callable[[], object]) -> Timer:
-        """Call `callback`, plain or async, every `interval` seconds; not while its last call is still running."""
+        """Call a plain or async `callback` every `interval` seconds, until the returned `Timer` is cancelled.
+
+        The first call comes after one interval. A call is skipped if the previous call is still running.
+        """
         check_seconds("interval", interval)
         timer, loop = Timer(self.__timers), self.__loop()
 
@@ -419,7 +518,10 @@ class Protocol:
         return timer
 
     def spawn(self, work: Coroutine[Any, Any, _Result]) -> asyncio.Task[_Result]:
-        """Run a task, which is cancelled at `detach`, or when the stopping node's handlers have finished."""
+        """Run a coroutine as a task of this protocol, and return the task. An exception in the task is logged.
+
+        `detach` cancels the task. A node that stops cancels the task after its handlers have finished.
+        """
         try:
             loop = self.__loop()
         except NodeClosed:

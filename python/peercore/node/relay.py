@@ -27,34 +27,45 @@ def _read_allow(allow: Any) -> list[str]:
 
 @monitored
 class Relay:
-    """Forwards the encrypted link between two nodes, on a native thread without Python.
+    """A server that forwards the encrypted link between two nodes which cannot dial each other.
 
-    A node uses it when given the relay's address as the peer's: ``node.add_peer(peer_id, relay.addresses[0])``. The
-    relay cannot read or change the link, or impersonate a peer. It does see who talks to whom, when, and how much.
-    It runs until `close`; use ``with``. Thread-safe, and tied to no event loop.
+    A node uses the relay when you give it the relay's address as a peer's address, as in
+    ``node.add_peer(peer_id, relay.addresses[0])``. The relay cannot read or change the link, or impersonate a peer. It
+    does see who talks to whom, when, and how much.
+
+    The relay runs from its creation until `close`. Use it with ``with`` or ``async with``. It works on a native thread,
+    needs no event loop, and is thread-safe.
 
     Parameters
     ----------
     listen
-        One address or several: ``tcp://host:port`` or ``unix:///path``.
+        The address or addresses to listen on, as ``tcp://host:port`` or ``unix:///path``.
     peers
-        Peer id -> its address, or that of another relay (``relay://…``). The relay dials these.
+        A mapping from peer ids to the addresses at which the relay dials those peers. An address may also be the
+        ``relay://`` address of another relay.
     allow
-        Ids of the peers that may hold a reservation, by ``Node(relays=…)``. No others than these and `peers` can be
-        reached.
-    max_passages, max_passages_per_peer
-        Links at a time: in all, and to one peer with a reservation.
+        The ids of the peers that may hold a reservation. A reservation is a connection that a node with ``relays=``
+        keeps open to the relay. The relay reaches only the peers in `allow` and in `peers`.
+    max_passages
+        How many links the relay forwards at a time.
+    max_passages_per_peer
+        How many links the relay forwards at a time to one peer with a reservation.
     max_passage_rate
-        New links a second from one IP address to peers with reservations.
+        How many new links a second one IP address may open to peers with reservations.
     max_bytes_per_second
-        For each direction of each link. None: no limit.
-    max_idle_time, request_timeout
-        Seconds: until a silent link is closed; for a caller to name its peer, and again to reach that peer.
+        The limit for each direction of each link. None sets no limit.
+    max_idle_time
+        The seconds after which the relay closes a silent link.
+    request_timeout
+        The seconds that a caller has to name the peer that it wants. The relay then has the same time to reach that
+        peer.
 
     Raises
     ------
-    ValueError, PeerConnectError
-        A bad address, peer id or limit; an address that cannot be listened on.
+    ValueError
+        An address, a peer id or a limit is invalid.
+    PeerConnectError
+        The relay cannot listen on an address.
     """
 
     def __init__(
@@ -91,11 +102,14 @@ class Relay:
 
     @property
     def addresses(self) -> list[str]:
-        """What nodes use in place of a peer's own address: ``relay://host:port``, with the actual port."""
+        """The relay's addresses with their real ports, such as ``relay://host:port``.
+
+        A node uses such an address in place of a peer's own address.
+        """
         return list(self._addresses)
 
     def add_peer(self, peer_id: str, address: str) -> None:
-        """Reach a peer at this address from now on."""
+        """Set the address at which the relay dials a peer, in place of an earlier address."""
         self._core.set_peer(peer_id, address.strip())
 
     def remove_peer(self, peer_id: str) -> None:
@@ -103,23 +117,29 @@ class Relay:
         self._core.forget_peer(peer_id)
 
     def get_stats(self) -> dict[str, int]:
-        """Return the number of open links (`passages`) and of peers with `reservations`, and counters since the start.
+        """Return the relay's gauges, and its counters since the start.
 
-        accepted: connections. opened: passages. refused: callers that asked for nothing, for a peer that is not known,
-        or too many; and reservations. unreachable: peers that did not respond. bytes: forwarded.
+        ``passages`` is the number of open links, and ``reservations`` is the number of peers that hold a reservation.
+
+        ``accepted`` counts the incoming connections, ``opened`` the forwarded links, and ``bytes`` the forwarded bytes.
+        ``unreachable`` counts the attempts in which the wanted peer did not respond. ``refused`` counts the refused
+        reservations, and the callers that named no peer, named an unknown peer, or exceeded a limit.
         """
         return self._core.stats()
 
     def close(self) -> None:
-        """Cut every link that goes over it. The nodes dial again and lose nothing."""
+        """Stop the relay, and cut every link that goes over it.
+
+        The nodes redial. They lose no message if they reach each other again within their ``give_up_after``.
+        """
         self._core.close()
 
     async def start(self) -> None:
-        """Do nothing but check that it is open: a relay runs from its creation. Raises RuntimeError once closed."""
+        """Check that the relay is open, and raise RuntimeError if it is closed. A relay runs from its creation."""
         self._core.stats()
 
     async def stop(self) -> None:
-        """As `close`."""
+        """Stop the relay, as `close` does."""
         self.close()
 
     __aenter__ = life_cycle.enter

@@ -1,4 +1,4 @@
-"""Cards: signed descriptors with what others need to send a node onion packets."""
+"""A card is a signed text with all that others need to send onion packets to a node."""
 
 from __future__ import annotations
 
@@ -25,7 +25,21 @@ _IS_RELAY = 1
 
 @dataclass(frozen=True)
 class Card:
-    """A node's onion key, and its address, if it has one. `expires`: seconds since the epoch."""
+    """The content of a node's card.
+
+    Attributes
+    ----------
+    peer_id
+        The id of the node that has signed the card.
+    address
+        The node's address. It is empty if the card has none.
+    key_number, key
+        The number and the public half of the node's onion key.
+    is_relay
+        Whether the node forwards the onion packets of others.
+    expires
+        The time at which the card expires, in seconds since the epoch.
+    """
 
     peer_id: str
     address: str
@@ -36,9 +50,14 @@ class Card:
 
     @classmethod
     def read(cls, text: str) -> Card:
-        """Return the card in a text that `write_card` made. Raises ValueError for any other, and for a wrong signature.
+        """Verify a text that `write_card` has made, and return its content.
 
-        The caller has to check its expiry.
+        The method does not check whether the card has expired.
+
+        Raises
+        ------
+        ValueError
+            The text is not a valid card, or its signature is wrong.
         """
         digits = text.removeprefix(PREFIX)
         try:
@@ -61,7 +80,16 @@ class Card:
 
 
 def write_card(identity: Identity, address: str, key: tuple[int, bytes], is_relay: bool, expires: int) -> str:
-    """Return the card of the node with this identity. key: number and public half of its onion key."""
+    """Return a card as text, signed by `identity`.
+
+    `key` is a pair of the number and the public half of the node's onion key. The other arguments are the attributes of
+    `Card`.
+
+    Raises
+    ------
+    ValueError
+        The address is longer than 255 bytes.
+    """
     encoded = address.encode("utf-8")
     if len(encoded) > _MAX_ADDRESS_BYTES:
         raise ValueError(f"an address in an onion card has at most {_MAX_ADDRESS_BYTES} bytes, not {len(encoded)}")

@@ -1,4 +1,4 @@
-"""Circuits: relays keep their keys for one sender, so a message needs no key agreement."""
+"""A circuit is a path on which the relays keep their keys for one sender, so a message needs no key agreement."""
 
 from __future__ import annotations
 
@@ -48,10 +48,12 @@ class _Request(NamedTuple):
 
 
 class Circuit:
-    """Messages to one peer over a fixed path of relays. Made by `OnionRouter.open_circuit`.
+    """Carries messages to one peer over a fixed path of relays. `OnionRouter.open_circuit` returns it.
 
-    When it breaks, another one takes its place, over other relays, and unconfirmed messages are sent again. The peer
-    still handles each once. Belongs to the node's event loop.
+    Use it with ``async with``, or call `close`. It belongs to the node's event loop.
+
+    When the path breaks, the circuit opens a new path and sends the unconfirmed messages again. It draws new relays for
+    that, unless it was opened with ``path=``. The peer still handles each message once.
     """
 
     def __init__(
@@ -81,20 +83,33 @@ class Circuit:
         self._opened = self._line.heard
 
     async def send(self, message_type: str, payload: Any = None, *, timeout: float = 30.0) -> bool:
-        """Send a message; True when the peer has it. Messages arrive in the order of the calls.
+        """Send a message, and return True once the peer has it. Messages arrive in the order of the calls.
 
-        Raises Unconfirmed after `timeout` seconds, when it may still arrive if it has left this node; MessageTooLarge,
-        NodeClosed, and TypeError or ValueError for a payload that cannot be encoded.
+        Raises
+        ------
+        Unconfirmed
+            No confirmation has arrived within `timeout` seconds. If the message has left this node, it may still
+            arrive.
+        MessageTooLarge
+            The message is larger than 2 MB.
+        TypeError, ValueError
+            The payload cannot be encoded.
+        NodeClosed
+            The circuit is closed.
         """
         await self._exchange({"type": message_type, "payload": payload, RECEIPT: []}, timeout)
         return True
 
     async def request(self, message_type: str, payload: Any = None, *, timeout: float = 30.0) -> Any:
-        """Send a request; return what the peer's handler returns. Raises what `send` raises, and RequestFailed."""
+        """Send a request, and return what the peer's handler returns.
+
+        The method raises `RequestFailed` if the handler is missing or has raised an exception. The other errors are
+        those of `send`.
+        """
         return read_response(await self._exchange({"type": message_type, "payload": payload, ANSWER: []}, timeout))
 
     def close(self) -> None:
-        """End the circuit. Pending calls fail with NodeClosed."""
+        """Close the circuit. Pending calls raise `NodeClosed`."""
         if self._closed:
             return
         self._closed = True
@@ -234,7 +249,10 @@ class Circuit:
             self._close_line(line)
 
     def ended(self) -> None:
-        """Note that the line has ended. The next one opens when needed, after a pause: it may fail as well."""
+        """Note that the current path has broken. Only the router and the circuit itself call this method.
+
+        The circuit opens the next path when it needs one. It pauses first, because that path may fail as well.
+        """
         self._drop_line()
         if self._watch is not None:
             self._watch.cancel()
@@ -242,7 +260,10 @@ class Circuit:
 
 
 class InboundCircuit:
-    """This node's end of a circuit that a peer opened. `take_message` gets an id, a body and a function to respond."""
+    """This node's end of a circuit that a peer has opened. Only the router creates and uses it.
+
+    The function ``take_message`` receives each message's id, its body, and a function that sends the response.
+    """
 
     def __init__(
         self,
@@ -255,7 +276,7 @@ class InboundCircuit:
         self._take_message = take_message
 
     def take(self, number: int, body: bytes) -> None:
-        """Handle a frame."""
+        """Handle one frame from the peer. A ping is echoed, and any other frame goes to ``take_message``."""
         if number == _PING:
             self._respond(number, b"")
         else:

@@ -9,7 +9,11 @@ from typing import Any
 
 @dataclass(frozen=True)
 class AnonymousMessage:
-    """A message without a sender. Like a `peercore.Message`, with a method `reply`."""
+    """The message that a handler receives over onion relays.
+
+    It has the attributes of a `peercore.Message`, and also the method `reply`. Its ``sender`` is empty, its
+    ``anonymous`` is True, and its ``verified`` is False.
+    """
 
     type: str
     payload: Any = field(repr=False)  # keep it out of logs
@@ -20,5 +24,8 @@ class AnonymousMessage:
     anonymous: bool = field(default=True, init=False)
 
     def reply(self, payload: Any) -> bool:
-        """Respond now, instead of with the handler's result. False if this is no request, or it has a response."""
+        """Respond to the request at once. The handler's result is then ignored.
+
+        The method returns False if the message is not a request, or if the request already has a response.
+        """
         return self._answer(payload)

@@ -1,4 +1,4 @@
-"""`node.onion`: sends, forwards and receives messages over relays."""
+"""Onion routing sends, forwards and receives messages over relays. A node offers it as ``node.onion``."""
 
 from __future__ import annotations
 
@@ -71,11 +71,14 @@ class _OnionProtocol(Protocol):
 
 
 class OnionRouter:
-    """Sends messages over relays of which none knows both ends, and takes those that others send.
+    """Sends and receives messages over relays, each of which learns only the nodes before and after it.
 
-    To send to a node, a peer needs its `card`, and those of enough relays. Give them to `learn`, or
-    let a registry spread them: `join`. What arrives goes to the node's handlers; such a message has `anonymous` True,
-    no `sender`, and a method `reply`. Belongs to the node's event loop.
+    Use it as ``node.onion``, on the node's event loop. docs/how-to/onion_routing.md shows how.
+
+    A sender needs the `card` of the destination, and the cards of enough relays. Pass each card to `learn`, or call
+    `join` to exchange the cards through a registry.
+
+    The node's ordinary handlers receive each incoming message as an `AnonymousMessage`, which has no sender.
     """
 
     def __init__(self, node: Node, is_relay: bool) -> None:
@@ -122,7 +125,10 @@ class OnionRouter:
 
     @property
     def card(self) -> str:
-        """What others need to send something to this node: its address and onion key, signed. Good for two hours."""
+        """This node's card, which others need to send to it.
+
+        The card is a signed text with the node's address and onion key. It is valid for two hours.
+        """
         return self._card(self._address)
 
     def _card(self, address: str) -> str:
@@ -131,16 +137,27 @@ class OnionRouter:
         return write_card(self._node.identity, address, self._codec.key, self._is_relay, expires)
 
     def learn(self, card: str, *, operator: str = "") -> str:
-        """Remember another node's card and return its peer id. Raises ValueError for a bad one.
+        """Remember another node's card, and return that node's peer id.
 
-        operator: any name for who runs the node. No path has two relays of one operator as long as there are others.
+        Parameters
+        ----------
+        card
+            The other node's `card`.
+        operator
+            Any name for whoever runs that node. A path has two relays of the same operator only if there are too few
+            other relays.
+
+        Raises
+        ------
+        ValueError
+            The card is malformed or forged, or claims to be valid for too long.
         """
         read = Card.read(card)
         self._directory.learn(read, trusted=True, operator=operator)
         return read.peer_id
 
     def knows(self, peer_id: str) -> bool:
-        """Whether a message could be sent to the peer: its card is here and good."""
+        """Return whether this node has a valid card of the peer, which it needs to send to that peer."""
         try:
             self._directory.find(peer_id)
         except UnknownPeer:
@@ -148,10 +165,16 @@ class OnionRouter:
         return True
 
     async def join(self, registry: DistributedRegistry, *, announce: bool = True) -> None:
-        """Find the others' cards in a registry, and keep this node's there, under its peer id.
+        """Use a registry to find the cards of other nodes, and to publish this node's card.
 
-        The entry gets the capability "onion-relay" if this node is one, and keeps those it has. announce: False for a
-        node that others need not find; its requests still get responses.
+        The router keeps the card up to date in the registry's entry for this node's peer id. That entry keeps its other
+        capabilities. If this node is a relay, the entry also gets the capability ``"onion-relay"``.
+
+        Parameters
+        ----------
+        announce
+            With False, the router does not publish this node's card. The node can still send, and its requests still
+            get responses.
         """
         self._directory.registry = registry
         if announce:
@@ -160,7 +183,7 @@ class OnionRouter:
         self.start()
 
     def start(self) -> None:
-        """Resume announcing the card and keeping pace, if `stop` ended them. The node calls this when it starts."""
+        """Resume publishing the card and `keep_pace` after `stop`. The node calls this method when it starts."""
         if self._pace is None:
             self.keep_pace(self._packets_per_s)
         if self._announces and self._upkeep is None and self._protocol.running:
@@ -205,7 +228,10 @@ class OnionRouter:
         return entry is not None and any(text.startswith(PREFIX) for text in entry.capabilities)
 
     def stop(self) -> None:
-        """Stop announcing the card and keeping pace. Pending calls get NodeClosed. The node calls this as it stops."""
+        """Stop publishing the card, and suspend `keep_pace`. The node calls this method when it stops.
+
+        Pending calls raise `NodeClosed`.
+        """
         for returning in self._return_paths.values():
             returning.response.fail(NodeClosed("the node was stopped"))
         self._return_paths.clear()
@@ -244,27 +270,41 @@ class OnionRouter:
         timeout: float = 30.0,
         delay: float = 0.0,
     ) -> bool:
-        """Send a message over relays; True when the destination has it. It arrives once, however often it is resent.
+        """Send a message over relays, and return True once the destination has it.
+
+        If no confirmation comes back, the router sends the message again. It draws new relays for that, unless you gave
+        a `path`. The destination still handles the message only once.
 
         Parameters
         ----------
-        hops, path
-            How many relays to draw (1 to 5), or the peer ids of those to use.
+        destination
+            The peer id of the receiver.
+        hops
+            How many relays the router draws at random, from 1 to 5.
+        path
+            The peer ids of the relays to use, in order. With a path, `hops` is ignored.
         confirm
-            False: return when the first relay has the message, and never resend it.
+            With False, the call returns True as soon as the first relay has the message. The router never sends that
+            message again.
         timeout
-            Seconds. Until then it is resent over new relays: after a reported loss, or 1, 2, 4… seconds of silence.
+            The seconds to wait for the confirmation. During that time, the router sends the message again when a relay
+            reports a loss, and after 1, 2, 4 and more seconds of silence. It waits longer with `delay` or `keep_pace`.
         delay
-            Mean of the exponentially distributed seconds for which each relay holds the packet; 60 at most.
+            The mean of the random seconds for which each relay holds the packet, up to 60. The times are exponentially
+            distributed.
 
         Raises
         ------
-        UnknownPeer, TooFewRelays
-            There is no valid card of the destination, or of enough relays.
-        Unconfirmed, MessageTooLarge
-            The timeout has passed; the message exceeds 2 MB.
+        UnknownPeer
+            This node has no valid card of the destination, or of a relay in `path`.
+        TooFewRelays
+            This node has valid cards of fewer than `hops` relays.
+        Unconfirmed
+            The timeout has passed. The message may still have arrived.
+        MessageTooLarge
+            The message is larger than 2 MB.
         TypeError, ValueError
-            The payload cannot be encoded, or the path is invalid.
+            An argument is invalid, or the payload cannot be encoded.
         """
         route = Route(self._directory.find(destination), hops, path, delay)
         message, timeout = {"type": message_type, "payload": payload}, read_timeout(timeout)
@@ -298,12 +338,19 @@ class OnionRouter:
         delay: float = 0.0,
         max_answer: int = PIECE_ROOM,
     ) -> Any:
-        """Send a request over relays; return what the peer's handler returns. The handler runs once.
+        """Send a request over relays, and return what the destination's handler returns.
 
-        A request that times out or is cancelled before it has left this node never runs; one that a relay has may.
+        The handler runs only once, even if the router sends the request again. If the call times out or is cancelled
+        before the request has left this node, the handler never runs. A request that has reached a relay may still run.
 
-        `max_answer` limits the response's bytes; every 32 KB of it make the request 617 bytes larger. The other
-        options and errors are those of `send`, and RequestFailed.
+        The method raises `RequestFailed` if the handler is missing or has raised an exception. The other errors, and
+        the arguments that are not listed here, are those of `send`.
+
+        Parameters
+        ----------
+        max_answer
+            The largest size of the response in bytes, up to 2 MB. The default is about 32 KB. Each 32 KB of this limit
+            makes the request 617 bytes larger.
         """
         blocks = -(-max_answer // PIECE_ROOM)
         if not 1 <= blocks <= MAX_PIECES:
@@ -314,10 +361,14 @@ class OnionRouter:
         )
 
     def open_circuit(self, destination: str, *, hops: int = 3, path: Sequence[str] | None = None) -> Circuit:
-        """Open a circuit, for many messages to one peer: ``async with node.onion.open_circuit(…) as circuit``.
+        """Return a new `Circuit`, which carries many messages to one peer.
 
-        Its first message costs as much as one of `send`, the others hardly more than over a link. The peer can tell
-        that they come from the same sender, and the relays when it speaks. Errors and options are those of `send`.
+        Use it as ``async with node.onion.open_circuit(peer_id) as circuit``. The first message costs as much as a
+        `send`, and further messages cost far less. In return, the peer can tell that the messages come from the same
+        sender, and the relays can tell when that sender is active.
+
+        The arguments have the same meaning as in `send`. The method raises `UnknownPeer`, `TooFewRelays` and ValueError
+        for the same causes.
         """
         route = Route(self._directory.find(destination), hops, path, 0.0)
         now, before = asyncio.get_running_loop().time, list[str]()
@@ -335,11 +386,21 @@ class OnionRouter:
         return Circuit(destination, open_line, self._circuits.close)
 
     def keep_pace(self, packets_per_s: float | None) -> None:
-        """Send packets at times and in sizes that do not reveal whether this node has messages; None stops.
+        """Send packets at a steady average rate, so that an observer cannot tell whether this node has messages.
 
-        That many a second leave on average, at random times, each of 32 KB: the next one that is to be sent, else one
-        that comes back over three relays. So messages are queued. What this node forwards for others, and
-        what goes over circuits, leaves at once as before. Raises ValueError for a number out of range.
+        The packets leave at random times, and each has 32 KB. The node's own messages wait in a queue for those times.
+        When no message waits, the node sends a cover packet that returns to it over three relays. Packets that the node
+        forwards for others, and messages on circuits, still leave at once.
+
+        Parameters
+        ----------
+        packets_per_s
+            The average number of packets a second, above 0 and up to 1,000. None turns the pacing off.
+
+        Raises
+        ------
+        ValueError
+            The rate is out of range.
         """
         pace = None if packets_per_s is None else Pace(packets_per_s, self._forward, self._make_cover)
         if self._pace is not None:
@@ -549,6 +610,6 @@ class OnionRouter:
     # -- statistics
 
     def get_stats(self) -> dict[str, int]:
-        """Return counts since the start; `refused_…` are packets that were dropped, by reason."""
+        """Return the router's counters. The keys that begin with ``refused_`` count the dropped packets by reason."""
         refused = {f"refused_{reason}": count for reason, count in self._codec.refused().items()}
         return {**self._counts, **self._inbox.counts, **self._circuits.counts, **self._losses.counts, **refused}

@@ -1,9 +1,12 @@
-"""The import overlay: v1.2 service names resolve to the native modules, without a change in the importing code.
+"""The import overlay, which makes the names of v1.2's services import peercore's modules.
 
-A replaced service has two spellings, ``services.<name>`` and the bare ``<name>``; both give the one module object
-``peercore.services.<name>``. One whose names stand inside another v1.2 module (a graft, in peer_service) is
-put in their place there, on request. Nothing native is loaded before a service is imported. Design and reasons:
-docs/decisions/0003-overlay.md.
+The importing code needs no change. A replaced service has two spellings, ``services.<name>`` and the bare ``<name>``.
+Both give the same module object, ``peercore.services.<name>``.
+
+Two services have no module of their own in v1.2, but are a part of ``peer_service``. On request, the overlay replaces
+their names inside that module.
+
+The overlay loads no native code until a service is imported. docs/decisions/0003-overlay.md explains the design.
 """
 
 from __future__ import annotations
@@ -26,7 +29,7 @@ __all__ = ["OverlayError", "install", "installed", "uninstall"]
 
 
 class OverlayError(RuntimeError):
-    """A service cannot be replaced any more, because its v1.2 module is imported already."""
+    """A service cannot be replaced, because its v1.2 module has already been imported."""
 
 
 class _Before(NamedTuple):
@@ -44,33 +47,37 @@ _lock = threading.RLock()
 
 
 def install(*modules: str, bare: bool = True, force: bool = False, compat: str | None = None) -> None:
-    """Let the v1.2 names of `modules` (service names; none given, or "all": every replaceable module) import natively.
+    """Make the names of v1.2's services import peercore's modules.
 
-    Two count only when they are named, since they change peer_service, which stays the stack's own:
-    ``install("all", "message_queue", "peer_messaging")``. The first replaces its in-memory queue, the second gives its
-    PeerService a working `send_message` and `broadcast_message`. The names are replaced when peer_service has been
-    imported; what its own code has made of the old ones by then stays.
+    If the call raises an error, no service is replaced. Repeating a call changes nothing. The function is thread-safe.
 
-    All of `modules` are replaced or, on an error, none. Repeating a call changes nothing. Thread-safe.
+    Two services are replaced only if you name them, as in ``install("all", "message_queue", "peer_messaging")``. Both
+    change v1.2's module ``peer_service``, which otherwise stays your own. ``message_queue`` replaces that module's
+    in-memory queue. ``peer_messaging`` gives its ``PeerService`` a working ``send_message`` and ``broadcast_message``.
+    The overlay replaces those names after ``peer_service`` has been imported. Objects that the module has created
+    during its import are not replaced.
 
     Parameters
     ----------
+    *modules
+        The names of the services to replace. ``"all"``, or no name at all, means every service except the two above.
     bare
-        Also replace ``<name>`` without ``services.``, but only where the ordinary search would find it beside other
-        v1.2 services, or nowhere. False releases bare names taken by an earlier call.
+        Also replace ``<name>`` without the prefix ``services.``. The overlay does so only if the ordinary import would
+        find that name beside other v1.2 services, or would not find it at all. False releases the bare names that an
+        earlier call has taken for these services.
     force
-        Replace v1.2 modules that are already imported. Names that other modules took out of them before
-        (``from services.rate_limiter import X``) stay the old ones.
+        Also replace v1.2 modules that are already imported. A name that another module has already taken, as with
+        ``from services.rate_limiter import X``, still refers to the old object.
     compat
-        "v1.2" gives objects made from now on v1.2's defaults, unless they get a `compat` of their own; "native" undoes
-        that. None changes nothing.
+        With ``"v1.2"``, objects that are created later get v1.2's defaults, unless they are given their own ``compat``.
+        ``"native"`` undoes that, and None leaves the setting as it is.
 
     Raises
     ------
     ValueError
-        For an unknown service name or `compat`.
+        A service name or the value of `compat` is unknown.
     OverlayError
-        If a v1.2 module is already imported and `force` is not set.
+        A v1.2 module is already imported, and `force` is not set.
     """
     names = _checked(modules, tuple(SERVICES))
     check_compat(compat)
@@ -103,12 +110,24 @@ def install(*modules: str, bare: bool = True, force: bool = False, compat: str |
 
 
 def uninstall(*modules: str) -> None:
-    """Undo `install` for `modules` (none given, or "all": for all), so that the names import as they did before.
+    """Undo `install`, so that the names of the services import what they did before.
 
-    ``sys.modules``, the attributes of the parent package and ``sys.meta_path`` are as they were; v1.2 modules
-    replaced with ``force=True`` come back, and so do names replaced inside a module. Objects taken from a native module
-    stay valid. When no service is left, the `compat` of the process ends too. Does nothing when nothing is installed.
-    Raises ValueError for an unknown service name. Thread-safe.
+    The function restores ``sys.modules``, ``sys.meta_path`` and the attributes of the package ``services``. It brings
+    back the v1.2 modules that ``force=True`` has replaced, and the names that were replaced inside ``peer_service``.
+    Objects that you have taken from peercore's modules stay valid. When no service is left, the ``compat`` setting of
+    `install` ends too.
+
+    The function does nothing if nothing is installed. It is thread-safe.
+
+    Parameters
+    ----------
+    *modules
+        The names of the services to restore. ``"all"``, or no name at all, means every service.
+
+    Raises
+    ------
+    ValueError
+        A service name is unknown.
     """
     names = _checked(modules, (*SERVICES, *GRAFTS))
     with _lock:
@@ -116,10 +135,10 @@ def uninstall(*modules: str) -> None:
 
 
 def installed() -> dict[str, tuple[str, ...]]:
-    """Return what is active: service name -> the spellings that give the native module in this process now.
+    """Return a new dict from the name of each replaced service to the spellings that import peercore's module.
 
-    For names inside another module those are the spellings of that module. A bare name that belongs to an unrelated
-    module is not listed. The dict is a fresh copy; empty when nothing is installed.
+    For ``message_queue`` and ``peer_messaging``, the spellings are those of ``peer_service``. A bare name that belongs
+    to an unrelated module is not listed. The dict is empty if nothing is installed.
     """
     with _lock:
         active: dict[str, tuple[str, ...]] = {}

@@ -41,9 +41,15 @@ class TopicMessage:
 
 
 class Subscription:
-    """What `Topics.subscribe` returns. Its handler gets one message at a time.
+    """A subscription, which `Topics.subscribe` returns. Its handler gets one message at a time.
 
-    `dropped` counts the messages that it had no room for, or that still waited when it or the topics ended.
+    Attributes
+    ----------
+    filter
+        The filter that was given to `Topics.subscribe`.
+    dropped
+        How many messages the handler has missed. Either the subscription's queue had no room for them, or they were
+        still waiting when the subscription or its `Topics` ended.
     """
 
     def __init__(self, owner: Subscriptions, filter: str, handler: Callable[[TopicMessage], object]) -> None:

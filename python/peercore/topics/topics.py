@@ -40,20 +40,26 @@ _COUNTERS = "published dropped lost duplicates unconfirmed invalid retained_refu
 
 @monitored
 class Topics(Protocol):
-    """Publish and subscribe among all nodes that are linked, directly or through others. Use ``async with``.
+    """Publish and subscribe among all nodes that are linked, directly or through other nodes.
 
-    It meets the others through the node's membership, which joins through the peers that the node knows or is linked
-    to, now or later. Every node with topics carries every message.
+    A mesh has it as ``mesh.topics``. On a plain node, use it with ``async with``.
+
+    The nodes find each other through their membership. The membership joins through every peer that the node knows or
+    is linked to, including peers that are added later. Every node that runs topics carries every message, whether or
+    not it has a matching subscription.
 
     Parameters
     ----------
     will
-        ``(topic, payload)``, at most 64 KiB: what this node's neighbours publish in its name when it dies.
+        A pair ``(topic, payload)`` of at most 64 KiB. If this node dies, its neighbours publish that message in its
+        name.
 
     Raises
     ------
     TypeError, ValueError
-        For a bad will.
+        The will is malformed, or cannot be encoded.
+    MessageTooLarge
+        The will is larger than 64 KiB.
     """
 
     def __init__(self, node: Node, will: tuple[str, Any] | None = None) -> None:

@@ -1,4 +1,7 @@
-"""How a node gets its byte streams, and the interface for adding a scheme (docs/how-to/transports.md)."""
+"""The interface for adding an address scheme. A transport gives a node the byte streams that carry its links.
+
+docs/how-to/transports.md shows how to add a scheme.
+"""
 
 from peercore.transports.host import Host, Transport
 from peercore.transports.stream import Stream

@@ -21,53 +21,73 @@ _MAX_EARLY = 1024
 
 
 class Transport:
-    """Base class of a scheme's implementation. It is untrusted: the link authenticates, encrypts and resumes.
+    """The base class for the implementation of an address scheme.
 
-    A node makes one when the scheme is first used, perhaps before its loop runs, and a new one after `close`.
-    Addresses come with their passwords; the node removes those from what is returned or raised.
+    A transport only carries bytes, and need not be trusted. The link on top of it authenticates the peer, encrypts the
+    data, and resumes after a broken stream.
+
+    A node creates the transport when the scheme is first used, which may be before the event loop runs. After `close`,
+    the node creates a new transport when it needs one.
+
+    The methods receive addresses with their passwords. The node removes the passwords from what the methods return or
+    raise.
     """
 
     def __init__(self, host: Host) -> None:
         self.host = host
 
     def check(self, address: str) -> None:
-        """Raise ValueError for a malformed address. Called before `listen` and `dial`, and by `Node.add_peer`."""
+        """Raise ValueError if the address is malformed.
+
+        The node calls this method before `listen` and `dial`, and in `Node.add_peer`.
+        """
 
     async def listen(self, address: str) -> str:
-        """Pass incoming streams to `host.accept` from now on, and return the address for `Node.addresses`.
+        """Begin to listen at an address, and return the address that `Node.addresses` should list.
 
-        An exception fails `Node.start`.
+        The transport passes each incoming stream to `Host.accept` of ``self.host``. An exception makes `Node.start`
+        fail. The default implementation raises ValueError, which suits a scheme that only dials.
         """
         raise ValueError(f"cannot listen on {address}: this scheme only dials")
 
     async def dial(self, address: str, peer_id: str) -> Stream | socket.socket:
-        """Return a new stream, or a connected socket. Cancelled after `host.connection_timeout`.
+        """Connect to an address, and return a new `Stream` or a connected socket.
 
-        `peer_id` is empty if any peer will do. The node retries, and also dials only to see whether a way works.
+        `peer_id` is empty if the node accepts any peer at the address. The node cancels the call after its
+        ``connection_timeout``, and retries a failed dial itself. It also dials just to test whether an address works.
         """
         raise NotImplementedError
 
     def may_dial_learned(self, address: str) -> bool:
-        """Return whether to dial an address that came from the network. It has no user or password."""
+        """Return whether the node may dial an address that it has learned from the network. The default is False.
+
+        Such an address never contains a user or a password.
+        """
         return False
 
     def stats(self) -> dict[str, int]:
-        """Return counters for `Node.get_stats`. Those of the same name are added up."""
+        """Return counters for `Node.get_stats`. The node adds up the counters of the same name from all transports."""
         return {}
 
     async def close(self) -> None:
-        """Release everything. Called when the node has stopped, or has failed to start."""
+        """Release all resources. The node calls this method when it has stopped, or has failed to start."""
 
 
 class Host:
-    """A node as its transports see it: `Node.transport_host`. Belongs to the node's event loop.
+    """The interface through which transports use their node. `Node.transport_host` returns it.
+
+    It belongs to the node's event loop.
 
     Attributes
     ----------
-    peer_id, connection_timeout, tls_certificate
-        The node's; the last is a path, or empty.
+    peer_id
+        The node's peer id.
+    connection_timeout
+        The seconds that one attempt to connect may take.
+    tls_certificate
+        The path of the node's certificate file. It is empty if the node was given none.
     quic_endpoints
-        One for each ``quic://`` address that the node listens on, for STUN and hole punching.
+        One endpoint for each ``quic://`` address on which the node listens. STUN and hole punching use them.
     """
 
     def __init__(
@@ -84,23 +104,28 @@ class Host:
 
     @property
     def identity(self) -> Identity:
-        """The node's key, for a medium with identities of its own. Read it in `listen` or `dial`.
+        """The node's key pair, for a transport whose network has its own authentication.
 
-        Raises RuntimeError where there is no node, as when a command only checks an address.
+        Read it in `Transport.listen` or `Transport.dial`. It raises RuntimeError if the host belongs to no node, as
+        when a command only checks an address.
         """
         if self._identity is None:
             raise RuntimeError("this host belongs to no node, and so has no identity")
         return self._identity
 
     def accept(self, stream: Stream | socket.socket, scheme: str, source: str = "") -> None:
-        """Take over an incoming stream or connected socket. It is closed if the node does not run.
+        """Hand an incoming stream or connected socket to the node.
+
+        If the node is neither running nor starting, the stream is closed.
 
         Parameters
         ----------
         scheme
-            For `Node.transports`, and to rank the link against other addresses.
+            The scheme that `Node.transports` shows for the link. The node also uses it to rank the link against the
+            peer's other addresses.
         source
-            The key for `max_links_per_source`, such as the client's IP address; empty for no limit.
+            Where the stream comes from, such as the client's IP address. The node applies ``max_links_per_source`` to
+            each source. An empty source has no limit.
         """
         if self._core is not None and self._core.running:
             self._core.accept(native_form(stream), scheme, source)
@@ -110,14 +135,15 @@ class Host:
             stream.close()
 
     async def connect(self, stream: Stream | socket.socket, scheme: str, peer_id: str) -> None:
-        """Take over an outgoing stream or connected socket, and move the peer's link there. The peer must `accept`.
+        """Hand an outgoing stream or connected socket to the node, and move the link to the peer onto it.
 
-        When it breaks, the link returns to the peer's addresses.
+        The peer must pass the other end to its own `accept`. When the stream breaks, the link returns to the peer's
+        addresses.
 
         Raises
         ------
         ConnectionError
-            The handshake has failed, or the node does not run. The present link stays.
+            The handshake has failed, or the node is not running. An existing link to the peer stays.
         """
         if self._core is None or not self._core.running:
             stream.close()
@@ -125,7 +151,11 @@ class Host:
         await self._core.dial_over(native_form(stream), scheme, peer_id)
 
     def add_address(self, address: str) -> None:
-        """Add an address at which the node is reached to `Node.addresses`, until it is removed or the node stops."""
+        """Add an address at which the node can be reached to `Node.addresses`.
+
+        The address stays until you remove it or the node stops. The call does nothing if the node is neither running
+        nor starting.
+        """
         if (self._core is not None or self._early is not None) and public_form(address) not in self._addresses:
             self._addresses.append(public_form(address))
 

@@ -15,10 +15,11 @@ _CLOSED = "the peer closed the connection"
 
 
 class Stream(asyncio.Protocol):
-    """An ordered byte stream under one link, as an `asyncio.Protocol`. Belongs to the node's event loop.
+    """An `asyncio.Protocol` that connects an ordered byte stream to a link. It belongs to the node's event loop.
 
-    Give it to ``loop.create_connection``, or call its methods yourself. If bytes were lost, call `connection_lost`:
-    the link resumes on the next stream. What arrives before the node has the stream is kept.
+    Pass the class to ``loop.create_connection``, or call the methods of an instance yourself. If your transport has
+    lost bytes, call `connection_lost`. The link then resumes on the next stream. Bytes that arrive before the node has
+    taken the stream are kept.
     """
 
     def __init__(self) -> None:
@@ -30,8 +31,9 @@ class Stream(asyncio.Protocol):
     def connection_made(self, transport: Any) -> None:
         """Begin to write to `transport`.
 
-        It needs four methods of `asyncio.Transport`: `write`, `close` (after what was written has left),
-        `pause_reading` and `resume_reading`. None is called from inside another, or after `close`.
+        The transport needs four methods of `asyncio.Transport`: ``write``, ``close``, ``pause_reading`` and
+        ``resume_reading``. Its ``close`` must first send what was written. The stream never calls one of these methods
+        from inside another, or after ``close``.
         """
         self._transport = transport
         if self._is_closed:
@@ -40,23 +42,26 @@ class Stream(asyncio.Protocol):
             asyncio.get_running_loop().call_soon(self._serve)
 
     def data_received(self, data: bytes) -> None:
-        """Pass on the next bytes. May call `pause_reading`."""
+        """Pass received bytes to the link. If the buffer is full, this calls the transport's ``pause_reading``."""
         if not self._is_closed and self._buffers.feed(bytes(data)) and self._is_reading and self._transport:
             self._is_reading = False
             self._transport.pause_reading()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """End the stream. The transport is not called any more."""
+        """End the stream. The stream makes no further calls to the transport."""
         self._transport, self._is_closed = None, True
         self._buffers.end(_CLOSED if exc is None else f"the connection was lost ({type(exc).__name__})")
 
     def pause_writing(self) -> None:
-        """Stop the calls of `write` until `resume_writing`. One more may come, of about 128 KB at most."""
+        """Ask the stream to stop calling the transport's ``write`` until `resume_writing`.
+
+        One more write may still come, of at most about 128 KB.
+        """
         self._is_paused = True
         self._buffers.pause(True)
 
     def resume_writing(self) -> None:
-        """Undo `pause_writing`."""
+        """Let the stream call the transport's ``write`` again after `pause_writing`."""
         self._is_paused = False
         self._buffers.pause(False)
 
