@@ -52,9 +52,16 @@ from peercore.cli.node_options import (
 )
 from peercore.identity import check_peer_id
 
-_EPILOG = f"""\b
-A seed is the address of any node of the mesh, or PEER_ID=ADDRESS.
-Exit codes: 0 done, 1 no seed responds, or a call failed or got no response, 2 wrong usage, 130 interrupted.
+_EPILOG = f"""\
+These commands run a `P2PNode`, which has no members and no tickets. For a mesh, use `peercore mesh`.
+
+\b
+Exit codes:
+  0    Success.
+  1    No node of --bootstrap responded, or a call failed or got no
+       response.
+  2    Wrong usage.
+  130  Ctrl-C interrupted the command.
 
 \b
 Examples:
@@ -65,11 +72,11 @@ Examples:
   {PROGRAM} agent connect 5f1c…:time --bootstrap tcp://10.0.0.2:7400 --identity laptop.pem
 """
 
-app = new_app("Put a stdio MCP server on the mesh, and reach it from anywhere.", _EPILOG)
+app = new_app("Serve and call MCP servers on plain nodes, without a mesh.", _EPILOG)
 
 
-def _several(text: str, callback: Callable[[Any], Any]) -> Any:
-    return typer.Option(help=f"{text}; may be given several times.", show_default=False, callback=callback)
+def _several(metavar: str, text: str, callback: Callable[[Any], Any]) -> Any:
+    return typer.Option(metavar=metavar, help=f"{text} Can be repeated.", show_default=False, callback=callback)
 
 
 def _checked(text: str, check: Callable[[str], object], metavar: str | None = None) -> Any:
@@ -90,30 +97,63 @@ def _check_target(target: str) -> None:
 
 
 # Optional[...]: where an old typer meets Python 3.10, it does not know `list[str] | None`.
-Seeds = Annotated[Optional[list[str]], _several("A seed", checked_by(_check_seeds))]  # noqa: UP045
-Listen = Annotated[Optional[list[str]], _several("Where to listen, by default on loopback", ADDRESSES)]  # noqa: UP045
+Seeds = Annotated[
+    Optional[list[str]],  # noqa: UP045
+    _several(
+        "ADDRESS",
+        "A running node through which to find the others, as ADDRESS or PEER_ID=ADDRESS. `ls`, `call` and "
+        "`connect` need at least one.",
+        checked_by(_check_seeds),
+    ),
+]
+Listen = Annotated[
+    Optional[list[str]],  # noqa: UP045
+    _several(
+        "ADDRESS",
+        "An address to listen on. Default: a free port on 127.0.0.1. An address that other hosts can reach "
+        "needs --allow or --network-key.",
+        ADDRESSES,
+    ),
+]
 Allowed = Annotated[
     Optional[list[str]],  # noqa: UP045
-    _several("Peer id that may call, by default this user here", PEER_IDS),
+    _several(
+        "ID",
+        "The peer id of a node that may call the agent. Default: every node that has the network key or, "
+        "without --network-key, only this user's processes on this host.",
+        PEER_IDS,
+    ),
 ]
 PassRoots = Annotated[
     Optional[bool],  # noqa: UP045
     typer.Option(
         "--roots/--no-roots",
-        help="Whether a caller's roots reach the server. A file server serves them in place of the folders in its "
-        "command. By default they do, with a warning.",
+        help="Whether to pass a caller's roots to the MCP server. Roots are the folders that an MCP client names. "
+        "A file server may serve them in place of the folders on its command line, so use --no-roots for a "
+        "file server. Default: pass the roots, and log a warning.",
         show_default=False,
     ),
 ]
-Target = Annotated[str, _checked("The agent, as `ls` shows it.", _check_target, "NODE:NAME")]
-Method = Annotated[str, typer.Argument(help="Such as tools/list or tools/call.", show_default=False)]
-Params = Annotated[str, typer.Argument(metavar="JSON", help="The params.")]
+Target = Annotated[
+    str, _checked("The agent, as `ls` shows it: its node's peer id, a colon and its name.", _check_target, "NODE:NAME")
+]
+Method = Annotated[
+    str, typer.Argument(help="The JSON-RPC method to call, such as tools/list or tools/call.", show_default=False)
+]
+Params = Annotated[str, typer.Argument(metavar="JSON", help="The parameters of the method, as JSON.")]
 
 
 @app.command()
 def serve(
-    name: Annotated[str, _checked("The agent's name.", check_agent_name)],
-    command: Annotated[list[str], typer.Argument(metavar="-- COMMAND...", help="The server.", show_default=False)],
+    name: Annotated[str, _checked("The name under which callers find the agent.", check_agent_name)],
+    command: Annotated[
+        list[str],
+        typer.Argument(
+            metavar="-- COMMAND...",
+            help="The command that starts the MCP server, with its arguments.",
+            show_default=False,
+        ),
+    ],
     listen: Listen = None,
     allow: Allowed = None,
     identity: KeyFile = None,
@@ -124,9 +164,10 @@ def serve(
     stun: Stun = None,
     turn: Turn = None,
 ) -> None:
-    """Put a stdio MCP server on the mesh.
+    """Offer a stdio MCP server as an agent.
 
-    The first line has the node's id and addresses. Ctrl-C or SIGTERM ends it.
+    The first line of the output is a JSON object with the peer id and the addresses of the node. The command runs until
+    Ctrl-C or SIGTERM.
     """
     program, servers = program_in(command[0], "COMMAND"), stun_and_turn(stun, turn, listen or [])
     if not allow and network_key is None and (relays or not all(map(is_local, listen or ()))):
@@ -149,9 +190,10 @@ def serve(
 
 @app.command()
 def connect(target: Target, identity: KeyFile = None, bootstrap: Seeds = None, network_key: NetworkKey = None) -> None:
-    """Be the agent's MCP server on stdin and stdout, for an MCP host's configuration file.
+    """Act as a stdio MCP server that forwards to an agent.
 
-    It connects again after each loss of the agent, and ends once its input has ended and all requests have a response.
+    Put this command into the configuration file of an MCP host, such as an editor. The command reconnects whenever it
+    loses the agent. It exits when its input has ended and every request has a response.
     """
     logging.basicConfig(format=f"{PROGRAM} agent connect: %(message)s")
     node = _guest(identity, bootstrap, network_key)
@@ -160,7 +202,7 @@ def connect(target: Target, identity: KeyFile = None, bootstrap: Seeds = None, n
 
 @app.command()
 def ls(identity: KeyFile = None, bootstrap: Seeds = None, network_key: NetworkKey = None) -> None:
-    """List the agents of the mesh, with their capabilities."""
+    """List the agents of all known nodes, with their capabilities."""
     run_async(_list(_guest(identity, bootstrap, network_key)))
 
 
@@ -173,14 +215,22 @@ def call(
     bootstrap: Seeds = None,
     network_key: NetworkKey = None,
 ) -> None:
-    """Call an agent and print the result as JSON; or the error, with exit code 1. A tool that fails also gives 1."""
+    """Call an agent and print the result as JSON.
+
+    If the call fails, the command prints the JSON-RPC error on stderr and exits with 1. The exit code is also 1 if an
+    MCP tool reports a failure in its result.
+    """
     value = params_in(method, params)
     run_async(_call(_guest(identity, bootstrap, network_key), target, method, value))
 
 
 @app.command("id")
-def show_id(identity: Annotated[Path, typer.Option(help="File of the key, made if there is none.")]) -> None:
-    """Print a key's peer id, for --allow."""
+def show_id(
+    identity: Annotated[
+        Path, typer.Option(metavar="FILE", help="The file with the private key. A missing file is created.")
+    ],
+) -> None:
+    """Print the peer id of a key, to give to `serve --allow`."""
     with reported("agent id"):
         typer.echo(identity_in(identity).peer_id)
 

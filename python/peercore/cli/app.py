@@ -15,8 +15,12 @@ from peercore.cli.failures import reported, whoever_reads
 
 # A line of \\b keeps the line breaks of the paragraph below it.
 _EPILOG = f"""\b
-Exit codes: 0 all went well, 1 a check failed, 2 wrong usage or a missing package;
-run passes on the exit code of the program it runs.
+Exit codes:
+  0    Success.
+  1    The command or one of its checks failed.
+  2    Wrong usage or a missing package.
+
+`run` exits with the code of the program that it runs.
 
 \b
 Examples:
@@ -41,7 +45,7 @@ Examples:
 # The part parses the words itself, also --help and the "--" before a word that is no option.
 _PASS_ON = {"allow_extra_args": True, "ignore_unknown_options": True, "allow_interspersed_args": False}
 
-app = new_app("Native services for Peer Communication Protocol v1.2 stacks.", _EPILOG)
+app = new_app("Run a mesh of agents, or the native services for Peer Communication Protocol v1.2.", _EPILOG)
 
 
 @app.callback(invoke_without_command=True)
@@ -49,7 +53,7 @@ def root(
     context: typer.Context,
     version: Annotated[bool, typer.Option("--version", help="Show the version and exit.")] = False,
 ) -> None:
-    """Native services for Peer Communication Protocol v1.2 stacks."""
+    """Run a mesh of agents, or the native services for Peer Communication Protocol v1.2."""
     if version:
         typer.echo(_version())
     else:
@@ -70,7 +74,8 @@ def doctor(
         typer.Argument(
             exists=True,
             file_okay=False,
-            help="Workspace root or services folder to look at. Default: this folder and the import path.",
+            help="The root folder of a v1.2 stack, or its services folder. Default: look for the services in the "
+            "current folder and on the import path.",
             show_default=False,
         ),
     ] = None,
@@ -78,7 +83,8 @@ def doctor(
         Optional[list[str]],  # noqa: UP045
         typer.Option(
             "--node",
-            help="Address of a node to link to; may be given several times.",
+            metavar="ADDRESS",
+            help="Also test a link to the node at this address. Can be repeated.",
             show_default=False,
             callback=_node_addresses,
         ),
@@ -86,20 +92,36 @@ def doctor(
     identity: Annotated[
         Optional[Path],  # noqa: UP045
         typer.Option(
-            exists=True, dir_okay=False, help="Key to which those nodes show their links.", show_default=False
+            exists=True,
+            dir_okay=False,
+            metavar="FILE",
+            help="The file with the private key to use for --node. A node that lets this key ask for its status also "
+            "reports its own links. Default: a new key.",
+            show_default=False,
         ),
     ] = None,
     network_key: Annotated[
         Optional[Path],  # noqa: UP045
-        typer.Option(exists=True, dir_okay=False, help="File with their private mesh's key.", show_default=False),
+        typer.Option(
+            exists=True,
+            dir_okay=False,
+            metavar="FILE",
+            help="The file with the network key, if the nodes of --node use one.",
+            show_default=False,
+        ),
     ] = None,
     as_json: Annotated[bool, typer.Option("--json", help="Print the report as JSON.")] = False,
 ) -> None:
-    """Show versions, native paths, links and what is replaced here.
+    """Check the installation, and whether peercore fits a stack.
 
-    With PATH also whether the native services have all that the stack uses of them, private attributes included, and
-    as warnings where they do something else. Looks at the sources without importing them. Ends with a verdict.
-    Exit code 1 if a check fails, or PATH holds no stack.
+    The report shows the versions, which native code is active, whether encrypted links work, and which v1.2 services
+    `peercore run` would replace. It ends with a verdict.
+
+    If you give a path, the command also reads the source files of the stack there, without importing them. It checks
+    that the native services have everything that the stack uses, including private attributes. It warns where a native
+    service behaves differently from v1.2.
+
+    The exit code is 1 if a check fails, or if the path holds no stack.
     """
     with reported("doctor", ImportError):
         from peercore.cli import doctor as report_of
@@ -114,18 +136,18 @@ def doctor(
 
 
 PARTS = {
-    "mesh": "Create or join a mesh, manage its members, and call their agents.",
-    "bench": "Measure native services beside plain Python ones.",
-    "demo": "Show the services at work, abuse and kill -9 included.",
-    "queue": "Look into an offline queue's file and repair it.",
-    "registry": "Show the agents in a registry's file or a node's export.",
-    "node": "Run a node, ping another one, or send it something.",
-    "onion": "Be an onion relay, or send a message over relays.",
-    "dht": "Be a node of a DHT, read and write it, or find nodes.",
-    "topic": "Publish to a topic, or subscribe to some.",
-    "mailbox": "Keep sealed messages for agents that sleep.",
-    "status": "Show how a running service is.",
-    "agent": "Put a stdio MCP server on the mesh, and reach it from anywhere.",
+    "mesh": "Create or join a mesh, and use its members and agents.",
+    "bench": "Compare the speed of peercore with that of plain Python.",
+    "demo": "Show the services and a mesh at work.",
+    "queue": "Inspect and repair an offline queue.",
+    "registry": "Show the agents in a registry.",
+    "node": "Run a node or a relay, ping a node, or send a message.",
+    "onion": "Run an onion relay, or send a message through onion relays.",
+    "dht": "Run a DHT node, read and write values, or find nodes.",
+    "topic": "Publish to a topic, or subscribe to topics.",
+    "mailbox": "Keep encrypted messages for nodes that are offline.",
+    "status": "Show the health of a running service.",
+    "agent": "Serve and call MCP servers on plain nodes, without a mesh.",
 }
 
 
@@ -154,7 +176,7 @@ for _name, _summary in PARTS.items():
 
 @app.command(epilog=f"Example: {PROGRAM} dashboard > peercore.json")
 def dashboard() -> None:
-    """Print the Grafana dashboard, to be imported there."""
+    """Print a Grafana dashboard for peercore's metrics, as JSON."""
     import json
 
     with reported("dashboard", ImportError):

@@ -32,48 +32,76 @@ _STDOUT = Path("-")
 def bench(
     components: Annotated[
         Optional[list[str]],  # noqa: UP045  # typer evaluates the text, also where an old typer meets Python 3.10
-        typer.Argument(help=f"Services to measure: {', '.join(COMPONENTS)}. Default: all.", show_default=False),
+        typer.Argument(help=f"The benchmarks to run: {', '.join(COMPONENTS)}. Default: all.", show_default=False),
     ] = None,
     json_file: Annotated[
         Optional[Path],  # noqa: UP045
-        typer.Option("--json", help="Write the report there as JSON; - prints it in place of the table."),
+        typer.Option(
+            "--json",
+            metavar="FILE",
+            help="Write the report to this file as JSON. Give - to print the JSON in place of the table.",
+        ),
     ] = None,
     markdown: Annotated[
         Optional[Path],  # noqa: UP045
-        typer.Option(help="The same as a Markdown page, with the picture of --plot in it."),
+        typer.Option(
+            metavar="FILE",
+            help="Write the report to this file as a Markdown page, which includes the chart of --plot. Give - to "
+            "print the page in place of the table.",
+        ),
     ] = None,
     plot: Annotated[
         Optional[Path],  # noqa: UP045
         typer.Option(
-            help="Draw the ratios into this file (.png, .svg, .pdf), scaling and latency beside it. Needs matplotlib."
+            metavar="FILE",
+            help="Draw a chart of the speed ratios into this .png, .svg or .pdf file. Charts of scaling and latency go "
+            "into files whose names end in -scaling and -latency. Needs matplotlib.",
         ),
     ] = None,
     against: Annotated[
         Optional[Path],  # noqa: UP045
         typer.Option(
-            exists=True, file_okay=False, help="Measure against the services in this folder, not our baseline."
+            exists=True,
+            file_okay=False,
+            metavar="DIR",
+            help="Compare with the v1.2 services in this folder. Default: the plain Python services in peercore's "
+            "checkout.",
         ),
     ] = None,
     folder: Annotated[
         Optional[Path],  # noqa: UP045
         typer.Option(
-            exists=True, file_okay=False, help="Where the queue files go: on a disk. Default: build/, or this folder."
+            exists=True,
+            file_okay=False,
+            metavar="DIR",
+            help="The folder for the files of the queue benchmark, which should be on a disk and not in memory. "
+            "Default: the first writable one of build/, the current folder and the folder for temporary files.",
         ),
     ] = None,
     quick: Annotated[
-        bool, typer.Option("--quick", help="Seconds instead of minutes; figures not to be quoted.")
+        bool,
+        typer.Option("--quick", help="Run for seconds instead of minutes. The figures are then too rough to quote."),
     ] = False,
-    gate: Annotated[bool, typer.Option("--gate", help="No effect: different results always give exit code 1.")] = False,
+    gate: Annotated[
+        bool, typer.Option("--gate", help="This option has no effect. Different results always give exit code 1.")
+    ] = False,
 ) -> None:
-    """Measure the native services side by side with plain Python ones, in interleaved rounds.
+    """Compare the speed of peercore's services with that of plain Python ones.
 
-    Run this in a checkout, which has our baseline and the comparisons with other libraries, or name your own services
-    with --against.
+    The two implementations take turns, so that both run under the same conditions. Run the command in a checkout of
+    peercore, which has the plain Python services and the comparisons with other libraries. Outside a checkout, name
+    your own services with --against.
 
-    Exit codes: 0 measured; 1 the sides gave different results; 2 wrong usage.
+    \b
+    Exit codes:
+      0    Success.
+      1    The two implementations gave different results.
+      2    Wrong usage.
 
-    Examples: python -m peercore bench --json report.json --plot report.png;
-    python -m peercore bench rate_limiter message_router --against ~/stack/services
+    \b
+    Examples:
+      python -m peercore bench --json report.json --plot report.png
+      python -m peercore bench rate_limiter message_router --against ~/stack/services
     """
     for name in components or ():
         if name not in COMPONENTS:

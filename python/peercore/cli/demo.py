@@ -20,26 +20,40 @@ _CHECK_FAILED, _USAGE_ERROR, _INTERRUPTED = 1, 2, 130
 def demo(
     names: Annotated[
         Optional[list[str]],  # noqa: UP045  # an old typer on Python 3.10 does not know `list[str] | None`
-        typer.Argument(metavar="ACT", help="The acts to play. Default: all.", show_default=False),
+        typer.Argument(metavar="ACT", help="The acts to play, from the list above. Default: all.", show_default=False),
     ] = None,
-    seconds: Annotated[float, typer.Option(min=3.0, max=90.0, help="How long the clients of abuse run.")] = 20.0,
+    seconds: Annotated[
+        float, typer.Option(min=3.0, max=90.0, metavar="N", help="How many seconds the clients run in the act `abuse`.")
+    ] = 20.0,
     as_json: Annotated[bool, typer.Option("--json", help="Print the outcome as JSON in place of tables.")] = False,
-    compare: Annotated[bool, typer.Option(help="Measure against plain Python as well (in a checkout).")] = True,
+    compare: Annotated[
+        bool,
+        typer.Option(
+            help="Whether to also measure plain Python services for comparison. This needs a checkout of peercore."
+        ),
+    ] = True,
 ) -> None:
-    """Show peercore at work, with real processes on loopback. Every act checks itself.
+    """Show peercore at work, with real processes on loopback.
+
+    The demonstration consists of these acts. Each act checks its own outcome.
 
     \b
-    switch   an unchanged stack on plain Python, then on peercore
-    team     a mesh whose tool, group, space and task outlive a kill -9
-    abuse    a rate limiter among well-behaved and abusive clients
-    sleep    messages wait on disk for an agent that sleeps
-    gossip   registries notice that a node was killed
-    calls    circuit breakers open and close again
-    relays   messages survive the relay that had them
-    links    encrypted links beside a service that speaks only HTTP
-    privacy  requests over onion relays
+    switch   An unchanged stack runs on plain Python, then on peercore.
+    team     A mesh's tool, group, space and task survive a kill -9.
+    abuse    A rate limiter faces well-behaved and abusive clients.
+    sleep    Messages wait on disk for an agent that is offline.
+    gossip   Registries notice that a node was killed.
+    calls    Circuit breakers open and close again.
+    relays   Messages survive the loss of the relay that held them.
+    links    Encrypted links work beside a service that speaks only HTTP.
+    privacy  Requests travel through onion relays.
 
-    Exit codes: 0 all went well; 1 a check failed; 2 wrong usage or a missing package; 130 interrupted.
+    \b
+    Exit codes:
+      0    Success.
+      1    A check failed.
+      2    Wrong usage or a missing package.
+      130  Ctrl-C interrupted the command.
 
     \b
     Examples:

@@ -28,8 +28,11 @@ from peercore.discovery.records import check_capability, find_providers
 from peercore.discovery.seeds import load_seeds
 
 _EPILOG = f"""\b
-Without --bootstrap the seeds are those of PEERCORE_BOOTSTRAP_PEERS and PEERCORE_BOOTSTRAP_FILE.
-Exit codes: 0 done, 1 nothing found or no node answered, 2 wrong usage, 130 interrupted.
+Exit codes:
+  0    Success.
+  1    Nothing was found or stored, or no DHT node responded.
+  2    Wrong usage.
+  130  Ctrl-C interrupted the command.
 
 \b
 Examples:
@@ -58,34 +61,53 @@ def _check_capability(name: str) -> None:
     check_capability(name)
 
 
-app = new_app("Be a node of a DHT, read and write its values, or find nodes by capability.", _EPILOG)
+app = new_app(
+    "Run a node of a distributed hash table (DHT), read and write values, or find nodes by capability.", _EPILOG
+)
 
 Seeds = Annotated[
     Optional[list[str]],  # noqa: UP045  # an old typer on Python 3.10 does not know `list[str] | None`
-    typer.Option(help="udp://host:port of another node; may be given several times.", show_default=False),
+    typer.Option(
+        metavar="ADDRESS",
+        help="A DHT node through which to join, as udp://HOST:PORT. Can be repeated. Default: the nodes that the "
+        "variables PEERCORE_BOOTSTRAP_PEERS and PEERCORE_BOOTSTRAP_FILE name.",
+        show_default=False,
+    ),
 ]
-Lan = Annotated[bool, typer.Option("--lan", help="Find seeds on the local network too.")]
+Lan = Annotated[bool, typer.Option("--lan", help="Also look for DHT nodes on the local network.")]
 Listen = Annotated[
     Optional[str],  # noqa: UP045
-    typer.Option(help="The own udp://host:port. Default: any port of this machine.", show_default=False),
+    typer.Option(
+        metavar="ADDRESS",
+        help="The address of this command's own DHT node, as udp://HOST:PORT. Default: a free port on all interfaces.",
+        show_default=False,
+    ),
 ]
-Key = Annotated[str, typer.Argument(help="Any text.", show_default=False, callback=checked_by(_check_text))]
+Key = Annotated[
+    str, typer.Argument(help="The key, which can be any text.", show_default=False, callback=checked_by(_check_text))
+]
 
 
 @app.callback(invoke_without_command=True)
 def dht(context: typer.Context) -> None:
-    """Be a node of a DHT, read and write its values, or find nodes by capability."""
+    """Run a node of a distributed hash table (DHT), read and write values, or find nodes by capability."""
     require_command(context)
 
 
 @app.command()
 def serve(
-    listen: Annotated[str, typer.Option(help="Where to listen.")] = "udp://0.0.0.0:8468",
+    listen: Annotated[
+        str, typer.Option(metavar="ADDRESS", help="The address to listen on, as udp://HOST:PORT.")
+    ] = "udp://0.0.0.0:8468",
     bootstrap: Seeds = None,
     lan: Lan = False,
     network_key: NetworkKey = None,
 ) -> None:
-    """Hold values and be a seed for others. Prints its address as JSON. Ctrl-C or SIGTERM ends it."""
+    """Run a DHT node.
+
+    The node stores values, and other nodes can join through it. The command prints the node's address as JSON, and runs
+    until Ctrl-C or SIGTERM.
+    """
 
     async def work() -> None:
         end = termination()
@@ -104,7 +126,10 @@ def get(
     listen: Listen = None,
     network_key: NetworkKey = None,
 ) -> None:
-    """Print the value for a key: text as it is, other types as JSON."""
+    """Print the value of a key.
+
+    A text is printed without quotes. Any other value is printed as JSON.
+    """
 
     async def work(node: Dht) -> bool:
         if isinstance(value := await node.get(key), str):
@@ -120,7 +145,12 @@ def get(
 def set_value(
     key: Key,
     value: Annotated[
-        str, typer.Argument(help="Stored as text.", show_default=False, callback=checked_by(_check_value))
+        str,
+        typer.Argument(
+            help=f"The text to store, of at most {MAX_VALUE_BYTES} bytes.",
+            show_default=False,
+            callback=checked_by(_check_value),
+        ),
     ],
     bootstrap: Seeds = None,
     lan: Lan = False,
@@ -134,14 +164,22 @@ def set_value(
 @app.command()
 def find(
     capability: Annotated[
-        str, typer.Argument(help="What the nodes can do.", show_default=False, callback=checked_by(_check_capability))
+        str,
+        typer.Argument(
+            help="The capability to look for, such as translate.",
+            show_default=False,
+            callback=checked_by(_check_capability),
+        ),
     ],
     bootstrap: Seeds = None,
     lan: Lan = False,
     listen: Listen = None,
     network_key: NetworkKey = None,
 ) -> None:
-    """Print the record of each node that has a capability, as a line of JSON."""
+    """Find the nodes that have a capability.
+
+    The command prints the record of each such node as a line of JSON.
+    """
 
     async def work(node: Dht) -> bool:
         records = await find_providers(node, capability)

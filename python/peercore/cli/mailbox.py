@@ -28,16 +28,23 @@ from peercore.mailbox.server import DEFAULT_MAX_BYTES, DEFAULT_MAX_MESSAGES, DEF
 from peercore.node.errors import NodeError
 from peercore.queue.offline_queue import PersistentOfflineQueue
 
-_EPILOG = f"""\b
-Messages are sealed for one mailbox's id: give it an --identity, or what waits is of no use after a restart.
-Exit codes: 0 done, 1 it could not listen or open its queue, 2 wrong usage, 130 interrupted.
+_EPILOG = f"""\
+Always give --identity. Each message is bound to the mailbox's peer id. Without --identity, that id changes at a
+restart, and the stored messages can no longer be delivered.
+
+\b
+Exit codes:
+  0    Success.
+  1    The mailbox could not listen or could not open its queue.
+  2    Wrong usage.
+  130  Ctrl-C interrupted the command.
 
 \b
 Example:
   {PROGRAM} mailbox serve mail.db --identity mailbox.pem --listen tcp://0.0.0.0:7600 --allow 5f1c… --allow 91c0…
 """
 
-app = new_app("Keep sealed messages for agents that sleep or cannot be dialled.", _EPILOG)
+app = new_app("Keep encrypted messages for nodes that are offline or cannot be dialled.", _EPILOG)
 app.callback(invoke_without_command=True)(require_command)
 
 
@@ -46,21 +53,37 @@ def serve(
     allow: Annotated[
         list[str],
         typer.Option(
-            help="Peer id that may send and receive; may be given several times.", show_default=False, callback=PEER_IDS
+            metavar="ID",
+            help="The peer id of a node that may send and receive messages through this mailbox. Can be repeated.",
+            show_default=False,
+            callback=PEER_IDS,
         ),
     ],
-    queue: Annotated[str, typer.Argument(help="The queue's file, or its postgresql:// URL.")] = "data/mailbox.db",
+    queue: Annotated[
+        str, typer.Argument(help="The file or the postgresql:// URL where the messages are stored.")
+    ] = "data/mailbox.db",
     listen: Listen = None,
     identity: KeyFile = None,
-    max_messages: Annotated[int, typer.Option(min=1, help="For each recipient.")] = DEFAULT_MAX_MESSAGES,
-    max_bytes: Annotated[int, typer.Option(min=1, help="For each recipient.")] = DEFAULT_MAX_BYTES,
-    ttl: Annotated[float, typer.Option(min=0.001, help="Seconds for which a message is kept.")] = DEFAULT_TTL_S,
+    max_messages: Annotated[
+        int, typer.Option(min=1, metavar="N", help="The maximum number of messages that are kept for each recipient.")
+    ] = DEFAULT_MAX_MESSAGES,
+    max_bytes: Annotated[
+        int, typer.Option(min=1, metavar="N", help="The maximum number of bytes that are kept for each recipient.")
+    ] = DEFAULT_MAX_BYTES,
+    ttl: Annotated[
+        float,
+        typer.Option(min=0.001, metavar="SECONDS", help="The seconds after which an undelivered message is deleted."),
+    ] = DEFAULT_TTL_S,
     network_key: NetworkKey = None,
     relays: Relays = None,
     stun: Stun = None,
     turn: Turn = None,
 ) -> None:
-    """Run a mailbox. The first line has its peer id and its addresses. Ctrl-C or SIGTERM ends it."""
+    """Run a mailbox.
+
+    The mailbox keeps messages until their recipients collect them, and cannot read them. The first line of the output
+    is a JSON object with the peer id and the addresses of the node. The command runs until Ctrl-C or SIGTERM.
+    """
     if not ttl < math.inf:
         raise typer.BadParameter(f"{ttl} is not a number of seconds", param_hint="--ttl")
     servers = stun_and_turn(stun, turn, listen or [])

@@ -22,8 +22,10 @@ from peercore.cli.commands import new_app
 from peercore.cli.failures import reported
 from peercore.cli.mesh_http import Http, Origins, serving_http
 from peercore.cli.mesh_options import (
+    Advertise,
     Home,
     Join,
+    Listen,
     Name,
     Text,
     Texts,
@@ -37,7 +39,7 @@ from peercore.cli.mesh_options import (
     table_of,
 )
 from peercore.cli.node import print_json, run_async, termination
-from peercore.cli.node_options import ADDRESSES, NetworkKey, Stun, Turn, checked_by, stun_and_turn
+from peercore.cli.node_options import NetworkKey, Stun, Turn, checked_by, stun_and_turn
 from peercore.mesh.delegated import DelegatedMesh
 from peercore.mesh.gateway.catalog import Catalog
 from peercore.mesh.member_list import Member, logger
@@ -48,9 +50,18 @@ from peercore.mesh.wake.subscription import read_origin
 
 _TICKET = re.compile(r"""[\s"']*peercore\d+_\w{60}""", re.IGNORECASE)
 _MEMBER_FIELDS = ("name", "peer_id", "status", "region", "labels", "presence", "rtt", "score", "is_admin", "is_hub")
-_EPILOG = f"""\b
-Any number of commands work at once on one folder, whether or not `up` runs on it.
-Exit codes: 0 done, 1 refused, failed or not reached, 2 wrong usage, 130 interrupted.
+_EPILOG = f"""\
+Each command acts for one member, whose key and state are in the folder that --home names. Only one `up` or `worker` can
+run on a folder at a time. Any number of the other commands can use the folder at once, whether or not the member is
+running.
+
+\b
+Exit codes:
+  0    Success.
+  1    The action was refused or failed, or a join reached no member.
+  2    Wrong usage.
+  130  Ctrl-C interrupted the command.
+  143  SIGTERM interrupted a short command, such as `call`.
 
 \b
 Examples:
@@ -72,7 +83,7 @@ class _Commands(TyperGroup):
         return super().parse_args(ctx, args)
 
 
-app = new_app("Create or join a mesh, manage its members, and call their agents.", _EPILOG)
+app = new_app("Create or join a mesh, manage its members, and use their agents, spaces and tasks.", _EPILOG)
 app.add_typer(mesh_space.app, name="space")
 
 
@@ -86,25 +97,61 @@ def _check_uses(text: str) -> None:
         raise ValueError(f'expected a number from 1, or "unlimited", not {text!r}')
 
 
-Target = Annotated[str, argument("TARGET", "MEMBER:AGENT as `ls` shows it, or an agent's name or capability.")]
+Target = Annotated[
+    str,
+    argument(
+        "TARGET",
+        "The agent to call, as MEMBER:AGENT from the output of `ls`. If you give only an agent's name or a "
+        "capability, the mesh chooses a member that offers it.",
+    ),
+]
 
 
 @app.command()
 def up(
-    create: Annotated[bool, typer.Option("--create", help="Create a mesh, if the folder is new.")] = False,
+    create: Annotated[bool, typer.Option("--create", help="Create a mesh, if the member's folder is new.")] = False,
     join: Join = None,
     name: Name = None,
-    serve: Annotated[Texts, option("NAME=COMMAND", "A stdio MCP server to offer to the members.")] = None,
-    config: Annotated[Texts, option("FILE", "An MCP host's configuration, whose servers to offer.")] = None,
-    listen: Annotated[Texts, option("ADDRESS", "Default: all interfaces, at a remembered port.", ADDRESSES)] = None,
-    advertise: Annotated[Texts, option("ADDRESS", "An outside address, as behind Docker.", ADDRESSES)] = None,
+    serve: Annotated[
+        Texts,
+        option(
+            "NAME=COMMAND",
+            "Offer the stdio MCP server that COMMAND starts to all members, as the agent NAME. No shell runs the "
+            "command. Can be repeated.",
+        ),
+    ] = None,
+    config: Annotated[
+        Texts,
+        option(
+            "FILE",
+            "Offer the servers that an MCP host's configuration file lists. --roots and --no-roots do not apply "
+            "to these servers. Can be repeated.",
+        ),
+    ] = None,
+    listen: Listen = None,
+    advertise: Advertise = None,
     stun: Stun = None,
     turn: Turn = None,
-    hub: Annotated[bool, typer.Option("--hub", help="Relay and keep mail for others, and admit fleets.")] = False,
+    hub: Annotated[
+        bool,
+        typer.Option(
+            "--hub",
+            help="Make this member a hub. A hub relays links to members that cannot be dialled, keeps messages for "
+            "absent members, and admits joiners whose ticket has unlimited uses.",
+        ),
+    ] = False,
     push_origin: Annotated[
-        Texts, option("ORIGIN", "A push service by which this hub may wake members.", checked_by(read_origin))
+        Texts,
+        option(
+            "ORIGIN",
+            "A Web Push service through which this hub may wake sleeping members, such as https://ntfy.example. "
+            "Can be repeated.",
+            checked_by(read_origin),
+        ),
     ] = None,
-    region: Annotated[Text, option("TEXT", "Callers prefer the providers of their own region.")] = None,
+    region: Annotated[
+        Text, option("TEXT", "The name of this member's region. A caller prefers the agents in its own region.")
+    ] = None,
     roots: agent.PassRoots = None,
     http: Http = None,
     origin: Origins = None,
@@ -113,8 +160,8 @@ def up(
 ) -> None:
     """Run this member until Ctrl-C or SIGTERM.
 
-    Once it is ready, it prints a line of JSON with its name, its addresses and, if it has created the mesh, a ticket
-    for one joiner. --serve, --config, --listen, --advertise and --push-origin may be given several times.
+    When the member is ready, the command prints a line of JSON with the member's name and addresses. If this run has
+    created the mesh, the line also has a ticket with which one more member can join.
     """
     servers = _servers_in(serve or [])
     options: dict[str, Any] = {"create": create, "advertise": advertise or None, "hub": hub, "region": region}
@@ -136,16 +183,50 @@ def up(
 
 @app.command()
 def invite(
-    name: Annotated[Text, argument("[NAME]", "The joiner's name. Default: its choice.", checked_by(check_name))] = None,
-    admin: Annotated[bool, typer.Option("--admin", help="The joiner may invite and remove members.")] = False,
-    uses: Annotated[str, option("N|unlimited", "How many may join. Default: 1.", checked_by(_check_uses))] = "1",
-    ttl: Annotated[float, option("SECONDS", "Until the ticket expires, or inf. Default: a day.", positive)] = 86400,
-    work: Annotated[int, typer.Option(min=0, max=32, metavar="BITS", help="Proof of work for each joiner.")] = 0,
+    name: Annotated[
+        Text,
+        argument(
+            "[NAME]", "The name of the new member. Default: the new member chooses its name.", checked_by(check_name)
+        ),
+    ] = None,
+    admin: Annotated[
+        bool,
+        typer.Option(
+            "--admin",
+            help="Make the new member an admin, who may invite and remove members. Only the member that created the "
+            "mesh may use this option.",
+        ),
+    ] = False,
+    uses: Annotated[
+        str, option("N|unlimited", "How many members may join with the ticket. Default: 1.", checked_by(_check_uses))
+    ] = "1",
+    ttl: Annotated[
+        float,
+        option(
+            "SECONDS",
+            "The seconds until the ticket expires, or inf for never. Default: 86400, which is one day.",
+            positive,
+        ),
+    ] = 86400,
+    work: Annotated[
+        int,
+        typer.Option(
+            min=0,
+            max=32,
+            metavar="BITS",
+            help="The bits of proof of work that each joiner must compute. 20 bits take about a million hashes, and "
+            "each further bit doubles the work.",
+        ),
+    ] = 0,
     join: Join = None,
     home: Home = None,
     network_key: NetworkKey = None,
 ) -> None:
-    """Print a ticket with which others join. It is a secret."""
+    """Print a ticket with which a new member can join.
+
+    Keep the ticket secret, like a password. Only an admin may invite. The ticket works only while this member is
+    running, except that a hub can also accept a ticket with unlimited uses.
+    """
     count = None if uses == "unlimited" else int(uses)
 
     async def act(mesh: DelegatedMesh) -> None:
@@ -158,12 +239,17 @@ def invite(
 
 @app.command()
 def revoke(
-    tickets: Annotated[list[str], argument("TICKET...", "The word - reads one from stdin.")],
+    tickets: Annotated[
+        list[str], argument("TICKET...", "The tickets to revoke. Give - to read one ticket from stdin.")
+    ],
     join: Join = None,
     home: Home = None,
     network_key: NetworkKey = None,
 ) -> None:
-    """End tickets. Those who have joined with them stay."""
+    """Make tickets invalid.
+
+    Members that have already joined with these tickets stay in the mesh.
+    """
     with reported("", ValueError):
         texts = [Ticket.read(sys.stdin.read() if each == "-" else each).text() for each in tickets]
 
@@ -176,7 +262,7 @@ def revoke(
 
 @app.command()
 def members(
-    as_json: Annotated[bool, typer.Option("--json", help="Print a list of objects.")] = False,
+    as_json: Annotated[bool, typer.Option("--json", help="Print the members as a JSON list of objects.")] = False,
     join: Join = None,
     name: Name = None,
     home: Home = None,
@@ -201,13 +287,19 @@ def remove(
     home: Home = None,
     network_key: NetworkKey = None,
 ) -> None:
-    """Remove a member for good, and revoke its ticket."""
+    """Remove a member permanently.
+
+    The command also revokes the ticket with which that member joined. Only an admin may remove members.
+    """
     run_delegate(open_mesh(DelegatedMesh, home, join, network_key), lambda mesh: mesh.remove(name))
 
 
 @app.command()
 def ls(join: Join = None, name: Name = None, home: Home = None, network_key: NetworkKey = None) -> None:
-    """List the living members' agents, with their capabilities or why they cannot start."""
+    """List the agents of the running members.
+
+    Each line has MEMBER:AGENT and the agent's capabilities. If an agent cannot start, its line gives the reason.
+    """
 
     async def act(mesh: DelegatedMesh) -> None:
         _warn_if_alone(mesh)
@@ -224,7 +316,10 @@ def call(
     target: Target,
     method: agent.Method,
     params: agent.Params = "{}",
-    timeout: Annotated[Optional[float], option("SECONDS", "Default: no limit.", positive)] = None,  # noqa: UP045
+    timeout: Annotated[
+        Optional[float],  # noqa: UP045
+        option("SECONDS", "How many seconds to wait for the result. Default: no limit.", positive),
+    ] = None,
     join: Join = None,
     name: Name = None,
     home: Home = None,
@@ -232,7 +327,8 @@ def call(
 ) -> None:
     """Call an agent and print the result as JSON.
 
-    An error goes to stderr, with exit code 1. A tool that fails also gives 1.
+    If the call fails, the command prints the JSON-RPC error on stderr and exits with 1. The exit code is also 1 if an
+    MCP tool reports a failure in its result.
     """
     value = agent.params_in(method, params)
 
@@ -248,16 +344,23 @@ def call(
 
 @app.command()
 def connect(
-    target: Annotated[Text, argument("[TARGET]", "One agent, as for `call`. Default: all MCP servers as one.")] = None,
+    target: Annotated[
+        Text,
+        argument(
+            "[TARGET]",
+            "The agent to connect to, written as for `call`. Default: all MCP servers of the mesh, combined into "
+            "one server.",
+        ),
+    ] = None,
     join: Join = None,
     name: Name = None,
     home: Home = None,
     network_key: NetworkKey = None,
 ) -> None:
-    """Be the MCP server of the whole mesh, or of one agent, on stdin and stdout.
+    """Act as a stdio MCP server for the whole mesh or for one agent.
 
-    This is the command for an MCP host's configuration file. It connects again after each loss of the agent, and ends
-    once its input has ended and all requests have a response.
+    Put this command into the configuration file of an MCP host, such as an editor. The command reconnects whenever it
+    loses an agent. It exits when its input has ended and every request has a response.
     """
     mesh = open_mesh(DelegatedMesh, home, join, network_key, name=name)
     open_session = Catalog(mesh.agents).open_session if target is None else partial(mesh.agents.open_session, target)

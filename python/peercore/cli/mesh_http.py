@@ -14,8 +14,24 @@ from peercore.cli.failures import reported
 from peercore.cli.mesh_options import Text, Texts, option
 from peercore.mesh.mesh import Mesh
 
-Http = Annotated[Text, option("HOST:PORT", "Serve MCP, A2A, topics, metrics and the page. Callers act as this member.")]
-Origins = Annotated[Texts, option("URL", "A web application that may call --http, or a name that it is reached by.")]
+Http = Annotated[
+    Text,
+    option(
+        "HOST:PORT",
+        "Open the HTTP gateway at this address. The gateway serves MCP, A2A, topics, metrics and a web page "
+        "about the mesh. A client that has the gateway's token acts with this member's rights. A port alone "
+        "means 127.0.0.1.",
+    ),
+]
+Origins = Annotated[
+    Texts,
+    option(
+        "URL",
+        "The origin of a web application that may call the gateway, such as https://app.example. Also give "
+        "the gateway's own URL if clients reach it under another host name, as behind a proxy. Needs --http. "
+        "Can be repeated.",
+    ),
+]
 
 
 @asynccontextmanager

@@ -31,16 +31,38 @@ _CLEAR = "\x1b[H\x1b[J"
 
 
 def jobs(
-    action: Annotated[str, argument("[list|show|cancel|repeat]", "Default: list.")] = "list",
-    ids: Annotated[Texts, argument("[ID]...", "The jobs to show, cancel or repeat.")] = None,
-    status: Annotated[Texts, option("STATUS", f"List only these: {', '.join(_STATUSES)}.")] = None,
-    limit: Annotated[int, typer.Option(min=1, max=10**9, metavar="N", help="List at most this many.")] = 100,
-    watch: Annotated[bool, typer.Option("--watch", help="List again after each change, until Ctrl-C.")] = False,
-    as_json: Annotated[bool, typer.Option("--json", help="Print a list of objects.")] = False,
-    tasks_url: Annotated[Text, option("URL", "The member's tasks_url. Default: PEERCORE_TASKS_URL.")] = None,
+    action: Annotated[
+        str,
+        argument(
+            "[list|show|cancel|repeat]",
+            "What to do. `show` prints each job as JSON, with its result or error. `cancel` cancels waiting or "
+            "running jobs. `repeat` runs finished jobs again. Default: list.",
+        ),
+    ] = "list",
+    ids: Annotated[Texts, argument("[ID]...", "The ids of the jobs to show, cancel or repeat.")] = None,
+    status: Annotated[
+        Texts, option("STATUS", f"List only jobs with this status: {', '.join(_STATUSES)}. Can be repeated.")
+    ] = None,
+    limit: Annotated[int, typer.Option(min=1, max=10**9, metavar="N", help="List at most this many jobs.")] = 100,
+    watch: Annotated[
+        bool, typer.Option("--watch", help="List the jobs again after each change, until Ctrl-C.")
+    ] = False,
+    as_json: Annotated[bool, typer.Option("--json", help="Print the list of jobs as JSON.")] = False,
+    tasks_url: Annotated[
+        Text,
+        option(
+            "URL",
+            "The PostgreSQL database that holds the jobs, if the member runs with tasks_url=. Default: the "
+            "variable PEERCORE_TASKS_URL, or else the jobs in the member's folder.",
+        ),
+    ] = None,
     home: Home = None,
 ) -> None:
-    """List, show, cancel or repeat the jobs that this member has submitted."""
+    """List, show, cancel or repeat this member's jobs.
+
+    The command works on the stored jobs that this member has submitted, whether or not the member is running. A request
+    to cancel or repeat a job takes effect only when the member runs.
+    """
     _check_usage(action, ids or [], status or [], watch)
 
     async def run() -> None:

@@ -16,7 +16,7 @@ from peercore.base.variables import unquoted
 from peercore.base.waiting import end_task
 from peercore.cli.failures import reported
 from peercore.cli.node import print_json, run_async
-from peercore.cli.node_options import checked_by, network_key_in
+from peercore.cli.node_options import ADDRESSES, checked_by, network_key_in
 from peercore.mesh.delegated import DelegatedMesh
 from peercore.mesh.mesh import Mesh
 from peercore.mesh.names import check_name
@@ -46,10 +46,45 @@ Text = Optional[str]  # noqa: UP045
 Texts = Optional[list[str]]  # noqa: UP045
 Home = Annotated[
     Optional[Path],  # noqa: UP045
-    option("FOLDER", "The member's key and state. Default: PEERCORE_HOME, else ~/.local/state/peercore/mesh."),
+    option(
+        "FOLDER",
+        "The folder with this member's key and state. Default: the variable PEERCORE_HOME, or else "
+        "peercore/mesh in $XDG_STATE_HOME or ~/.local/state.",
+    ),
 ]
-Join = Annotated[Text, option("TICKET", "Join first, if the folder is new. Default: PEERCORE_TICKET.")]
-Name = Annotated[Text, option("TEXT", "A new member's name, unless its ticket has one.", checked_by(check_name))]
+Join = Annotated[
+    Text,
+    option(
+        "TICKET",
+        "Join a mesh with this ticket first, if the member's folder is new. Default: the variable PEERCORE_TICKET.",
+    ),
+]
+Name = Annotated[
+    Text,
+    option(
+        "TEXT",
+        "The name of this member, if its folder is new and the ticket sets no name. Default: the host's name.",
+        checked_by(check_name),
+    ),
+]
+Listen = Annotated[
+    Texts,
+    option(
+        "ADDRESS",
+        "An address to listen on, such as tcp://0.0.0.0:7400. Can be repeated. Default: all IPv4 interfaces, "
+        "at a port that the member's folder remembers.",
+        ADDRESSES,
+    ),
+]
+Advertise = Annotated[
+    Texts,
+    option(
+        "ADDRESS",
+        "An address at which others reach this member from outside, such as a port that Docker publishes. Can "
+        "be repeated.",
+        ADDRESSES,
+    ),
+]
 
 
 def open_mesh(

@@ -33,15 +33,24 @@ Examples:
   {PROGRAM} mesh space plan log --follow
 """
 
-app = new_app("Read and write a space: shared maps and an event log.", _EPILOG)
+app = new_app("Read and write the shared maps and the event log of a space.", _EPILOG)
 
 Map = Annotated[str, argument("MAP", "The name of a map.")]
-Value = Annotated[str, argument("JSON", "The word - reads it from stdin.")]
-Members = Annotated[Text, option("NAME,...", "The members of a private space.")]
+Value = Annotated[
+    str, argument("JSON", "The value as JSON, so a text needs double quotes. Give - to read the JSON from stdin.")
+]
+Members = Annotated[
+    Text,
+    option(
+        "NAME,...",
+        "Use the private space that has these members, separated by commas. Default: the space that is open "
+        "to all members.",
+    ),
+]
 
 
 @app.callback()
-def _choose(space: Annotated[str, argument("NAME", "The space.")]) -> None:
+def _choose(space: Annotated[str, argument("NAME", "The name of the space.")]) -> None:
     pass
 
 
@@ -49,14 +58,17 @@ def _choose(space: Annotated[str, argument("NAME", "The space.")]) -> None:
 def get(
     context: typer.Context,
     map_name: Annotated[str, argument("MAP", "The name of a map, a set or a counter.")],
-    key: Annotated[Text, argument("[KEY]", "Default: all.")] = None,
+    key: Annotated[Text, argument("[KEY]", "The key to read. Default: print the whole map, set or counter.")] = None,
     members: Members = None,
     join: Join = None,
     name: Name = None,
     home: Home = None,
     network_key: NetworkKey = None,
 ) -> None:
-    """Print a value as JSON. A missing key gives exit code 1."""
+    """Print a value as JSON.
+
+    The exit code is 1 if the key is missing.
+    """
 
     async def act(ask: _Ask) -> None:
         if key is None:
@@ -72,7 +84,7 @@ def get(
 def set_(
     context: typer.Context,
     map_name: Map,
-    key: Annotated[str, argument("KEY", "Any text.")],
+    key: Annotated[str, argument("KEY", "The key to set, which can be any text.")],
     value: Value,
     members: Members = None,
     join: Join = None,
@@ -80,7 +92,10 @@ def set_(
     home: Home = None,
     network_key: NetworkKey = None,
 ) -> None:
-    """Store a value, and hand it to the reachable members."""
+    """Store a value in a map.
+
+    The command sends the change to the reachable members that have a copy of the space.
+    """
     given = _json_in(value)
 
     async def act(ask: _Ask) -> None:
@@ -93,14 +108,17 @@ def set_(
 @app.command()
 def watch(
     context: typer.Context,
-    map_name: Annotated[Text, argument("[MAP]", "Only this map, set or counter.")] = None,
+    map_name: Annotated[Text, argument("[MAP]", "Watch only this map, set or counter. Default: all of them.")] = None,
     members: Members = None,
     join: Join = None,
     name: Name = None,
     home: Home = None,
     network_key: NetworkKey = None,
 ) -> None:
-    """Print each key, and then each change, as a line of JSON."""
+    """Print the current values, and then each change.
+
+    Each line is a JSON object for one key. The command runs until Ctrl-C.
+    """
 
     async def act(ask: _Ask) -> None:
         shown = _Shown()
@@ -113,16 +131,28 @@ def watch(
 @app.command()
 def append(
     context: typer.Context,
-    kind: Annotated[str, argument("KIND", "Such as decision.")],
-    payload: Value = "null",
-    to: Annotated[Texts, option("NAME", "A member to address. May be given several times.")] = None,
+    kind: Annotated[str, argument("KIND", "The kind of the event, which is a word of your choice, such as decision.")],
+    payload: Annotated[
+        str, argument("JSON", "The event's payload as JSON. Give - to read it from stdin. Default: null.")
+    ] = "null",
+    to: Annotated[
+        Texts,
+        option(
+            "NAME",
+            "A member to which the event is addressed. The other members of the space can still read the event. "
+            "Can be repeated.",
+        ),
+    ] = None,
     members: Members = None,
     join: Join = None,
     name: Name = None,
     home: Home = None,
     network_key: NetworkKey = None,
 ) -> None:
-    """Append an event, hand it to the reachable members, and print it."""
+    """Append an event to the log.
+
+    The command sends the event to the reachable members that have a copy of the space, and prints it as JSON.
+    """
     given = _json_in(payload)
 
     async def act(ask: _Ask) -> None:
@@ -136,16 +166,21 @@ def append(
 @app.command()
 def log(
     context: typer.Context,
-    kind: Annotated[Text, option("TEXT", "Only events of this kind.")] = None,
-    author: Annotated[Text, option("NAME", "Only this member's events.")] = None,
-    follow: Annotated[bool, typer.Option("--follow", help="Go on with the events that come.")] = False,
+    kind: Annotated[Text, option("TEXT", "Print only the events of this kind.")] = None,
+    author: Annotated[Text, option("NAME", "Print only the events that this member has appended.")] = None,
+    follow: Annotated[
+        bool, typer.Option("--follow", help="Keep running, and print new events as they arrive.")
+    ] = False,
     members: Members = None,
     join: Join = None,
     name: Name = None,
     home: Home = None,
     network_key: NetworkKey = None,
 ) -> None:
-    """Print each event as a line of JSON, after its parents."""
+    """Print the events of the log.
+
+    Each line is a JSON object for one event. An event comes after the events that its author had seen when writing it.
+    """
 
     async def act(ask: _Ask) -> None:
         read = partial(ask, "read", limit=MAX_PAGE_ITEMS, kind=kind, author=author)

@@ -11,32 +11,67 @@ from typing import Annotated, Any, cast
 
 import typer
 
-from peercore.cli.mesh_options import Home, Join, Name, Text, Texts, argument, open_mesh, option, run_until, stay_up
+from peercore.cli.mesh_options import (
+    Advertise,
+    Home,
+    Join,
+    Listen,
+    Name,
+    Text,
+    Texts,
+    argument,
+    open_mesh,
+    option,
+    run_until,
+    stay_up,
+)
 from peercore.cli.node import run_async, termination
-from peercore.cli.node_options import ADDRESSES, NetworkKey, Stun, Turn, stun_and_turn
+from peercore.cli.node_options import NetworkKey, Stun, Turn, stun_and_turn
 from peercore.mesh.mesh import Mesh
 from peercore.tasks import Task
 
 
 def worker(
-    module: Annotated[str, argument("MODULE", "A module's name, or the path of a .py file.")],
-    concurrency: Annotated[int, typer.Option(min=1, metavar="N", help="Tasks of each class at a time.")] = 1,
-    grace: Annotated[float, typer.Option(min=0, metavar="SECONDS", help="For running tasks, at the stop.")] = 30,
-    label: Annotated[Texts, option("KEY=VALUE", "Such as gpu=2, for a task's needs= and where=.")] = None,
-    allow: Annotated[Texts, option("NAME", "A member that may submit. Default: all.")] = None,
-    listen: Annotated[Texts, option("ADDRESS", "Default: all interfaces, at a remembered port.", ADDRESSES)] = None,
-    advertise: Annotated[Texts, option("ADDRESS", "An outside address, as behind Docker.", ADDRESSES)] = None,
+    module: Annotated[
+        str,
+        argument("MODULE", "The module that defines the Task classes, as an import name or as the path of a .py file."),
+    ],
+    concurrency: Annotated[
+        int, typer.Option(min=1, metavar="N", help="How many tasks of each class may run at the same time.")
+    ] = 1,
+    grace: Annotated[
+        float,
+        typer.Option(
+            min=0, metavar="SECONDS", help="How many seconds running tasks get to finish after Ctrl-C or SIGTERM."
+        ),
+    ] = 30,
+    label: Annotated[
+        Texts,
+        option(
+            "KEY=VALUE",
+            "A label of this worker, such as gpu=2. A job chooses workers by their labels with needs= or where=. "
+            "The value is read as JSON if possible, and otherwise as text. Can be repeated.",
+        ),
+    ] = None,
+    allow: Annotated[
+        Texts, option("NAME", "A member whose tasks this worker accepts. Can be repeated. Default: all members.")
+    ] = None,
+    listen: Listen = None,
+    advertise: Advertise = None,
     stun: Stun = None,
     turn: Turn = None,
-    region: Annotated[Text, option("TEXT", "For a submitter's where=.")] = None,
+    region: Annotated[
+        Text, option("TEXT", "The name of this member's region. A job can choose workers by their region with where=.")
+    ] = None,
     join: Join = None,
     name: Name = None,
     home: Home = None,
     network_key: NetworkKey = None,
 ) -> None:
-    """Run this member, and serve a module's task classes, until Ctrl-C or SIGTERM.
+    """Run this member as a worker for the tasks of a module.
 
-    Once it is ready, it prints a line of JSON. --label, --allow, --listen and --advertise may be given several times.
+    When the worker is ready, the command prints a line of JSON with the worker's name, addresses and task classes. The
+    command runs until Ctrl-C or SIGTERM.
     """
     labels, kinds = dict(map(_label_in, label or [])), _task_classes(module)
     options: dict[str, Any] = {"name": name, "labels": labels, "advertise": advertise or None, "region": region}

@@ -49,11 +49,26 @@ from peercore.node.nat import check as nat
 from peercore.node.nat.relay_client import Observation, check_address
 from peercore.node.nat.servers import StunServer, read_stun
 
-_EPILOG = f"""\b
-Addresses are tcp://host:port (port 0: any that is free), tls://, ws://, wss://, unix:///path, pipe://NAMESPACE/NAME,
-or a broker's redis://, nats:// or amqp://HOST/NAME. relay://host:port reaches a peer by a relay, and needs --peer-id.
-Write -- before a payload that begins with a minus. SIGTERM shuts a node or relay down gracefully.
-Exit codes: 0 done, 1 the peer could not be reached or refused, 2 wrong usage, 130 interrupted.
+_HELP = """\
+Run a node or a relay, ping a node, send a message, or check for a NAT.
+
+Without a command, this runs a node until Ctrl-C or SIGTERM. The first line of the output is a JSON object with the peer
+id and the addresses of the node. The node prints each message that it receives as a line of JSON, and responds to a
+request with the request's own payload.
+"""
+_EPILOG = f"""\
+An address is tcp://HOST:PORT, tls://HOST:PORT, quic://HOST:PORT, ws://HOST:PORT, wss://HOST:PORT, unix:///PATH or
+pipe://NAMESPACE/NAME. To listen on any free port, give port 0. An address at a message broker is redis://HOST/NAME,
+nats://HOST/NAME or amqp://HOST/NAME. The address relay://HOST:PORT reaches a node through a relay, and needs --peer-id.
+
+--stun and --turn need a quic:// address in --listen.
+
+\b
+Exit codes:
+  0    Success.
+  1    The other node could not be reached or refused the request.
+  2    Wrong usage.
+  130  Ctrl-C interrupted the command.
 
 \b
 Examples:
@@ -66,9 +81,7 @@ Examples:
   {PROGRAM} node check stun:192.0.2.1:3478 stun:192.0.2.2:3478
 """
 
-app = new_app(
-    "Run a node that shows what it is sent, ping or send to another, be a relay, or check for a NAT.", _EPILOG
-)
+app = new_app(_HELP, _EPILOG)
 
 
 def _check_text(word: str) -> None:
@@ -88,14 +101,29 @@ def _is_stun(word: str) -> bool:
     return word.strip().lower().startswith("stun")
 
 
-Address = Annotated[str, typer.Argument(help="Where the peer listens.", show_default=False, callback=ADDRESSES)]
+Address = Annotated[
+    str,
+    typer.Argument(
+        help="The address of the other node, such as tcp://127.0.0.1:7400.", show_default=False, callback=ADDRESSES
+    ),
+]
 MessageType = Annotated[
     str,
-    typer.Argument(metavar="TYPE", help="Type of the message.", show_default=False, callback=checked_by(_check_text)),
+    typer.Argument(
+        metavar="TYPE",
+        help="The type of the message, by which the receiver chooses a handler.",
+        show_default=False,
+        callback=checked_by(_check_text),
+    ),
 ]
 PeerId = Annotated[
     Optional[str],  # noqa: UP045
-    typer.Option(help="Expected peer id.", show_default=False, callback=PEER_IDS),
+    typer.Option(
+        metavar="ID",
+        help="The peer id that the other node must have. Default: accept any node at the address.",
+        show_default=False,
+        callback=PEER_IDS,
+    ),
 ]
 
 
@@ -107,7 +135,9 @@ def node(
     status_for: Annotated[
         Optional[list[str]],  # noqa: UP045
         typer.Option(
-            help="Peer id that may ask with `status`; may be given several times.",
+            metavar="ID",
+            help="The peer id of a client that may read this node's health with `peercore status`. Can be repeated. "
+            "Default: nobody.",
             show_default=False,
             callback=PEER_IDS,
         ),
@@ -117,10 +147,7 @@ def node(
     stun: Stun = None,
     turn: Turn = None,
 ) -> None:
-    """Run a node that prints every message as a line of JSON and echoes the payload of requests.
-
-    The first line has its peer id and its addresses. Ctrl-C ends it.
-    """
+    """Run a node if no command is given."""
     if runs_alone(context, listen, identity, status_for, network_key, relays, stun, turn):
         servers = stun_and_turn(stun, turn, listen or [])
         run_async(_serve(listening_node(identity, network_key, listen, relays, **servers), status_for or []))
@@ -130,7 +157,7 @@ def node(
 def ping(
     address: Address,
     peer_id: PeerId = None,
-    count: Annotated[int, typer.Option(min=1, help="How many times.")] = 5,
+    count: Annotated[int, typer.Option(min=1, metavar="N", help="How many pings to send.")] = 5,
     identity: KeyFile = None,
     network_key: NetworkKey = None,
 ) -> None:
@@ -148,7 +175,10 @@ def send(
     identity: KeyFile = None,
     network_key: NetworkKey = None,
 ) -> None:
-    """Send one message to a node."""
+    """Send one message to a node.
+
+    Write -- before a payload that begins with a minus sign.
+    """
     value = payload_in(payload)  # first: no key is made for a command that cannot be done
     run_async(_send(dialling_node(identity, network_key), address, peer_id, message_type, value, request))
 
@@ -159,24 +189,35 @@ def relay(
         Optional[list[str]],  # noqa: UP045
         typer.Argument(
             metavar="[PEER_ID=ADDRESS]...",
-            help="Peers that the relay dials.",
+            help="The nodes that the relay dials itself, each with its peer id and its address.",
             show_default=False,
             callback=checked_by(_check_known_peer),
         ),
     ] = None,
-    listen: Listen = None,
+    listen: Annotated[
+        Optional[list[str]],  # noqa: UP045
+        typer.Option(
+            metavar="ADDRESS",
+            help="An address to listen on, as tcp://HOST:PORT or unix:///PATH. Can be repeated. Default: a free port "
+            "on 127.0.0.1, which other hosts cannot reach.",
+            callback=ADDRESSES,
+        ),
+    ] = None,
     allow: Annotated[
         Optional[list[str]],  # noqa: UP045
         typer.Option(
-            help="Peer id that may hold a reservation; may be given several times.",
+            metavar="ID",
+            help="The peer id of a node that may hold a reservation. Such a node connects to the relay with --relay, "
+            "so the relay does not need to dial it. Can be repeated.",
             show_default=False,
             callback=PEER_IDS,
         ),
     ] = None,
 ) -> None:
-    """Carry links to nodes that others cannot reach.
+    """Run a relay for nodes that others cannot reach directly.
 
-    The first line has the addresses to dial in place of the nodes' own. Ctrl-C ends it.
+    The first line of the output is a JSON object with the relay's addresses. Other nodes dial these in place of a
+    node's own address. The command runs until Ctrl-C or SIGTERM.
     """
     if not peers and not allow:
         raise typer.BadParameter("name a peer, as PEER_ID=ADDRESS or with --allow PEER_ID")
@@ -193,16 +234,26 @@ def check(
         list[str],
         typer.Argument(
             metavar="SERVER...",
-            help="relay://host:port, of which a second makes the result surer; or two of stun:HOST:PORT.",
+            help="The servers to ask, each as relay://HOST:PORT or stun:HOST:PORT. One relay is enough, but a second "
+            "relay makes the result more reliable. With STUN, it takes two servers to tell the kind of NAT.",
             show_default=False,
             callback=checked_by(lambda word: read_stun(word) if _is_stun(word) else check_address(word)),
         ),
     ],
-    identity: KeyFile = None,
+    identity: Annotated[
+        Optional[Path],  # noqa: UP045
+        typer.Option(
+            metavar="FILE",
+            help="Also check that each relay grants a reservation to the private key in this file. A missing file is "
+            "created.",
+            show_default=False,
+        ),
+    ] = None,
 ) -> None:
-    """Print this host's outside address, as relays or STUN servers see it, and what it means for direct links.
+    """Find out whether this host is behind a NAT.
 
-    With --identity, also whether the relay grants that key a reservation.
+    The command prints this host's public address as relays or STUN servers see it, and says whether direct links should
+    work.
     """
     stun, relays = [read_stun(each) for each in servers if _is_stun(each)], list(filterfalse(_is_stun, servers))
     if identity is not None and not relays:

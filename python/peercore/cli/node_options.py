@@ -50,23 +50,38 @@ ADDRESSES, PEER_IDS = checked_by(check_node_address), checked_by(check_peer_id)
 # Optional[...]: where an old typer meets Python 3.10, it does not know `str | None`.
 KeyFile = Annotated[
     Optional[Path],  # noqa: UP045
-    typer.Option(help="File of the node's key, made if there is none. Default: a new key.", show_default=False),
+    typer.Option(
+        metavar="FILE",
+        help="The file with this node's private key, which determines its peer id. A missing file is created. "
+        "Default: a new key for each run.",
+        show_default=False,
+    ),
 ]
 Listen = Annotated[
     Optional[list[str]],  # noqa: UP045
     typer.Option(
-        help="Where to listen; may be given several times. Default: any port of this machine.", callback=ADDRESSES
+        metavar="ADDRESS",
+        help="An address to listen on, such as tcp://0.0.0.0:7400. Can be repeated. Default: a free port on "
+        "127.0.0.1, which other hosts cannot reach.",
+        callback=ADDRESSES,
     ),
 ]
 NetworkKey = Annotated[
     Optional[Path],  # noqa: UP045
-    typer.Option(help="File with a private mesh's key, in hex.", show_default=False),
+    typer.Option(
+        metavar="FILE",
+        help="The file with the network key, as 64 hex digits. Only nodes that have the same key can talk to each "
+        "other. Default: no key.",
+        show_default=False,
+    ),
 ]
 Relays = Annotated[
     Optional[list[str]],  # noqa: UP045
     typer.Option(
         "--relay",
-        help="relay://host:port through which others reach this node; may be given several times. Needs --identity.",
+        metavar="ADDRESS",
+        help="A relay through which others can reach this node, as relay://HOST:PORT. Needs --identity. Can be "
+        "repeated.",
         show_default=False,
         callback=checked_by(check_address),
     ),
@@ -75,7 +90,8 @@ Stun = Annotated[
     Optional[list[str]],  # noqa: UP045
     typer.Option(
         metavar="SERVER",
-        help="stun:HOST:PORT, which tells this node its outside address for QUIC; may be given several times.",
+        help="A STUN server, as stun:HOST:PORT. The server tells this node its public address for QUIC links. Can "
+        "be repeated.",
         show_default=False,
         callback=checked_by(read_stun),
     ),
@@ -84,8 +100,9 @@ Turn = Annotated[
     Optional[list[str]],  # noqa: UP045
     typer.Option(
         metavar="SERVER",
-        help="turn:USER:PASSWORD@HOST:PORT, which carries links that cannot be direct; may be given several times. "
-        "Default: PEERCORE_TURN, which keeps the password out of the list of processes.",
+        help="A TURN server, as turn:USER:PASSWORD@HOST:PORT. The server forwards QUIC links that cannot be "
+        "direct. Can be repeated. Default: the variable PEERCORE_TURN, which keeps the password off the "
+        "command line.",
         show_default=False,
         callback=checked_by(read_turn),
     ),

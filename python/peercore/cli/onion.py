@@ -26,10 +26,27 @@ from peercore.cli.node_options import (
 from peercore.node.errors import TooFewRelays, UnknownPeer
 from peercore.services.distributed_registry import DistributedRegistry
 
-_EPILOG = f"""\b
-Relays learn of each other by gossip, so --join needs the address of only one relay. A relay announces the first
-address at which it listens, with the host's own address in place of 0.0.0.0. The others must be able to dial it there.
-Exit codes: 0 done, 1 not confirmed or too few relays, 2 wrong usage, 130 interrupted.
+_HELP = """\
+Run an onion relay, or send a message through onion relays.
+
+Onion routing sends a message through a chain of relays. With two or more relays in the chain, no single relay learns
+both the sender and the recipient.
+
+Without a command, this runs a relay until Ctrl-C or SIGTERM. The first line of the output is a JSON object with the
+peer id and the addresses of the node. The relay forwards the packets of other nodes. It prints each message for itself
+as a line of JSON, and responds to a request with the request's own payload.
+"""
+_EPILOG = f"""\
+Relays learn of each other by gossip, so --join needs the address of only one relay. A relay announces the first address
+on which it listens, with the host's own address in place of 0.0.0.0. The other relays must be able to dial that
+address.
+
+\b
+Exit codes:
+  0    Success.
+  1    The message was not confirmed, or too few relays were found.
+  2    Wrong usage.
+  130  Ctrl-C interrupted the command.
 
 \b
 Examples:
@@ -41,7 +58,7 @@ _GOSSIP_S = 1.0
 _FAST_GOSSIP_S = 0.1
 """For a node that sends one message and needs the relays at once."""
 
-app = new_app("Be an onion relay, or send a message over relays, none of which knows who speaks to whom.", _EPILOG)
+app = new_app(_HELP, _EPILOG)
 
 
 @app.callback(invoke_without_command=True)
@@ -50,35 +67,54 @@ def onion(
     listen: Listen = None,
     join: Annotated[
         Optional[list[str]],  # noqa: UP045  # an old typer on Python 3.10 does not know `list[str] | None`
-        typer.Option(help="Address of another relay; may be given several times.", callback=ADDRESSES),
+        typer.Option(
+            metavar="ADDRESS",
+            help="The address of another onion relay. The first relay needs none. Can be repeated.",
+            callback=ADDRESSES,
+        ),
     ] = None,
     identity: KeyFile = None,
     network_key: NetworkKey = None,
 ) -> None:
-    """Pass on the packets of others, and print every message to this node as a line of JSON.
-
-    Requests are answered with their payload. The first line has the peer id and the addresses. Ctrl-C or
-    SIGTERM ends it.
-    """
+    """Run a relay if no command is given."""
     if runs_alone(context, listen, join, identity, network_key):
         run_async(_serve(listening_node(identity, network_key, listen, None, onion_relay=True), join or []))
 
 
 @app.command()
 def send(
-    peer_id: Annotated[str, typer.Argument(help="Who gets the message.", show_default=False, callback=PEER_IDS)],
+    peer_id: Annotated[
+        str, typer.Argument(help="The peer id of the recipient.", show_default=False, callback=PEER_IDS)
+    ],
     message_type: MessageType,
     join: Annotated[
         list[str],
-        typer.Option(help="Address of a relay; may be given several times.", show_default=False, callback=ADDRESSES),
+        typer.Option(
+            metavar="ADDRESS",
+            help="The address of an onion relay, from which this command learns of the others. Can be repeated.",
+            show_default=False,
+            callback=ADDRESSES,
+        ),
     ],
     payload: Annotated[str, typer.Argument(help="The payload, as JSON.")] = "null",
-    hops: Annotated[int, typer.Option(min=1, max=5, help="Relays on the way.")] = 3,
-    request: Annotated[bool, typer.Option("--request", help="Print the response as JSON.")] = False,
-    timeout: Annotated[float, typer.Option(min=0.1, help="Seconds to wait.")] = 30.0,
+    hops: Annotated[
+        int, typer.Option(min=1, max=5, metavar="N", help="How many relays the message passes through.")
+    ] = 3,
+    request: Annotated[bool, typer.Option("--request", help="Wait for the response and print it as JSON.")] = False,
+    timeout: Annotated[
+        float,
+        typer.Option(
+            min=0.1,
+            metavar="SECONDS",
+            help="How many seconds to wait for enough relays and for the recipient's confirmation or response.",
+        ),
+    ] = 30.0,
     network_key: NetworkKey = None,
 ) -> None:
-    """Send one message over relays; it has arrived when this ends well."""
+    """Send one message through onion relays.
+
+    Exit code 0 means that the recipient has confirmed the message.
+    """
     message = peer_id, message_type, payload_in(payload)
     run_async(_send(dialling_node(None, network_key), join, message, hops, request, timeout))
 

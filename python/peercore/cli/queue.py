@@ -35,10 +35,15 @@ from peercore.cli.queue_file import (
 )
 from peercore.queue.location import DEFAULT_PATH, URL_VARIABLE
 
-_EPILOG = f"""\b
-FILE is a queue file or a postgresql:// URL; where it is left out,
-${URL_VARIABLE} or else {DEFAULT_PATH}.
-Exit codes: 0 done, 1 not possible with this file, 2 wrong usage, 130 interrupted.
+_EPILOG = f"""\
+FILE is a queue file or a postgresql:// URL. The default is the variable {URL_VARIABLE}, or else {DEFAULT_PATH}.
+
+\b
+Exit codes:
+  0    Success.
+  1    The command failed on this queue.
+  2    Wrong usage.
+  130  Ctrl-C interrupted the command.
 
 \b
 Examples:
@@ -48,22 +53,40 @@ Examples:
   {PROGRAM} queue export old.db --status pending | {PROGRAM} queue import new.db -
 """
 
-app = new_app("List, inspect, count, replay, purge, export and import the messages of a queue file.", _EPILOG)
+app = new_app("Inspect and repair an offline queue, even while services use it.", _EPILOG)
 
 _EXPECTED = (QueueFileError, sqlite3.Error, ModuleNotFoundError, UnicodeEncodeError)  # an argument that is not UTF-8
 
+_FILE_HELP = (
+    f"FILE is the queue's file or postgresql:// URL. Default: the variable {URL_VARIABLE}, or else {DEFAULT_PATH}."
+)
+
 # Optional[...]: where an old typer meets Python 3.10, it does not know `str | None`.
-_FILE = typer.Argument(metavar="FILE", help="Queue file or URL.", show_default=False)
+_FILE = typer.Argument(metavar="FILE", help=_FILE_HELP, show_default=False)
 File = Annotated[Optional[str], _FILE]  # noqa: UP045
-Status = Annotated[Optional[str], typer.Option(help="Only this status: pending, delivered, failed.")]  # noqa: UP045
-Recipient = Annotated[Optional[str], typer.Option(help="Only messages for this recipient.")]  # noqa: UP045
-_AGE = typer.Option(metavar="AGE", help="Only what was created longer ago: 90s, 30m, 12h, 7d, 2w.")
+Status = Annotated[
+    Optional[str],  # noqa: UP045
+    typer.Option(metavar="TEXT", help="Select only the messages with this status: pending, delivered or failed."),
+]
+Recipient = Annotated[
+    Optional[str],  # noqa: UP045
+    typer.Option(metavar="ID", help="Select only the messages for this recipient."),
+]
+_AGE = typer.Option(
+    metavar="AGE", help="Select only the messages that are older than this, such as 90s, 30m, 12h, 7d or 2w."
+)
 OlderThan = Annotated[Optional[str], _AGE]  # noqa: UP045
-Ids = Annotated[Optional[list[str]], typer.Option("--id", help="This message; repeat it for more.")]  # noqa: UP045
-Limit = Annotated[Optional[int], typer.Option(min=0, help="At most so many. Default: all.")]  # noqa: UP045
-AsJson = Annotated[bool, typer.Option("--json", help="Print JSON.")]
+Ids = Annotated[
+    Optional[list[str]],  # noqa: UP045
+    typer.Option("--id", metavar="TEXT", help="Replay the message with this id. Can be repeated."),
+]
+Limit = Annotated[
+    Optional[int],  # noqa: UP045
+    typer.Option(min=0, metavar="N", help="Print at most this many messages. Default: no limit."),
+]
+AsJson = Annotated[bool, typer.Option("--json", help="Print the result as JSON.")]
 AsLines = Annotated[bool, typer.Option("--json", help="Print JSON, one line for each message.")]
-DryRun = Annotated[bool, typer.Option("--dry-run", help="Only say what would be done.")]
+DryRun = Annotated[bool, typer.Option("--dry-run", help="Print what would be done, and change nothing.")]
 
 
 class _Commands(TyperGroup):
@@ -78,7 +101,7 @@ class _Commands(TyperGroup):
 
 @app.callback(cls=_Commands, invoke_without_command=True)
 def queue(context: typer.Context) -> None:
-    """List, inspect, count, replay, purge, export and import the messages of a queue file."""
+    """Inspect and repair an offline queue, even while services use it."""
     require_command(context)
 
 
@@ -91,9 +114,10 @@ def ls(
     limit: Limit = None,
     as_json: AsLines = False,
 ) -> None:
-    """List messages, one line each, in the order in which they were put in.
+    """List the messages, in the order in which they were added.
 
-    The table cuts what is long; with --json a line has every column, as the file stores it.
+    The table has one line for each message, and shortens long values. With --json, each line has all columns as the
+    queue stores them.
     """
     file, wanted = located(where), Filter(status, recipient, moment_before(older_than), limit)
     with reported("queue ls", *_EXPECTED):
@@ -109,13 +133,18 @@ def export(
     recipient: Recipient = None,
     older_than: OlderThan = None,
     limit: Limit = None,
-    as_json: Annotated[bool, typer.Option("--json", help="What it does anyway.")] = False,
+    as_json: Annotated[
+        bool, typer.Option("--json", help="This option has no effect, because the output is always JSON.")
+    ] = False,
 ) -> None:
-    """Write messages as lines of JSON, for import.
+    """Print messages as lines of JSON, which `import` can read.
 
-    Every column as the file stores it, to standard output. Messages put in while it runs may be left out.
-    A line also has the message's failed "attempts" and "recipient_offline": true, where they apply.
-    A damaged row gets "verbatim": true, so that import copies it instead of refusing it.
+    Each line has all columns of one message, as the queue stores them. Messages that are added during the export may be
+    left out.
+
+    A line also lists the message's failed deliveries under "attempts", if there are any. It has "recipient_offline":
+    true if the recipient is marked as offline. A damaged message gets "verbatim": true, so that `import` copies it
+    instead of refusing it.
     """
     file, wanted = located(where), Filter(status, recipient, moment_before(older_than), limit)
     with reported("queue export", *_EXPECTED):
@@ -141,12 +170,13 @@ async def _each(file: Location, wanted: Filter, show: Any) -> None:
 
 @app.command()
 def inspect(
-    words: Annotated[list[str], typer.Argument(metavar="[FILE] ID", help="Queue file and id of the message.")],
+    words: Annotated[list[str], typer.Argument(metavar="[FILE] ID", help=f"ID is the id of the message. {_FILE_HELP}")],
     as_json: AsJson = False,
 ) -> None:
-    """Show all of one message.
+    """Show one message in full.
 
-    Every column, the payload laid out, who is delivering it and how it failed before.
+    The output has all columns, the formatted payload, who is delivering the message, and the errors of earlier
+    attempts.
     """
     file, message_id = split_location(words, "ID")
     with reported("queue inspect", *_EXPECTED):
@@ -167,7 +197,10 @@ async def _message(file: Location, message_id: str) -> tuple[dict[str, Any], lis
 
 @app.command()
 def stats(where: File = None, as_json: AsJson = False) -> None:
-    """Count messages by status and, those that wait, by recipient."""
+    """Count the messages.
+
+    The output has the number of messages with each status, and the number of pending messages for each recipient.
+    """
     with reported("queue stats", *_EXPECTED):
         counts = asyncio.run(_counts(located(where)))
         if as_json:
@@ -200,14 +233,16 @@ def replay(
     where: File = None,
     ids: Ids = None,
     recipient: Recipient = None,
-    everything: Annotated[bool, typer.Option("--all", help="Every failed message.")] = False,
+    everything: Annotated[bool, typer.Option("--all", help="Replay every failed message.")] = False,
     dry_run: DryRun = False,
     as_json: AsJson = False,
 ) -> None:
     """Make failed messages pending again.
 
-    They are due at once, with all their attempts before them and time to live.
-    Exit code 1 if there is no message for an --id; the others are replayed all the same.
+    Select the messages with --id, --recipient or --all. A replayed message is due at once, and its retry count is
+    reset. It expires in 72 hours at the earliest.
+
+    If an --id matches no message, the command still replays the other messages, and exits with 1.
     """
     _need_choice(everything, bool(ids) or recipient is not None, "--id, --recipient")
     file = located(where)
@@ -250,15 +285,23 @@ def purge(
     status: Status = None,
     recipient: Recipient = None,
     older_than: OlderThan = None,
-    everything: Annotated[bool, typer.Option("--all", help="Every message.")] = False,
+    everything: Annotated[bool, typer.Option("--all", help="Delete every message.")] = False,
     dry_run: DryRun = False,
-    yes: Annotated[bool, typer.Option("--yes", help="Do not ask.")] = False,
-    compact: Annotated[bool, typer.Option("--compact", help="Make the file smaller afterwards.")] = False,
+    yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")] = False,
+    compact: Annotated[
+        bool,
+        typer.Option(
+            "--compact",
+            help="Afterwards, rewrite the queue to free its unused disk space. Other writers have to wait until that "
+            "is done.",
+        ),
+    ] = False,
     as_json: AsJson = False,
 ) -> None:
-    """Delete messages for good. On a terminal it says how many and asks first.
+    """Delete messages permanently.
 
-    --compact writes the whole file anew; others that write to it have to wait meanwhile.
+    Select the messages with --status, --recipient and --older-than, or give --all. In a terminal, the command first
+    shows how many messages it would delete, and asks for confirmation.
     """
     file, wanted = located(where), Filter(status, recipient, moment_before(older_than))
     _need_choice(everything, wanted.narrows, "--status, --recipient, --older-than")
@@ -292,15 +335,21 @@ def _confirm(counts: dict[str, int], file: Location) -> None:
 
 @app.command("import")
 def import_(
-    words: Annotated[list[str], typer.Argument(metavar="[FILE] LINES", help="Queue file; file of lines, - for stdin.")],
+    words: Annotated[
+        list[str],
+        typer.Argument(metavar="[FILE] LINES", help=f"LINES is the file to import, or - for stdin. {_FILE_HELP}"),
+    ],
     dry_run: DryRun = False,
     as_json: AsJson = False,
 ) -> None:
-    """Put in what export wrote, or a JSON array of such records. If a single one is wrong, none is put in.
+    """Add messages from the output of `export`.
 
-    Times may be ISO 8601 (UTC without an offset) or Unix time. Records wait in $TMPDIR until all are checked.
-    Messages that are already there are left as they are; the same id with other
-    content is an error. A queue file that does not exist is made.
+    The input can also be a JSON array of such records. A time can be Unix time or ISO 8601, where a time without an
+    offset means UTC. A missing queue file is created.
+
+    The command checks all records before it adds any, and keeps them in $TMPDIR meanwhile. If one record is invalid,
+    nothing is added. A message that is already in the queue stays unchanged. A record that has the id of such a message
+    but different content is invalid.
     """
     file, lines = split_location(words, "LINES")
     with reported("queue import", *_EXPECTED):

@@ -24,11 +24,19 @@ from peercore.cli.registry_source import (
 )
 from peercore.registry.service_info import utc_now
 
-_EPILOG = f"""\b
-FILE is a registry.json, a node's export ({{"entries": [...]}}) or a gossip_entries message,
-- for standard input; where it may be left out, {DEFAULT_FILE}.
-A server saves heartbeats about once a second; v1.2 and peercore 0.5 only with the next change.
-Exit codes: 0 done, 1 not possible with this file, 2 wrong usage, 130 interrupted.
+_EPILOG = f"""\
+FILE is a registry.json, a node's export ({{"entries": [...]}}) or a gossip_entries message. The default is
+{DEFAULT_FILE}. `ls` and `show` read stdin if FILE is -.
+
+A running registry saves heartbeats to its file about once a second. v1.2 and peercore 0.5 save heartbeats only together
+with the next other change, so their agents can look stale.
+
+\b
+Exit codes:
+  0    Success.
+  1    The file cannot be read or does not have the agent.
+  2    Wrong usage.
+  130  Ctrl-C interrupted the command.
 
 \b
 Examples:
@@ -42,14 +50,24 @@ app = new_app("List, show and watch the agents in a registry's file or a node's 
 _MAX_LISTED = 5  # invalid entries that are reported one by one
 
 # Optional[...]: where an old typer meets Python 3.10, it does not know `str | None`.
-File = Annotated[Path, typer.Argument(metavar="FILE", help="Registry file or export.", show_default=False)]
+File = Annotated[
+    Path,
+    typer.Argument(
+        metavar="FILE", help=f"The registry's file or a node's export. Default: {DEFAULT_FILE}.", show_default=False
+    ),
+]
 Capability = Annotated[
     Optional[list[str]],  # noqa: UP045
-    typer.Option(help="Only agents that can do this; repeat it to require several."),
+    typer.Option(
+        metavar="NAME",
+        help="Show only the agents that have this capability. Repeat the option to require several capabilities.",
+    ),
 ]
-Alive = Annotated[bool, typer.Option("--alive", help="Only agents with a heartbeat in the last minute.")]
+Alive = Annotated[
+    bool, typer.Option("--alive", help="Show only the agents that have had a heartbeat in the last 60 seconds.")
+]
 AsLines = Annotated[bool, typer.Option("--json", help="Print JSON, one line for each agent.")]
-AsJson = Annotated[bool, typer.Option("--json", help="Print JSON.")]
+AsJson = Annotated[bool, typer.Option("--json", help="Print the agent as JSON.")]
 
 
 @app.callback(invoke_without_command=True)
@@ -62,9 +80,10 @@ def registry(context: typer.Context) -> None:
 def ls(
     file: File = DEFAULT_FILE, capability: Capability = None, alive: Alive = False, as_json: AsLines = False
 ) -> None:
-    """List agents, one line each, in the order of the file.
+    """List the agents, in the order of the file.
 
-    The table cuts what is long; with --json a line has every key, as the file has it, and the agent's state.
+    The table has one line for each agent, and shortens long values. With --json, each line has all keys as the file
+    stores them, and the agent's state: alive, stale or deleted.
     """
     with reported("registry ls", SourceError):
         found, moment, out = _read("ls", file), utc_now(), console()
@@ -80,10 +99,16 @@ def ls(
 
 @app.command()
 def show(
-    words: Annotated[list[str], typer.Argument(metavar="[FILE] ID", help="File, and id of the agent.")],
+    words: Annotated[
+        list[str],
+        typer.Argument(
+            metavar="[FILE] ID",
+            help=f"ID is the id of the agent. FILE is the registry's file or a node's export. Default: {DEFAULT_FILE}.",
+        ),
+    ],
     as_json: AsJson = False,
 ) -> None:
-    """Show all that the file says of one agent."""
+    """Show everything that the file says about one agent."""
     file, entity_id = split_file(words, "ID", DEFAULT_FILE)
     with reported("registry show", SourceError):
         agents = [agent for agent in _read("show", file).agents if agent.entity_id == entity_id]
@@ -101,10 +126,15 @@ def watch(
     file: File = DEFAULT_FILE,
     capability: Capability = None,
     alive: Alive = False,
-    interval: Annotated[float, typer.Option(min=0.01, max=3600, help="Seconds between two checks.")] = 1.0,
+    interval: Annotated[
+        float, typer.Option(min=0.01, max=3600, metavar="SECONDS", help="The seconds between two checks of the file.")
+    ] = 1.0,
     as_json: Annotated[bool, typer.Option("--json", help="Print JSON, one line for each change.")] = False,
 ) -> None:
-    """Print the agents again whenever the file, or the state of one, changes; until Ctrl-C."""
+    """List the agents again after each change, until Ctrl-C.
+
+    The list changes when the file changes, and when an agent's heartbeat gets too old.
+    """
     if math.isnan(interval):
         raise typer.BadParameter("nan is not a number of seconds", param_hint="--interval")
     with reported("registry watch", SourceError):

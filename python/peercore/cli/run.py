@@ -26,33 +26,39 @@ from peercore.overlay import children
 HELP = """\
 Usage: python -m peercore run [OPTIONS] (-m MODULE | -c CODE | SCRIPT) [ARGS]...
 
-Run a Python program with its v1.2 services replaced by the native ones, in this
-process and in the Python processes it starts. What follows the program is passed
-to it unchanged.
+Run a Python program with its v1.2 services replaced by the native ones. The
+services are also replaced in the Python processes that the program starts. The
+arguments after MODULE, CODE or SCRIPT are passed to the program unchanged.
 
 Options:
-  --module NAME   replace this service only; repeat it for more. Default: what
-                  the variable PEERCORE_MODULES names, or "all": every service
-                  that is a module. message_queue and peer_messaging, which
-                  change peer_service, count only when they are named
-  --no-bare       leave the bare names alone (rate_limiter without services.)
-  --compat v1.2   old behaviour too, where the native services have changed a
-                  default. Default: what the variable PEERCORE_COMPAT says
+  --module NAME   Replace only this service. Can be repeated. The name "all"
+                  means every service except message_queue and peer_messaging.
+                  These two change the stack's own peer_service, so you must
+                  name them. Default: the variable PEERCORE_MODULES, or else
+                  "all".
+  --no-bare       Replace a service only under a name such as
+                  services.rate_limiter, and not under the bare name
+                  rate_limiter.
+  --compat v1.2   Keep v1.2's defaults where the native services have different
+                  ones. Default: the variable PEERCORE_COMPAT.
   --limiter-store URL
-                  keep the buckets of every rate limiter that names no store in
-                  shm://NAME, or at a URL of Redis such as redis://HOST.
-                  Default: what the variable PEERCORE_LIMITER_STORE says
-  --queue-url URL keep every offline queue that has the default path in
-                  postgresql://HOST/DATABASE. Default: what the variable
-                  PEERCORE_QUEUE_URL says
+                  Keep the rate limiters' buckets in shared memory (shm://NAME)
+                  or in Redis (redis://HOST). This applies to every limiter that
+                  names no store of its own. Default: the variable
+                  PEERCORE_LIMITER_STORE.
+  --queue-url URL Keep the offline queues in PostgreSQL, at a URL such as
+                  postgresql://HOST/DATABASE. This applies to every queue that
+                  has the default path. Default: the variable
+                  PEERCORE_QUEUE_URL.
   --metrics [HOST:]PORT
-                  serve /metrics and /health for all of the program's peercore
-                  objects, summed over its workers. Default host: 127.0.0.1
-  -m MODULE       run a module or package, like python -m
-  -c CODE         run the text of a program, like python -c
-  --help          show this message
+                  Serve /metrics and /health at this address. The figures cover
+                  all peercore objects of the program, summed over its worker
+                  processes. The default host is 127.0.0.1.
+  -m MODULE       Run a module or a package, like python -m.
+  -c CODE         Run this Python code, like python -c.
+  --help          Show this message and exit.
 
-Exit code: that of the program; 2 for wrong usage.
+The exit code is the program's own, or 2 for wrong usage.
 
 Examples:
   python -m peercore run -m uvicorn services.api_server:app --workers 2

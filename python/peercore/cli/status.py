@@ -33,21 +33,35 @@ _MAX_TIMEOUT_S = 1e6  # stands for inf, which a node does not take
 
 
 def status(
-    target: Annotated[str, typer.Argument(metavar="ADDRESS", help="Of a node, or an http:// URL.", show_default=False)],
+    target: Annotated[
+        str,
+        typer.Argument(
+            metavar="ADDRESS", help="The address of a node, or the HTTP URL of a service.", show_default=False
+        ),
+    ],
     peer_id: PeerId = None,
     identity: KeyFile = None,
-    timeout: Annotated[float, typer.Option(min=0.1, help="Seconds to wait.")] = 10.0,
+    timeout: Annotated[
+        float, typer.Option(min=0.1, metavar="SECONDS", help="How many seconds to wait for the response.")
+    ] = 10.0,
     as_json: Annotated[bool, typer.Option("--json", help="Print the response as JSON.")] = False,
     network_key: NetworkKey = None,
 ) -> None:
-    """Show how a running service is: its components, what is wrong with them, and what they count.
+    """Show the health of a running service.
 
-    A URL is asked for /health unless it has another path: any endpoint that returns a `status` will do, and
-    `Monitor.asgi_app` adds the components. A node identifies the caller by the key in --identity, and responds only to
-    peers allowed by `Monitor.answer_to` or `node --status-for`.
+    The output lists the service's components with their status and their counters, and the reasons for any problem.
+
+    For a URL without a path, the command requests /health. Any endpoint works that returns JSON with a `status`. An
+    endpoint of `Monitor.asgi_app` also reports the components.
+
+    A node responds only to the peer ids that `Monitor.answer_to` or `node --status-for` allows. Give the key of such a
+    peer with --identity.
 
     \b
-    Exit codes: 0 it works, 1 it is unhealthy or does not respond, 2 wrong usage.
+    Exit codes:
+      0    The service is healthy or degraded.
+      1    The service is unhealthy or does not respond.
+      2    Wrong usage.
 
     \b
     Examples:

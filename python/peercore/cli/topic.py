@@ -31,21 +31,35 @@ from peercore.topics import TopicMessage, Topics
 from peercore.topics.names import check_filter, check_name
 from peercore.transports.addresses import public_form
 
-_EPILOG = f"""\b
-The address of any node that has topics is enough to join. A first `sub` needs none.
-Exit codes: 0 done, 1 no node with topics was reached, 2 wrong usage, 130 interrupted.
+_EPILOG = f"""\
+--join needs the address of only one node that uses topics. The first subscriber needs no --join.
+
+\b
+Exit codes:
+  0    Success.
+  1    No node that uses topics was reached.
+  2    Wrong usage.
+  130  Ctrl-C interrupted the command.
 
 \b
 Examples:
   {PROGRAM} topic sub 'sensors/#' --listen tcp://127.0.0.1:7400
   {PROGRAM} topic pub sensors/door '{{"open": true}}' --join tcp://127.0.0.1:7400 --retain
 """
-_JOIN_HELP = "Address of a node that has topics; may be given several times."
+_JOIN_HELP = "The address of a node that uses topics, such as a running `topic sub`. Can be repeated."
 
-app = new_app("Publish to a topic, or subscribe to some.", _EPILOG)
+app = new_app("Publish to a topic, or subscribe to topics.", _EPILOG)
 app.callback(invoke_without_command=True)(require_command)
 
-Qos = Annotated[int, typer.Option(min=0, max=1, help="As in MQTT.")]
+Qos = Annotated[
+    int,
+    typer.Option(
+        min=0,
+        max=1,
+        metavar="0|1",
+        help="The quality of service, as MQTT calls it. Messages are delivered in the same way with both values.",
+    ),
+]
 
 
 def _check_joinable(address: str) -> None:
@@ -56,15 +70,28 @@ def _check_joinable(address: str) -> None:
 
 @app.command()
 def pub(
-    topic: Annotated[str, typer.Argument(help="Its name.", show_default=False)],
-    join: Annotated[list[str], typer.Option(help=_JOIN_HELP, show_default=False, callback=checked_by(_check_joinable))],
+    topic: Annotated[str, typer.Argument(help="The name of the topic, such as sensors/door.", show_default=False)],
+    join: Annotated[
+        list[str],
+        typer.Option(metavar="ADDRESS", help=_JOIN_HELP, show_default=False, callback=checked_by(_check_joinable)),
+    ],
     payload: Annotated[str, typer.Argument(help="The payload, as JSON. Default: empty.", show_default=False)] = "",
     qos: Qos = 0,
-    retain: Annotated[bool, typer.Option("--retain", help="Keep it for later subscribers; if empty, delete.")] = False,
+    retain: Annotated[
+        bool,
+        typer.Option(
+            "--retain",
+            help="Keep the message for later subscribers, in place of the topic's last retained message. Without a "
+            "payload, delete the retained message.",
+        ),
+    ] = False,
     identity: KeyFile = None,
     network_key: NetworkKey = None,
 ) -> None:
-    """Publish one message; another node has it when this ends well."""
+    """Publish one message.
+
+    Exit code 0 means that another node has confirmed the message.
+    """
     _check(check_name, topic, "TOPIC")
     value = payload_in(payload) if payload else b""
     run_async(_publish(dialling_node(identity, network_key), join, (topic, value, qos, retain)))
@@ -72,23 +99,33 @@ def pub(
 
 @app.command()
 def sub(
-    filter: Annotated[str, typer.Argument(help="+ stands for one level, a final # for any.", show_default=False)],
+    filter: Annotated[
+        str,
+        typer.Argument(
+            help="The topics to subscribe to, such as sensors/+/door or sensors/#. A + matches one level of a name, "
+            "and a final # matches any number of levels.",
+            show_default=False,
+        ),
+    ],
     join: Annotated[
         Optional[list[str]],  # noqa: UP045
-        typer.Option(help=_JOIN_HELP, callback=checked_by(_check_joinable)),
+        typer.Option(metavar="ADDRESS", help=_JOIN_HELP, callback=checked_by(_check_joinable)),
     ] = None,
     listen: Listen = None,
     qos: Qos = 0,
-    count: Annotated[int, typer.Option(min=0, help="End after so many messages; 0: never.")] = 0,
+    count: Annotated[
+        int, typer.Option(min=0, metavar="N", help="Exit after this many messages. 0 means no limit.")
+    ] = 0,
     identity: KeyFile = None,
     network_key: NetworkKey = None,
     relays: Relays = None,
     stun: Stun = None,
     turn: Turn = None,
 ) -> None:
-    """Print every message that matches as a line of JSON.
+    """Subscribe to topics, and print their messages.
 
-    The first line has the peer id and the addresses. Ctrl-C or SIGTERM ends it.
+    The first line of the output is a JSON object with the peer id and the addresses of the node. Each further line is a
+    JSON object for one message. The command runs until Ctrl-C or SIGTERM.
     """
     _check(check_filter, filter, "FILTER")
     node = listening_node(identity, network_key, listen, relays, **stun_and_turn(stun, turn, listen or []))

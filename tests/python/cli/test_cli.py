@@ -222,6 +222,23 @@ def test_every_command_has_help_with_examples(command, capsys):
     assert "Example" in printed
 
 
+def test_every_command_and_argument_has_a_help_text_and_no_summary_is_cut_off():
+    from peercore.cli import app
+    from peercore.cli.commands import command_of
+
+    def check(command):
+        assert command.help, command.name
+        assert [each.name for each in command.params if not each.help] == [], command.name
+        children = getattr(command, "commands", {})
+        for name, child in children.items():
+            room = 72 - max(map(len, children))  # in a terminal of 80 columns
+            assert not child.get_short_help_str(room).endswith("..."), name
+            check(child)
+
+    for command in (command_of(app.app), *map(app.load_part, app.PARTS)):
+        check(command)
+
+
 @pytest.mark.parametrize(
     "arguments", [[], ["nonsense"], ["--nonsense"], ["doctor", "--nonsense"], ["demo", "--nonsense"]]
 )
