@@ -16,18 +16,26 @@ Send = Callable[[MutableMapping[str, Any]], Awaitable[None]]
 
 
 class Application(ABC):
-    """Serves the requests that `serves` selects; all others go to `app`, or get a 404."""
+    """The base of ASGI applications that serve some HTTP requests and pass on the rest.
+
+    A subclass selects its requests in `serves`, and responds to them in `serve`.
+
+    Parameters
+    ----------
+    app
+        The ASGI application that gets all other requests. With None, other HTTP requests get status 404.
+    """
 
     def __init__(self, app: Any = None) -> None:
         self._app = app
 
     @abstractmethod
     def serves(self, method: str, path: str) -> bool:
-        """Whether a request is for this application."""
+        """Return whether this application serves the request. `path` does not include the prefix of a mount."""
 
     @abstractmethod
     async def serve(self, scope: MutableMapping[str, Any], receive: Receive, send: Send) -> None:
-        """Respond to such a request."""
+        """Respond to a request that `serves` has selected."""
 
     async def __call__(self, scope: MutableMapping[str, Any], receive: Receive, send: Send) -> None:
         if scope["type"] == "http" and self.serves(scope["method"], _path(scope)):
@@ -51,9 +59,14 @@ class Application(ABC):
 
 
 class MessageApplication(Application):
-    """Serves `POST /message`.
+    """The base of ASGI applications that serve ``POST /message``. A subclass handles each message in `take`.
 
-    A subclass handles the message in `take`. A body beyond `max_body_bytes` gets a 413.
+    Parameters
+    ----------
+    app
+        The ASGI application that gets all other requests, and the messages that `take` declines.
+    max_body_bytes
+        A request with a larger body gets status 413.
     """
 
     def __init__(self, app: Any = None, max_body_bytes: int = DEFAULT_MAX_BODY_BYTES) -> None:
@@ -62,14 +75,18 @@ class MessageApplication(Application):
 
     @abstractmethod
     async def take(self, data: Any) -> tuple[int, Any] | None:
-        """Handle a decoded message; return the response's status and JSON, or None to pass it to `app`."""
+        """Handle a message, which is the decoded JSON body of a request.
+
+        Return the status and the JSON value of the response, or None to decline the message. A declined message goes to
+        `app`. If there is no `app`, it gets status 400.
+        """
 
     def serves(self, method: str, path: str) -> bool:
-        """See Application."""
+        """Return whether the request is ``POST /message``."""
         return method == "POST" and path == PATH
 
     async def serve(self, scope: MutableMapping[str, Any], receive: Receive, send: Send) -> None:
-        """See Application."""
+        """Read the request's body and pass its JSON value to `take`. A body that is not JSON gets status 400."""
         body = await self._read(receive, send)
         if body is None:
             return

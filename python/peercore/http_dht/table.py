@@ -10,7 +10,14 @@ from peercore.http_dht.types import KEY_SIZE, K, NodeID, NodeInfo, padded, utc_n
 
 
 class KBucket:
-    """Up to `k` contacts, the newest first. The bounds are indices of the highest bit of their distance."""
+    """One bucket of a `RoutingTable`. Its list ``nodes`` holds up to `k` contacts, the most recently seen first.
+
+    Parameters
+    ----------
+    min_distance, max_distance
+        The bucket's range, as bit indices. A contact belongs in the bucket if the highest set bit of its distance is in
+        this range, which includes both ends.
+    """
 
     _origin = NodeID(0)
     """Where distances are measured from; a table's buckets have its id."""
@@ -23,7 +30,7 @@ class KBucket:
         self.last_updated = utc_now()
 
     def add_node(self, node: NodeInfo) -> bool:
-        """Make a contact the newest. Return False if it is new and the bucket is full."""
+        """Add a contact, or move a known contact to the front. Return False if it is new and the bucket is full."""
         if not self.remove_node(node.node_id) and self.is_full():
             return False
         self.nodes.insert(0, node)
@@ -31,7 +38,7 @@ class KBucket:
         return True
 
     def remove_node(self, node_id: NodeID) -> bool:
-        """Return whether the contact was there."""
+        """Remove the contact with this id, and return whether it was in the bucket."""
         if found := self.get_node(node_id):
             self.nodes.remove(found)
         return found is not None
@@ -45,19 +52,19 @@ class KBucket:
         return list(self.nodes)
 
     def get_least_recently_seen(self) -> NodeInfo | None:
-        """Return the oldest contact, or None."""
+        """Return the contact that was seen least recently, or None if the bucket is empty."""
         return self.nodes[-1] if self.nodes else None
 
     def is_full(self) -> bool:
-        """Return whether it has `k` contacts."""
+        """Return whether the bucket has `k` contacts."""
         return len(self.nodes) >= self.k
 
     def is_in_range(self, distance: int) -> bool:
-        """Return whether a bit index lies within the bounds."""
+        """Return whether `distance`, which is a bit index, lies in the bucket's range."""
         return self.min_distance <= distance <= self.max_distance
 
     def split(self) -> tuple[KBucket, KBucket]:
-        """Return new buckets for the nearer and the farther half of the range."""
+        """Return two new buckets, with the contacts of the nearer and of the farther half of the range."""
         middle = (self.min_distance + self.max_distance) // 2
         halves = KBucket(self.min_distance, middle, self.k), KBucket(middle + 1, self.max_distance, self.k)
         halves[0]._origin = halves[1]._origin = self._origin
@@ -73,7 +80,10 @@ class KBucket:
 
 
 class RoutingTable:
-    """The contacts of the node `node_id`, in buckets of `k`. The nearest bucket splits when it is full."""
+    """The contacts of the node `node_id`, which are the other nodes that it knows.
+
+    The table groups the contacts by distance, in buckets of up to `k`. The nearest bucket splits when it is full.
+    """
 
     def __init__(self, node_id: NodeID, k: int = K) -> None:
         self.node_id = node_id
@@ -95,13 +105,16 @@ class RoutingTable:
         return found
 
     def add_node(self, node: NodeInfo) -> bool:
-        """Add or renew a contact. Return False if its bucket is full. The own id is ignored, and gives True."""
+        """Add a contact, or mark a known contact as seen. Return False if it is new and its bucket is full.
+
+        A contact with the table's own id is ignored, and the result is True.
+        """
         if added := self._ids.add(padded(node.node_id)):
             self._nodes[padded(node.node_id)] = node
         return added or node.distance_to(self.node_id) == 0
 
     def remove_node(self, node_id: NodeID) -> bool:
-        """Return whether the contact was there."""
+        """Remove the contact with this id, and return whether it was in the table."""
         self._nodes.pop(padded(node_id), None)
         return self._ids.remove(padded(node_id))
 
@@ -118,7 +131,7 @@ class RoutingTable:
         return [self._nodes[each] for each in self._ids.closest(padded(target_id), max(count, 0))]
 
     def get_bucket_index(self, distance: int) -> int:
-        """Return the index in `buckets` for a distance from the own id; -1 for 0."""
+        """Return the index in `buckets` for an XOR distance from the table's own id. The distance 0 gives -1."""
         if distance == 0:
             return -1
         # The core counts from the farthest bucket.
@@ -126,12 +139,16 @@ class RoutingTable:
         return nearest - self._ids.bucket_index(padded(NodeID(self.node_id.int ^ distance)))
 
     def get_bucket_for_node(self, node_id: NodeID) -> KBucket | None:
-        """Return a copy of the bucket that an id belongs in; None for the own id."""
+        """Return a copy of the bucket that an id belongs in, or None for the table's own id."""
         index = self.get_bucket_index(self.node_id.distance_to(node_id))
         return self.buckets[index] if index >= 0 else None
 
     def get_stats(self) -> dict[str, Any]:
-        """Return ``total_nodes``, the number of ``buckets``, and ``bucket_sizes``."""
+        """Return the table's sizes.
+
+        ``total_nodes`` is the number of contacts, and ``buckets`` is the number of buckets. ``bucket_sizes`` lists the
+        number of contacts in each bucket.
+        """
         sizes = [len(bucket.nodes) for bucket in self.buckets]
         return {"total_nodes": sum(sizes), "buckets": len(sizes), "bucket_sizes": sizes}
 

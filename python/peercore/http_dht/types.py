@@ -35,7 +35,14 @@ def read_time(text: str | None) -> datetime | None:
 
 
 class NodeID:
-    """A 160-bit id: random for None, the SHA-1 of a str, an int in big-endian, or the first 20 of some bytes."""
+    """The 160-bit id of a node or a key.
+
+    Parameters
+    ----------
+    data
+        None gives a random id. A string gives its SHA-1. An int is stored in big-endian order. Of a bytes object, the
+        first 20 bytes are used.
+    """
 
     def __init__(self, data: builtins.bytes | str | builtins.int | None = None) -> None:
         if data is None:
@@ -53,12 +60,12 @@ class NodeID:
 
     @classmethod
     def from_entity(cls: type[_Id], entity_id: str) -> _Id:
-        """Return the SHA-1 of an entity id."""
+        """Return the id that is the SHA-1 of an entity id."""
         return cls(entity_id)
 
     @property
     def bytes(self) -> builtins.bytes:
-        """Up to 20 bytes: shorter ones are not padded."""
+        """The id as bytes. An id that was made from fewer than 20 bytes is not padded."""
         return self._data
 
     @property
@@ -72,7 +79,7 @@ class NodeID:
         return self._data.hex()
 
     def distance_to(self, other: NodeID) -> builtins.int:
-        """Return the XOR of both ids."""
+        """Return the distance between the two ids, which is their XOR."""
         return self.int ^ other.int
 
     def distance_bytes(self, other: NodeID) -> builtins.bytes:
@@ -80,7 +87,7 @@ class NodeID:
         return self.distance_to(other).to_bytes(ID_BYTES, "big")
 
     def bit_length(self) -> builtins.int:
-        """Return the index of the highest bit that is set; 0 if there is none."""
+        """Return the index of the highest bit that is set, counted from 0. The id 0 also gives 0."""
         return max(self.int.bit_length() - 1, 0)
 
     def __eq__(self, other: object) -> bool:
@@ -111,7 +118,7 @@ def endpoint_of(host: str, port: int) -> str:
 
 @dataclass
 class NodeInfo:
-    """A contact: a node's id and address. `last_seen` is now unless given."""
+    """A contact, which is a node's id and address. ``last_seen`` defaults to the current time."""
 
     node_id: NodeID
     host: str
@@ -124,26 +131,26 @@ class NodeInfo:
 
     @property
     def id_bytes(self) -> bytes:
-        """The bytes of its id."""
+        """The node's id as bytes."""
         return self.node_id.bytes
 
     @property
     def endpoint(self) -> str:
-        """``http://host:port``"""
+        """The node's URL, as ``http://host:port``."""
         return endpoint_of(self.host, self.port)
 
     def distance_to(self, target_id: NodeID) -> int:
-        """Return the distance from its id."""
+        """Return the XOR distance between the node's id and `target_id`."""
         return self.node_id.distance_to(target_id)
 
     def to_dict(self) -> dict[str, Any]:
-        """Return it as on the wire, without `failed_pings`."""
+        """Return the contact as the dict that nodes exchange. ``failed_pings`` is left out."""
         seen = self.last_seen and self.last_seen.isoformat()
         return {"node_id": self.node_id.hex, "host": self.host, "port": self.port, "last_seen": seen}
 
     @classmethod
     def from_dict(cls: type[_Info], data: dict[str, Any]) -> _Info:
-        """Undo `to_dict`."""
+        """Create a contact from a dict such as `to_dict` returns."""
         return cls(NodeID.from_hex(data["node_id"]), data["host"], data["port"], read_time(data.get("last_seen")))
 
 
@@ -162,7 +169,7 @@ def value_from_dict(data: dict[str, Any]) -> tuple[bytes, bytes, datetime, NodeI
 
 @dataclass
 class ValueEntry:
-    """A value in a node's storage. `expiration` is a day from now unless given."""
+    """A value that a node stores. ``expiration`` defaults to a day from now."""
 
     key: bytes
     value: bytes
@@ -178,11 +185,11 @@ class ValueEntry:
         return self.expiration is not None and utc_now() > naive(self.expiration)
 
     def to_dict(self) -> dict[str, Any]:
-        """Return it as in a node's file."""
+        """Return the entry as the dict that a node saves in its file."""
         expiration = self.expiration and self.expiration.isoformat()
         return value_to_dict(self.key, self.value, self.timestamp, self.publisher_id) | {"expiration": expiration}
 
     @classmethod
     def from_dict(cls, data: dict[str, Any]) -> ValueEntry:
-        """Undo `to_dict`."""
+        """Create an entry from a dict such as `to_dict` returns."""
         return cls(*value_from_dict(data), read_time(data.get("expiration")))

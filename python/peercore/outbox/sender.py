@@ -20,7 +20,7 @@ _ASYNCIO_FOLDER = os.path.dirname(asyncio.__file__) + os.sep
 
 
 class Undeliverable(Exception):
-    """Raised by a send function when no retry can succeed: the message becomes a dead letter."""
+    """A send function raises this exception when no retry can succeed. The message then becomes a dead letter."""
 
 
 class GuardedTask(asyncio.Task[None]):

@@ -65,28 +65,36 @@ def _state_index(state: Any) -> int:
 
 
 class CircuitBreaker(_core.CircuitBreaker):
-    """Stops calls to a peer that keeps failing. Thread-safe; needs no running event loop.
+    """Stops calls to a peer that keeps failing.
 
-    A success or failure frees its probe's slot; a `record_completion` after it frees no second one. `can_execute_now`
-    and the other `_now` methods are the same without the await.
+    The breaker starts *closed*, and admits every call. After too many failures it is *open*, and admits no call. After
+    `recovery_timeout` it is *half open*, and admits a few trial calls, which are called probes. Each probe holds a slot
+    until you record its success or failure. A `record_completion` after that does not free a second slot.
+
+    The breaker is thread-safe, and needs no running event loop. `can_execute_now` and the other methods that end in
+    ``_now`` do the same as the async methods, without ``await``.
 
     Parameters
     ----------
     failure_threshold
-        Consecutive failures that open it.
+        How many failures in a row open the breaker.
     recovery_timeout
-        Seconds that it stays open, and that a probe may hold its slot.
+        The seconds for which the breaker stays open. A probe may hold its slot for the same time.
     half_open_max_calls
-        Probes that it admits while half open, and successes that close it. Below 1 counts as 1.
+        How many probes the breaker admits while it is half open. The same number of successes closes it. A value below
+        1 acts as 1.
     clock
-        Returns seconds; replaces the monotonic and the wall clock.
+        A function that returns seconds. It replaces both the monotonic clock and the wall clock.
     compat
-        "v1.2" admits one probe more than configured, and only `record_completion` frees a slot.
+        ``"v1.2"`` selects v1.2's behaviour. The breaker then admits one more probe than configured, and only
+        `record_completion` frees a slot.
 
     Attributes
     ----------
-    state, failure_count, success_count, last_failure_time
-        Can be set, like the first three parameters. The time is epoch seconds, or None.
+    state, failure_count, success_count
+        The `CircuitState` and the two counters. You can assign to them, and also to the first three parameters.
+    last_failure_time
+        The time of the last failure in seconds since the epoch, or None. You can assign to it.
 
     Raises
     ------
@@ -128,27 +136,38 @@ class CircuitBreaker(_core.CircuitBreaker):
 
     @native("circuit_breaker.can_execute")
     async def can_execute(self) -> bool:
-        """Whether a call may be made now. While half open a True takes one of `half_open_max_calls` slots."""
+        """Return whether a call may be made now.
+
+        While the breaker is half open, each True result takes one of the `half_open_max_calls` slots.
+        """
         return self.can_execute_now()
 
     @native("circuit_breaker.record_success")
     async def record_success(self) -> None:
-        """Record that a call succeeded. Half open, the last of `half_open_max_calls` successes closes the breaker."""
+        """Record that a call succeeded. A half-open breaker closes after `half_open_max_calls` successes."""
         self.record_success_now()
 
     @native("circuit_breaker.record_failure")
     async def record_failure(self) -> None:
-        """Record that a call failed now. Opens the breaker at `failure_threshold`, or at once when half open."""
+        """Record that a call has just failed.
+
+        A closed breaker opens after `failure_threshold` failures in a row. A half-open breaker opens at the first
+        failure.
+        """
         self.record_failure_now()
 
     @native("circuit_breaker.record_completion")
     async def record_completion(self) -> None:
-        """Record that a call has ended, in any way. Needed only where neither success nor failure was recorded."""
+        """Record that a call has ended, which frees its slot.
+
+        You need this method only for a call whose success or failure you have not recorded, such as a cancelled call.
+        With ``compat="v1.2"``, every probe needs it.
+        """
         self.record_completion_now()
 
     @property
     def trips(self) -> int:
-        """How often it has opened."""
+        """How many times the breaker has opened."""
         return _core.BreakerState(self).trips
 
     @property

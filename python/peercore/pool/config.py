@@ -28,12 +28,24 @@ class WebSocketState(Enum):
 
 @dataclass
 class PeerConnectionPool:
-    """How to reach a peer over HTTP. Times in seconds.
+    """The settings for reaching one peer over HTTP. All times are in seconds.
 
-    max_connections: limit on connections. max_keepalive: limit on those idle for over 2 s, up to keepalive_timeout.
-    connect_timeout: for a connection, or for waiting until one of this side's is free. total_timeout: for one attempt.
-    max_retries: attempts in total, the first included. failure_threshold, recovery_timeout, half_open_max_calls: of the
-    peer's CircuitBreaker.
+    Attributes
+    ----------
+    max_connections
+        How many connections to the peer may be open.
+    max_keepalive
+        How many connections the pool keeps after they have been idle for more than 2 s.
+    keepalive_timeout
+        How long the pool keeps an idle connection.
+    connect_timeout
+        How long a request may wait for a new connection, or for a busy connection to become free.
+    total_timeout
+        How long one attempt may take.
+    max_retries
+        The number of attempts for a request, including the first.
+    failure_threshold, recovery_timeout, half_open_max_calls
+        The settings of the peer's `CircuitBreaker`.
     """
 
     peer_id: str
@@ -51,9 +63,24 @@ class PeerConnectionPool:
 
 @dataclass
 class WebSocketConnectionConfig:
-    """How to keep a WebSocket to a peer. Times in seconds.
+    """The settings for the WebSocket to one peer. All times are in seconds.
 
-    endpoint_url: where to connect to. max_messages_per_minute: None for no limit.
+    Attributes
+    ----------
+    endpoint_url
+        The ``ws://`` or ``wss://`` URL to connect to.
+    reconnect_interval
+        The delay before the first attempt to reconnect. It doubles after each failure, up to 60 s.
+    max_reconnect_attempts
+        How many attempts to reconnect the pool makes before it gives up.
+    heartbeat_interval
+        The time between pings. With None, 0 or a negative value, the pool sends no pings.
+    connection_timeout
+        How long the pool waits for a connection to open or close, and for the response to a ping frame.
+    failure_threshold, recovery_timeout, half_open_max_calls
+        The settings of the peer's `CircuitBreaker`.
+    max_messages_per_minute
+        How many messages may be sent to the peer in any 60 s. None sets no limit.
     """
 
     peer_id: str
@@ -70,10 +97,14 @@ class WebSocketConnectionConfig:
 
 @dataclass
 class ConnectionMetrics:
-    """Counters of the requests to a peer.
+    """The counters of the requests to one peer.
 
-    avg_response_time_ms: over successful requests only; v1.2 includes failed ones as 0 ms.
-    last_failure: epoch seconds, or None.
+    Attributes
+    ----------
+    avg_response_time_ms
+        The mean response time of the successful requests. v1.2 also counted each failed request, as 0 ms.
+    last_failure
+        The time of the last failure in seconds since the epoch, or None.
     """
 
     total_requests: int = 0
@@ -92,7 +123,7 @@ class ConnectionMetrics:
         self.avg_response_time_ms = (before + response_time_ms) / self.successful_requests
 
     def record_failure(self) -> None:
-        """Count a request that failed, now."""
+        """Count a failed request, and set ``last_failure`` to the current time."""
         self.total_requests += 1
         self.failed_requests += 1
         self.last_failure = time.time()
@@ -108,9 +139,14 @@ class ConnectionMetrics:
 
 @dataclass
 class WebSocketMetrics:
-    """Counters of the WebSocket of a peer.
+    """The counters of the WebSocket to one peer.
 
-    last_heartbeat: epoch seconds of the last one, or None. avg_latency_ms: the mean round trip of heartbeats.
+    Attributes
+    ----------
+    last_heartbeat
+        The time of the last heartbeat in seconds since the epoch, or None.
+    avg_latency_ms
+        The mean round-trip time of the heartbeats.
     """
 
     connections_established: int = 0
@@ -124,14 +160,14 @@ class WebSocketMetrics:
     _heartbeats = 0  # no field: the seven above are what v1.2 pickles, compares and shows
 
     def record_connection(self, success: bool) -> None:
-        """Count an attempt to connect."""
+        """Count a successful or a failed attempt to connect."""
         if success:
             self.connections_established += 1
         else:
             self.connections_failed += 1
 
     def record_message(self, sent: bool = True) -> None:
-        """Count a message that was sent, or received."""
+        """Count a sent message, or a received message if `sent` is False."""
         if sent:
             self.messages_sent += 1
         else:

@@ -1,7 +1,8 @@
-"""What a request fails with: subclasses of aiohttp's classes where aiohttp is installed, of equal-named ones otherwise.
+"""The exceptions with which the pools' requests and WebSockets fail.
 
-Callers of v1.2 catch `aiohttp.ClientError` and its subclasses. aiohttp takes half a second to import, so
-`error_import` imports this module when the first request fails.
+If aiohttp is installed, they are subclasses of its exceptions, so code that catches ``aiohttp.ClientError`` keeps
+working. Otherwise their base classes are stand-ins with the same names. The pool imports this module only when a
+request fails, because aiohttp is slow to import.
 """
 
 from __future__ import annotations
@@ -78,7 +79,7 @@ class _Connecting(_Text):
 
 
 class PeerConnectError(_Connecting, base.ClientConnectorError):
-    """No connection to the peer: its name has no address, or none of its addresses took one."""
+    """The pool could not connect. The peer's name has no address, or no address accepted the connection."""
 
 
 class PeerNotFound(PeerConnectError, _DnsError):  # type: ignore[misc]
@@ -96,7 +97,7 @@ class PeerTlsError(_Connecting, base.ClientConnectorSSLError):
 
 
 class PeerCertificateError(_Connecting, base.ClientConnectorCertificateError):
-    """The peer's certificate is not trusted; the text says why."""
+    """The peer's certificate is not trusted. The error's text says why."""
 
     @property
     def certificate_error(self) -> OSError | None:
@@ -112,7 +113,7 @@ class PeerConnectTimeout(ConnectionTimeoutError):  # type: ignore[misc]
 
 
 class PoolSaturated(ConnectionTimeoutError):  # type: ignore[misc]
-    """All of this side's connections to the peer were busy for `connect_timeout`. The peer is not to blame."""
+    """All of the pool's connections to the peer stayed busy for `connect_timeout`. The peer has not failed."""
 
 
 class PeerReadTimeout(_SocketTimeout):  # type: ignore[misc]
@@ -124,7 +125,7 @@ class PeerDisconnected(base.ServerDisconnectedError):
 
 
 class PeerReset(PeerDisconnected, base.ClientOSError):
-    """The operating system ended the connection before the response began; `errno` says why."""
+    """The operating system ended the connection before the response began. ``errno`` says why."""
 
 
 class BodyTruncated(PeerDisconnected, base.ClientPayloadError):
@@ -132,11 +133,11 @@ class BodyTruncated(PeerDisconnected, base.ClientPayloadError):
 
 
 class BadAnswer(base.ClientPayloadError):
-    """The response is not HTTP/1.1, or its content does not decode."""
+    """The response is not valid HTTP/1.1, or its content cannot be decoded."""
 
 
 class AnswerTooLarge(BadAnswer):
-    """The response is larger than the limits allow, as sent or once decoded."""
+    """The response exceeds a size limit, either as it was sent or after decoding."""
 
 
 class WebSocketError(base.ClientError):
@@ -144,7 +145,15 @@ class WebSocketError(base.ClientError):
 
 
 class WebSocketClosed(WebSocketError):
-    """The WebSocket is closed. Attributes: `code`: int, 1006 if it broke without a close frame. `reason`: str."""
+    """The WebSocket is closed.
+
+    Attributes
+    ----------
+    code
+        The close code. It is 1006 if the connection broke without a close frame.
+    reason
+        The text of the close frame, which may be empty.
+    """
 
     def __init__(self, code: int, reason: str = "") -> None:
         super().__init__(f"the WebSocket is closed: {code} {reason}".rstrip())
@@ -183,9 +192,10 @@ class StatusError(_ResponseError, base.ClientResponseError):
 
 
 class ServerError(_ResponseError, base.ClientError):
-    """The peer responded with a status of 500 or more, the last time it was tried.
+    """The peer responded to the last attempt with a status of 500 or more.
 
-    Attributes: those of aiohttp's ClientResponseError, and `body`: bytes.
+    The error has the attributes of aiohttp's ``ClientResponseError``, such as ``status``. Its attribute ``body`` has
+    the response's body as bytes.
     """
 
     def __init__(
@@ -207,15 +217,15 @@ class ServerError(_ResponseError, base.ClientError):
 
 
 class ServerStatusError(ServerError, StatusError):
-    """A ServerError under `raise_for_status=True`, where aiohttp raises ClientResponseError."""
+    """The `ServerError` that is raised with ``raise_for_status=True``. It is also a `StatusError`."""
 
 
 class BadResponseHead(_ResponseError, BadAnswer, base.ClientResponseError):
-    """The status line or a header field is not HTTP/1.1. `status` is 400, as in aiohttp."""
+    """The status line or a header is not valid HTTP/1.1. The error's ``status`` is 400, as in aiohttp."""
 
 
 class NotJson(_ResponseError, base.ContentTypeError, json.JSONDecodeError):
-    """`json()` was called on a response of another content type, which `message` names."""
+    """``json()`` was called on a response of another content type. The attribute ``message`` names that type."""
 
     msg, doc, pos, lineno, colno = "Expecting value", "", 0, 1, 1
 
@@ -228,11 +238,11 @@ class TooManyRedirects(_ResponseError, base.TooManyRedirects):
 
 
 class BodyIsGone(base.ClientPayloadError):
-    """A redirect asks for the body at another address, and its source can be read only once."""
+    """A redirect needs the request's body to be sent again, but the body's source can be read only once."""
 
 
 class InvalidAddress(_Text, _InvalidUrl):  # type: ignore[misc]
-    """The peer's base URL is invalid. Attribute: `url`."""
+    """The peer's base URL is invalid. The attribute ``url`` holds that URL."""
 
     url = ""
 
@@ -245,7 +255,7 @@ class InvalidRedirect(InvalidAddress, BadAnswer, _InvalidRedirect):  # type: ign
 
 
 class NonHttpRedirect(BadAnswer, _NonHttpRedirect):  # type: ignore[misc]
-    """A redirect leads to another scheme than http or https."""
+    """A redirect leads to a scheme other than http and https."""
 
 
 FINAL = (AnswerTooLarge, BodyIsGone, base.TooManyRedirects, base.InvalidURL, _NonHttpRedirect)
@@ -253,7 +263,7 @@ FINAL = (AnswerTooLarge, BodyIsGone, base.TooManyRedirects, base.InvalidURL, _No
 
 
 def failure_of(exchange: Any, request_info: Any = None) -> Exception:
-    """Return what a failed exchange raises, as the class and with the attributes that aiohttp would give it."""
+    """Return the exception for a failed HTTP exchange, with the class and attributes that aiohttp would give it."""
     try:
         exchange.raise_for_failure()
     except (PeerConnectError, PeerTlsError, PeerCertificateError) as error:

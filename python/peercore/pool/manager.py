@@ -56,33 +56,43 @@ class SessionsView(Mapping[str, Peer]):
 
 @monitored
 class PooledConnectionManager(_core.HttpPool):
-    """HTTP/1.1 requests to registered peers over kept connections, with retries and a circuit breaker for each.
+    """Sends HTTP/1.1 requests to registered peers, and keeps the connections open for reuse.
 
-    Works on several event loops and without `start()`; a connection belongs to the loop that opened it.
+    The pool retries failed requests, and has a `CircuitBreaker` for each peer. It works without `start`. Several event
+    loops may use it, and each connection belongs to the loop that opened it. docs/how-to/connection_pool.md shows how
+    to use it.
 
     Parameters
     ----------
     default_max_connections, default_max_keepalive, default_keepalive_timeout
-        For peers that are registered without their own.
+        The settings for peers that are registered without their own. `PeerConnectionPool` explains them.
     raise_for_status
-        Raise for every status of 400 or more. Can also be given per call.
-    retry_timeouts, retry_non_idempotent
-        Retry after a timeout; retry POST and PATCH although the peer may have acted on them.
+        Raise an exception for every status of 400 or more. A single request can also set this option.
+    retry_timeouts
+        Retry a request after a timeout. The default is True.
+    retry_non_idempotent
+        Retry POST and PATCH requests even if the peer may have acted on them. The default is False.
     retry_jitter
-        Fraction (0 to 1) by which delays vary.
+        The fraction, from 0 to 1, by which retry delays vary at random. The default is 0.2.
     breaker_per_attempt
-        The circuit breaker counts attempts instead of requests.
+        Let the circuit breaker count each attempt instead of each request. The default is False.
     ignore_unknown_options
-        `register_peer` ignores unknown keywords instead of raising.
+        Let `register_peer` ignore unknown keywords instead of raising `TypeError`. The default is False.
     max_answer_bytes
-        Limit on a response that is read as a whole, both as sent and decoded.
+        The size limit for a response that is read as a whole. It applies both before and after decoding.
     step_directly
-        Resume the awaiting Task as soon as its response is read, one loop iteration earlier than asyncio would. Without
-        it, that happens only for a request that was alone in flight.
+        Resume the waiting task as soon as its response is read, which is one loop iteration earlier than asyncio would.
+        Without this option, the pool does so only for a request that was the only one in flight.
     receive_spin
-        Seconds (at most 0.01; try 0.00006) to busy-poll for the response to the only request in flight.
+        The seconds for which the pool busy-polls for a response if only one request is in flight. The limit is 0.01,
+        and 0.00006 is a good value to try.
     compat
-        "v1.2" makes v1.2's behaviour the default of these options.
+        ``"v1.2"`` selects v1.2's behaviour for the options that are left at None.
+
+    Raises
+    ------
+    ValueError
+        An option is out of range.
     """
 
     def __init__(
@@ -140,13 +150,14 @@ class PooledConnectionManager(_core.HttpPool):
     # -- lifetime
 
     async def start(self) -> None:
-        """Nothing needs starting: connections are made when they are needed. May be called again."""
+        """Prepare the pool for use. The call is optional, because the pool opens connections when it needs them."""
         loop_io.sweep()
 
     async def stop(self) -> None:
-        """Close every connection, fail the requests in flight, and forget the peers with their statistics.
+        """Close every connection, and forget all peers. Requests that are in flight fail.
 
-        `compat="v1.2"` keeps the statistics. The manager can be used again afterwards.
+        The peers' statistics are dropped too, unless the pool has ``compat="v1.2"``. You can use the pool again
+        afterwards.
         """
         with self._peers_lock:
             self._pools.clear()
@@ -167,23 +178,30 @@ class PooledConnectionManager(_core.HttpPool):
     # -- peers
 
     def register_peer(self, peer_id: str, base_url: str, **kwargs: Any) -> PeerConnectionPool:
-        """Register a peer, or give a registered one new settings. Needs no running loop.
+        """Register a peer, or give a registered peer new settings. The call needs no running event loop.
 
-        A registered peer keeps its statistics, and the state of its breaker unless the URL changes.
+        A peer that is registered again keeps its statistics. It also keeps the state of its circuit breaker, unless the
+        URL changes. With ``compat="v1.2"``, it keeps neither.
 
         Parameters
         ----------
         base_url
-            `http://`, `https://` or `http+unix://%2Fpath%2Fof.sock`, with an optional path prefix. An invalid one is
-            reported by the first request.
+            A URL that begins with ``http://``, ``https://`` or ``http+unix://%2Fpath%2Fof.sock``. It may end in a path
+            prefix. An invalid URL is reported by the first request.
         **kwargs
-            The fields of PeerConnectionPool. For https also `verify`, `ca_file`, `client_cert`, `client_key` (paths of
-            PEM files) and `spki_pins` (SHA-256 digests of public keys, bytes or hex). Others raise TypeError.
+            Any field of `PeerConnectionPool`, and the options for HTTPS. ``verify`` says whether to check the peer's
+            certificate. ``ca_file``, ``client_cert`` and ``client_key`` are paths of PEM files. ``spki_pins`` lists the
+            SHA-256 digests of accepted public keys, as bytes or in hex.
 
         Returns
         -------
         PeerConnectionPool
-            The configuration. Its timeouts and `max_retries` may be changed in place.
+            The peer's settings. You may change its timeouts and its ``max_retries`` in place.
+
+        Raises
+        ------
+        TypeError
+            A keyword is unknown, and the pool does not have `ignore_unknown_options`.
         """
         tls: dict[str, Any] = {}
         config = PeerConnectionPool(
@@ -251,9 +269,9 @@ class PooledConnectionManager(_core.HttpPool):
             self._natives.pop(peer.peer_id, None)
 
     def unregister_peer(self, peer_id: str) -> None:
-        """Forget a peer and close its connections; requests in flight fail with PeerNotRegisteredError.
+        """Forget a peer and close its connections. An unknown id is ignored.
 
-        Needs no running loop. An unknown id is ignored.
+        Requests that are in flight fail with `PeerNotRegisteredError`. The call needs no running event loop.
         """
         with self._peers_lock:
             self._pools.pop(peer_id, None)
@@ -271,32 +289,40 @@ class PooledConnectionManager(_core.HttpPool):
 
     @native("http_pool.request")
     async def request(self, peer_id: str, method: str, path: str, read_response: bool = True, **kwargs: Any) -> Any:
-        """Send a request and return the response's body.
+        """Send a request to a registered peer, and return the response's body.
 
         Parameters
         ----------
         path
-            Appended to the peer's URL, after a slash if it has none.
+            The path that is appended to the peer's URL. A missing leading slash is added.
         read_response
-            False returns an open PooledResponse, which the caller reads and releases.
+            With False, the call returns an open `PooledResponse`, which you must read or release.
         **kwargs
-            Those of `aiohttp.ClientSession.request`, with its defaults. `data` may also be an iterable of bytes, and
-            `ssl` a CA file. Also `deadline` (seconds for all attempts) and `retry` (True: retry whatever the method).
-            Cookies need aiohttp, and so do `proxy`, `compress`, `middlewares` and other rare ones.
+            The keywords of ``aiohttp.ClientSession.request``, with the same defaults. ``data`` may also be an iterable
+            of bytes, and ``ssl`` may also be the path of a CA file. Cookies need aiohttp to be installed, and so do
+            ``proxy``, ``compress``, ``middlewares`` and other rare keywords.
+
+            The pool adds two keywords. ``deadline`` limits all attempts together to that many seconds. ``retry=True``
+            allows retries whatever the method is.
 
         Returns
         -------
         object
-            Parsed JSON (None when empty) or text, by the content type.
+            The parsed body if the content type is JSON, or None if such a body is empty. Any other body is returned as
+            text.
 
         Raises
         ------
-        PeerNotRegisteredError, CircuitBreakerOpenError, TypeError, ValueError
-            Before anything is sent.
+        PeerNotRegisteredError
+            The peer is not registered, or was unregistered during the request.
+        CircuitBreakerOpenError
+            The peer's circuit breaker refuses the request.
+        TypeError, ValueError
+            An argument is invalid. Nothing was sent.
         aiohttp.ClientError
-            The last attempt failed. For a status of 500 or more it is a ServerError, with `status`.
-        TimeoutError
-            `total_timeout` passed.
+            The last attempt failed. For a status of 500 or more, the error is a `ServerError`.
+        asyncio.TimeoutError
+            The last attempt took longer than ``total_timeout``, or the ``deadline`` has passed.
         json.JSONDecodeError, UnicodeDecodeError
             The body does not match its content type.
         """
@@ -306,19 +332,20 @@ class PooledConnectionManager(_core.HttpPool):
 
     @native("http_pool.get")
     async def get(self, peer_id: str, path: str, **kwargs: Any) -> Any:
-        """`request` with GET."""
+        """Send a GET request. The arguments, the result and the errors are those of `request`."""
         return await self.request(peer_id, "GET", path, **kwargs)
 
     @native("http_pool.post")
     async def post(self, peer_id: str, path: str, **kwargs: Any) -> Any:
-        """`request` with POST."""
+        """Send a POST request. The arguments, the result and the errors are those of `request`."""
         return await self.request(peer_id, "POST", path, **kwargs)
 
     @native("http_pool.submit")
     def submit(self, peer_id: str, method: str, path: str, **kwargs: Any) -> asyncio.Future[Any]:
-        """Send a request at once; return a future of what `request` returns or raises. Needs a running loop.
+        """Start a request at once, and return a future for the result or the error of `request`.
 
-        Cheaper for many requests at a time, as it needs no Task. Cancelling the future abandons the request.
+        For many concurrent requests, this is cheaper than a task for each. Cancelling the future abandons the request.
+        The call needs a running event loop.
         """
         loop = asyncio.get_running_loop()
         return loop.create_task(self.request(peer_id, method, path, **kwargs))
@@ -342,7 +369,7 @@ class PooledConnectionManager(_core.HttpPool):
         return task
 
     async def request_full(self, peer_id: str, method: str, path: str, **kwargs: Any) -> FullResponse:
-        """As `request`, but return the status and the headers with the body."""
+        """Send a request as `request` does, and return a `FullResponse` with the status, the headers and the body."""
         peer = self._peer(peer_id)
         call = self._read(peer, method, path, True, kwargs)
         call.whole = True
@@ -353,7 +380,8 @@ class PooledConnectionManager(_core.HttpPool):
     async def acquire(self, peer_id: str) -> AsyncIterator[PeerConnection]:
         """Reserve one connection for several requests: ``async with pool.acquire(peer_id) as connection``.
 
-        It counts as in use until the block ends. Waiting for it, and the errors, are as for `request`.
+        The connection counts as busy until the block ends. The call waits for a connection as `request` does, and
+        raises the same errors.
         """
         peer, lease = self._peer(peer_id), _core.HttpLease()
 
@@ -402,18 +430,24 @@ class PooledConnectionManager(_core.HttpPool):
     # -- metrics
 
     async def get_metrics(self, peer_id: str | None = None) -> dict[str, Any]:
-        """Return the statistics of a peer, {} for an unknown one, or those of all peers by id."""
+        """Return the statistics of one peer, or an empty dict if the peer is unknown.
+
+        Without `peer_id`, the result is a dict from each peer's id to its statistics.
+        """
         if peer_id:
             metrics = self._metrics.get(peer_id)
             return {} if metrics is None else http_metrics(peer_id, metrics)
         return {each: http_metrics(each, metrics) for each, metrics in self._metrics.items()}
 
     async def get_circuit_states(self) -> dict[str, str]:
-        """Return the state of each peer's breaker as text, by id."""
+        """Return the state of each peer's circuit breaker by peer id: ``"closed"``, ``"open"`` or ``"half_open"``."""
         return states_of(self._circuit_breakers)
 
     def snapshot(self) -> dict[str, Any]:
-        """Return all counters of each peer by id: v1.2's, and those of its connections."""
+        """Return a dict from each peer's id to all of its counters.
+
+        The counters are those of `get_metrics`, of the peer's circuit breaker, and of its connections.
+        """
         return {
             peer_id: {
                 **http_metrics(peer_id, peer.metrics),

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 
 class ConnectionPoolError(Exception):
-    """Base of what the pool itself refuses."""
+    """The base class of the errors with which the pool itself refuses a request."""
 
 
 class CircuitBreakerOpenError(ConnectionPoolError):

@@ -1,4 +1,7 @@
-"""Responses: an open one that its caller reads and releases, and a whole one. Attributes are named as in aiohttp."""
+"""The responses of the HTTP pool. Their attributes have the same names as in aiohttp.
+
+A `PooledResponse` is still open, and its caller reads the body. A `FullResponse` holds the whole body.
+"""
 
 from __future__ import annotations
 
@@ -20,9 +23,10 @@ if TYPE_CHECKING:
 
 
 class Headers(dict[str, str]):
-    """Header fields by name, in any case of letters. A repeated field's values are joined by ", ".
+    """The headers of a request or response, as a dict that ignores the case of names.
 
-    `raw`: list of (name, value) pairs as they were sent.
+    The values of a repeated header are joined with a comma and a space. The attribute ``raw`` lists the
+    ``(name, value)`` pairs as they were sent.
     """
 
     __slots__ = ("raw",)
@@ -42,16 +46,19 @@ class Headers(dict[str, str]):
         return isinstance(name, str) and super().__contains__(name.lower())
 
     def get(self, name: str, default: Any = None) -> Any:
-        """Return the value of that name, or `default`."""
+        """Return the value of the named header, or `default` if there is none."""
         return super().get(name.lower(), default)
 
     def getall(self, name: str, default: Any = ()) -> list[str]:
-        """Return every value of the fields of that name, in order: Set-Cookie must not be joined."""
+        """Return a list of all values of the named header, in order. Use it for ``Set-Cookie``.
+
+        If there is no such header, the result is `default`, or an empty list if you gave no default.
+        """
         found = [value for given, value in self.raw if given.lower() == name.lower()]
         return found if found or default == () else default
 
     def getone(self, name: str, default: Any = None) -> Any:
-        """Return the first value of that name, or `default`."""
+        """Return the first value of the named header, or `default` if there is none."""
         return self.getall(name, [default])[0]
 
     def __reduce__(self) -> tuple[Any, ...]:
@@ -66,7 +73,15 @@ class HttpVersion(NamedTuple):
 
 
 class RequestInfo:
-    """The request that a response belongs to. `method`: str. `history`: the redirects that led to it."""
+    """The request that a response belongs to.
+
+    Attributes
+    ----------
+    method
+        The request's HTTP method.
+    history
+        The redirect responses that led to this request.
+    """
 
     def __init__(
         self, method: str, url: str, headers: list[tuple[str, str]], history: tuple[PooledResponse, ...] = ()
@@ -78,7 +93,7 @@ class RequestInfo:
 
     @property
     def url(self) -> Any:
-        """A `yarl.URL` where aiohttp is installed, else a str."""
+        """The request's URL. It is a ``yarl.URL`` if yarl is installed, as it is with aiohttp, and else a string."""
         try:
             from yarl import URL
         except ImportError:
@@ -118,7 +133,7 @@ class _ResponseHead:
 
     @property
     def url(self) -> Any:
-        """The URL of the last request, as `RequestInfo.url`."""
+        """The URL of the last request, after any redirects. It has the same type as `RequestInfo.url`."""
         return self.request_info.url
 
     real_url = url
@@ -157,12 +172,12 @@ class _ResponseHead:
 
     @property
     def links(self) -> Any:
-        """The Link fields by `rel`, as aiohttp reads them. Needs aiohttp."""
+        """The ``Link`` headers by their ``rel``, as aiohttp parses them. This property needs aiohttp."""
         return self._read_by_aiohttp("links")
 
     @property
     def content_disposition(self) -> Any:
-        """The Content-Disposition field as aiohttp reads it, or None. Needs aiohttp."""
+        """The ``Content-Disposition`` header as aiohttp parses it, or None. This property needs aiohttp."""
         return self._read_by_aiohttp("content_disposition")
 
     def _read_by_aiohttp(self, name: str) -> Any:
@@ -176,9 +191,10 @@ class _ResponseHead:
 
 @dataclass(frozen=True)
 class FullResponse(_ResponseHead):
-    """A whole response, as `request_full` returns it.
+    """A response with its whole body, as `PooledConnectionManager.request_full` returns it.
 
-    status: int. headers: Headers. content: bytes, without Content-Encoding. content_type: str, as sent.
+    ``content`` is the body as bytes, after any ``Content-Encoding`` is undone. ``content_type`` is the ``Content-Type``
+    header as it was sent.
     """
 
     status: int
@@ -190,11 +206,14 @@ class FullResponse(_ResponseHead):
 
     @property
     def body(self) -> Any:
-        """What `request` returns for this response: parsed JSON (None when empty) or text, by the content type."""
+        """The value that `PooledConnectionManager.request` would return for this response.
+
+        It is the parsed body if the content type is JSON, or None if such a body is empty. Any other body is text.
+        """
         return body_value(self.content, self.content_type)
 
     def json(self) -> Any:
-        """Parse the content as JSON, whatever its content type. Raises json.JSONDecodeError."""
+        """Parse the content as JSON, whatever its content type is. Invalid JSON raises `json.JSONDecodeError`."""
         return _loads(self.content.decode(charset_of(self.content_type)))
 
 
@@ -206,11 +225,11 @@ class _Done:
 
 
 class PooledResponse(_ResponseHead):
-    """An open response, from `request(..., read_response=False)`: its head is there, its body is still to be read.
+    """A response whose headers have arrived, and whose body you still have to read.
 
-    The caller owns it: read it to the end, or `release()` it, or use it with `async with`. Until then it keeps its
-    connection; one that is garbage collected is released. Attributes and methods are those of aiohttp's
-    `ClientResponse`.
+    ``request(..., read_response=False)`` returns it. The response occupies its connection until you read it to the end,
+    call `release`, or leave its ``async with`` block. A response that is garbage collected is released too. Its
+    attributes and methods are those of aiohttp's ``ClientResponse``.
     """
 
     def __init__(self, exchange: Any, request_info: RequestInfo, uploading: asyncio.Task[None] | None = None) -> None:
@@ -225,12 +244,12 @@ class PooledResponse(_ResponseHead):
 
     @property
     def content_type(self) -> str:
-        """The media type without its parameters, in lower case; "application/octet-stream" when there is none."""
+        """The media type in lower case, without parameters. The default is ``application/octet-stream``."""
         return str(self.headers.get("content-type", "application/octet-stream")).partition(";")[0].strip().lower()
 
     @property
     def closed(self) -> bool:
-        """Whether the connection was given back, after the whole body or without it."""
+        """Whether the response no longer occupies a connection, because its body has ended or it was released."""
         return bool(self._exchange.complete)
 
     @cached_property
@@ -239,14 +258,21 @@ class PooledResponse(_ResponseHead):
         return BodyReader(self._source.next_part)
 
     def iter_chunks(self) -> AsyncIterator[bytes]:
-        """Yield the body in parts as they arrive, decoded. The peer is slowed down while they are not read.
+        """Yield the decoded body in parts as they arrive. If you read slowly, backpressure slows the peer down.
 
-        Raises aiohttp.ClientConnectionError when the response was released before its end, RuntimeError while another
-        Task waits for a part, and what the source of the request's body raises while that is still being sent."""
+        If the request's body is still being sent and its source raises an exception, the iteration raises it too.
+
+        Raises
+        ------
+        aiohttp.ClientConnectionError
+            The response was released before its end.
+        RuntimeError
+            Another task is already waiting for a part.
+        """
         return self.content.iter_any()
 
     async def read(self) -> bytes:
-        """Return the whole body, as decoded. May be called again."""
+        """Return the whole decoded body. A repeated call returns the same bytes."""
         if self._body is None:
             self._body = await self.content.read()
         return self._body
@@ -256,16 +282,25 @@ class PooledResponse(_ResponseHead):
         return codecs.lookup(charset_of(self.headers.get("content-type", ""))).name
 
     async def text(self, encoding: str | None = None, errors: str = "strict") -> str:
-        """Return the body as text: in `encoding`, or the charset of the content type, or UTF-8."""
+        """Return the body as text. The default `encoding` is the content type's charset, or else UTF-8."""
         return (await self.read()).decode(encoding or self.get_encoding(), errors)
 
     async def json(
         self, *, encoding: str | None = None, loads: Callable[[str], Any] = json.loads, content_type: str | None = None
     ) -> Any:
-        """Parse the body as JSON; an empty one is None.
+        """Parse the body as JSON. An empty body gives None.
 
-        Raises json.JSONDecodeError. It is also an aiohttp.ContentTypeError when the response does not claim to be JSON,
-        or is not of `content_type`, if that is given."""
+        Parameters
+        ----------
+        content_type
+            The content type that the response must have. By default, any type is accepted.
+
+        Raises
+        ------
+        json.JSONDecodeError
+            The body is not JSON, or the response does not have the required `content_type`. The error is also an
+            ``aiohttp.ContentTypeError``, unless the response has an accepted JSON content type.
+        """
         text = (await self.text(encoding)).strip()
         is_json = self.content_type.endswith(("/json", "+json"))
         if not content_type or content_type in self.content_type or (is_json and content_type == "application/json"):
@@ -277,21 +312,24 @@ class PooledResponse(_ResponseHead):
         raise (await import_errors()).NotJson(self.status, self.content_type, self.headers, self.request_info)
 
     def release(self) -> _Done:
-        """Give the connection back, or end it when not all was read. May be called again."""
+        """Give the connection back to the pool, or close it if the body is incomplete. A repeated call is harmless."""
         self._source.cut = self._source.cut or not self._exchange.complete
         self._exchange.cancel()
         return _Done()
 
     def close(self) -> None:
-        """As `release`."""
+        """Release the response, as `release` does."""
         self.release()
 
     async def wait_for_close(self) -> None:
-        """As `release`."""
+        """Release the response, as `release` does."""
         self.release()
 
     def raise_for_status(self) -> None:
-        """Raise aiohttp's ClientResponseError (or ours of that name) for a status of 400 or more."""
+        """If the status is 400 or more, release the response and raise `StatusError`.
+
+        With aiohttp installed, that error is an ``aiohttp.ClientResponseError``.
+        """
         if self.status >= 400:
             self.release()
             from peercore.pool.errors import StatusError
@@ -359,7 +397,7 @@ def _named_charset(content_type: str) -> str | None:
 
 
 def charset_of(content_type: str) -> str:
-    """Return the charset that a Content-Type field names, or "utf-8", also for one that Python does not know."""
+    """Return the charset that a Content-Type header names. A missing or unknown charset gives ``"utf-8"``."""
     charset = _named_charset(content_type) or "utf-8"
     try:
         "".encode(charset)
@@ -369,8 +407,16 @@ def charset_of(content_type: str) -> str:
 
 
 def body_value(content: bytes, content_type: str) -> Any:
-    """Return what v1.2's `request` returns for a body: parsed JSON where the content type contains
-    "application/json" (None when empty), else text. Raises json.JSONDecodeError, UnicodeDecodeError."""
+    """Convert a body to the value that v1.2's ``request`` returns.
+
+    If the content type contains ``application/json``, the result is the parsed body, or None for an empty body. Any
+    other body is returned as text.
+
+    Raises
+    ------
+    json.JSONDecodeError, UnicodeDecodeError
+        The body does not match its content type.
+    """
     if "application/json" in content_type.lower():
         content = content.strip()
         return _loads(content.decode(charset_of(content_type))) if content else None

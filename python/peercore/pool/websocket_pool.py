@@ -63,36 +63,49 @@ _CONNECTED, _DISCONNECTED = WebSocketState.CONNECTED, WebSocketState.DISCONNECTE
 
 @monitored
 class WebSocketConnectionPool:
-    """Peers by id, each with at most one WebSocket, an offline queue, a circuit breaker and metrics.
+    """Keeps at most one WebSocket to each peer, and queues messages while a peer is not connected.
 
-    A websocket is a FastAPI or Starlette `WebSocket`, or any object with async `accept()`, `close()`, `send_json(obj)`
-    and `receive_json()`; `connect` opens one itself. Use the pool from one event loop at a time. A slow peer delays no
-    other. Queued messages arrive at least once: a send that fails half-way is repeated.
+    Each registered peer also has a circuit breaker and metrics. `connect` opens a WebSocket to a peer, and
+    `accept_connection` takes a WebSocket that the peer has opened. An accepted socket may be a ``WebSocket`` of FastAPI
+    or Starlette. It may also be any object with the async methods ``accept()``, ``close()``, ``send_json(obj)`` and
+    ``receive_json()``.
+
+    Use the pool from one event loop at a time. A slow peer does not delay the others. A queued message can arrive
+    twice, because the pool repeats a send that fails halfway.
 
     Parameters
     ----------
-    default_reconnect_interval, default_max_reconnect_attempts
-        Seconds before the first attempt to reconnect, doubled after each failure; and the number of attempts.
+    default_reconnect_interval
+        The seconds before the first attempt to reconnect. The delay doubles after each failure, up to 60 s.
+    default_max_reconnect_attempts
+        How many attempts to reconnect the pool makes before it gives up.
     default_heartbeat_interval
-        Seconds between pings; None, 0 or less sends none.
+        The seconds between pings. With None, 0 or a negative value, the pool sends no pings.
     max_messages_per_minute
-        Live messages to one peer in any 60 s, unless `register_peer` sets it. None is no limit.
+        How many messages `send_message` may send to one peer in any 60 s. None sets no limit. `register_peer` can set
+        another limit for a peer.
     flush_on_accept
-        Send the queue as soon as the peer connects, outside that limit.
-    max_queued_per_peer, queue_ttl
-        Length of a queue (the oldest is dropped) and seconds until a message expires. None is no limit.
+        Send a peer's queued messages as soon as it connects. They do not count towards `max_messages_per_minute`.
+    max_queued_per_peer
+        How many messages may wait for one peer. Beyond that, the oldest is dropped. None sets no limit.
+    queue_ttl
+        The seconds after which a queued message expires. None sets no limit.
     queue_unknown_peers
-        Also queue messages to ids that were never registered.
+        Also queue messages for ids that were never registered.
     ignore_unknown_options
-        `register_peer` ignores unknown keywords instead of raising.
+        Let `register_peer` ignore unknown keywords instead of raising `TypeError`.
     idle_timeout
-        Seconds without traffic after which a peer is disconnected.
+        The seconds without traffic after which a peer is disconnected. It applies only after `start`.
     max_message_bytes
-        Limit on received messages, on connections that `connect` opened.
-    clock, random
-        Return monotonic seconds, and a float in [0, 1) for the jitter.
+        The size limit for messages that arrive on the connections that `connect` opened.
+    clock
+        A function that returns monotonic seconds.
+    random
+        A function that returns a float from 0 up to 1, for the jitter of delays.
     compat
-        "v1.2": no flush, no limits, queues for unknown peers, and v1.2's half-open admission.
+        ``"v1.2"`` selects v1.2's behaviour. The pool then sends no queued messages when a peer connects, and has no
+        limits on rates and queues. It queues for unknown peers, ignores unknown keywords, and uses v1.2's rules for
+        half-open circuit breakers.
     """
 
     def __init__(
@@ -164,16 +177,20 @@ class WebSocketConnectionPool:
     # -- lifetime
 
     async def start(self) -> None:
-        """Begin the cleanup: every 60 s, connections without traffic for `idle_timeout` are closed. Can be repeated."""
+        """Start the cleanup task. The call does nothing if the task is already running.
+
+        Every 60 s, the task closes the connections that have had no traffic for `idle_timeout` seconds.
+        """
         if not is_running(self._cleanup_task):
             cancel(self._cleanup_task)
             self._cleanup_task = asyncio.create_task(self._cleanup_loop())
             logger.info("WebSocket connection pool started")
 
     async def stop(self) -> None:
-        """End all tasks, close all sockets, forget all peers and what was queued; then start and use it again.
+        """End all tasks, close all sockets, and forget all peers and their queued messages.
 
-        Handlers of connections that `connect` opened get 10 s to finish; then they are cancelled.
+        Running handlers of the connections that `connect` opened get 10 s to finish, and are then cancelled. You can
+        start and use the pool again afterwards.
         """
         tasks = [self._cleanup_task, *self._heartbeat_tasks.values(), *self._reconnect_tasks.values()]
         self._cleanup_task = None
@@ -200,19 +217,24 @@ class WebSocketConnectionPool:
         message_handler: Optional[MessageHandler] = None,  # noqa: UP045
         **kwargs: Any,
     ) -> WebSocketConnectionConfig:
-        """Register a peer and return its configuration, which may be changed later. Needs no event loop.
+        """Register a peer and return its configuration, which you may change later.
 
-        Registering again replaces configuration, breaker and metrics. The connection stays, and so does the handler if
-        none is given.
+        Registering a peer again replaces its configuration, circuit breaker and metrics. Its connection stays open. It
+        keeps its handler unless you pass a new one. The call needs no running event loop.
 
         Parameters
         ----------
         endpoint_url
-            The ws:// or wss:// URL for `connect`.
+            The ``ws://`` or ``wss://`` URL that `connect` uses.
         message_handler
-            Awaited with each received message.
+            An async function that is called with each received message.
         **kwargs
-            The fields of WebSocketConnectionConfig. Others raise TypeError, unless `ignore_unknown_options` is set.
+            Any field of `WebSocketConnectionConfig`.
+
+        Raises
+        ------
+        TypeError
+            A keyword is unknown, and the pool does not have `ignore_unknown_options`.
         """
         config = WebSocketConnectionConfig(
             peer_id,
@@ -242,9 +264,9 @@ class WebSocketConnectionPool:
         return config
 
     def unregister_peer(self, peer_id: str) -> None:
-        """Forget all about a peer, its queued messages too; unknown ids are fine. Needs no event loop.
+        """Forget a peer, including its queued messages. An unknown id is ignored.
 
-        An open socket is closed on the loop that it belongs to, once that runs again.
+        The call needs no running event loop. An open socket is closed as soon as its own loop runs again.
         """
         self._detach(peer_id)
         for table in (self._configs, self._circuit_breakers, self._metrics, self._message_handlers, self._states):
@@ -261,23 +283,27 @@ class WebSocketConnectionPool:
     # -- state and metrics
 
     def get_connection_state(self, peer_id: str) -> Optional[WebSocketState]:  # noqa: UP045
-        """Return the state of a peer's connection; None for a peer that never had one and is not registered."""
+        """Return the state of a peer's connection.
+
+        The result is None for an unknown peer, and also for a registered peer before its first connection.
+        """
         return self._states.get(peer_id)
 
     def is_connected(self, peer_id: str) -> bool:
-        """Tell whether messages to this peer go out at once."""
+        """Return whether the peer is connected, so that messages to it are sent instead of queued."""
         return self._states.get(peer_id) == _CONNECTED
 
     def get_connected_peers(self) -> list[str]:
-        """Return the ids of the connected peers, in the order in which they first had a state."""
+        """Return the ids of the connected peers."""
         return [peer_id for peer_id, state in self._states.items() if state == _CONNECTED]
 
     async def get_metrics(self, peer_id: Optional[str] = None) -> dict[str, Any]:  # noqa: UP045
-        """Return a registered peer's figures as a dict, {} for an unknown id; without an id, id -> figures of all.
+        """Return the metrics of one registered peer, or an empty dict if the peer is unknown.
 
-        Keys: `peer_id`, `connections_established`, `connections_failed`, `messages_sent`, `messages_received`,
-        `reconnections` (int), `last_heartbeat` (epoch seconds or None), `avg_latency_ms` (float, 2 decimals; the round
-        trip of pings), `state` (str).
+        Without `peer_id`, the result is a dict from each peer's id to its metrics.
+
+        A peer's dict has the keys ``peer_id`` and ``state``, and the fields of `WebSocketMetrics`. The state is given
+        as text, and ``avg_latency_ms`` is rounded to two decimals.
         """
         if peer_id:
             metrics = self._metrics.get(peer_id)
@@ -285,10 +311,11 @@ class WebSocketConnectionPool:
         return {each: self._peer_metrics(each, metrics) for each, metrics in list(self._metrics.items())}
 
     def snapshot(self) -> dict[str, dict[str, Any]]:
-        """Return id -> all figures of a registered peer, for `peercore.metrics` among others.
+        """Return a dict from each registered peer's id to all of its metrics.
 
-        The keys of `get_metrics`, `queued` (int, messages that wait for the peer), `circuit_state` (str) and
-        `circuit_trips` (int, times that its breaker has opened).
+        A peer's dict has the keys of `get_metrics` and three more. ``queued`` is the number of messages that wait for
+        the peer. ``circuit_state`` is the state of its circuit breaker as text. ``circuit_trips`` is the number of
+        times that the breaker has opened.
         """
         return {
             peer_id: {
@@ -302,7 +329,7 @@ class WebSocketConnectionPool:
         }
 
     async def get_circuit_states(self) -> dict[str, str]:
-        """Return peer id -> "closed", "open" or "half_open"."""
+        """Return the state of each peer's circuit breaker by peer id: ``"closed"``, ``"open"`` or ``"half_open"``."""
         return states_of(self._circuit_breakers)
 
     def _peer_metrics(self, peer_id: str, metrics: WebSocketMetrics) -> dict[str, Any]:
@@ -325,15 +352,18 @@ class WebSocketConnectionPool:
     # -- connections
 
     async def accept_connection(self, peer_id: str, websocket: Any) -> bool:
-        """Accept a peer's socket in place of its previous one, and send its queued messages.
+        """Accept a WebSocket that a peer has opened, and send the peer's queued messages.
 
-        An unregistered id is accepted too, without breaker, metrics and heartbeat. If `accept()` raises, so does this,
+        The socket replaces the peer's previous connection. A peer that is not registered is accepted too, but has no
+        circuit breaker, metrics or heartbeat. If ``websocket.accept()`` raises an exception, the exception propagates
         and the previous connection stays.
 
         Returns
         -------
         bool
-            False if the peer's breaker is open (the socket is not touched), or the socket failed during the flush.
+            Whether the socket is now the peer's connection. The result is False if the socket failed while the queued
+            messages were sent. It is also False if the peer's circuit breaker refuses the connection, and the socket is
+            then neither accepted nor closed.
         """
         breaker, metrics = self._circuit_breakers.get(peer_id), self._metrics.get(peer_id)
         if breaker is not None and not await breaker.can_execute():
@@ -360,25 +390,34 @@ class WebSocketConnectionPool:
         subprotocols: Sequence[str] = (),
         ssl: SSLContext | None = None,
     ) -> None:
-        """Open a connection to a peer's `endpoint_url`, in place of its previous one, and reconnect when it is lost.
+        """Open a connection to a peer's `endpoint_url`, and reconnect whenever it is lost.
 
-        Reconnecting uses back-off with jitter (state RECONNECTING, then ERROR after `max_reconnect_attempts`); messages
-        are queued meanwhile. A connection that ends within 5 s does not reset the back-off, and counts as a failed
-        attempt unless it brought messages and no refusing close code. If the peer has a message handler, the pool reads
-        for it. Heartbeats are ping frames. permessage-deflate is not offered.
+        The connection replaces the peer's previous one. If the peer has a message handler, the pool receives the
+        messages and passes them to it. Heartbeats are ping frames. The pool does not offer permessage-deflate.
+
+        While the pool reconnects, the peer's state is ``RECONNECTING`` and messages are queued. The delays between
+        attempts grow, with random jitter. After `max_reconnect_attempts` failed attempts, the state is ``ERROR``.
+
+        A connection that ends within 5 s does not reset the delay. It also counts as a failed attempt, unless it
+        delivered messages and its close code is not a refusal.
 
         Parameters
         ----------
-        headers, subprotocols, ssl
-            As for `open_websocket`; used for every attempt.
+        headers, subprotocols
+            The additional headers of each handshake, and the subprotocols that it offers.
+        ssl
+            The TLS context for a ``wss://`` URL.
 
         Raises
         ------
-        PeerNotRegisteredError, CircuitBreakerOpenError
+        PeerNotRegisteredError
+            The peer is not registered, or was unregistered during the call.
+        CircuitBreakerOpenError
+            The peer's circuit breaker refuses the attempt.
         ValueError
-            The URL or a header cannot be sent.
+            The URL or a header is invalid.
         aiohttp.ClientError
-            The first attempt failed, or `disconnect` was called meanwhile. It is not retried.
+            The first attempt failed, or `disconnect` was called during it. The pool does not retry a first attempt.
         """
         cancel(self._reconnect_tasks.pop(peer_id, None))
         if peer_id not in self._configs:
@@ -396,13 +435,14 @@ class WebSocketConnectionPool:
                 self._states[peer_id] = WebSocketState.DISCONNECTED
 
     async def disconnect(self, peer_id: str, websocket: Any = None) -> None:
-        """Close a peer's connection and stop its heartbeat and reconnecting. An unknown id is ignored.
+        """Close a peer's connection, and stop its heartbeat and any reconnecting. An unknown id raises no error.
 
         Parameters
         ----------
         websocket
-            Close only this connection, if it is still the peer's. A handler whose socket was refused or replaced then
-            leaves the other one alone, and a `connect` in progress continues.
+            Close the connection only if it is this socket. Pass it from a server's handler, so that the handler of a
+            refused or replaced socket does not close the peer's current connection. A `connect` in progress then
+            continues.
         """
         if websocket is not None and self._connections.get(peer_id) is not websocket:
             return
@@ -701,19 +741,20 @@ class WebSocketConnectionPool:
     # -- messages
 
     async def send_message(self, peer_id: str, message: dict) -> bool:  # type: ignore[type-arg]
-        """Send a message to a peer.
+        """Send a message to a peer, or queue it if that is not possible.
 
         Returns
         -------
         bool
-            False if the peer is not connected or its socket failed. A copy is queued then, if the peer is registered.
+            True if the message was sent. False if the peer is not connected or its socket failed. The pool then queues
+            a copy, provided that the peer is registered or the pool has `queue_unknown_peers`.
 
         Raises
         ------
         RateLimitExceeded
-            Beyond `max_messages_per_minute`, which counts only messages that were sent.
+            The message would exceed `max_messages_per_minute`. Only messages that were sent count towards that limit.
         TypeError, ValueError
-            The message has no JSON form.
+            The message cannot be encoded as JSON.
         """
         link = await websocket_flush.ready(self, peer_id) if peer_id in self._message_queues else self._link(peer_id)
         if link is None:
@@ -747,9 +788,10 @@ class WebSocketConnectionPool:
         message: dict,  # type: ignore[type-arg]
         exclude: Optional[str] = None,  # noqa: UP045
     ) -> dict[str, bool]:
-        """`send_message` to all connections but `exclude`, at the same time; id -> whether it went out, in their order.
+        """Send a message to all connected peers at the same time, except the peer with the id `exclude`.
 
-        An error with one peer is False for it. A cancelled send cancels the broadcast.
+        The result is a dict from each peer's id to whether the message was sent. If `send_message` raises an error for
+        a peer, that peer's value is False. If one of the sends is cancelled, the broadcast is cancelled too.
         """
         peers = [peer_id for peer_id in self._connections if peer_id != exclude]
         results = await asyncio.gather(*(self.send_message(each, message) for each in peers), return_exceptions=True)
@@ -761,14 +803,16 @@ class WebSocketConnectionPool:
     async def receive_message(self, peer_id: str) -> Optional[dict]:  # type: ignore[type-arg] # noqa: UP045
         """Wait for a peer's next message, pass it to the peer's handler, and return it.
 
-        A message that is not JSON is skipped; after 16 in a row the peer is disconnected. The handler's errors are
-        raised here. On a connection that `connect` opened, concurrent calls get one message each, and messages that
-        arrived before it was lost can be received until `disconnect`.
+        A message that is not JSON is skipped. After 16 such messages in a row, the peer is disconnected. An exception
+        of the handler propagates to the caller.
+
+        On a connection that `connect` opened, concurrent calls get one message each. If such a connection is lost, you
+        can still receive the messages that had arrived, until you call `disconnect`.
 
         Returns
         -------
         dict or None
-            None if the peer is not connected, or its socket closed or failed.
+            The message. The result is None if the peer is not connected, or if its socket has closed or failed.
         """
         link = self._source(peer_id) if peer_id in self._unread else self._link(peer_id)
         if link is None:

@@ -17,25 +17,32 @@ _JITTER_PERCENT = float("0.2")
 
 
 class ExponentialBackoff:
-    """Delays that grow by a factor up to a cap, with jitter. The attributes may be changed at any time.
+    """Computes retry delays that grow by a factor up to a maximum, with random jitter.
+
+    You may change the attributes at any time.
 
     Parameters
     ----------
-    initial_delay, max_delay
-        Seconds.
+    initial_delay
+        The delay in seconds for a retry count of 0.
+    max_delay
+        The longest delay in seconds.
     multiplier
-        Growth for each failure.
+        The factor by which each failure lengthens the delay.
     jitter_percent
-        Max deviation in either direction, as a fraction of the delay. 0 by default if an alias is used.
+        The largest random deviation in either direction, as a fraction of the delay. The value 0.2 means 20%. The
+        default is 0 if you pass `base_delay` or `exponential_base`.
     base_delay, exponential_base
-        Aliases of `initial_delay` and `multiplier`.
-    cap_before_jitter, compat
-        True, or "v1.2", lets the jitter take a delay beyond `max_delay`, as in v1.2.
+        Other names for `initial_delay` and `multiplier`.
+    cap_before_jitter
+        Let the jitter lengthen a delay beyond `max_delay`, as in v1.2.
+    compat
+        ``"v1.2"`` switches `cap_before_jitter` on.
 
     Raises
     ------
     TypeError
-        If a number is given under both of its names.
+        A number is given under both of its names.
     """
 
     def __init__(
@@ -58,7 +65,11 @@ class ExponentialBackoff:
         self.cap_before_jitter = check_compat(compat) or cap_before_jitter
 
     def get_delay(self, retry_count: int) -> float:
-        """Return the seconds to wait after `retry_count` failures: at least 0.1, and finite however large the count."""
+        """Return the seconds to wait after `retry_count` failures.
+
+        The delay is ``initial_delay * multiplier ** retry_count``, limited to `max_delay`, with jitter. It is never
+        shorter than 0.1 s. A very large count does not overflow.
+        """
         exponent = max(-_MAX_EXPONENT, min(_MAX_EXPONENT, retry_count))
         delay = backoff_delay(
             exponent, self.initial_delay, self.max_delay, multiplier=self.multiplier, jitter=self.jitter_percent
@@ -69,7 +80,7 @@ class ExponentialBackoff:
 
     @property
     def base_delay(self) -> float:
-        """`initial_delay`."""
+        """Another name for `initial_delay`."""
         return self.initial_delay
 
     @base_delay.setter
@@ -78,7 +89,7 @@ class ExponentialBackoff:
 
     @property
     def exponential_base(self) -> float:
-        """`multiplier`."""
+        """Another name for `multiplier`."""
         return self.multiplier
 
     @exponential_base.setter

@@ -34,52 +34,66 @@ _numbers = itertools.count(1)
 class DeliveryWorker:
     """Takes messages out of a queue, calls `send` for each, and records the results.
 
-    Delivery is at least once: a message whose sender died, or whose result could not be recorded, is sent again with
-    the same `message_id`, by which receivers recognise it. A plain `send` that is cut off by `send_timeout` or `stop`
-    goes on in its thread and may overlap with the next attempt.
+    Delivery is at least once. A message is sent again if its worker died, or if its result could not be recorded. The
+    repeat has the same ``message_id``, by which a recipient can recognise it.
 
-    A message that kills its worker ends as a dead letter. Those that a dead worker may have been sending are sent again
-    one at a time, and nothing else meanwhile (for up to 10 s each). Only a death during such a send counts as a failed
-    attempt; the fifth is the last, whatever `max_retries` says.
+    A message can crash the process that sends it. So after a worker has died, the next worker treats the messages that
+    may have been in progress as suspect. It sends them one at a time, and holds back all other messages for up to 10 s
+    during each such send. A death counts as a failed attempt only if it happens during such a send. The fifth such
+    death makes the message a dead letter, even if its ``max_retries`` is higher.
 
-    While the queue fails (file locked, server away) the worker keeps trying, and logs the beginning and the end. On a
-    full disk it goes on delivering, and records the results when there is room. It belongs to the event loop that
-    called `start`, and may be started again after `stop`, also on another loop.
+    While the queue's file is locked or its server is unreachable, the worker keeps trying. It logs the beginning and
+    the end of the outage. On a full disk the worker keeps delivering, and records the results when there is room again.
+
+    The worker runs on the event loop that called `start`. After `stop`, you can start it again on any loop.
+    docs/how-to/queues.md shows how to use it.
 
     Parameters
     ----------
     queue
-        Several workers, in any number of processes, may serve one file; on any number of hosts, one server.
+        The `PersistentOfflineQueue` to deliver from. Any number of workers and processes may serve one file. Workers on
+        any number of hosts may serve one PostgreSQL queue.
     send
-        `send(message) -> bool`, async or plain. A truthy result means delivered; a falsy one or an exception is a
-        failed attempt. A plain function runs in the loop's default executor.
-    concurrency, per_recipient
-        Max sends at once, and max messages claimed for one recipient at a time.
+        A plain or async function that takes one message. A true result means that the message is delivered. A false
+        result or an exception is a failed attempt. A plain function runs in the loop's default executor. The worker
+        cannot cancel a plain function, so a call that `send_timeout` or `stop` has abandoned may overlap with the next
+        attempt.
+    concurrency
+        How many sends may run at once.
+    per_recipient
+        How many messages of one recipient the worker may claim at a time.
     lease_seconds
-        How long a claimed message is kept from other workers after this one has died.
+        How long other workers leave a claimed message alone after this worker has died.
     order
-        "recipient": one send at a time to a recipient, by priority and then by age. A failed message holds back the
-        later ones until it is delivered or dead. An urgent message does not overtake those that are claimed already.
-        "none": up to `per_recipient` sends at once to a recipient, and a failed message holds nothing back.
+        With ``"recipient"``, each recipient gets one message at a time, by priority and then by age. A failed message
+        holds back the later messages until it is delivered or becomes a dead letter. An urgent message does not
+        overtake the messages that are claimed already.
+
+        With ``"none"``, up to `per_recipient` sends to one recipient run at once, and a failed message holds nothing
+        back.
     poll_interval
-        Seconds between scans for what other queue objects and processes have stored. Changes through `queue`, and on
-        PostgreSQL all new messages, wake the worker at once. Retries are sent when due, or up to a second later where
-        thousands of recipients wait.
-    send_timeout, drain_timeout
-        Seconds until a send is cancelled: as a failed attempt, or as untried during `stop`. None: no limit.
+        The seconds between scans for messages that other queue objects and processes have stored. A change that is made
+        through `queue` wakes the worker at once. On PostgreSQL, every new message does. A retry is sent when it is due,
+        or up to a second later if thousands of recipients are waiting.
+    send_timeout
+        The seconds after which a send is cancelled and counts as a failed attempt. None sets no limit.
+    drain_timeout
+        The seconds for which `stop` waits for the sends in progress. A send that is cancelled after that time does not
+        count as an attempt. None sets no limit.
     on_delivered, on_failed, on_dead
-        Hooks, plain (called on the loop) or async: `on_delivered(message)`, `on_failed(message, error)` for an attempt
-        that will be repeated, `on_dead(message, error)` for the last one. What they raise is logged. A hook may be
-        missed when the process dies or `stop` runs out of time.
+        Plain or async hooks. The worker calls ``on_delivered(message)`` after a delivery, ``on_failed(message, error)``
+        after a failed attempt that will be repeated, and ``on_dead(message, error)`` after the last attempt. A plain
+        hook runs on the event loop. A hook's exception is logged. A call of a hook may be missed if the process dies,
+        or if `stop` runs out of time.
     cleanup_interval
-        Seconds between calls of `queue.cleanup_expired()`. None: never.
+        The seconds between calls of ``queue.cleanup_expired()``. With None, the worker never cleans up.
     name
-        Of this worker, in leases and logs.
+        The name of this worker in leases and logs.
 
     Raises
     ------
     TypeError, ValueError
-        For an argument of the wrong type or out of range.
+        An argument has the wrong type, or is out of range.
     """
 
     def __init__(
@@ -132,19 +146,22 @@ class DeliveryWorker:
 
     @property
     def running(self) -> bool:
-        """Whether it was started and not told to stop since."""
+        """Whether the worker was started and has not been told to stop since."""
         outbox = self._live()
         return outbox is not None and not outbox.is_stopping
 
     async def start(self) -> None:
-        """Begin to deliver in the background, after a `stop` in progress has ended. Does nothing if it runs already.
+        """Start to deliver messages in the background.
+
+        The call does nothing if the worker already runs on this event loop. If a `stop` is in progress, the call waits
+        for it first.
 
         Raises
         ------
         sqlite3.Error
-            If the queue's file cannot be opened.
+            The queue cannot be opened.
         RuntimeError
-            If the worker runs on another event loop.
+            The worker runs on another event loop.
         """
         await self._queue.initialize()
         while (outbox := self._live()) is not None:
@@ -158,10 +175,11 @@ class DeliveryWorker:
         self._outbox = Outbox(self._store, self._sender, self._settings, self._counters)
 
     async def stop(self) -> None:
-        """End delivery and release every lease. Does nothing if it does not run.
+        """Stop delivering, and release all leases. The call does nothing if the worker is not running.
 
-        Sends in progress have `drain_timeout` seconds; cancelling `stop` ends that time early. May be called from
-        another loop while the worker's runs. Called by `send` or a hook, it does not wait.
+        The sends in progress get `drain_timeout` seconds to finish. Cancelling this call cancels them at once. You may
+        call this method from another event loop, as long as the worker's loop is running. If `send` or a hook calls it,
+        it returns without waiting.
         """
         if (outbox := self._live()) is None:
             return
@@ -181,7 +199,7 @@ class DeliveryWorker:
     __aexit__ = life_cycle.leave
 
     async def run(self) -> None:
-        """Deliver until `stop` is called or this call is cancelled, which stops the worker first."""
+        """Start the worker, and wait until `stop` is called. Cancelling this call also stops the worker."""
         await self.start()
         try:
             if (outbox := self._live()) is not None:
@@ -190,14 +208,14 @@ class DeliveryWorker:
             await self.stop()
 
     async def idle(self) -> None:
-        """Wait until nothing is in progress, and a new scan of the file finds nothing due.
+        """Wait until no send is in progress, and a new scan of the queue finds no message that is due.
 
-        It does not wait for future retries, for recipients that are marked offline, or for other workers.
+        The call does not wait for future retries, for recipients that are marked offline, or for other workers.
 
         Raises
         ------
         RuntimeError
-            If the worker does not run on this loop, or stops meanwhile.
+            The worker does not run on this event loop, or it stops during the wait.
         """
         outbox = self._live()
         if outbox is None or outbox.loop is not asyncio.get_running_loop():
@@ -210,11 +228,24 @@ class DeliveryWorker:
         await self.idle()
 
     def stats(self) -> dict[str, int]:
-        """Return what the worker has done since it was made, and what it is doing.
+        """Return the worker's counters.
 
-        Totals: claimed, delivered, retried (failed attempts that will be repeated), dead, lost_leases, released
-        (unsent), expired (while claimed), corrupt (unreadable rows), timed_out, hook_errors, queue_errors, cleaned
-        (rows deleted). Now: in_flight, waiting (claimed, not being sent), recipients_active.
+        These keys count events since the worker was created:
+
+        - ``claimed``, ``delivered`` and ``dead`` count the messages that were claimed, delivered and given up.
+        - ``retried`` counts the failed attempts that will be repeated.
+        - ``timed_out`` counts the sends that exceeded `send_timeout`.
+        - ``released`` counts the claimed messages that were given back unsent.
+        - ``expired`` counts the messages that expired while they were claimed.
+        - ``lost_leases`` counts the leases that the worker has lost.
+        - ``corrupt`` counts unreadable rows, and ``cleaned`` counts the rows that cleanups have deleted.
+        - ``hook_errors`` and ``queue_errors`` count the exceptions of hooks and of the queue.
+
+        These keys describe the present:
+
+        - ``in_flight`` is the number of sends in progress.
+        - ``waiting`` is the number of claimed messages that are not being sent yet.
+        - ``recipients_active`` is the number of recipients that have claimed messages.
         """
         outbox = self._live()
         gauges = ("in_flight", "waiting", "recipients_active")

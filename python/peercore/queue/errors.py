@@ -6,7 +6,7 @@ import sqlite3
 
 
 class QueueFull(sqlite3.OperationalError):
-    """The queue, or the recipient's part of it, holds as many messages or bytes as it may. Nothing was stored."""
+    """The queue has reached a limit on messages or bytes, in total or for one recipient. Nothing was stored."""
 
 
 class MessageIdConflict(sqlite3.IntegrityError):
@@ -18,11 +18,11 @@ class PayloadTooLarge(ValueError):
 
 
 class SchemaVersionError(sqlite3.DatabaseError):
-    """The file's tables are not those of an offline queue, or of a later version. The file was not touched."""
+    """The file's tables do not belong to an offline queue, or have a later version. The file was not changed."""
 
 
 class NoQueue(sqlite3.OperationalError):
-    """The server's database has no queue, and a read-only one makes none."""
+    """The PostgreSQL database has no queue, and a queue object with ``read_only=True`` does not create one."""
 
 
 def is_disk_full(error: BaseException) -> bool:

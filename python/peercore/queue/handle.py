@@ -78,16 +78,19 @@ class QueueHandle:
     # -- calling the engine
 
     async def initialize(self) -> None:
-        """Open the file, creating it and its tables where missing. Every other method does it when needed.
+        """Open the queue, and create its file and tables if they are missing.
+
+        You need not call this method, because the other methods open the queue when they need it.
 
         Raises
         ------
         SchemaVersionError
-            If the file has other tables.
+            The file's tables do not belong to an offline queue, or have a later version.
         sqlite3.DatabaseError
-            If it is not a database.
+            The file is not a database.
         sqlite3.OperationalError
-            If it cannot be opened, or stays locked for `busy_timeout`; if the server is away or refuses the login.
+            The file cannot be opened, or stays locked for `busy_timeout` seconds. On PostgreSQL, the server is
+            unreachable or refuses the login.
         """
         if not self._initialized:
             await self._wait(self._start("open"))
@@ -219,10 +222,10 @@ class QueueHandle:
     # -- closing
 
     async def close(self) -> None:
-        """Finish what was begun and close the file: no handle of it is open afterwards.
+        """Finish the operations that have begun, and close all of this object's connections to the file or server.
 
-        A later call opens it again, as v1.2 allowed; with `strict_close` it raises sqlite3.ProgrammingError. Cancelling
-        it only ends the wait.
+        A later call of another method opens the queue again, as in v1.2. With `strict_close`, such a call raises
+        ``sqlite3.ProgrammingError`` instead. If you cancel this call, the queue still closes.
         """
         with self._opening:
             if self._engine is not None:
@@ -252,11 +255,11 @@ class QueueHandle:
                 self._past_counters = _sum(self._past_counters, engine.counters())
 
     async def start(self) -> None:
-        """As `initialize`."""
+        """Open the queue. This is another name for `initialize`."""
         await self.initialize()
 
     async def stop(self) -> None:
-        """As `close`."""
+        """Close the queue. This is another name for `close`."""
         await self.close()
 
     async def __aenter__(self: _Self) -> _Self:
@@ -270,7 +273,7 @@ class QueueHandle:
 
     @property
     def counters(self) -> dict[str, int]:
-        """Event counters of this object, by name. They survive `close()`."""
+        """The counters of this queue object's events, by name. `close` does not reset them."""
         counters = self._past_counters
         for engine in (*self._closing, self._engine):
             if engine is not None:

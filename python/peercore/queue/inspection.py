@@ -23,9 +23,10 @@ class QueueInspection(QueueHandle):
     """The queue's methods for inspection and repair, which v1.2 does not have."""
 
     async def iter_pending(self, recipient_id: str, batch: int = 100) -> AsyncIterator[QueuedMessage]:
-        """Yield every pending message of a recipient, in the order at the start.
+        """Yield every pending message of a recipient, by priority and then by age.
 
-        Messages that are delivered, given up, leased or enqueued meanwhile are left out.
+        The order is fixed when the iteration begins. Messages that are enqueued, delivered, given up or leased after
+        that are left out. The method reads `batch` messages at a time, and raises `ValueError` if `batch` is below 1.
         """
         if batch < 1:
             raise ValueError(f"batch must be at least 1, got {batch}")
@@ -37,9 +38,10 @@ class QueueInspection(QueueHandle):
                 yield message
 
     async def find(self, message_id: str) -> QueuedMessage | None:
-        """Return the message with this id, whatever its status; None if there is none, or its row cannot be read.
+        """Return the message with this id, whatever its status.
 
-        After a cancelled `enqueue` it tells whether the message was stored.
+        The result is None if there is no such message, or if its row cannot be read. After a cancelled `enqueue`, this
+        method tells you whether the message was stored.
         """
         undecided = self._undecided
         if undecided is not None:
@@ -50,13 +52,16 @@ class QueueInspection(QueueHandle):
         return found
 
     async def dead_letters(self, *, recipient_id: str | None = None, limit: int = 100) -> list[QueuedMessage]:
-        """Return the messages that were given up, oldest first. `replay` brings them back."""
+        """Return up to `limit` messages that were given up, oldest first. `replay` makes them pending again."""
         found: list[QueuedMessage] = await self._read("dead", self._factory, recipient_id, limit)
         self._log_unreadable()
         return found
 
     async def attempts(self, message_id: str) -> list[dict[str, Any]]:
-        """Return the failed attempts, oldest first: dicts of `attempted_at`, `error_message` and `success`."""
+        """Return a message's failed attempts, oldest first.
+
+        Each attempt is a dict with the keys ``attempted_at``, ``error_message`` and ``success``.
+        """
         found: list[dict[str, Any]] = await self._read("attempts", message_id)
         return found
 
@@ -69,10 +74,19 @@ class QueueInspection(QueueHandle):
         after_id: int = 0,
         limit: int = 100,
     ) -> list[dict[str, Any]]:
-        """Return rows as they are stored, unreadable ones too, by ascending `id` beyond `after_id`.
+        """Return the stored rows of messages as dicts, including the rows that cannot be read as messages.
 
-        Each has the columns of table `messages` in their order, then `failed_at`, `lease_owner` and `lease_until`, None
-        where absent.
+        Each dict has the columns of the table ``messages`` in their order, followed by ``failed_at``, ``lease_owner``
+        and ``lease_until``. A missing value is None. The rows are sorted by their column ``id``.
+
+        Parameters
+        ----------
+        status, recipient_id, message_ids
+            Return only the rows that match. None matches every row.
+        after_id
+            Return only the rows with a larger ``id``. To get the next page, pass the ``id`` of the last row.
+        limit
+            How many rows to return at most.
         """
         filter_ = _filter(status, recipient_id, message_ids=message_ids)
         if message_ids is not None and not filter_["message_ids"]:
@@ -83,9 +97,16 @@ class QueueInspection(QueueHandle):
     async def replay(
         self, *, message_ids: Iterable[str] | None = None, recipient_id: str | None = None, dry_run: bool = False
     ) -> int:
-        """Make failed messages pending again, and return their number. `dry_run` only counts.
+        """Make dead letters pending again, and return their number.
 
-        Their retry count is reset; they are due at once and expire in 72 hours at the earliest.
+        Each message is due at once, and its retry count is reset. It does not expire within the next 72 hours.
+
+        Parameters
+        ----------
+        message_ids, recipient_id
+            Replay only the dead letters that match. None matches all of them.
+        dry_run
+            Only count the messages, and change nothing.
         """
         filter_ = _filter("failed", recipient_id, message_ids=message_ids)
         if message_ids is not None and not filter_["message_ids"]:
@@ -109,9 +130,18 @@ class QueueInspection(QueueHandle):
         older_than: datetime | None = None,
         dry_run: bool = False,
     ) -> dict[str, int]:
-        """Delete messages, and return their number by status. `dry_run` only counts.
+        """Delete messages, and return a dict from each status to the number of deleted messages.
 
-        older_than: created before this time (UTC if naive). Deletes in batches, so the file is never locked for long.
+        Without arguments, the call deletes all messages. It deletes in batches, so the file is never locked for long.
+
+        Parameters
+        ----------
+        status, recipient_id
+            Delete only the messages that match. The status is ``"pending"``, ``"delivered"`` or ``"failed"``.
+        older_than
+            Delete only the messages that were created before this time. A time without a time zone is taken as UTC.
+        dry_run
+            Only count the messages, and change nothing.
         """
         filter_ = _filter(status, recipient_id, older_than)
         counts: dict[str, int] = await self._read("count", filter_)
@@ -128,13 +158,25 @@ class QueueInspection(QueueHandle):
         await self._write("mark_failed", known_id(message_id), reason(error), "", self._now(), 0.0, True, True)
 
     async def import_records(self, records: Iterable[Mapping[str, Any]]) -> tuple[int, int]:
-        """Add rows as `records()` gives them, under new row ids: (added, already there). All or nothing.
+        """Store rows in the form that `records` returns. The call stores either all of them or none.
 
-        Times in any ISO 8601 form or as Unix time, statuses in any case, numbers as text and payloads as objects are
-        converted; columns that are left out get the table's defaults. A payload that is no JSON, a foreign status and
-        a negative `retry_count` are kept, with a warning in the log; `"verbatim": True` keeps any value without one.
-        Raises MessageIdConflict when an id is there with other content, ValueError for a column that is unknown,
-        missing or unreadable.
+        The rows get new row ids, and columns that are left out get their defaults. The method also accepts times in ISO
+        8601 or as Unix time, statuses in any case, numbers as text, and payloads as objects.
+
+        A payload that is not JSON, an unknown status and a negative ``retry_count`` are stored as they are, with a
+        warning in the log. A row with ``"verbatim": True`` keeps any unreadable value, without a warning.
+
+        Returns
+        -------
+        tuple
+            The number of messages that were added, and the number that the queue had already.
+
+        Raises
+        ------
+        MessageIdConflict
+            The queue has a message with the same id and other content.
+        ValueError
+            A column is unknown, is missing, or has a value that cannot be read.
         """
         damage: list[str] = []
         counts = await self._insert([normalized(record, damage) for record in records])
@@ -188,10 +230,10 @@ class QueueInspection(QueueHandle):
         return with_history
 
     async def compact(self) -> None:
-        """Give the space of deleted rows back to the file system (VACUUM).
+        """Give the space of deleted rows back to the file system, by running ``VACUUM``.
 
-        Needs free space of the file's size beside it, and as much in SQLite's temporary folder (`SQLITE_TMPDIR`). On
-        PostgreSQL it is VACUUM FULL, which locks the tables meanwhile.
+        The call needs as much free space as the file takes, both beside the file and in SQLite's temporary folder
+        (``SQLITE_TMPDIR``). On PostgreSQL it runs ``VACUUM FULL``, which locks the tables until it ends.
         """
         await self._write("compact")
 

@@ -17,7 +17,7 @@ class MessageStatus(Enum):
 
 
 class PeerStatus(Enum):
-    """State of a peer, as the table `peers` holds its text."""
+    """The state of a peer. The values are the texts that the table ``peers`` holds."""
 
     ONLINE = "online"
     OFFLINE = "offline"
@@ -28,8 +28,22 @@ class PeerStatus(Enum):
 class QueuedMessage:
     """A message of the offline queue.
 
-    payload: any JSON value. priority: 1 comes before 9; None where the file holds none. The times are aware, in UTC
-    (str with `text_timestamps`); `expires_at` None: never; `next_retry_at` None: no retry is scheduled.
+    Its times are datetimes in UTC. They are strings if the queue has the option ``text_timestamps``.
+
+    Attributes
+    ----------
+    payload
+        Any JSON value.
+    priority
+        A lower number is delivered first. It is None if the row has no priority.
+    expires_at
+        When the message expires. None means that it never expires.
+    retry_count
+        The number of failed attempts so far.
+    max_retries
+        The number of failed attempts after which the message is given up.
+    next_retry_at
+        When the next attempt is due. None means that no retry is scheduled.
     """
 
     message_id: str
@@ -48,7 +62,7 @@ class QueuedMessage:
 
 @dataclass
 class QueueStats:
-    """Numbers of messages by status, from one snapshot. `by_recipient` counts pending ones."""
+    """The numbers of messages by status. ``by_recipient`` has the number of pending messages for each recipient."""
 
     total_messages: int
     pending: int

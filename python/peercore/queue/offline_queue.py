@@ -91,31 +91,42 @@ class PersistentOfflineQueue(QueueInspection):
         *,
         message_id: str | None = None,
     ) -> str:
-        """Store a message and return its id. A cancelled call stores all of it or nothing: `find` tells which.
+        """Store a message and return its id.
+
+        A cancelled call stores either the whole message or nothing. If you passed `message_id`, `find` tells you which
+        happened.
 
         Parameters
         ----------
         payload
             Any JSON value.
         priority
-            Lower comes first. Any number, also as text.
+            A message with a lower number is delivered first. Any number is accepted, also as text.
         ttl_hours
-            Positive; may be a float.
+            The hours after which the message expires. The value must be positive, and may be a float.
         max_retries
-            Failed attempts after which it is given up; 0 counts as 1, infinity is no limit.
+            The number of failed attempts after which the message becomes a dead letter. The value 0 acts as 1. Infinity
+            sets no limit.
         message_id
-            1 to 255 characters; a new UUID4 by default. Repeating a call with the same id and content stores nothing
-            and succeeds.
+            An id of 1 to 255 characters. The default is a new UUID4. A repeated call with the same id and content
+            succeeds, and stores nothing.
 
         Raises
         ------
         TypeError, ValueError, OverflowError
-            For a payload that is not JSON, has NaN or more than 500 levels; for `ttl_hours` <= 0 or past the year 9999.
-        PayloadTooLarge, QueueFull, MessageIdConflict
-            See `peercore.queue.errors`.
-        sqlite3.IntegrityError, sqlite3.OperationalError
-            For None where text is required; if the file cannot be written. Nothing was stored, unless a server went
-            away during the commit: repeat the call with its `message_id`.
+            The payload is not JSON, contains NaN, or is nested more than 500 levels deep. These errors are also raised
+            if `ttl_hours` is not positive, or reaches past the year 9999.
+        PayloadTooLarge
+            The payload's JSON text is longer than ``max_payload_bytes``.
+        QueueFull
+            The queue has reached one of its limits.
+        MessageIdConflict
+            The queue has a message with the same id and other content.
+        sqlite3.IntegrityError
+            An argument that must be text is None.
+        sqlite3.OperationalError
+            The queue cannot be written, and nothing was stored. Only if a PostgreSQL server fails during the commit may
+            the message be stored anyway. Repeat the call with the same `message_id` in that case.
         """
         if self._initialize_is_overridden():
             await self.initialize()
@@ -134,9 +145,10 @@ class PersistentOfflineQueue(QueueInspection):
         return stored
 
     async def mark_peer_online(self, peer_id: str) -> list[QueuedMessage]:
-        """Mark the peer online, and return its first pending messages by priority and age.
+        """Mark the peer online, and return its first pending messages, by priority and then by age.
 
-        At most `online_batch`; `iter_pending` gives all. They stay pending, and are leased if `lease_seconds` is set.
+        The list has at most `online_batch` messages. Use `iter_pending` to get all of them. The messages stay pending.
+        If the queue has `lease_seconds`, they are also leased to the caller.
         """
         peer = codec.text(peer_id, "peers.peer_id")
         batch = self._options.online_batch
@@ -149,17 +161,26 @@ class PersistentOfflineQueue(QueueInspection):
         return messages
 
     async def mark_peer_offline(self, peer_id: str) -> None:
-        """Mark the peer offline. Only the status and `last_seen` of its row change."""
+        """Mark the peer offline. A `DeliveryWorker` sends nothing to the peer until you call `mark_peer_online`.
+
+        Only the status and ``last_seen`` change in the peer's row.
+        """
         await self._write("set_peer", codec.text(peer_id, "peers.peer_id"), False, self._now())
 
     async def mark_delivered(self, message_id: str) -> None:
-        """Mark a message delivered, also one that was given up. An unknown id is ignored."""
+        """Mark a message as delivered, even if it is a dead letter. An unknown id is ignored."""
         await self._write("mark_delivered", codec.known_id(message_id), self._now())
 
     async def mark_failed(self, message_id: str, error: str) -> bool:
-        """Record a failed attempt: True if it will be retried, False if it was the last, or the message is not pending.
+        """Record a failed attempt to deliver a message, and schedule the retry.
 
-        The delay is min(300, 2 ** failures) seconds plus jitter. `attempts` returns the recorded errors.
+        The first retry is due after 1 s. The delay doubles with each failure, up to 300 s, and ``retry_jitter``
+        lengthens it at random. The text `error` is stored, and `attempts` returns it.
+
+        Returns
+        -------
+        bool
+            True if the message will be retried. False if this was its last attempt, or if it is not pending.
         """
         name, reason, chance = codec.known_id(message_id), codec.reason(error), random.random()
         retried: bool = await self._write("mark_failed", name, reason, "", self._now(), chance, False, False)
@@ -168,10 +189,18 @@ class PersistentOfflineQueue(QueueInspection):
     async def get_messages_for_retry(
         self, *, limit: int | None = RETRY_LIMIT, include_offline: bool = False
     ) -> list[QueuedMessage]:
-        """Return the pending messages whose retry is due, by priority, without those of peers marked offline.
+        """Return the pending messages whose retry is due, by priority.
 
-        limit: max messages; None: all. With `compat="v1.2"` it returns all, of all recipients. Messages that were never
-        attempted have no retry time and are not included; DeliveryWorker delivers both kinds.
+        A message that was never attempted has no retry time, so it is not included. A `DeliveryWorker` delivers such
+        messages too. If the queue has `lease_seconds`, the messages are leased to the caller. A queue with
+        ``compat="v1.2"`` ignores both arguments, and returns all due messages of all recipients.
+
+        Parameters
+        ----------
+        limit
+            How many messages to return at most. None sets no limit.
+        include_offline
+            Include the messages for peers that are marked offline.
         """
         if self._options.v1_2:
             limit, include_offline = None, True
@@ -185,15 +214,16 @@ class PersistentOfflineQueue(QueueInspection):
         return found
 
     async def cleanup_expired(self, max_age_days: int = 7) -> int:
-        """Delete expired messages, and delivered and failed ones older than `max_age_days`; return their number.
+        """Delete the expired messages, and the delivered and failed messages that are older than `max_age_days`.
 
-        The age of a failed message counts from its failure if that is known; `keep_failed` keeps them all.
-        `counters` has the numbers by kind. Deletes in batches, so that the file is never locked for long.
+        The call returns the number of deleted messages, and `counters` has the numbers by kind. The age of a failed
+        message counts from its failure, if that time is known. A queue with `keep_failed` keeps all failed messages.
+        The call deletes in batches, so the file is never locked for long.
         """
         return await self._write_in_slices("cleanup", codec.days_us(max_age_days), self._now())
 
     async def get_stats(self) -> QueueStats:
-        """Return the numbers of messages, from one snapshot."""
+        """Return the numbers of messages by status and by recipient. All numbers describe the same moment."""
         stats: QueueStats = await self._read("stats", self._factory)
         return stats
 
@@ -211,7 +241,7 @@ class PersistentOfflineQueue(QueueInspection):
 
 
 async def create_offline_queue(db_path: str = DEFAULT_PATH) -> PersistentOfflineQueue:
-    """Make a queue and open its file."""
+    """Create a `PersistentOfflineQueue`, open it, and return it."""
     queue = PersistentOfflineQueue(db_path)
     await queue.initialize()
     return queue

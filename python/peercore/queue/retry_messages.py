@@ -15,9 +15,16 @@ _now_utc = functools.partial(datetime.now, timezone.utc)
 
 @dataclass
 class QueuedMessage:
-    """A message of a MessageQueue.
+    """A message of a `MessageQueue`.
 
-    retry_count: failed attempts so far. The dates are aware, in UTC; `next_retry_at` is None if it is due at once.
+    Attributes
+    ----------
+    retry_count
+        The number of failed attempts so far.
+    created_at
+        When the message was created, in UTC.
+    next_retry_at
+        When the next attempt is due, in UTC. None means that the message is due at once.
     """
 
     target_id: str
@@ -29,10 +36,11 @@ class QueuedMessage:
 
 
 class DeadLetter(NamedTuple):
-    """A message that a MessageQueue has given up.
+    """A message that a `MessageQueue` has given up.
 
-    reason: "max_retries" or "dropped_oldest". error: text of the last failure, None where nothing was raised.
-    discarded_at: aware UTC datetime.
+    ``reason`` is ``"max_retries"`` if the message used up its attempts, or ``"dropped_oldest"`` if a full queue dropped
+    it. ``error`` is the text of the exception that ended the last attempt, or None if there was no exception.
+    ``discarded_at`` is a datetime in UTC.
     """
 
     message: QueuedMessage

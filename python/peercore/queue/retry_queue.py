@@ -47,38 +47,50 @@ _send_arguments = attrgetter("message.target_id", "message.message_type", "messa
 
 @monitored
 class MessageQueue:
-    """Keeps messages in memory and sends them until they arrive or are given up. Delivery is at least once.
+    """Keeps messages in memory, and sends them until they arrive or are given up. Delivery is at least once.
 
-    It is used from one event loop, but other loops and threads may enqueue. Back-off is measured on the monotonic clock
-    and shown as `next_retry_at`; a change of that date counts from the next `_process_queue` on.
+    Use the queue from one event loop. Other loops and threads may only enqueue. The queue measures retry delays on the
+    monotonic clock, and shows the due time as a message's ``next_retry_at``. If you change that attribute, the change
+    takes effect at the next call of v1.2's ``_process_queue``.
 
     Parameters
     ----------
     max_retries
-        Failed attempts after which a message is discarded; 0 is the same as 1.
+        The number of failed attempts after which a message is discarded. The value 0 acts as 1.
     backoff
-        An object with `get_delay(retry_count) -> seconds`; `ExponentialBackoff()` by default.
-    max_queue_size, on_full
-        Max waiting messages (None: no limit), and what happens beyond it: "error" or "drop_oldest".
+        An object whose method ``get_delay(retry_count)`` returns the seconds until a retry. The default is
+        ``ExponentialBackoff()``.
+    max_queue_size
+        How many messages may wait. None sets no limit.
+    on_full
+        What happens to a new message when the queue is full. ``"error"`` raises `asyncio.QueueFull`, and
+        ``"drop_oldest"`` discards the oldest message to make room.
     per_target_order
-        Send to a target one at a time; a failed message holds back the later ones. False: it goes to the back.
+        With True, each target gets one message at a time, and a failed message holds back the later ones. With False, a
+        failed message goes to the back of the queue.
     concurrency
-        Max sends at once.
+        How many sends may run at once.
     send_in_thread
-        Run a plain send function in the default executor, unless it turns out to make awaitables.
-    on_discard, dead_letter_size
-        A hook, plain or async, for each `DeadLetter`; and how many of those `dead_letters()` keeps.
-    persistent, sender_id
-        The queue that takes over, in this sender's name, what still waits when the processor is stopped.
+        Run a plain send function in the loop's default executor. A function that turns out to return awaitables runs on
+        the event loop.
+    on_discard
+        A plain or async function that is called with a `DeadLetter` for each discarded message.
+    dead_letter_size
+        How many of the latest dead letters the queue keeps for `dead_letters`.
+    persistent
+        A `PersistentOfflineQueue` that takes over the waiting messages when the processor is stopped.
+    sender_id
+        The sender under which those messages are stored. Give it together with `persistent`.
     clock
-        Returns epoch seconds; replaces both the monotonic and the wall clock.
+        A function that returns the seconds since the epoch. It replaces both the monotonic clock and the wall clock.
     compat
-        "v1.2" for no size limit, v1.2's back-off, one send at a time in v1.2's order, and calls on the loop.
+        ``"v1.2"`` selects v1.2's behaviour. The queue then has no size limit and uses v1.2's backoff. It sends one
+        message at a time, in v1.2's order, and calls plain functions on the event loop.
 
     Raises
     ------
     TypeError, ValueError
-        For an argument of the wrong type or out of range.
+        An argument has the wrong type, or is out of range.
     """
 
     def __init__(
@@ -134,14 +146,14 @@ class MessageQueue:
     # -- enqueueing
 
     async def enqueue(self, target_id: str, message_type: str, payload: dict) -> None:  # type: ignore[type-arg]
-        """Append a message with a copy of its payload, and wake the processor.
+        """Add a message to the end of the queue. The queue keeps a copy of the payload.
 
         Raises
         ------
         asyncio.QueueFull
-            If the queue is full and `on_full` is "error".
+            The queue is full, and `on_full` is ``"error"``.
         ValueError
-            If the payload is nested too deep.
+            The payload is nested too deeply.
         """
         dropped = self._put(MessageEntry(QueuedMessage(target_id, message_type, _copy(payload))))
         self._store.notify()
@@ -155,16 +167,23 @@ class MessageQueue:
         message_type: str,
         payload: dict,  # type: ignore[type-arg]
     ) -> bool:
-        """Send now, and keep the message in the queue if that fails or is cancelled. Raises as `enqueue` does.
+        """Try to send a message now, and keep it in the queue if the attempt fails or is cancelled.
 
-        v1.2's `PeerService.send_message` returns before it enqueues, so its queue stays empty. The service has to call
-        this method itself, with a function that makes one attempt.
+        This attempt does not count towards `max_retries`. No attempt is made if the message would overtake an earlier
+        message to its target. The method raises the same errors as `enqueue`.
+
+        v1.2's ``PeerService.send_message`` never puts a message into its queue. Your service has to call this method
+        itself.
+
+        Parameters
+        ----------
+        send_func
+            A function that makes one attempt, as for `start_retry_processor`.
 
         Returns
         -------
         bool
-            True if it was sent. False if it is queued: the attempt failed, which does not count towards `max_retries`,
-            or it must not overtake earlier messages to its target.
+            True if the message was sent, and False if it waits in the queue.
         """
         entry, store = MessageEntry(QueuedMessage(target_id, message_type, _copy(payload))), self._store
         owner = asyncio.current_task() or object()  # by which `stop_retry_processor` knows a call from `send_func`
@@ -201,20 +220,28 @@ class MessageQueue:
     # -- statistics
 
     def get_queue_size(self) -> int:
-        """Return the number of waiting messages, without those being sent."""
+        """Return the number of waiting messages. Messages that are being sent are not counted."""
         return len(self._store.waiting)
 
     def get_stats(self) -> dict[str, int]:
-        """Return the totals: queued, sent and discarded messages, and failed attempts."""
+        """Return the totals since the queue was created.
+
+        The keys ``queued``, ``sent`` and ``discarded`` count messages. The key ``failed`` counts attempts.
+        """
         return dict(self._stats)
 
     @property
     def counters(self) -> dict[str, int]:
-        """What v1.2 does not count: in_flight (being sent now), refused_full, dropped_oldest, handed_over."""
+        """The counters that v1.2's `get_stats` does not have.
+
+        ``in_flight`` is the number of messages that are being sent. ``refused_full`` and ``dropped_oldest`` count the
+        messages that a full queue has refused or dropped. ``handed_over`` counts the messages that were moved to the
+        persistent queue.
+        """
         return {"in_flight": self._store.in_flight, **self._counters}
 
     def dead_letters(self) -> list[DeadLetter]:
-        """Return the messages that were given up last, oldest first."""
+        """Return the latest messages that were given up, oldest first. The queue keeps `dead_letter_size` of them."""
         return list(self._dead_letters)
 
     def __repr__(self) -> str:
@@ -227,13 +254,15 @@ class MessageQueue:
     # -- the processor
 
     async def start_retry_processor(self, send_func: SendFunc) -> None:
-        """Send in the background, on this loop. Does nothing if the processor runs, unless its loop has ended.
+        """Start the processor, which sends the queued messages in the background on the current event loop.
+
+        The call does nothing if the processor is already running on a loop that is still open.
 
         Parameters
         ----------
         send_func
-            `send_func(target_id, message_type, payload)`, async or plain. A truthy result means delivered; a falsy one
-            or an exception is a failed attempt.
+            A plain or async function that is called as ``send_func(target_id, message_type, payload)``. A true result
+            means that the message is delivered. A false result or an exception is a failed attempt.
         """
         task = self._retry_task
         if task is None or task.done() or task.get_loop().is_closed():
@@ -241,11 +270,15 @@ class MessageQueue:
             self._retry_task = asyncio.create_task(self._process(send_func))
 
     async def stop_retry_processor(self) -> None:
-        """Stop sending. Messages in flight go back to their place; with `persistent`, all are handed over.
+        """Stop the processor. Messages that are being sent go back to their place in the queue.
 
-        It waits up to 5 s for a plain function in a thread, and with `persistent` for calls of `send_or_queue`. If the
-        hand-over fails, that is logged and the messages stay here. Called by a `send_func` or an `on_discard` that it
-        would have to wait for, it returns at once and goes on in the background.
+        The call waits up to 5 s for a plain send function that runs in a thread.
+
+        If the queue has `persistent`, the call then moves all messages there. It waits up to 5 s for the calls of
+        `send_or_queue` that are in progress. If the move fails, the error is logged and the messages stay in memory.
+
+        A `send_func` or an `on_discard` hook may call this method. Where the method would have to wait for its own
+        caller, it returns at once and finishes in the background.
         """
         task, outbox, caller = self._retry_task, self._outbox, asyncio.current_task()
         self._retry_task = self._outbox = None
@@ -450,14 +483,14 @@ class MessageQueue:
     async def hand_over(self) -> int:
         """Move every waiting message into the persistent queue, and return their number.
 
-        They get a full number of attempts there. A message leaves this queue once it is on disk, and keeps its id when
-        the call is repeated, so an interrupted call leaves no duplicates. What cannot be stored stays here, and the
-        first such error is raised after all were tried.
+        Each message starts there with no failed attempts. A message leaves this queue only when it is on disk. You can
+        repeat an interrupted call without creating duplicates. A message that cannot be stored stays in this queue. The
+        method tries all messages, and then raises the first such error.
 
         Raises
         ------
         ValueError
-            If the queue was made without `persistent`.
+            The queue was created without `persistent`.
         """
         persistent, sender_id, store, owner = self.persistent, self.sender_id, self._store, object()
         if persistent is None or sender_id is None:

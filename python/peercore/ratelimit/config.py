@@ -41,25 +41,26 @@ class _NativeField:
 
 @dataclass
 class RateLimitConfig(_core.RateLimitConfigBase):
-    """Limits of one token bucket. Mutable: a change takes effect at the next check.
+    """The limits of one token bucket. You may change the attributes, and a change applies from the next check.
 
     Parameters
     ----------
     requests_per_minute
-        Sustained rate, above 0.
+        The sustained rate, at which the bucket refills. It must be above 0.
     burst_size
-        Bucket capacity, at least 1.
+        How many tokens the bucket holds. It must be at least 1.
     window_seconds
-        Length of the reporting window, above 0. It limits requests only under `enforce_window=True`.
+        The length of the window that a check reports. It must be above 0. The window limits requests only in a limiter
+        with ``enforce_window=True``.
     key_prefix
-        Stored, never used to build keys.
+        This value is only stored. It is not part of any key.
     validate
-        False accepts any number; a limit that cannot work then denies every request.
+        With False, any number is accepted. A limit that cannot work then denies every request.
 
     Raises
     ------
     TypeError, ValueError
-        For a value that is no number or out of range, also on assignment.
+        A value is not a number, or is out of range. Assigning such a value to an attribute raises too.
     """
 
     requests_per_minute: int = _NativeField("requests_per_minute")  # type: ignore[assignment]
@@ -73,7 +74,10 @@ class RateLimitConfig(_core.RateLimitConfigBase):
 
     @property
     def refill_rate(self) -> float:
-        """Tokens per second. Follows `requests_per_minute` unless it has been set since that was."""
+        """The tokens that the bucket gains each second, which by default is ``requests_per_minute / 60``.
+
+        You can assign another rate. It holds until you assign ``requests_per_minute`` again.
+        """
         rate: float = (self._fields or _DEFAULTS)[0] / 60.0 if self._own_rate is None else self._own_rate
         return rate
 
@@ -129,9 +133,18 @@ def new_config(requests_per_minute: int, burst_size: int, key_prefix: str, valid
 
 @dataclass
 class RateLimitState:
-    """State of one token bucket: tokens left, and requests admitted in the current window.
+    """The state of one token bucket.
 
-    tokens: float. last_update, window_start: epoch seconds. request_count: requests admitted since `window_start`.
+    Attributes
+    ----------
+    tokens
+        The tokens that were left at ``last_update``.
+    last_update
+        When the bucket was last updated, in seconds since the epoch.
+    request_count
+        The number of requests that were admitted in the current window.
+    window_start
+        When the current window began, in seconds since the epoch.
     """
 
     tokens: float = 0.0

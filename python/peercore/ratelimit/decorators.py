@@ -44,43 +44,48 @@ def rate_limit(
 ) -> Decorator:
     """Return a decorator that limits how often each client may call a function.
 
-    The function stays what it is to FastAPI and Starlette: an endpoint, a WebSocket endpoint, a stream or a dependency.
-    Generator functions stay generator functions; awaiting a call of one checks at once and returns the generator. Any
-    other becomes a coroutine function, which runs a plain `def` in the thread pool when it serves a request, and in
-    place otherwise.
+    You can decorate an endpoint, a WebSocket endpoint, a stream or a dependency of FastAPI or Starlette. A generator
+    function stays a generator function. If you await a call of it, the limit is checked at once and you get the
+    generator. Any other function becomes a coroutine function. A plain ``def`` runs in the thread pool when it serves a
+    request, and in the caller's thread otherwise.
 
-    The client is that of the Request or WebSocket among the arguments. Where the function takes none, or is a
-    generator, its signature gains a keyword that FastAPI fills in. Calls outside a request share the client "unknown".
-    Admitted requests carry the limiter's info as `request.state.rate_limit_info`.
+    The decorator identifies the client by the ``Request`` or ``WebSocket`` among the arguments. If the function takes
+    neither, or is a generator, its signature gains a keyword parameter that FastAPI fills in. Calls outside a request
+    share the client ``"unknown"``. An admitted request has the limiter's info as ``request.state.rate_limit_info``.
 
-    A refused call raises HTTPException(429), or RateLimitExceeded without FastAPI and Starlette. A refused WebSocket
-    gets a 429 too, or is closed with code 1008 where it cannot.
+    A refused call raises ``HTTPException`` with status 429. If neither FastAPI nor Starlette is installed, it raises
+    `RateLimitExceeded`. A refused WebSocket gets status 429 too. Where that response cannot be sent, the WebSocket is
+    closed with code 1008.
+
+    The decorated function has its limiter as the attribute ``rate_limiter``.
 
     Parameters
     ----------
     requests_per_minute
-        Sustained rate.
+        The sustained rate for each client.
     burst_size
-        Calls at once; None: a sixth of the rate, at least 1.
+        How many calls a client may make at once. The default is a sixth of the rate, and at least 1.
     trusted_proxies
-        Addresses and networks whose X-Forwarded-For is trusted; "*" trusts every peer, and its first element, as v1.2.
+        The addresses and networks of the proxies whose ``X-Forwarded-For`` header is trusted. ``"*"`` trusts every peer
+        and takes the header's first address, as v1.2 does.
     ipv6_prefix
-        IPv6 addresses that agree in so many leading bits are one client; 128 counts each address.
+        IPv6 addresses that share this many leading bits count as one client. With 128, each address is a client.
     integer_retry_after
-        Report whole seconds by v1.2's formula.
+        Report ``retry_after`` in whole seconds, as v1.2 did.
     limiter
-        Where the buckets are kept, under "<client>:<function name>"; a second function of that name gets "#2" after
-        it. None: one limiter for each function. The wrapper shows it as its attribute `rate_limiter`.
+        The limiter that keeps the buckets. By default, each function gets a limiter of its own. A bucket's key is
+        ``<client>:<function name>``. If a second function of the same name uses the limiter, its keys end in ``#2``.
     compat
-        "v1.2" selects v1.2's behaviour; a burst of 0 then means none given.
+        ``"v1.2"`` selects v1.2's behaviour. A `burst_size` of 0 then selects the default.
     store, name, on_store_error, store_timeout
-        As for TokenBucketRateLimiter; not beside `limiter`. Functions of one `name` share their buckets, under
-        "<client>:<name>". The default name also follows from that of the function.
+        These options are passed to the function's own `TokenBucketRateLimiter`, so you cannot combine them with
+        `limiter`. Functions with the same `name` and the same shared store use the same buckets, whose keys are
+        ``<client>:<name>``. The default name also depends on the function's name.
 
     Raises
     ------
     TypeError, ValueError
-        For arguments out of range.
+        An argument has the wrong type, or is out of range.
     """
     v1_2 = check_compat(compat)
     proxies = TrustedProxies("*" if v1_2 else trusted_proxies)
@@ -114,17 +119,17 @@ def rate_limit(
 
 
 def strict_limit(func: Callable[..., Any] | None = None) -> Callable[..., Any]:
-    """Limit a function to 10 calls per minute and client, 3 at once. Usable bare or called."""
+    """Limit each client to 10 calls a minute, with a burst of 3. Use this decorator with or without parentheses."""
     return _bare_or_called(rate_limit(requests_per_minute=10, burst_size=3), func)
 
 
 def standard_limit(func: Callable[..., Any] | None = None) -> Callable[..., Any]:
-    """Limit a function to 60 calls per minute and client, 10 at once. Usable bare or called."""
+    """Limit each client to 60 calls a minute, with a burst of 10. Use this decorator with or without parentheses."""
     return _bare_or_called(rate_limit(requests_per_minute=60, burst_size=10), func)
 
 
 def generous_limit(func: Callable[..., Any] | None = None) -> Callable[..., Any]:
-    """Limit a function to 100 calls per minute and client, 20 at once. Usable bare or called."""
+    """Limit each client to 100 calls a minute, with a burst of 20. Use this decorator with or without parentheses."""
     return _bare_or_called(rate_limit(requests_per_minute=100, burst_size=20), func)
 
 

@@ -20,22 +20,24 @@ async def check_rate_limit(
     request: HTTPConnection,
     limiter: Limiter = Depends(get_rate_limiter),  # noqa: B008  # FastAPI's form
 ) -> None:
-    """Limit a request, or the handshake of a WebSocket, by client and path.
+    """Limit a request or a WebSocket's handshake by client and path. Use it as ``Depends(check_rate_limit)``.
+
+    A request that a middleware has already counted against the same limit is not counted again.
 
     Parameters
     ----------
     request
-        The Request or WebSocket. The bucket's key is "<client>:<path>".
+        The ``Request`` or ``WebSocket``. The bucket's key is ``<client>:<path>``.
     limiter
-        For limits by path, pass an EndpointRateLimiter from a dependency of your own that awaits this one. A request
-        that a middleware has counted against the same limit is not counted again.
+        The default is the limiter of `get_rate_limiter`. For limits by path, write a dependency that awaits this
+        function with an `EndpointRateLimiter`.
 
     Raises
     ------
     HTTPException
-        429 with the one header Retry-After.
+        The client is over its limit. The exception has status 429, and its only header is ``Retry-After``.
     TypeError
-        For a limiter that cannot check.
+        `limiter` is not a rate limiter.
     """
     scope, target = request.scope, Target(limiter)
     path, rule = target.locate(scope)

@@ -28,15 +28,16 @@ def default_burst(requests_per_minute: int) -> int:
 
 
 class EndpointRateLimiter:
-    """One bucket for each client and path, configured by path.
+    """Limits requests with one token bucket for each client and path. Each path can have a limit of its own.
+
+    An inner `TokenBucketRateLimiter` keeps the buckets.
 
     Parameters
     ----------
     default_rpm, default_burst
-        The limit of paths without one of their own.
+        The requests per minute and the burst size for paths that have no limit of their own.
     **options
-        Passed to TokenBucketRateLimiter: `store`, `name`, `on_store_error`, `store_timeout`, `max_buckets`,
-        `clock`, `compat` and so on.
+        Options for the inner limiter, such as ``store``, ``name``, ``max_buckets`` and ``compat``.
     """
 
     __slots__ = ("__dict__", "__weakref__", "_endpoint_configs", "_rate_limiter", "default_config")
@@ -66,22 +67,23 @@ class EndpointRateLimiter:
     __aexit__ = life_cycle.leave
 
     def set_limit(self, path: str, requests_per_minute: int, burst_size: int | None = None) -> None:
-        """Give a path, or all paths that match a template, a limit of their own.
+        """Set the limit of one path, or of all paths that match a template.
 
         Parameters
         ----------
         path
-            As the route has it, without the root path. The paths that match ``/users/{id}`` or ``/files/*`` share
-            one bucket for each client. A limit on the path itself goes first, then the most specific template.
+            The path as its route has it, without the root path. It may be a template such as ``/users/{id}`` or
+            ``/files/*``. All paths that match a template share one bucket for each client. A limit on the exact path
+            takes precedence over templates. Among templates, the most specific one applies.
         requests_per_minute
-            Sustained rate.
+            The sustained rate for each client.
         burst_size
-            Requests at once; None: a sixth of the rate, at least 1.
+            How many requests a client may make at once. The default is a sixth of the rate, and at least 1.
 
         Raises
         ------
         TypeError, ValueError
-            For a path that is not one str, and for numbers out of range.
+            `path` is not a string, or a number is out of range.
         """
         if not isinstance(path, str):
             raise TypeError(f"path must be a str, got {path!r}: call set_limit once for each path")
@@ -94,21 +96,28 @@ class EndpointRateLimiter:
             self._has_templates = True
 
     def get_limit(self, path: str) -> RateLimitConfig:
-        """The configuration set for exactly this path or template, or the `default_config` object itself."""
+        """Return the configuration that was set for exactly this path or template.
+
+        If there is none, the method returns the ``default_config`` object itself, not a copy.
+        """
         return self._endpoint_configs.get(path, self.default_config)
 
     async def check(self, client_id: str, path: str) -> tuple[bool, dict[str, Any]]:
-        """Check one request of a client for a path. Return ``(allowed, info)``, as the inner limiter does.
+        """Check one request of a client for a path.
 
         The bucket's key is ``<client_id>:<path>``, and the path's limit applies. If the path matches a template of
-        `set_limit`, the template takes the place of the path.
+        `set_limit`, the template takes the place of the path. The result is ``(allowed, info)``, as for
+        `TokenBucketRateLimiter.check_rate_limit`.
         """
         if self._has_templates and path not in self._endpoint_configs:
             path = matching_template(self._endpoint_configs, str(path)) or path
         return await self._rate_limiter.check_rate_limit(f"{client_id}:{path}", self.get_limit(path))
 
     async def get_stats(self) -> dict[str, int]:
-        """The inner limiter's counters, and `endpoint_configs`: how many paths have a limit of their own."""
+        """Return the counters of `TokenBucketRateLimiter.get_stats`.
+
+        The additional key ``endpoint_configs`` is the number of paths and templates that have a limit of their own.
+        """
         stats = await self._rate_limiter.get_stats()
         stats["endpoint_configs"] = len(self._endpoint_configs)
         return stats

@@ -2,4 +2,4 @@
 
 
 class RateLimitExceeded(Exception):
-    """A caller went over its limit. v1.2's `connection_pool` imports it from `rate_limiter`."""
+    """A caller has exceeded its rate limit. Both the rate limiter and the WebSocket pool raise this exception."""

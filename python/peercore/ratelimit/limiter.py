@@ -168,13 +168,19 @@ class TokenBucketRateLimiter(_core.RateLimiter):
     # -- configuration
 
     def set_config(self, key: str, config: RateLimitConfig) -> None:
-        """Give `key` a configuration of its own, replacing an earlier one. Raises TypeError if it is no config."""
+        """Give `key` a configuration of its own, which replaces any earlier one.
+
+        Raises
+        ------
+        TypeError
+            `config` is not a `RateLimitConfig`.
+        """
         self._configs[key] = _checked(config)
         if (queue := self._wait_queues.get(key)) is not None:
             queue.reschedule()
 
     def get_config(self, key: str) -> RateLimitConfig:
-        """The key's own configuration, or the `default_config` object itself."""
+        """Return the key's own configuration. If it has none, return the `default_config` object itself, not a copy."""
         config: RateLimitConfig = self._configs.get(key, self.default_config)
         return config
 
@@ -184,27 +190,30 @@ class TokenBucketRateLimiter(_core.RateLimiter):
     async def check_rate_limit(
         self, key: str, config: RateLimitConfig | None = None, *, cost: int = 1
     ) -> tuple[bool, dict[str, Any]]:
-        """Check one request. Never waits for tokens, and does not raise for a denial.
+        """Check one request, and take its tokens if it is allowed.
+
+        The call never waits for tokens, and a denial does not raise an exception.
 
         Parameters
         ----------
         key
-            Any hashable.
+            The key of the bucket, which may be any hashable object.
         config
-            If falsy, `get_config(key)`.
+            The limits for this check. The default is ``get_config(key)``.
         cost
-            Tokens that the request takes, 1 or more.
+            How many tokens the request takes. It must be at least 1.
 
         Returns
         -------
-        allowed, info
-            `info` has `limit`, `remaining`, `reset_at` (epoch seconds), `window` and, when denied, `retry_after`
-            (seconds, rounded up to 0.1).
+        tuple
+            The pair ``(allowed, info)``. The dict ``info`` has the keys ``limit`` (requests per minute), ``remaining``
+            (whole tokens), ``reset_at`` (seconds since the epoch) and ``window`` (seconds). After a denial it also has
+            ``retry_after``, in seconds that are rounded up to a tenth.
 
         Raises
         ------
         TypeError, ValueError
-            For an unhashable key, or a cost below 1.
+            The key is not hashable, or the cost is below 1.
         """
         if self._remote is not None:
             return await self._remote.check(self, key, config, cost)
@@ -212,9 +221,9 @@ class TokenBucketRateLimiter(_core.RateLimiter):
 
     @native("rate_limiter.allow")
     async def allow(self, key: Hashable, cost: int = 1) -> bool:
-        """Take `cost` tokens from the key's bucket; True if they were there. Never waits for them.
+        """Take `cost` tokens from the key's bucket if it has enough, and return whether it had.
 
-        `check_rate_limit` without the info, and with the same errors.
+        The call never waits for tokens. It raises the same errors as `check_rate_limit`.
         """
         if self._remote is not None:
             return (await self._remote.check(self, key, None, cost))[0]
@@ -222,25 +231,27 @@ class TokenBucketRateLimiter(_core.RateLimiter):
 
     @native("rate_limiter.check_many")
     async def check_many(self, keys: Iterable[Hashable], cost: int = 1) -> list[bool]:
-        """`allow` for each of `keys`, at one reading of the clock: a list of bool in the same order."""
+        """Do what `allow` does for each key, and return the results in the same order. The clock is read only once."""
         if self._remote is not None:
             return await self._remote.check_many(self, keys, cost)
         return self.check_many_now(keys, cost)
 
     async def acquire(self, key: Hashable, cost: int = 1) -> None:
-        """Wait until `cost` tokens of `key` are there and take them.
+        """Wait until the key's bucket has `cost` tokens, and take them.
 
-        First come, first served: while callers wait for a key, `allow` and `check_rate_limit` refuse it to others. A
-        cancelled waiter returns any tokens that it was granted. Callers may wait on different event loops. `set_config`
-        and `reset` reach waiters at once; changes to a configuration object or a bucket within a second, or later if
-        more than 1000 keys have waiters.
+        Callers are served in the order of their calls, and they may wait on different event loops. While callers wait
+        for a key, `allow` and `check_rate_limit` deny all requests for that key. A cancelled caller gives back any
+        tokens that it was granted.
+
+        `set_config` and `reset` affect waiting callers at once. A direct change to a configuration object or a bucket
+        affects them within a second. It can take longer if callers wait for more than 1000 keys.
 
         Raises
         ------
         ValueError
-            If `cost` exceeds the burst size.
+            `cost` exceeds the burst size.
         RateLimitExceeded
-            If `max_waiters` callers are waiting already.
+            `max_waiters` callers are waiting already.
         """
         if self._remote is not None:
             await wait_for_remote_tokens(self, self._remote, key, cost)
@@ -250,13 +261,13 @@ class TokenBucketRateLimiter(_core.RateLimiter):
     # -- housekeeping
 
     async def start(self) -> None:
-        """Start the cleanup task on the running loop; nothing if it runs already (on any loop that is still open)."""
+        """Start the task that drops idle buckets. The call does nothing if the task already runs on any open loop."""
         task = self._cleanup_task
         if task is None or task.done() or task.get_loop().is_closed():
             self._cleanup_task = asyncio.get_running_loop().create_task(self._cleanup_loop())
 
     async def stop(self) -> None:
-        """Cancel the cleanup task and wait for its end; nothing when not started. Can be cancelled."""
+        """Cancel the cleanup task, and wait until it has ended. The call does nothing if the task is not running."""
         task, self._cleanup_task = self._cleanup_task, None
         if task is not None:
             await end_task(task)
@@ -265,7 +276,12 @@ class TokenBucketRateLimiter(_core.RateLimiter):
     __aexit__ = life_cycle.leave
 
     async def get_stats(self) -> dict[str, int]:
-        """Counters `allowed`, `denied`, `cleaned`, and `active_buckets`. Only the last is that of a shared store."""
+        """Return the limiter's counters.
+
+        ``allowed`` and ``denied`` count requests, and ``cleaned`` counts the buckets that cleanups have dropped. These
+        three count only what this limiter object has done. ``active_buckets`` is the number of buckets in the store,
+        including those of other processes that share it.
+        """
         count = None if self._remote is None else await self._remote.count()
         return {
             "allowed": self._allowed,
@@ -275,12 +291,14 @@ class TokenBucketRateLimiter(_core.RateLimiter):
         }
 
     async def reset(self, key: str | None = None) -> None:
-        """Drop the bucket of `key` (unknown ones are fine), or all for None. Statistics and configurations stay.
+        """Drop the bucket of `key`, so that its next request finds a full bucket. With None, drop all buckets.
+
+        An unknown key is ignored. The counters and the configurations do not change.
 
         Raises
         ------
         ConnectionError
-            If Redis is away. This process's own buckets are dropped even so.
+            The store is Redis, and it is unreachable. This process's own buckets are dropped even then.
         """
         if key is None or (not key and self._v1_2):
             key = None

@@ -32,56 +32,66 @@ DEFAULT_EXCLUDED = ("/health", "/docs", "/openapi.json")
 
 
 class RateLimitMiddleware:
-    """Responds with 429 to a client that is over its limit; everything else passes through.
+    """ASGI middleware that responds with status 429 to a client that is over its limit.
 
-    Pure ASGI: works around any ASGI application, with or without Starlette or FastAPI
-    (``app.add_middleware(RateLimitMiddleware, rate_limiter=...)``). Only HTTP is limited; websocket and lifespan scopes
-    pass untouched.
+    It works with any ASGI application, and needs neither Starlette nor FastAPI. With those two, add it by
+    ``app.add_middleware(RateLimitMiddleware, rate_limiter=...)``. It limits only HTTP requests. WebSockets and lifespan
+    events pass unchanged.
 
-    A subclass may override `dispatch(request, call_next)`, as of Starlette's BaseHTTPMiddleware, which v1.2's class is;
-    that costs what Starlette's way costs, and needs Starlette.
+    Clients without an address share the client ``"unknown"``. The middleware does not read ``X-Forwarded-For``, which
+    is the server's job. If you stack several of these middlewares, each checks the request, and the response has the
+    headers of the stricter one.
 
-    Stacked middlewares all check a request; the header fields are those of the stricter one. Clients without an address
-    share the client "unknown". X-Forwarded-For is left to the server. CORS works in either order of the middlewares:
-    a preflight takes no token from the request that follows it, and a browser can read the 429.
+    You can add it before or after Starlette's ``CORSMiddleware``. In both orders, a preflight request takes no token
+    from the request that follows it, and a browser can read the 429 response.
+
+    A subclass may override `dispatch`, as with v1.2's class. The middleware then runs through Starlette's
+    ``BaseHTTPMiddleware``, which is slower and needs Starlette.
 
     Parameters
     ----------
     app
-        The application. Its errors propagate, as do those of `key_func` and the limiter.
+        The ASGI application. Its exceptions propagate, and so do those of `key_func` and of the limiter.
     rate_limiter
-        A TokenBucketRateLimiter, or an EndpointRateLimiter (or its inner `_rate_limiter`) with limits by path.
+        A `TokenBucketRateLimiter`, or an `EndpointRateLimiter` for limits by path. If you pass the inner
+        ``_rate_limiter`` of an `EndpointRateLimiter`, the limits by path apply too.
     key_func
-        Starlette Request, without its body -> key of the bucket, or an awaitable of it. A path with a limit of its own
-        is appended to the key. Default: "<client>:<path>". Keys beyond 512 characters are shortened with a digest.
+        A plain or async function that takes a Starlette ``Request`` and returns the key of the bucket. The function
+        cannot read the request's body. If the path has a limit of its own, the path is appended to the key. The default
+        key is ``<client>:<path>``. A key of more than 512 characters is shortened with a digest.
     exclude_paths
-        Paths and templates that are never limited, with or without the root path; None: /health, /docs, /openapi.json.
+        The paths and templates that are never limited. You may write them with or without the root path. The default is
+        ``/health``, ``/docs`` and ``/openapi.json``.
     include_headers
-        Tell the limit in admitted responses too; refusals always do.
+        Add the rate limit headers to the responses of admitted requests. A refusal always has them.
     raise_on_limit
-        Raise HTTPException(429) as v1.2 did, which servers turn into a 500; needs Starlette.
+        Raise ``HTTPException(429)`` instead of responding, as v1.2 did. Servers turn that exception into status 500.
+        This option needs Starlette.
     integer_retry_after
-        Whole seconds, rounded up, in the body; None: as the limiter reports it. The header is always whole.
+        Round ``retry_after`` in the body of a refusal up to whole seconds. By default, the body has the limiter's
+        value. The header ``Retry-After`` always has whole seconds.
     apply_endpoint_limits
-        False ignores the paths' own limits.
+        With False, the middleware ignores the limits that were set for single paths.
     key_by
-        "route" puts the route's template into every key instead of the path ("/items/{id}"), and one "*" for everything
-        the application has no route for, so that a client gains nothing by varying paths.
+        With ``"path"``, each path has its own buckets. With ``"route"``, the key has the route's template, such as
+        ``/items/{id}``, in place of the path. All paths without a route then share the template ``*``, so a client
+        gains nothing by varying paths.
     ipv6_prefix
-        IPv6 addresses that agree in so many leading bits are one client; 128 counts each address.
+        IPv6 addresses that share this many leading bits count as one client. With 128, each address is a client.
     headers
-        "x-ratelimit" (v1.2), "ratelimit" (draft-ietf-httpapi-ratelimit-headers-10) or "both".
+        Which headers to send. ``"x-ratelimit"`` selects v1.2's ``X-RateLimit-*`` headers, ``"ratelimit"`` selects those
+        of draft-ietf-httpapi-ratelimit-headers-10, and ``"both"`` selects all of them.
     problem_json
-        Send refusals as application/problem+json.
+        Send refusals as ``application/problem+json``.
     compat
-        "v1.2" selects v1.2's behaviour.
+        ``"v1.2"`` selects v1.2's behaviour.
 
     Raises
     ------
     TypeError, ValueError
-        For arguments out of range.
+        An argument has the wrong type, or is out of range.
     ImportError
-        When an option needs Starlette and it is missing.
+        An option needs Starlette, and it is not installed.
     """
 
     def __init__(
@@ -182,7 +192,10 @@ class RateLimitMiddleware:
             scope[COUNTED] = outer
 
     async def dispatch(self, request: Request, call_next: Callable[[Request], Awaitable[Response]]) -> Response:
-        """Respond to a request, by `call_next` or with a refusal. For subclasses that put something around it."""
+        """Check a request, and return either the response of ``call_next(request)`` or a refusal.
+
+        A subclass can override this method to add its own steps before or after the check.
+        """
         from starlette.responses import Response
 
         response: Response | None = None

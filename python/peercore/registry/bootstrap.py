@@ -1,10 +1,12 @@
-"""The peers that a node knows at its start: from a file, or from the environment.
+"""Reads the peers that a node knows at its start from two environment variables.
 
-`PEERCORE_BOOTSTRAP_FILE`: path of a JSON file, a list of peers or an object with such a list under `peers`, where a
-peer is ``{"node_id": "node-b", "endpoint": "http://host-b:8000"}`` (other keys are ignored).
-`PEERCORE_BOOTSTRAP_PEERS`: the same in one line, ``node-b@http://host-b:8000,node-c@http://host-c:8000``.
-Semicolons, blanks and line ends separate peers as commas do.
-The file may also be v1.2's `bootstrap_nodes.json`, which names seeds for `peercore.discovery` and no peers.
+``PEERCORE_BOOTSTRAP_PEERS`` lists peers in one line, such as ``node-b@http://host-b:8000,node-c@http://host-c:8000``.
+Commas, semicolons, spaces and line ends all separate peers.
+
+``PEERCORE_BOOTSTRAP_FILE`` is the path of a JSON file. The file holds a list of peers, or an object with such a list
+under the key ``peers``. Each peer has the form ``{"node_id": "node-b", "endpoint": "http://host-b:8000"}``, and other
+keys are ignored. The file may also be v1.2's ``bootstrap_nodes.json``. That file names seeds for `peercore.discovery`,
+and gives no peers here.
 """
 
 from __future__ import annotations
@@ -43,14 +45,19 @@ class BootstrapPeer(NamedTuple):
 
 
 class BootstrapError(ValueError):
-    """The configured peers cannot be used; the text names the file or variable, and the field."""
+    """The configured peers cannot be used. The error's text names the file or variable, and the field."""
 
 
 def load_bootstrap(environ: Mapping[str, str] = os.environ) -> list[BootstrapPeer]:
-    """Return the peers that both variables name, each node once, in order; an empty list where neither is set.
+    """Return the peers that the two environment variables name. The list is empty if neither is set.
 
-    Those of `PEERCORE_BOOTSTRAP_PEERS` come first and win over the file, so that one peer can be pointed elsewhere for
-    a run. Raises BootstrapError for anything that is not as described above, and if the file cannot be read.
+    Each node appears once. The peers of ``PEERCORE_BOOTSTRAP_PEERS`` come first, and take precedence over the file's.
+    So you can give one peer another address for a single run.
+
+    Raises
+    ------
+    BootstrapError
+        A variable or the file has the wrong form, or the file cannot be read.
     """
     peers = parse_peers(environ.get(PEERS_VARIABLE, ""))
     path = file_in(environ)
@@ -64,7 +71,13 @@ def file_in(environ: Mapping[str, str]) -> str:
 
 
 def read_document(path: str | os.PathLike[str]) -> tuple[Any, str]:
-    """Return a JSON file's value and text. Raises BootstrapError."""
+    """Read a JSON file, and return its parsed value and its text.
+
+    Raises
+    ------
+    BootstrapError
+        The file cannot be read, is larger than 1 MiB, or is not JSON.
+    """
     source = str(path)
     try:
         text = read_text(user_path("the bootstrap file", path), MAX_FILE_BYTES)
@@ -79,12 +92,18 @@ def read_document(path: str | os.PathLike[str]) -> tuple[Any, str]:
 
 
 def has_peers(document: Any) -> bool:
-    """Return False for v1.2's `bootstrap_nodes.json`."""
+    """Return whether a parsed bootstrap file should list peers. It is False for v1.2's ``bootstrap_nodes.json``."""
     return not isinstance(document, dict) or "peers" in document or document.keys().isdisjoint(STACK_LISTS)
 
 
 def read_peers(path: str | os.PathLike[str]) -> list[BootstrapPeer]:
-    """Return the peers of a JSON file, each node once, in order. Raises BootstrapError."""
+    """Return the peers that a JSON file lists, in order. Each node appears once.
+
+    Raises
+    ------
+    BootstrapError
+        The file cannot be read, has the wrong form, or gives one node two endpoints.
+    """
     source = str(path)
     document, text = read_document(path)
     if not has_peers(document):
@@ -105,7 +124,13 @@ def read_peers(path: str | os.PathLike[str]) -> list[BootstrapPeer]:
 
 
 def parse_peers(text: str) -> list[BootstrapPeer]:
-    """Return the peers of a line ``node@http://host:port,…``, each node once, in order. Raises BootstrapError."""
+    """Return the peers of a line such as ``node@http://host:port,…``, in order. Each node appears once.
+
+    Raises
+    ------
+    BootstrapError
+        The line has the wrong form, or gives one node two endpoints.
+    """
     found: list[tuple[str, Any, Any]] = []
     entries = _SEPARATOR.split("@".join(map(str.strip, unquoted(text).split("@"))))
     for place, entry in enumerate(map(unquoted, filter(None, entries)), 1):

@@ -188,10 +188,14 @@ class DistributedRegistry(_core.DistributedRegistry):
         endpoint: str,
         capabilities: List[str],  # noqa: UP006
     ) -> RegistryEntry:
-        """Store an agent of this node with new stamps; return what is stored.
+        """Register an agent of this node, and return its stored entry.
 
-        It replaces whatever was known of that id, here and, by gossip, everywhere. Raises TypeError and
-        ValueError for values that an entry cannot have, or with which it cannot be signed.
+        The entry replaces any earlier entry with that id. Gossip carries the replacement to the other nodes.
+
+        Raises
+        ------
+        TypeError, ValueError
+            A value is not allowed in an entry, or the entry cannot be signed with that value.
         """
         given: Any = capabilities
         if isinstance(given, str):  # it would be a capability for each letter
@@ -207,12 +211,15 @@ class DistributedRegistry(_core.DistributedRegistry):
         return entry
 
     def unregister_local(self, entity_id: str) -> bool:
-        """Withdraw an agent of this node, here and, by gossip, everywhere; False if it is not this node's.
+        """Remove an agent of this node, and return whether this node had such an agent.
 
-        What stays is a tombstone, hidden from queries, which keeps older copies from coming back; it goes after
-        `tombstone_ttl` seconds. `identity` signs it. Where the application signs instead, it has to sign the entry that
-        `register_local` returned once more: a v2 signature covers the removal, and nodes that check it would keep the
-        agent until it expires. A newer registration of the agent at another node is not removed.
+        The entry becomes a tombstone, which gossip carries to the other nodes. Queries do not show a tombstone. It
+        keeps older copies of the entry from coming back, and is deleted after `tombstone_ttl` seconds. It does not
+        remove a newer registration of the agent at another node.
+
+        If the registry has an `identity`, it signs the tombstone. If your application signs its entries itself, sign
+        the entry that `register_local` returned once more after this call. A v2 signature covers the removal, so nodes
+        that check it would otherwise keep the agent until it expires.
         """
         gone = self._table.unregister(entity_id, self._clock())
         if gone:
@@ -222,9 +229,10 @@ class DistributedRegistry(_core.DistributedRegistry):
         return bool(gone)
 
     def update_heartbeat(self, entity_id: str) -> bool:
-        """Note that an agent of this node is there; False if it is unknown or another node's.
+        """Record that an agent of this node is alive. Return False if it is unknown or belongs to another node.
 
-        `version` grows with it, unless the entry is signed: then it is a signed field.
+        Each heartbeat raises the ``version`` of an unsigned entry. A signed entry keeps its version, because the
+        signature covers that field.
         """
         known = self._table.heartbeat(entity_id, self._clock())
         if known and self.local_registry is not None:
@@ -234,31 +242,41 @@ class DistributedRegistry(_core.DistributedRegistry):
     # -- queries
 
     def get_entry(self, entity_id: str) -> Optional[RegistryEntry]:  # noqa: UP045
-        """Return the stored entry, or None if it is unknown, expired (120 s) or a tombstone."""
+        """Return an agent's entry, or None if the agent is unknown, expired or unregistered.
+
+        An entry expires 120 s after its last heartbeat.
+        """
         entry: RegistryEntry | None = self._queries().get(entity_id, self._clock())
         return entry
 
     def find_by_capability(self, capability: str) -> List[RegistryEntry]:  # noqa: UP006
-        """Return the entries that have the capability, in the order of insertion. The cost depends on how many."""
+        """Return the entries that have the capability, in the order in which they were stored.
+
+        The time that the call takes depends on the number of matches, not on the size of the registry.
+        """
         return self._queries().find(capability, self._clock())
 
     def get_all_entries(self) -> List[RegistryEntry]:  # noqa: UP006
-        """Return all entries in the order of insertion."""
+        """Return all entries that have not expired, without tombstones, in the order in which they were stored."""
         return self._queries().all(self._clock())
 
     def get_digest(self) -> Dict[str, int]:  # noqa: UP006
-        """Return id -> version of all entries that are not expired, tombstones among them."""
+        """Return a dict from the id of each unexpired entry to its version. Tombstones are included."""
         return self._queries().digest(self._clock())
 
     def get_entries_since(self, versions: Dict[str, int]) -> List[RegistryEntry]:  # noqa: UP006
-        """Return entries whose id is not in `versions`, or has a smaller version there. Tombstones among them."""
+        """Return the entries that are newer than their version in `versions`, or are missing from it.
+
+        `versions` is a dict such as `get_digest` returns. Tombstones are included.
+        """
         return self._queries().since(versions, self._clock())
 
     def get_stats(self) -> Dict[str, Any]:  # noqa: UP006
-        """Return v1.2's numbers and three more.
+        """Return the registry's counters.
 
-        `tombstones`; `rejected`: reason -> how many entries were refused for it; `dropped_messages`: those that async
-        callbacks did not get done.
+        The dict has v1.2's keys and three more. ``tombstones`` is the number of tombstones. ``rejected`` is a dict from
+        each reason to the number of entries that were rejected for it. ``dropped_messages`` counts the gossip messages
+        that async callbacks did not finish sending.
         """
         total, local, expired, tombstones = self._queries().stats(self._clock())
         return {
@@ -275,11 +293,11 @@ class DistributedRegistry(_core.DistributedRegistry):
         }
 
     def wire_entries(self) -> List[Dict[str, Any]]:  # noqa: UP006
-        """Return the wire form of every entry that is not expired: what a `gossip_entries` message carries."""
+        """Return every unexpired entry as a dict, in the form that a ``gossip_entries`` message carries."""
         return self._table.wire(self._clock())
 
     def export_json(self) -> str:
-        """Return JSON text `{"entries": [...]}` of `wire_entries`, which `python -m peercore registry` reads."""
+        """Return `wire_entries` as the JSON text ``{"entries": [...]}``, which ``peercore registry`` can read."""
         document = {"entries": self._table.wire(self._clock())}
         return _core.wire_json(document) or json.dumps(document)
 
@@ -287,9 +305,14 @@ class DistributedRegistry(_core.DistributedRegistry):
 
     @native("distributed_registry.merge_entry")
     def merge_entry(self, entry: RegistryEntry) -> bool:
-        """Merge an entry from another node; True if the stored state changed.
+        """Merge an entry from another node, and return whether the stored state changed.
 
-        One that is refused (see `get_stats`) gives False. Raises AttributeError for an object that is no entry.
+        A rejected entry gives False, and `get_stats` counts it.
+
+        Raises
+        ------
+        AttributeError
+            The object is not an entry.
         """
         return self._check_and_merge(entry)
 
@@ -305,10 +328,13 @@ class DistributedRegistry(_core.DistributedRegistry):
         return bool(changed)
 
     def on_gossip(self, from_node: str, message: Dict) -> None:  # type: ignore[type-arg]  # noqa: UP006
-        """Handle another node's message and pass the responses to the callbacks. Malformed input raises nothing.
+        """Handle a gossip message from another node, and pass any responses to the gossip callbacks.
 
-        Entries whose signatures have to be checked are checked off the loop and merged after this returns, where a
-        loop runs; beyond twice `max_message_entries` that wait for it they are refused.
+        A malformed message raises no exception.
+
+        If the registry has a validator and an event loop is running, signatures are checked in a thread. The entries
+        are then merged after this call has returned. At most twice `max_message_entries` entries may wait for that
+        check, and further entries are rejected.
         """
         refused = self._table.rejected()
         if self._gate.enabled or _METHODS.overridden(self, "merge_entry", "_request_updates", "get_entries_since"):
@@ -318,11 +344,17 @@ class DistributedRegistry(_core.DistributedRegistry):
         self._refusals.log_new(from_node, refused)
 
     def add_gossip_callback(self, callback: GossipCallback) -> None:
-        """Have `callback(node id of the destination, message dict)` send this node's messages."""
+        """Add a function that sends this node's gossip messages. It may be plain or async.
+
+        The registry calls it as ``callback(node_id, message)``, with the destination's id and the message as a dict.
+        """
         self._gossip_callbacks.append(callback)
 
     def cleanup_expired(self) -> int:
-        """Remove expired entries and tombstones whose time is over; return how many expired ones there were."""
+        """Remove the expired entries, and the tombstones that are older than `tombstone_ttl`.
+
+        The result is the number of expired entries that were removed.
+        """
         removed: int = self._queries().cleanup(self._clock())
         if removed:
             logger.info("Removed %d expired entries", removed, extra={"node_id": self.node_id, "count": removed})
@@ -331,13 +363,13 @@ class DistributedRegistry(_core.DistributedRegistry):
     # -- lifecycle
 
     async def start(self) -> None:
-        """Start gossip, anti-entropy and cleanup in this loop. A second call does nothing."""
+        """Start the gossip, anti-entropy and cleanup tasks on the running event loop. A second call does nothing."""
         self._upkeep.start(self)
 
     async def stop(self, *, timeout: float = 5.0) -> None:
-        """End what `start` started, and wait for it. It can be started again.
+        """Stop the background tasks, and wait until they have ended. You can start the registry again afterwards.
 
-        Callbacks and signature checks in progress have `timeout` seconds to end; then they are cancelled.
+        Callbacks and signature checks in progress get `timeout` seconds to finish, and are then cancelled.
         """
         await self._upkeep.stop()
         if self._links is not None:
@@ -386,7 +418,7 @@ class DistributedRegistry(_core.DistributedRegistry):
 
     @property
     def max_gossip_peers(self) -> int:
-        """Known nodes that a round goes to; 0: all of them."""
+        """To how many nodes each round of gossip goes. 0 means all known nodes."""
         return self._max_gossip_peers
 
     @max_gossip_peers.setter

@@ -19,7 +19,7 @@ _EXTRAS = ("public_key", "signature_v2")
 
 
 class EntryStatus(Enum):
-    """State of an entry. A tombstone says that the agent was unregistered; it hides whatever was known before."""
+    """The state of an entry. A tombstone records that the agent was unregistered, and overrides its older entries."""
 
     ACTIVE = "active"
     TOMBSTONE = "tombstone"
@@ -69,9 +69,9 @@ class RegistryEntry(_core.RegistryEntry):
     hlc: Tuple[int, int] = (0, 0)  # noqa: UP006
 
     def to_dict(self, *, public_key: bool = True) -> dict[str, Any]:
-        """Return the wire form: v1.2's twelve keys in order, with times in ISO 8601.
+        """Return the entry as the dict that gossip carries, with v1.2's twelve keys and times in ISO 8601.
 
-        A signed entry's `public_key` and `signature_v2` follow, unless `public_key` is False.
+        The dict of a signed entry also has ``public_key`` and ``signature_v2``, unless you pass ``public_key=False``.
         """
         # Values that no registry would store pass through unchecked, as in v1.2.
         return _core.entry_to_wire(self, bool(public_key)) or {
@@ -91,10 +91,16 @@ class RegistryEntry(_core.RegistryEntry):
 
     @classmethod
     def from_dict(cls, data: Mapping[str, Any]) -> RegistryEntry:
-        """Make an entry from its wire form; unknown keys are ignored, lists and dicts copied.
+        """Create an entry from a dict such as `to_dict` returns.
 
-        Raises KeyError for a missing one of the first six keys, ValueError for an unknown status and for what is no
-        time. A time without offset is UTC.
+        Unknown keys are ignored, and lists and dicts are copied. A time without a UTC offset is taken as UTC.
+
+        Raises
+        ------
+        KeyError
+            One of the six fields that have no default is missing.
+        ValueError
+            The status is unknown, or a time cannot be parsed.
         """
         known: RegistryEntry | None = _core.entry_from_wire(data) if cls is RegistryEntry else None
         if known is not None:
@@ -135,10 +141,16 @@ class RegistryEntry(_core.RegistryEntry):
         return time.time() - as_time(self.last_heartbeat).timestamp()
 
     def merge(self, other: RegistryEntry, *, merge_policy: str | None = None) -> RegistryEntry:
-        """Return the winner: this entry, `other`, or a new one when each has something newer.
+        """Return the result of merging two versions of an entry.
 
-        The rule is a join: the result does not depend on the order or number of merges. `merge_policy="v1.2"` picks one
-        of the two as v1.2 did. Raises TypeError and ValueError for invalid fields.
+        The result is this entry or `other`. It is a new entry if each of the two has something newer. The result does
+        not depend on the order or the number of merges. With ``merge_policy="v1.2"``, the method picks one of the two
+        entries by v1.2's rule instead.
+
+        Raises
+        ------
+        TypeError, ValueError
+            A field of either entry is invalid.
         """
         winner: RegistryEntry = _core.join_entries(self, other, merge_policy == "v1.2")
         return winner

@@ -10,10 +10,15 @@ from peercore.identity import Identity
 
 
 class KeyManager:
-    """Ed25519 keys by entity id, in memory.
+    """Keeps Ed25519 private keys in memory, by entity id.
 
-    key_dir: kept and not used, as in v1.2; `Identity.save` writes a key to a file. A key is an `Identity`: it signs,
-    and its `repr` shows the public half only. v1.2's RuntimeError for a missing package does not occur.
+    Each key is an `Identity`, which can sign, and whose ``repr`` shows only the public key. The class needs no further
+    package, so it never raises v1.2's `RuntimeError` for a missing one.
+
+    Parameters
+    ----------
+    key_dir
+        This value is stored but not used, as in v1.2. To write a key to a file, call `Identity.save`.
     """
 
     def __init__(self, key_dir: Optional[str] = None) -> None:  # noqa: UP045
@@ -21,7 +26,7 @@ class KeyManager:
         self._keys: Dict[str, Identity] = {}  # noqa: UP006
 
     def generate_keypair(self, entity_id: str) -> Tuple[Identity, str]:  # noqa: UP006
-        """Make and keep a key for `entity_id`; return it and its public half as base64 text."""
+        """Create and keep a key for `entity_id`. Return the private key, and the public key as base64 text."""
         key = self._keys[entity_id] = Identity.create()
         return key, text_of(key.public_key)
 
@@ -30,11 +35,18 @@ class KeyManager:
         return self._keys.get(entity_id)
 
     def load_key(self, entity_id: str, private_key_b64: str) -> None:
-        """Keep a key given as base64 text of 32 bytes (seed) or 64 (seed and public key). ValueError for other text."""
+        """Keep an existing private key for `entity_id`.
+
+        The text is the base64 of the 32-byte seed, or of the 64 bytes of seed and public key. Any other text raises
+        `ValueError`.
+        """
         self._keys[entity_id] = signing_identity(private_key_b64)
 
     def export_key(self, entity_id: str) -> Optional[str]:  # noqa: UP045
-        """Return the private key as base64 text of 64 bytes, seed and public key; None for an unknown entity."""
+        """Return an entity's private key in the form that `load_key` reads, or None if the entity has no key.
+
+        The text is the base64 of 64 bytes, which are the seed and the public key.
+        """
         key = self._keys.get(entity_id)
         return None if key is None else text_of(key.export_seed() + key.public_key)
 

@@ -8,7 +8,10 @@ from typing import Any
 
 
 class LRUCache:
-    """At most `maxsize` (int) values by hashable key. Thread-safe. Always truthy, as v1.2's."""
+    """A thread-safe cache that keeps the `maxsize` most recently used values.
+
+    Any hashable object can be a key. The cache counts as true even when it is empty, as in v1.2.
+    """
 
     def __init__(self, maxsize: int = 1000) -> None:
         self.maxsize = maxsize
@@ -16,7 +19,7 @@ class LRUCache:
         self._lock = threading.Lock()
 
     def get(self, key: str) -> Any:
-        """Return the value, now the one used last, or None."""
+        """Return the key's value, and mark it as the most recently used. An unknown key gives None."""
         with self._lock:
             if key not in self._values:
                 return None
@@ -24,7 +27,7 @@ class LRUCache:
             return self._values[key]
 
     def set(self, key: str, value: Any) -> None:
-        """Keep a value as the one used last; beyond `maxsize` the one not used for longest goes."""
+        """Store a value as the most recently used. If the cache is full, drop the least recently used value."""
         with self._lock:
             self._values[key] = value
             self._values.move_to_end(key)

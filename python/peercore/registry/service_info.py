@@ -32,10 +32,9 @@ def utc_now() -> datetime:
 
 @dataclass
 class ServiceInfo:
-    """An agent: who it is, where it is, what it can do and when it was heard of last.
+    """An agent in a `ServiceRegistry`, with its endpoint, its capabilities and the time of its last heartbeat.
 
-    capabilities: list of str. registered_at, last_heartbeat: datetime; one without an offset counts as UTC.
-    Without timestamps both are now.
+    ``registered_at`` and ``last_heartbeat`` default to the current time. A time without a time zone is taken as UTC.
     """
 
     entity_id: str
@@ -49,15 +48,24 @@ class ServiceInfo:
     def is_alive(
         self, timeout_sec: int = 60, *, max_clock_skew: float = MAX_CLOCK_SKEW_S, compat: str | None = None
     ) -> bool:
-        """Whether the last heartbeat is less than `timeout_sec` seconds old, and at most `max_clock_skew` s ahead.
+        """Return whether the last heartbeat is less than `timeout_sec` seconds old.
 
-        compat: "v1.2" looks at the seconds part of the age alone, as v1.2 does: whole days do not count. Raises
-        ValueError for another `compat`.
+        Parameters
+        ----------
+        max_clock_skew
+            The seconds by which the heartbeat may lie in the future. With a later heartbeat, the agent is not alive.
+        compat
+            With ``"v1.2"``, whole days of the heartbeat's age are ignored, as in v1.2.
+
+        Raises
+        ------
+        ValueError
+            `compat` is unknown.
         """
         return alive_at(self, utc_now(), timeout_sec, max_clock_skew, check_compat(compat))
 
     def to_dict(self) -> dict[str, Any]:
-        """Return a dict of the seven fields, in their order; times as ISO-8601 text, the list copied."""
+        """Return the fields as a dict, with times in ISO 8601 and a copy of the capabilities."""
         return {
             "entity_id": self.entity_id,
             "entity_name": self.entity_name,
@@ -70,10 +78,19 @@ class ServiceInfo:
 
     @classmethod
     def from_dict(cls: type[_Info], data: dict[str, Any]) -> _Info:
-        """Return the agent that `to_dict` of it describes. Capabilities and address may be missing, the rest not.
+        """Create an agent from a dict such as `to_dict` returns.
 
-        Raises KeyError for a missing key, TypeError for a value of a wrong type, ValueError for text that is no time.
-        Keys of others are ignored; a time without an offset is taken as UTC.
+        Only ``capabilities`` and ``solana_address`` may be missing. Unknown keys are ignored. A time without a UTC
+        offset is taken as UTC.
+
+        Raises
+        ------
+        KeyError
+            A required key is missing.
+        TypeError
+            A value has the wrong type.
+        ValueError
+            A time cannot be parsed.
         """
         entity_id, name, endpoint = data["entity_id"], data["entity_name"], data["endpoint"]
         if not type(entity_id) is type(name) is type(endpoint) is str:  # three calls less for each agent

@@ -22,42 +22,50 @@ DEFAULT_DATA_DIR = "data/agents"
 
 @monitored
 class ServiceRegistry:
-    """The agents of a node by id, in order of arrival, kept in ``<data_dir>/registry.json``.
+    """The agents of one host by id, kept in the file ``<data_dir>/registry.json``.
 
-    Thread-safe; bound to no event loop. Changes are in memory at once. The ``_async`` methods return when the file has
-    them; the others too, except on an event loop's thread, which they do not block: there the file follows some
-    milliseconds later, one write for many changes, and at the latest when the interpreter ends. A save that
-    fails is logged at ERROR and shows in `get_stats()["save_error"]` until one succeeds; the next change and the
-    interpreter's end try again, and on a full disk so does a timer.
+    The registry is thread-safe, and is not bound to an event loop. Queries return agents in the order in which they
+    were registered.
 
-    Worker processes may share the folder. They tell each other of changes and heartbeats through shared memory, and
-    every call first takes those over. What other processes write to the file is taken over within 0.1 s. A v1.2
-    process takes over nothing: what it overwrites, this one writes again with its next save, and what it removes comes
-    back with it.
+    A change takes effect in memory at once. With `auto_save`, a method that registers, changes or removes an agent
+    returns when the change is in the file. The exception is a plain method that is called on an event loop's thread,
+    because it must not block the loop. The file is then written some milliseconds later, and at the latest when the
+    interpreter exits. One such write can cover many changes. The heartbeat methods never wait for the file.
+
+    A failed save is logged as an error, and ``get_stats()["save_error"]`` shows it until a save succeeds. The registry
+    tries again at the next change, and when the interpreter exits. On a full disk, a timer retries too.
+
+    Worker processes may share the folder. They exchange changes and heartbeats through shared memory, and each call
+    first applies what the other workers have reported. The registry notices within 0.1 s when another process writes
+    the file.
+
+    A v1.2 process does not pick up the changes of other processes. If it overwrites them in the file, this registry's
+    next save writes them again. That save also brings back an agent that the v1.2 process has removed.
 
     Parameters
     ----------
     data_dir
-        Created if it is missing. Default: ``data/agents`` in the working directory.
+        The folder of the file. It is created if it is missing. The default is ``data/agents`` in the working directory.
     auto_save
-        Write the file after each change (for heartbeats about once a second) and follow other processes' writes.
+        Write the file after each change, and read what other processes write to it. Heartbeats are written about once a
+        second.
     max_clock_skew
-        Seconds that a heartbeat may lie in the future.
+        The seconds by which the heartbeat of a live agent may lie in the future.
     reject_naive
-        Skip agents in the file whose times have no offset, instead of reading them as UTC.
+        Skip the agents in the file whose times have no UTC offset, instead of reading those times as UTC.
     copy_on_read
-        Queries return copies. Otherwise changing a returned agent changes the registry.
+        Let all queries return copies. Otherwise, changing an agent in a returned list changes the registry.
     clock
-        Returns epoch seconds.
+        A function that returns the seconds since the epoch.
     compat
-        "v1.2" uses v1.2's `is_alive`.
+        ``"v1.2"`` selects v1.2's rule for whether an agent is alive, as described for `ServiceInfo.is_alive`.
 
     Raises
     ------
     OSError
-        If the folder cannot be made.
+        The folder cannot be created.
     ValueError
-        If `data_dir` is the address of a server.
+        `data_dir` is the address of a server.
     """
 
     def __init__(
@@ -108,9 +116,14 @@ class ServiceRegistry:
         capabilities: list[str],
         solana_address: Optional[str] = None,  # noqa: UP045
     ) -> bool:
-        """Put an agent in, in the place of one with its id; both its times are now. Returns True.
+        """Register an agent, and return True. The agent replaces any earlier agent with the same id.
 
-        Raises TypeError, with nothing changed, for a value that is not of the type above.
+        Its ``registered_at`` and ``last_heartbeat`` are set to the current time.
+
+        Raises
+        ------
+        TypeError
+            An argument has the wrong type. The registry is not changed.
         """
         self._put(entity_id, name, endpoint, capabilities, solana_address)
         self._changed()
@@ -124,51 +137,63 @@ class ServiceRegistry:
         capabilities: list[str],
         solana_address: Optional[str] = None,  # noqa: UP045
     ) -> bool:
-        """`register`, and wait until it is in the file: False if it could not be saved. Then it is in memory only."""
+        """Register an agent as `register` does, and wait until it is in the file.
+
+        The result is False if the file could not be written. The agent is then registered only in memory.
+        """
         self._put(entity_id, name, endpoint, capabilities, solana_address)
         return await self._saved()
 
     def unregister(self, entity_id: str) -> bool:
-        """Take an agent out; False if there is none of this id."""
+        """Remove an agent, and return whether it was registered."""
         removed = self._table.unregister(entity_id)
         if removed:
             self._changed()
         return removed
 
     async def unregister_async(self, entity_id: str) -> bool:
-        """`unregister`, and wait until the file is written."""
+        """Remove an agent as `unregister` does, and wait until the file is written."""
         removed = self._table.unregister(entity_id)
         if removed:
             await self._saved()
         return removed
 
     def heartbeat(self, entity_id: str) -> bool:
-        """Note that an agent is alive now; False if there is none of this id. In the file about a second later."""
+        """Record that an agent is alive now, and return whether it is registered.
+
+        The heartbeat reaches the file about a second later.
+        """
         found = self._table.heartbeat(entity_id)
         if found and not self._saves.heartbeats_unsaved and self._table.follows:
             self._saves.note_heartbeat()
         return found
 
     async def heartbeat_async(self, entity_id: str) -> bool:
-        """`heartbeat`; does not wait."""
+        """Record a heartbeat as `heartbeat` does. This method does not wait for the file either."""
         return self.heartbeat(entity_id)
 
     def update_solana_address(self, entity_id: str, solana_address: str) -> bool:
-        """Set an agent's address; False if there is no agent of this id. Raises TypeError for what is no text."""
+        """Set an agent's Solana address, and return whether the agent is registered.
+
+        Raises
+        ------
+        TypeError
+            The address is not a string.
+        """
         found = self._table.set_address(entity_id, solana_address)
         if found:
             self._changed()
         return found
 
     async def update_solana_address_async(self, entity_id: str, solana_address: str) -> bool:
-        """`update_solana_address`, and wait until the file is written."""
+        """Set an agent's address as `update_solana_address` does, and wait until the file is written."""
         found = self._table.set_address(entity_id, solana_address)
         if found:
             await self._saved()
         return found
 
     def cleanup_stale(self, timeout_sec: int = 120) -> int:
-        """Take out the agents without a heartbeat in the last `timeout_sec` seconds; how many those were."""
+        """Remove the agents that had no heartbeat in the last `timeout_sec` seconds, and return their number."""
         stale = self._select(False, timeout_sec)
         removed = self._table.remove_stale(stale) if stale else 0
         if removed:
@@ -193,32 +218,34 @@ class ServiceRegistry:
     # -- queries
 
     def find_by_id(self, entity_id: str) -> Optional[ServiceInfo]:  # noqa: UP045
-        """Return a copy of an agent, alive or not; None if there is none of this id."""
+        """Return a copy of an agent, whether it is alive or not. An unknown id gives None."""
         info = self._table.get(entity_id)
         return None if info is None else copied(info)
 
     def find_by_capability(self, capability: str) -> list[ServiceInfo]:
-        """Return the agents that can do `capability` and have been heard in the last 60 s, in order of arrival."""
+        """Return the agents that have the capability and had a heartbeat in the last 60 s."""
         found = self._select(True, _ALIVE_S, capability)
         return list(map(copied, found)) if self.copy_on_read else found
 
     def find_endpoints(self, capability: str) -> dict[str, str]:
-        """Return id -> endpoint of those that `find_by_capability` returns."""
+        """Return a dict from id to endpoint for the agents that `find_by_capability` returns."""
         return {info.entity_id: info.endpoint for info in self._select(True, _ALIVE_S, capability)}
 
     def list_all(self) -> list[ServiceInfo]:
-        """Return all agents, alive or not, in order of arrival."""
+        """Return all agents, whether they are alive or not."""
         return list(map(copied, self._table.all())) if self.copy_on_read else self._table.all()
 
     def list_alive(self, timeout_sec: int = 60) -> list[ServiceInfo]:
-        """Return the agents heard in the last `timeout_sec` seconds, in order of arrival."""
+        """Return the agents that had a heartbeat in the last `timeout_sec` seconds."""
         found = self._select(True, timeout_sec)
         return list(map(copied, found)) if self.copy_on_read else found
 
     def get_stats(self) -> dict[str, Any]:
-        """Return `total_agents`, `alive_agents`, `stale_agents` (int), `data_file` (str), `data_file_exists` (bool).
+        """Return the numbers of agents and the state of the file.
 
-        And `save_error`: why the last save failed (str), None when it did not.
+        ``total_agents`` is the sum of ``alive_agents``, which had a heartbeat in the last 60 s, and ``stale_agents``.
+        ``data_file`` is the file's path, and ``data_file_exists`` says whether it exists. ``save_error`` says why the
+        last save failed, and is None if it succeeded.
         """
         stale = len(self._select(False, _ALIVE_S))
         agents = max(stale, len(self._table))  # another thread may have removed some since
@@ -249,17 +276,23 @@ class ServiceRegistry:
     # -- the file
 
     def force_save_sync(self) -> bool:
-        """Write the file now, whatever `auto_save` says, and wait, also on a loop's thread; whether it worked."""
+        """Write the file now, even without `auto_save`, and return whether that succeeded.
+
+        The call blocks until the file is written, also on an event loop's thread.
+        """
         return self._saves.save_now()
 
     async def force_save(self) -> bool:
-        """Write the file now, whatever `auto_save` says; whether it worked. The loop goes on meanwhile."""
+        """Write the file now, even without `auto_save`, and return whether that succeeded.
+
+        The call does not block the event loop.
+        """
         return await self._saves.run(Task.SAVE)
 
     async def reload(self) -> bool:
-        """Forget all agents and read the file again, after what is being saved. Returns True.
+        """Wait for the saves in progress, then forget all agents and read the file again. The result is True.
 
-        What was not to be saved (`auto_save` False) is gone then.
+        Without `auto_save`, the changes that you have not saved are lost.
         """
         for other in others_on(self._table.path):
             await other.run(Task.WAIT)
@@ -267,9 +300,10 @@ class ServiceRegistry:
         return True
 
     def flush(self) -> bool:
-        """Wait for the saves in progress, save heartbeats and what failed; whether the file has every change.
+        """Wait for the saves in progress, and save any unsaved heartbeats and any changes whose save failed.
 
-        Under `auto_save` False there are none. The interpreter does the same when it ends.
+        The result says whether the file has all of these changes. Without `auto_save`, changes start no saves, so use
+        `force_save_sync` instead. The registry also flushes when the interpreter exits.
         """
         return self._saves.flush()
 

@@ -33,7 +33,15 @@ _MALFORMED = "Malformed entry"
 
 @dataclass
 class ValidationResult:
-    """What a validation found. reason: why it is not valid (str), else None. cached: the result came from the cache."""
+    """The result of checking an entry's signature.
+
+    Attributes
+    ----------
+    reason
+        Why the entry is not valid, or None if it is valid.
+    cached
+        Whether the result came from the validator's cache.
+    """
 
     valid: bool
     reason: Optional[str] = None  # noqa: UP045
@@ -42,21 +50,27 @@ class ValidationResult:
 
 @monitored
 class EntrySignatureValidator:
-    """Signs and checks any objects with the attributes of a `RegistryEntry`. Thread-safe. Fails closed.
+    """Signs registry entries, and checks their signatures.
+
+    An entry may be any object with the attributes of a `RegistryEntry`. An entry that cannot be checked is not valid.
+    The validator is thread-safe.
 
     Parameters
     ----------
     trusted_keys
-        Base64 public keys to accept; empty or None: all. Not copied: changes apply at once, also to cached results.
+        The public keys to accept, as base64 text. With None or an empty set, every key is accepted. The validator does
+        not copy the set, so your changes to it apply at once, also to cached results.
     signature_scheme
-        "v1" is v1.2's. "v2" covers every field but `last_heartbeat`, in `signature_v2` beside the v1 signature.
+        The default, ``"v1"``, is v1.2's scheme. ``"v2"`` covers every field except ``last_heartbeat``. An entry carries
+        its v2 signature in ``signature_v2``, in addition to the v1 signature.
     allow_unsigned_dev
-        While no keys are trusted, accept entries without a signature or with v1.2's stub. Real signatures are still
-        checked. Also lets `sign_entry` write the stub for a private key of None.
+        Accept entries that have no signature or v1.2's stub signature, as long as `trusted_keys` is empty. Real
+        signatures are still checked. With this option, `sign_entry` writes the stub if the private key is None. Use it
+        only for development.
     clock
-        Returns seconds, for the age of cached results. Default: the monotonic clock.
+        A function that returns seconds, by which cached results expire. The default is the monotonic clock.
     compat
-        "v1.2" makes `allow_unsigned_dev` the default.
+        ``"v1.2"`` makes `allow_unsigned_dev` default to True.
     """
 
     CACHE_SIZE = 10000
@@ -95,22 +109,28 @@ class EntrySignatureValidator:
     # -- checking
 
     def validate_entry(self, entry: Any) -> ValidationResult:
-        """Tell whether the entry's signature is valid.
+        """Check an entry's signature. The content of an entry never makes this method raise an exception.
 
-        Reasons, in this order: "Missing signature", "Missing public key", "Public key not in trusted set", and then
-        "Signature verification failed", or what keeps the entry from being signed at all ("Malformed entry",
-        ``"Signed fields contain the delimiter |"``). Never raises for what an entry contains. About 60 microseconds,
-        without the GIL; a few for a cached result.
+        For an invalid entry, the result's ``reason`` is the first of these that applies:
+
+        - ``"Missing signature"``
+        - ``"Missing public key"``
+        - ``"Public key not in trusted set"``
+        - ``"Malformed entry"`` or ``"Signed fields contain the delimiter |"``, for an entry that cannot be signed at
+          all
+        - ``"Signature verification failed"``
+
+        The check releases the GIL, and its result is cached.
         """
         now = self._clock()
         found = self._examine(entry, now)
         return found if isinstance(found, ValidationResult) else _result(self._verifier.verify([found], now)[0])
 
     async def validate_entries(self, entries: Iterable[Any]) -> list[ValidationResult]:
-        """`validate_entry` for each of `entries`, in order; the checks run in a thread, without the GIL.
+        """Check several entries in a thread, and return the results of `validate_entry` in the same order.
 
-        The entries are read before this first waits: what is changed meanwhile has to be validated again. Where
-        `validate_entry` is overridden or patched, it is called for each instead.
+        The method reads the entries before it first waits. If you change an entry during the call, validate it again.
+        If `validate_entry` is overridden or patched, this method calls it for each entry on the event loop instead.
         """
         listed = list(entries)
         if _METHODS.overridden(self, "validate_entry"):
@@ -159,11 +179,24 @@ class EntrySignatureValidator:
     # -- signing
 
     def sign_entry(self, entry: _Entry, private_key: Any) -> _Entry:
-        """Set `signature` and `public_key` (base64 texts) of the entry, with scheme v2 also `signature_v2`; return it.
+        """Sign an entry in place, and return it.
 
-        private_key: an `Identity`, bytes of 32 or 64, their base64 text, or a key object of PyNaCl, `cryptography` or
-        v1.2's package. Raises TypeError for another one and for fields of the wrong type, ValueError for an id that
-        contains "|" (scheme v2 then leaves `signature` at None). Sign last: a change ends the signature.
+        The method sets the entry's ``signature`` and ``public_key`` to base64 text. With the scheme v2, it also sets
+        ``signature_v2``. A later change to a signed field makes the signature invalid.
+
+        Parameters
+        ----------
+        private_key
+            An `Identity`, a key of 32 or 64 bytes, or the base64 text of such a key. A key object of PyNaCl, of
+            ``cryptography`` or of the package ``ed25519`` works too.
+
+        Raises
+        ------
+        TypeError
+            The key or a field of the entry has the wrong type.
+        ValueError
+            The key is invalid, or the entity id, endpoint or node id contains ``|``. The scheme v2 accepts that
+            character, and then sets ``signature`` to None.
         """
         made: Any = entry
         if private_key is None and self.allow_unsigned_dev:
@@ -185,15 +218,23 @@ class EntrySignatureValidator:
     # -- the trusted keys and the statistics
 
     def add_trusted_key(self, public_key: str) -> None:
-        """Trust a key, base64 text. The first one ends trusting all."""
+        """Trust a public key, given as base64 text. Once any key is trusted, the validator rejects all others."""
         self.trusted_keys.add(public_key)
 
     def remove_trusted_key(self, public_key: str) -> None:
-        """Stop trusting a key. An unknown one is no error. Removing the last one trusts all again, as in v1.2."""
+        """Stop trusting a public key. An unknown key is ignored.
+
+        If you remove the last trusted key, the validator accepts every key again, as in v1.2.
+        """
         self.trusted_keys.discard(public_key)
 
     def get_stats(self) -> dict[str, Any]:
-        """Return the counts since construction and the cache's size: ints, `cache_hit_rate` a float in 0..1."""
+        """Return the validator's counters.
+
+        ``validation_count`` and ``cache_hit_count`` count since the validator was created. ``cache_hit_rate`` is their
+        ratio, from 0 to 1. ``trusted_keys_count`` and ``cache_size`` are the present numbers of trusted keys and of
+        cached results.
+        """
         count, hits = self._validations, self._hits
         return {
             "validation_count": count,

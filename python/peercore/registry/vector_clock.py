@@ -9,18 +9,18 @@ from typing import Dict  # noqa: UP035  # v1.2's annotations
 
 @dataclass
 class VectorClock:
-    """How many events of each node have been seen: node id -> count. A node that is not there has none."""
+    """A vector clock. Its dict ``clocks`` has the number of events seen from each node id. A missing node counts 0."""
 
     clocks: Dict[str, int] = field(default_factory=dict)  # noqa: UP006
 
     def increment(self, node_id: str) -> VectorClock:
-        """Return a clock that has seen one more event of `node_id`. The receiver stays as it is."""
+        """Return a new clock with one more event of `node_id`. This clock does not change."""
         clocks = dict(self.clocks)
         clocks[node_id] = clocks.get(node_id, 0) + 1
         return VectorClock(clocks)
 
     def merge(self, other: VectorClock) -> VectorClock:
-        """Return a clock that has seen what both have: the larger count of each node."""
+        """Return a new clock that has the larger of the two clocks' counts for each node."""
         clocks = dict(self.clocks)
         for node_id, count in other.clocks.items():
             clocks[node_id] = max(clocks.get(node_id, 0), count)
@@ -36,7 +36,7 @@ class VectorClock:
         return after - before
 
     def is_concurrent_with(self, other: VectorClock) -> bool:
-        """Tell whether each has seen something that the other has not. A count of zero is no event."""
+        """Return whether each clock has seen an event that the other clock has not seen."""
         return self.compare(other) == 0 and _events(self.clocks) != _events(other.clocks)
 
     def to_dict(self) -> Dict[str, int]:  # noqa: UP006
@@ -45,7 +45,7 @@ class VectorClock:
 
     @classmethod
     def from_dict(cls, data: Dict[str, int]) -> VectorClock:  # noqa: UP006
-        """Make a clock of a copy of `data` (v1.2 keeps the dict itself)."""
+        """Create a clock from a copy of `data`. v1.2 kept the dict itself."""
         return cls(dict(data))
 
 

@@ -55,55 +55,75 @@ _ACCEPTED = ("accepted", "accepted_ex")
 
 @monitored
 class MultiHopRouter(_core.HopRouter):
-    """Sends messages to peers that only other peers can reach, and forwards those of others.
+    """Sends messages to peers that only other peers can reach, and forwards the messages of other nodes.
+
+    docs/how-to/routers.md shows how to use it.
 
     Parameters
     ----------
+    entity_id
+        This node's id.
     storage_path
-        JSON file of the queue. It is read here (a large one, on a running loop, by `start`) and saved while running.
-        While the disk is full, new messages are refused as if the queue were.
+        The JSON file in which the router saves its queue. The constructor reads the file. If the file is large and an
+        event loop is running, `start` reads it instead. While the disk is full, the router refuses new messages as if
+        its queue were full.
+    max_queue_size
+        How many messages may wait in the queue.
     default_ttl
-        Seconds; also the maximum for incoming messages.
+        The seconds for which a message lives, unless `send_message` is given a `ttl`.
     transport
-        A `peercore.Node` whose peer id is `entity_id`. Next hops without a link to it are reached by HTTP.
+        A `peercore.Node` that carries the messages. Its peer id must be `entity_id`. The router uses HTTP for next hops
+        to which the node has no link.
     privacy
-        "onion" sends every message over onion relays, without routes. The node must know the destination's card; the
-        destination needs this option too, and this node's card to confirm anything.
-    resolver, endpoint
-        A plain or async callable, peer id -> URL or None; or one URL for all hops. By default the peer service's
-        `peers` are searched, then the registry.
+        With ``"onion"``, the router sends every message through onion relays, and uses no routes. The node must know
+        the destination's card. The destination needs this option too. To confirm a message, it also needs this node's
+        card.
+    resolver
+        A plain or async function that takes a peer id, and returns the peer's URL or None. By default, the router looks
+        in the peer service's ``peers``, and then in the registry.
+    endpoint
+        One URL to use for all next hops.
     queue
-        A PersistentOfflineQueue. Messages are on disk before `send_message` returns.
+        A `PersistentOfflineQueue`. With it, a message is on disk before `send_message` returns.
     max_retries
-        Maximum number of sends of a message: 3 by default, unlimited with `queue`.
-    confirm_timeout, route_max_age
-        Seconds after which an unconfirmed message is resent, and after which an unused route yields to any other.
+        How many times a message is sent at most. The default is 3, or no limit if the router has `queue`.
+    confirm_timeout
+        The seconds after which `send_message_ex` sends an unconfirmed message again.
+    route_max_age
+        The seconds after which an unused route can be replaced by any other route, even a worse one.
     clamp_incoming
-        Cut the TTL and hop limit of incoming messages to this node's.
+        Lower the TTL and the hop limit of incoming messages to this node's own values. The default is True.
     keep_forwarded
-        Forwarded messages stay in the queue, as in v1.2.
-    save_on_stop_only, save_delay
-        When the file is written; the delay is in seconds.
+        Keep messages in the queue after they were forwarded, as v1.2 does.
+    save_on_stop_only
+        Write the file `storage_path` only in `stop`.
+    save_delay
+        The seconds between writes of that file. The router writes it only if the queue has changed.
     max_payload_bytes
-        Limit of a payload's JSON, sent or received; at most 2 MB with `privacy`.
-    signer, verifier
-        See `multi_hop_signatures`. With a verifier, unsigned messages and advertisements are dropped.
-    learn_routes, neighbours
-        Seconds between route advertisements (default: none are sent or accepted), and a callable that returns the ids
-        to send them to (default: the peers of `transport` and every known next hop).
+        The size limit for the JSON of a sent or received payload. With `privacy`, it is at most 2 MB.
+    signer
+        An `Identity`, or another object with the method ``sign(data)``, that signs this node's messages.
+    verifier
+        A plain or async function ``verifier(sender_id, data, signature)`` that returns whether a signature is valid.
+        With a verifier, the router drops the messages and route advertisements that have no valid signature.
+    learn_routes
+        The seconds between route advertisements. By default, the router neither sends nor accepts them.
+    neighbours
+        A function that returns the ids of the peers that get the advertisements. The default is the peers of
+        `transport` and every known next hop.
     last_result
-        Called with (message id, outcome) for each incoming message.
+        A function that is called with the id and the outcome of each incoming message.
     trace
-        Number of recent messages that `trace` knows.
+        For how many recent messages the method `trace` keeps the events.
     clock
-        Returns epoch seconds.
+        A function that returns the seconds since the epoch.
     compat
-        "v1.2" selects v1.2's behaviour for these options.
+        ``"v1.2"`` selects v1.2's behaviour for these options.
 
     Raises
     ------
     ValueError
-        For an option out of range.
+        An option is out of range.
     """
 
     def __init__(
@@ -147,7 +167,7 @@ class MultiHopRouter(_core.HopRouter):
     # -- start and stop
 
     async def start(self) -> None:
-        """Begin to send, on the running loop. A second call does nothing but wait for the first."""
+        """Start to send messages, on the running event loop. A second call only waits until the first has ended."""
         async with self._lifecycle_lock():
             if self._transport is None or not self._dispatcher.running:
                 self._stopped = False
@@ -177,9 +197,10 @@ class MultiHopRouter(_core.HopRouter):
         self._forwarding.max_queue_size = 0 if self._disk_full else self._max_queue_size
 
     async def stop(self) -> None:
-        """End what `start` began and wait for it; save the queue. Pending confirmations become False.
+        """Stop sending, wait until the router's tasks have ended, and save the queue.
 
-        What is sent afterwards waits in the queue for another `start`.
+        All pending confirmations become False. A message that you send afterwards waits in the queue until the next
+        `start`.
         """
         self._stopped = True
         if self._dispatcher.owns(asyncio.current_task()):
@@ -224,19 +245,21 @@ class MultiHopRouter(_core.HopRouter):
         path: List[str],  # noqa: UP006
         is_direct: bool = False,
     ) -> None:
-        """Add a route. It replaces an older one over the same next hop, and becomes the best only if strictly better.
+        """Add a route to `destination` through the peer `next_hop`. A smaller `metric` means a better route.
 
-        Worse ones are kept as alternatives, for when the best hop does not respond or has had the message already.
+        The route replaces an older route through the same next hop. It becomes the best route only if it is strictly
+        better than the present one. The router keeps worse routes as alternatives. It uses them when the best next hop
+        does not respond, or has had the message already.
         """
         if self._forwarding.add_route(destination, next_hop, metric, list(path), is_direct) or self._file is not None:
             self._wake()
 
     def remove_route(self, destination: str) -> None:
-        """Forget every route to a destination. Messages for it wait for another one."""
+        """Forget every route to a destination. Queued messages for that destination wait for a new route."""
         self._forwarding.remove_route(destination)
 
     def get_route(self, destination: str) -> Optional[RoutingEntry]:  # noqa: UP045
-        """Return the best route, or None."""
+        """Return the best route to a destination, or None if there is no route."""
         route = self._forwarding.route(destination) if isinstance(destination, str) else None
         return None if route is None else RoutingEntry(*route)
 
@@ -249,24 +272,27 @@ class MultiHopRouter(_core.HopRouter):
         payload: Dict,  # type: ignore[type-arg]  # noqa: UP006
         ttl: Optional[int] = None,  # noqa: UP045
     ) -> Optional[str]:  # noqa: UP045
-        """Queue a message.
+        """Queue a message for a destination.
+
+        Errors of the option `queue` propagate, except that `QueueFull` gives the result None.
 
         Parameters
         ----------
         payload
-            A JSON-serializable dict of at most `max_payload_bytes`. `payload["type"]` selects the handler.
+            A dict whose JSON takes at most `max_payload_bytes`. Its key ``"type"`` selects the destination's handler.
         ttl
-            Seconds, more than 0; None for `default_ttl`.
+            The seconds for which the message lives. The value must be above 0. The default is `default_ttl`.
 
         Returns
         -------
         str or None
-            The message's id; None if there is no route, the queue is full, or payload or TTL are unacceptable.
+            The message's id. The result is None if there is no route, the queue is full, the payload is too large or
+            not a dict, or `ttl` is not above 0.
 
         Raises
         ------
         TypeError, ValueError
-            For a payload that is not JSON, or nested deeper than 500. Errors of `queue` other than QueueFull propagate.
+            The payload cannot be encoded as JSON, or is nested more than 500 levels deep.
         """
         message_id, _ = await self._submit(destination, payload, ttl, None)
         return message_id
@@ -277,11 +303,12 @@ class MultiHopRouter(_core.HopRouter):
         payload: Dict,  # type: ignore[type-arg]  # noqa: UP006
         ttl: Optional[int] = None,  # noqa: UP045
     ) -> SendOutcome:
-        """Like `send_message`, with the reason for a refusal; the outcome's
-        `confirmation` can be awaited: True once the destination has it.
+        """Queue a message as `send_message` does, and return a `SendOutcome`.
 
-        Until then the message is resent, and the destination drops the duplicates, so a hop that crashes loses
-        nothing. After `stop` the confirmation is False at once.
+        If the message was refused, the outcome says why. You can await the outcome's ``confirmation``, which gives True
+        once the destination has the message. Until then the router resends the message, and the destination drops the
+        duplicates. So the message is not lost if a node on its way crashes. If the router is stopped, the confirmation
+        is False at once.
         """
         confirmation = DeliveryConfirmation()
         message_id, reason = await self._submit(destination, payload, ttl, confirmation)
@@ -329,28 +356,36 @@ class MultiHopRouter(_core.HopRouter):
         sender: str,
         message_data: Dict,  # type: ignore[type-arg]  # noqa: UP006
     ) -> bool:
-        """Deliver a forwarded message, or queue it for its next hop. False if it is not one, or malformed.
+        """Pass a forwarded message to its handler if it is for this node, or else queue it for its next hop.
 
-        True also for a dropped message; `get_stats` counts those by reason. No content makes it raise.
+        The content of a message never makes this method raise an exception.
+
+        Returns
+        -------
+        bool
+            False if the message is malformed, or is not meant for a multi-hop router. Otherwise the result is True,
+            even if the router drops the message. `get_stats` counts the dropped messages by reason.
         """
         if self._file is not None:
             await self._file.load()
         return await self._receive_one(sender, message_data) not in ("", "malformed")
 
     def register_handler(self, message_type: str, handler: Handler) -> None:
-        """Have `handler(payload)`, plain or async, take the messages for this node whose payload has that type.
+        """Set the handler for the messages to this node whose ``payload["type"]`` is `message_type`.
 
-        "default" takes those without a type.
+        The handler is a plain or async function that takes the payload. The handler for ``"default"`` gets the messages
+        that have no type.
         """
         self._message_handlers[message_type] = handler
 
     # -- statistics
 
     def get_stats(self) -> Dict[str, Any]:  # noqa: UP006
-        """Return v1.2's numbers, `messages_refused`, and `dropped_<reason>` for every reason.
+        """Return the router's counters.
 
-        With `learn_routes` also `learning`: a dict with the numbers of neighbours, of advertised destinations,
-        and of rejected entries.
+        The dict has v1.2's keys, ``messages_refused``, and a key ``dropped_<reason>`` for each reason to drop a
+        message. With `learn_routes`, it also has the key ``learning``. That is a dict with the numbers of neighbours,
+        of advertised destinations, and of rejected entries.
         """
         stats: dict[str, Any] = self._loaded().stats()
         if self._learner is not None:
@@ -358,10 +393,11 @@ class MultiHopRouter(_core.HopRouter):
         return stats
 
     def trace(self, message_id: str) -> list[tuple[datetime, str, str]]:
-        """Return the path of a message to this node, and what happened to it here. Needs the option `trace`.
+        """Return the path that a message took to this node, and what happened to it here.
 
-        Each event is (time, event, peer). The nodes before the last hop are "passed", at the time of the arrival here:
-        at its destination the peers are the whole path.
+        The router needs the option `trace`. The result is a list of ``(time, event, peer)`` tuples. Each node before
+        the last hop appears with the event ``"passed"``, and with the time at which the message arrived here. So at the
+        message's destination, the peers of the events are its whole path.
         """
         return self._trace.of(message_id)
 
@@ -372,15 +408,25 @@ class MultiHopRouter(_core.HopRouter):
     # -- receiving
 
     def asgi_app(self, app: Any = None, *, on_message: OnMessage | None = None, **limits: int) -> HopApplication:
-        """Return an ASGI application that serves `POST /message` as v1.2 peers expect.
+        """Return an ASGI application that serves ``POST /message``, as v1.2 peers expect.
 
-        app: application that gets all other requests, and messages that are not forwarded ones unless `on_message`, a
-        plain or async callable, takes their JSON. limits: `max_body_bytes` (default 16 MiB).
+        Parameters
+        ----------
+        app
+            The ASGI application that gets all other requests. Without `on_message`, it also gets the messages that are
+            not meant for the router.
+        on_message
+            A plain or async function that gets the JSON value of each message that is not meant for the router.
+        **limits
+            The only keyword is ``max_body_bytes``, which limits a request's body. Its default is 16 MiB.
         """
         return HopApplication(self._receive_batch, self._receive_advertisement, app, on_message, **limits)
 
     def add_to(self, app: Any, *, on_message: OnMessage | None = None, **limits: int) -> None:
-        """Let a FastAPI or Starlette application serve `POST /message`, before its other routes."""
+        """Add the route ``POST /message`` to a FastAPI or Starlette application, before its other routes.
+
+        `on_message` and `limits` have the same meaning as in `asgi_app`.
+        """
         from starlette.routing import Route
 
         endpoint = HopApplication(self._receive_batch, self._receive_advertisement, None, on_message, **limits)
@@ -653,7 +699,7 @@ class MultiHopRouter(_core.HopRouter):
 
     @property
     def max_queue_size(self) -> int:
-        """Maximum number of queued messages."""
+        """How many messages may wait in the queue."""
         return self._max_queue_size
 
     @max_queue_size.setter
@@ -664,7 +710,7 @@ class MultiHopRouter(_core.HopRouter):
 
     @property
     def default_ttl(self) -> int:
-        """Seconds that a message lives unless told otherwise."""
+        """The seconds for which a message lives, unless `send_message` is given a `ttl`."""
         return self._forwarding.default_ttl
 
     @default_ttl.setter

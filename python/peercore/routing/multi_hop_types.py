@@ -28,7 +28,7 @@ class MessageStatus(Enum):
 
 @dataclass
 class RoutingEntry:
-    """The route to one destination. metric: the smaller, the better. last_updated: UTC."""
+    """A route to one destination. A smaller ``metric`` means a better route. ``last_updated`` is in UTC."""
 
     destination: str
     next_hop: str
@@ -61,19 +61,21 @@ class QueuedMessage:
     confirmation_received_at: Optional[datetime] = None  # noqa: UP045
 
     def is_expired(self) -> bool:
-        """Whether its time is over; an `expires_at` without offset is UTC."""
+        """Return whether ``expires_at`` has passed. A time without a time zone is taken as UTC."""
         expires = self.expires_at
         return datetime.now(timezone.utc) > (expires if expires.tzinfo else expires.replace(tzinfo=timezone.utc))
 
     def should_retry(self) -> bool:
-        """Whether it may be sent again."""
+        """Return whether the message is undelivered, has not expired, and has attempts left."""
         return self.status != MessageStatus.DELIVERED and self.retry_count < self.max_retries and not self.is_expired()
 
 
 class DeliveryConfirmation:
-    """Awaitable: True once the destination has the message, False when that will not happen; `reason` then says why.
+    """An awaitable that tells whether a message has reached its destination.
 
-    Any number of tasks may await it, also after the end. Dropping it costs nothing.
+    Awaiting it gives True once the destination has the message. It gives False when the message will not be confirmed,
+    and the attribute ``reason`` then says why. Any number of tasks may await it, also after the result is known. You do
+    not have to await it.
     """
 
     def __init__(self) -> None:
@@ -82,7 +84,7 @@ class DeliveryConfirmation:
         self._waiting: list[asyncio.Future[bool]] = []
 
     def settle(self, delivered: bool, reason: str | None) -> None:
-        """Note the end; later ones are ignored."""
+        """Set the result, and wake the tasks that wait for it. Only the first call has an effect."""
         if self.delivered is None:
             self.delivered, self.reason = delivered, reason
             waiting, self._waiting = self._waiting, []
@@ -108,9 +110,11 @@ class DeliveryConfirmation:
 
 @dataclass(frozen=True)
 class SendOutcome:
-    """The result of `send_message_ex`: the id, or None and the reason.
+    """The result of `MultiHopRouter.send_message_ex`.
 
-    reason: "no_route", "queue_full", "ttl", "malformed" (the payload is no dict) or "too_large".
+    If the message was queued, ``message_id`` is its id and ``reason`` is None. If it was refused, ``message_id`` is
+    None, and ``reason`` is ``"no_route"``, ``"queue_full"``, ``"ttl"``, ``"too_large"`` or ``"malformed"``. The last
+    reason means that the payload is not a dict.
     """
 
     message_id: Optional[str]  # noqa: UP045

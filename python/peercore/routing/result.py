@@ -13,7 +13,11 @@ from peercore import _core
 
 
 class RoutingStrategy(Enum):
-    """Where a message goes: to the target, to all peers, to all with a capability, or to one of those."""
+    """How `MessageRouter.route_message` chooses a message's recipients.
+
+    ``DIRECT`` sends to the target, and ``BROADCAST`` to all peers. ``MULTICAST`` sends to all agents that have a
+    capability, and ``ANYCAST`` to one of them.
+    """
 
     DIRECT = "direct"
     BROADCAST = "broadcast"
@@ -36,10 +40,18 @@ def as_strategy(value: Any) -> RoutingStrategy | None:
 
 @dataclass
 class RoutingResult(_core.RoutingResult):
-    """The outcome of `route_message`: v1.2's dataclass with its six fields.
+    """The outcome of `MessageRouter.route_message`.
 
-    success: whether at least one recipient has the message. recipients, failed_recipients: peer ids.
-    timestamp: datetime in UTC. errors: reasons, v1.2's texts first.
+    Attributes
+    ----------
+    success
+        Whether at least one recipient has the message.
+    recipients, failed_recipients
+        The ids of the peers that got the message, and of the peers to which the send failed.
+    timestamp
+        A datetime in UTC.
+    errors
+        The reasons for the failures. v1.2's texts come first.
     """
 
     __slots__ = ()

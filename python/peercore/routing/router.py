@@ -26,36 +26,43 @@ _BROADCAST, _MULTICAST, _ANYCAST = RoutingStrategy.BROADCAST, RoutingStrategy.MU
 
 @monitored
 class MessageRouter(_core.MessageRouter):
-    """Sends messages through a peer service to one peer, to all, or to those with a capability.
+    """Sends messages through a peer service to one peer, to all peers, or to the peers with a capability.
 
-    Use it from the event loop's thread.
+    Use the router only from its event loop's thread. It remembers the ids of sent messages, and refuses another message
+    with the same id.
 
     Parameters
     ----------
     peer_service
-        Any object with `peers` (peer id -> URL), `send_message(peer, type, payload)` and
-        `broadcast_message(type, payload)`, async or plain. If falsy: the process's own, as soon as there is one.
+        The object that sends the messages. It needs the dict ``peers``, from peer ids to URLs. It also needs the
+        methods ``send_message(peer, type, payload)`` and ``broadcast_message(type, payload)``, which may be plain or
+        async. By default, the router uses the process's peer service as soon as there is one.
     dedup_failed
-        Whether the id of a message that reached no peer blocks a retry too.
-    dedup_ttl, dedup_max_ids
-        For how many seconds, and how many, ids of sent messages are kept. With `dedup_ttl=None` all are kept.
+        Also remember the id of a message that reached no peer. A retry of that message is then refused.
+    dedup_ttl
+        The seconds for which the router remembers an id. With None, it remembers all ids and ignores `dedup_max_ids`.
+    dedup_max_ids
+        How many ids the router remembers.
     raise_transport_errors
-        Raise the peer service's exceptions instead of listing them in `errors`.
+        Raise the peer service's exceptions instead of listing them in the result's ``errors``.
     anycast
-        "ranked" tries up to three candidates, best first; "first" tries only the registry's first.
+        With ``"ranked"``, an anycast tries up to three candidates, the best one first. With ``"first"``, it tries only
+        the first candidate in the registry.
     anycast_strict_target
-        An unreachable target is an error even if a capability is given.
-    multicast_self, multicast_concurrency
-        Whether a multicast goes to this node too, and the maximum number of concurrent sends.
+        Let an anycast fail if its target is unreachable, even if it also names a capability.
+    multicast_self
+        Send a multicast to this node too.
+    multicast_concurrency
+        How many sends of a multicast may run at once.
     use_routing_table
-        Send a message whose target is not in `peers` to the next hop of its route.
+        If a message's target is not in ``peers``, send the message to the next hop of the target's route.
     compat
-        "v1.2" selects v1.2's behaviour for all of these options.
+        ``"v1.2"`` selects v1.2's behaviour for all of these options.
 
     Raises
     ------
     ValueError
-        For an option out of range.
+        An option is out of range.
     """
 
     __slots__ = ("_message_handlers", "_options", "_registry")
@@ -110,7 +117,7 @@ class MessageRouter(_core.MessageRouter):
 
     @property
     def registry(self) -> Any:
-        """The registry that MULTICAST and ANYCAST search; by default the process's service registry."""
+        """The registry that a multicast or anycast searches. The default is the process's service registry."""
         if self._registry is None:
             self._registry = stack.find_registry()
         return self._registry
@@ -129,29 +136,31 @@ class MessageRouter(_core.MessageRouter):
         target: Optional[str] = None,  # noqa: UP045
         capability: Optional[str] = None,  # noqa: UP045
     ) -> RoutingResult:
-        """Send `message` whole, under the type in its `msg_type`.
+        """Send a message to the recipients that `strategy` selects.
 
         Parameters
         ----------
         message
-            Its id is its `msg_id`, its `nonce`, or a new one. While it is in flight and after it has arrived, other
-            messages with that id are refused as duplicates.
+            The dict that the recipients get as the payload. Its key ``msg_type`` is the message's type. Its id is its
+            ``msg_id``, or else its ``nonce``, or else a new id. While the message is in flight, and after it has
+            arrived, the router refuses other messages with that id as duplicates.
         strategy
-            A RoutingStrategy or its value.
+            A `RoutingStrategy`, or its value such as ``"broadcast"``.
         target
-            Peer id, for DIRECT and ANYCAST.
+            The recipient's peer id, for ``DIRECT`` and ``ANYCAST``.
         capability
-            For MULTICAST and ANYCAST.
+            The capability that the recipients must have, for ``MULTICAST`` and ``ANYCAST``.
 
         Returns
         -------
         RoutingResult
-            Failures are listed in it, not raised.
+            The outcome. Failed sends are listed there, and raise no exception unless the router has
+            `raise_transport_errors`.
 
         Raises
         ------
         TypeError
-            For an id that cannot be hashed.
+            The message's id is not hashable.
         """
         raise _not_a_router(self)  # for a router, the native operation always runs
 
@@ -182,25 +191,29 @@ class MessageRouter(_core.MessageRouter):
     # -- local agents
 
     def register_agent(self, agent_id: str, handler: Callable[[dict[str, Any]], Any]) -> None:
-        """Have `handler`, async or plain, receive the messages for `agent_id`, ahead of a peer with that id."""
+        """Register a local agent, whose `handler` gets the messages for `agent_id`.
+
+        The handler is a plain or async function that takes the message. A local agent takes precedence over a peer with
+        the same id.
+        """
         if not callable(handler):
             raise TypeError(f"handler must be callable, not {type(handler).__name__}")
         self._agents[agent_id] = handler
 
     def unregister_agent(self, agent_id: str) -> bool:
-        """Remove a local agent; return whether it was registered."""
+        """Remove a local agent, and return whether it was registered."""
         return self._agents.pop(agent_id, None) is not None
 
     @native("message_router.request")
     async def request(self, agent_id: str, message: dict[str, Any], timeout: float | None = None) -> Any:
-        """Pass `message` to a local agent and return its handler's reply.
+        """Pass `message` to a local agent, and return the result of its handler. The handler's exceptions propagate.
 
         Raises
         ------
         LookupError
-            If there is no such agent.
+            No local agent has this id.
         asyncio.TimeoutError
-            After `timeout` seconds. The handler's own exceptions propagate too.
+            An async handler has taken longer than `timeout` seconds.
         """
         handler = self._agents.get(agent_id)
         if handler is None:
@@ -211,9 +224,10 @@ class MessageRouter(_core.MessageRouter):
     # -- routes
 
     def add_route(self, destination: str, next_hop: str, metric: int = 1) -> None:
-        """Send messages for `destination`, unless it is a peer, to the peer `next_hop`. Replaces an earlier route.
+        """Send the messages for `destination` to the peer `next_hop`. The route replaces an earlier one.
 
-        The next hop gets the message as it is and has to forward it. `metric` is only stored.
+        The router uses the route only if `destination` is not a peer itself. The next hop gets the message unchanged,
+        and has to forward it. `metric` is stored, but has no effect.
         """
         self._routing_table[destination] = {
             "next_hop": next_hop,
@@ -222,11 +236,19 @@ class MessageRouter(_core.MessageRouter):
         }
 
     def get_routing_table(self) -> dict[str, dict[str, Any]]:
-        """Return a new dict: destination -> dict, live, of `next_hop`, `metric` and `updated_at` (ISO 8601)."""
+        """Return a dict from each destination to its route.
+
+        A route is a dict with the keys ``next_hop``, ``metric`` and ``updated_at``, which is a time in ISO 8601. The
+        outer dict is a copy, but changing a route's dict changes the router's route.
+        """
         return dict(self._routing_table)
 
     def get_stats(self) -> dict[str, int]:
-        """Return `routing_table_size`, `sent_messages` (ids of sent and in-flight messages), `peers`."""
+        """Return the router's counters.
+
+        ``routing_table_size`` is the number of routes, and ``peers`` is the number of the peer service's peers.
+        ``sent_messages`` is the number of remembered ids, including those of messages in flight.
+        """
         service = self.peer_service
         return {
             "routing_table_size": len(self._routing_table),

@@ -1,6 +1,7 @@
-"""v1.2's `services.bandwidth_adaptation`: priority queues before a callback, paced to a rate.
+"""v1.2's `services.bandwidth_adaptation`: queues messages by priority, and passes them on at a limited rate.
 
-Rates are bits a second here, and sizes bytes. A `peercore.Node` does all this on its links by itself.
+Rates in this module are in bits per second, and sizes are in bytes. A `peercore.Node` does not need this module,
+because it paces its links by itself.
 """
 
 from __future__ import annotations
@@ -26,7 +27,11 @@ logger = get_logger("services.bandwidth_adaptation")
 
 
 class PriorityLevel(Enum):
-    """CRITICAL goes first; the others share the rest by weight."""
+    """The priority of a message.
+
+    ``CRITICAL`` messages always go first. The other levels take turns, and a higher level sends more messages in each
+    turn.
+    """
 
     CRITICAL = 1
     HIGH = 2
@@ -36,7 +41,7 @@ class PriorityLevel(Enum):
 
 
 class CongestionLevel(Enum):
-    """How far the line is from keeping up."""
+    """How congested the manager judges the connection to be."""
 
     NONE = "none"
     LIGHT = "light"
@@ -46,7 +51,7 @@ class CongestionLevel(Enum):
 
 @dataclass
 class BandwidthMetrics:
-    """The counts of one interval."""
+    """The counters of one adaptation interval."""
 
     bytes_sent: int = 0
     bytes_received: int = 0
@@ -92,19 +97,23 @@ _MIN_INTERVAL_S = 0.001
 
 
 class BandwidthAdaptationManager:
-    """Passes queued messages to a callback, by priority and at a limited rate, and lowers the limit under congestion.
+    """Passes queued messages to a callback, by priority and at a limited rate.
+
+    The manager lowers the rate limit when latency rises, when calls fail, or when the callback cannot keep up. The
+    limit then recovers by one step in each interval.
 
     Parameters
     ----------
     target_bandwidth_bps
-        Bits a second; 0 for no limit. The limit falls below it when latency rises, calls fail or the callback cannot
-        keep up, and recovers by one step in each interval.
+        The rate limit without congestion, in bits per second. 0 sets no limit.
     max_queue_size
-        Messages of each priority; 0 for no bound.
+        How many messages of each priority may wait. 0 sets no limit.
     adaptation_interval
-        Seconds between adaptations, each of which reads the target and the interval anew.
+        The seconds between adaptations of the limit. If you change this attribute or `target_bandwidth_bps`, the change
+        applies from the next adaptation.
     compat
-        "v1.2": nothing is paced, and the level follows from the utilization alone.
+        ``"v1.2"`` selects v1.2's behaviour. The manager then does not limit the rate, and derives the congestion level
+        only from the share of the target that is used.
     """
 
     def __init__(
@@ -138,10 +147,10 @@ class BandwidthAdaptationManager:
         self._wakeup: asyncio.Future[None] | None = None
 
     async def start(self, send_callback: Callable[[Any], Any]) -> None:
-        """Begin to send and to adapt; if that has begun, only replace the callback.
+        """Start to send the queued messages. If the manager is already running, only replace its callback.
 
-        `send_callback` is plain or async, and gets one message at a time. If it raises or returns False, the message
-        is lost and counts as an error.
+        `send_callback` is a plain or async function that gets one message at a time. If it raises an exception or
+        returns False, the message is lost and counts as an error.
         """
         if not callable(send_callback):
             raise TypeError(f"send_callback must be callable, not {type(send_callback).__name__}")
@@ -154,7 +163,7 @@ class BandwidthAdaptationManager:
             self._sender = asyncio.create_task(self._send_queued())
 
     async def stop(self) -> None:
-        """Wait for the call under way, and begin no other. What is queued stays for the next `start`."""
+        """Stop sending, and wait for the call in progress. Queued messages stay for the next `start`."""
         sender, adapter, self._adapter, self._callback = self._sender, self._adapter, None, None
         self._wake()
         if adapter is not None and adapter is not asyncio.current_task():
@@ -170,19 +179,21 @@ class BandwidthAdaptationManager:
         *,
         deadline: float | None = None,
     ) -> bool:
-        """Queue a message without waiting.
+        """Queue a message without waiting for it to be sent.
 
         Parameters
         ----------
         payload_size
-            Its bytes. If 0, bytes-like objects and strings are measured.
+            The message's size in bytes. With 0, the manager measures a string or a bytes-like message, and counts any
+            other message as 0 bytes.
         deadline
-            Seconds after which it is dropped if it is still queued.
+            The seconds after which the message is dropped if it is still queued.
 
         Returns
         -------
         bool
-            False if that priority's queue is full, and for BACKGROUND under SEVERE congestion.
+            Whether the message was queued. The result is False if the queue of its priority is full. It is also False
+            for a ``BACKGROUND`` message during ``SEVERE`` congestion.
 
         Raises
         ------
@@ -202,11 +213,17 @@ class BandwidthAdaptationManager:
         return True
 
     async def record_latency(self, latency_ms: float) -> None:
-        """Set the latency of the current interval. What it is above the least of the last minutes is congestion."""
+        """Report the latency of the current interval, in milliseconds.
+
+        The manager compares it with the lowest latency of the last minutes, and treats the excess as congestion.
+        """
         self._metrics.latency_ms = latency_ms
 
     def get_status(self) -> dict[str, Any]:
-        """Return the level, the limit and the queues' sizes. `compression_enabled` is advice: nothing is compressed."""
+        """Return the congestion level, the current rate limit, and the sizes of the queues.
+
+        The key ``compression_enabled`` is only advice for the caller. The manager compresses nothing.
+        """
         return {
             "congestion_level": self._current_congestion.value,
             "compression_enabled": self._current_congestion is not CongestionLevel.NONE,
@@ -339,7 +356,7 @@ class MessagePrioritizer:
 
     @staticmethod
     def get_priority_for_message_type(message_type: str) -> PriorityLevel:
-        """Return NORMAL for an unknown type."""
+        """Return the priority of a message type. An unknown type has the priority ``NORMAL``."""
         return _PRIORITY_OF_TYPE.get(message_type, PriorityLevel.NORMAL)
 
 
@@ -354,7 +371,7 @@ _PRIORITY_OF_TYPE = {
 async def create_bandwidth_manager(
     target_bandwidth_bps: float = 1000000, max_queue_size: int = 1000
 ) -> BandwidthAdaptationManager:
-    """Return a new manager, not started."""
+    """Return a new `BandwidthAdaptationManager`, which you still have to start."""
     return BandwidthAdaptationManager(target_bandwidth_bps, max_queue_size)
 
 

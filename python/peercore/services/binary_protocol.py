@@ -1,6 +1,7 @@
-"""v1.2's `services.binary_protocol` on the native CBOR codec. Frames have the same bytes; cbor2 is not needed.
+"""v1.2's `services.binary_protocol`: encodes messages as binary frames.
 
-A frame is the length of its body (4 bytes, big-endian), then a map in CBOR or JSON.
+The frames have the same bytes as v1.2's, and the package cbor2 is not needed. A frame begins with the length of its
+body, as 4 bytes in big-endian order. The body is a map in CBOR or JSON.
 """
 
 from __future__ import annotations
@@ -44,7 +45,7 @@ class MessageType(Enum):
 
 
 class ProtocolVersion(Enum):
-    """Major and minor version, four bits each."""
+    """A protocol version. The high four bits of a value are the major version, and the low four the minor version."""
 
     V1_0 = 0x10
     V1_1 = 0x11
@@ -58,7 +59,7 @@ _VERSIONS = {each.value: each for each in ProtocolVersion}
 
 @dataclass
 class BinaryMessage:
-    """One message. `timestamp` defaults to now; `signature` is carried and never checked."""
+    """One message. ``timestamp`` defaults to the current time. ``signature`` is transmitted, but never checked."""
 
     message_type: MessageType
     payload: Any
@@ -74,12 +75,12 @@ class BinaryMessage:
 
 
 class CBORCodec:
-    """Turns messages into frames and back. It reads both formats.
+    """Encodes messages as frames, and decodes frames in CBOR or JSON.
 
     Parameters
     ----------
     use_compression
-        True writes CBOR, False JSON. Nothing is compressed.
+        With True, the codec writes CBOR. With False, it writes JSON. Despite the name, nothing is compressed.
     """
 
     def __init__(self, use_compression: bool = True) -> None:
@@ -96,9 +97,10 @@ class CBORCodec:
         Raises
         ------
         TypeError
-            For a value that the format does not have; JSON has no bytes, and so no signature.
+            The format cannot represent a value. JSON cannot represent bytes, so a JSON frame cannot have a signature.
         ValueError
-            For a datetime without a time zone, more than 256 levels, or more than 64 MiB.
+            The payload has a datetime without a time zone, or is nested more than 256 levels deep. This error is also
+            raised if the frame's body would exceed 64 MiB.
         """
         timestamp = message.timestamp
         fields: dict[str, Any] = {
@@ -120,7 +122,7 @@ class CBORCodec:
         return _LENGTH.pack(len(body)) + body
 
     def decode(self, data: bytes) -> BinaryMessage | None:
-        """Return the message of the frame that `data` begins with; None if that is incomplete or invalid."""
+        """Decode the frame at the start of `data`. Return None if that frame is incomplete or invalid."""
         try:
             end = 4 + _LENGTH.unpack_from(data)[0]
             if end > len(data):
@@ -145,7 +147,11 @@ class CBORCodec:
         return message
 
     def compare_size(self, message: BinaryMessage) -> dict[str, Any]:
-        """Return the bytes of the frame (`cbor`) and of the message in plain JSON, and the savings."""
+        """Compare the size of a message's frame with the size of the message as plain JSON.
+
+        The keys ``cbor`` and ``json`` have the two sizes in bytes. ``savings`` is their difference, and
+        ``savings_percent`` is that difference as a percentage of the JSON size.
+        """
         frame = len(self.encode(message))
         plain = {
             "version": message.version.name,
@@ -170,7 +176,7 @@ class CBORCodec:
 
 
 class BinaryProtocolHandler:
-    """Splits one byte stream into messages, and calls a handler for each type."""
+    """Splits one byte stream into messages, and passes each message to the handler of its type."""
 
     def __init__(self) -> None:
         self.codec = CBORCodec()
@@ -191,17 +197,19 @@ class BinaryProtocolHandler:
         sender_id: str | None = None,
         message_id: str | None = None,
     ) -> bytes:
-        """Return the frame of a new message. Raises as `CBORCodec.encode` does."""
+        """Create a message and return its frame. The errors are those of `CBORCodec.encode`."""
         return self.codec.encode(BinaryMessage(msg_type, payload, message_id=message_id, sender_id=sender_id))
 
     def feed_data(self, data: bytes) -> list[BinaryMessage]:
-        """Return the messages that `data` completes. A partial frame is kept, an invalid one skipped.
+        """Add received bytes to the stream, and return the messages that they complete.
+
+        An incomplete frame is kept for the next call. An invalid frame is skipped.
 
         Raises
         ------
         ValueError
-            If a frame declares more than 64 MiB; what is buffered is dropped. Messages before that frame are returned
-            first, and the next call raises.
+            A frame declares a length of more than 64 MiB. All buffered bytes are then dropped. If complete messages
+            precede that frame, this call returns them, and the next call raises the error.
         """
         buffer = self._buffer
         buffer += data
@@ -220,7 +228,7 @@ class BinaryProtocolHandler:
         return messages
 
     async def process_message(self, message: BinaryMessage) -> None:
-        """Call and await the handler of the message's type, if there is one."""
+        """Call the plain or async handler of the message's type. A message without a handler is ignored."""
         handler = self._handlers.get(message.message_type)
         if handler is not None and inspect.isawaitable(result := handler(message)):
             await result
@@ -236,12 +244,12 @@ def create_binary_protocol_handler() -> BinaryProtocolHandler:
 
 
 def encode_simple(msg_type: MessageType, payload: Any, sender_id: str | None = None) -> bytes:
-    """Return the CBOR frame of a new message. Raises as `CBORCodec.encode` does."""
+    """Create a message and return its CBOR frame. The errors are those of `CBORCodec.encode`."""
     return CBORCodec().encode(BinaryMessage(msg_type, payload, sender_id=sender_id))
 
 
 def build_heartbeat_payload(entity_id: str, timestamp: datetime | None = None) -> dict[str, Any]:
-    """Return the payload of a HEARTBEAT; `timestamp` defaults to now."""
+    """Return the payload of a ``HEARTBEAT`` message. `timestamp` defaults to the current time."""
     timestamp = timestamp or datetime.now(timezone.utc)
     return {"entity_id": entity_id, "timestamp": timestamp.isoformat(), "type": "heartbeat"}
 
@@ -249,7 +257,7 @@ def build_heartbeat_payload(entity_id: str, timestamp: datetime | None = None) -
 def build_handshake_payload(
     entity_id: str, public_key: bytes | None = None, supported_versions: list[str] | None = None
 ) -> dict[str, Any]:
-    """Return the payload of a HANDSHAKE, with the key in hex."""
+    """Return the payload of a ``HANDSHAKE`` message, with the public key in hex."""
     return {
         "entity_id": entity_id,
         "public_key": public_key.hex() if public_key else None,
@@ -259,7 +267,7 @@ def build_handshake_payload(
 
 
 def build_task_payload(task_id: str, task_type: str, parameters: dict[str, Any], priority: int = 5) -> dict[str, Any]:
-    """Return the payload of a TASK, created now."""
+    """Return the payload of a ``TASK`` message, with the current time as ``created_at``."""
     return {
         "task_id": task_id,
         "task_type": task_type,

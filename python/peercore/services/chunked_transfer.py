@@ -1,7 +1,8 @@
-"""v1.2's `services.chunked_transfer`: large messages in pieces.
+"""v1.2's `services.chunked_transfer`: splits large messages into chunks, and reassembles them.
 
-It has two unrelated forms. `ChunkedTransferManager` cuts JSON into bytes with checksums; `ChunkManager` joins the
-slices of base64 text that `peer_service` receives. Nodes need neither, since their links split large messages.
+The module has two unrelated formats. `ChunkedTransferManager` splits a message's JSON into chunks of bytes with
+checksums. `ChunkManager` joins the slices of base64 text that v1.2's ``peer_service`` receives. A `Node` needs neither,
+because its links split large messages by themselves.
 """
 
 from __future__ import annotations
@@ -42,7 +43,7 @@ def _now() -> datetime:
 
 
 class ChunkStatus(Enum):
-    """Where a transfer stands. FAILED: it is too large, or no JSON."""
+    """The state of a transfer. ``FAILED`` means that the message is too large, or is not JSON."""
 
     PENDING = "pending"
     IN_PROGRESS = "in_progress"
@@ -56,7 +57,7 @@ _OPEN = (ChunkStatus.PENDING, ChunkStatus.IN_PROGRESS)
 
 @dataclass
 class MessageChunk:
-    """One piece. `checksum` is the first 32 hex digits of the SHA-256 of `data`."""
+    """One chunk of a message. ``checksum`` is the first 32 hex digits of the SHA-256 of ``data``."""
 
     transfer_id: str
     chunk_index: int
@@ -65,7 +66,7 @@ class MessageChunk:
     checksum: str
 
     def to_dict(self) -> dict[str, Any]:
-        """Return the fields, with `data` in base64."""
+        """Return the fields as a dict, with ``data`` in base64."""
         return {
             "transfer_id": self.transfer_id,
             "chunk_index": self.chunk_index,
@@ -76,18 +77,26 @@ class MessageChunk:
 
     @classmethod
     def from_dict(cls, data: dict[str, Any]) -> MessageChunk:
-        """Undo `to_dict`. Raises KeyError for a missing field, ValueError for invalid base64."""
+        """Create a chunk from a dict such as `to_dict` returns.
+
+        Raises
+        ------
+        KeyError
+            A field is missing.
+        ValueError
+            The data is not valid base64.
+        """
         decoded = base64.b64decode(data["data"])
         return cls(data["transfer_id"], data["chunk_index"], data["total_chunks"], decoded, data["checksum"])
 
     def verify_checksum(self) -> bool:
-        """Whether `checksum` is that of `data`."""
+        """Return whether ``checksum`` matches ``data``."""
         return _checksum(self.data) == self.checksum
 
 
 @dataclass
 class ChunkedTransfer:
-    """The chunks of one message that have come, by index."""
+    """The transfer of one message. ``chunks`` holds the chunks that have arrived, by index."""
 
     transfer_id: str
     sender_id: str
@@ -103,15 +112,18 @@ class ChunkedTransfer:
     _is_outgoing = False
 
     def is_complete(self) -> bool:
-        """Whether every chunk is there."""
+        """Return whether every chunk has arrived."""
         return _has_all(self.chunks, self.total_chunks)
 
     def get_progress(self) -> float:
-        """Return the share of the chunks that is there, from 0 to 1."""
+        """Return the fraction of the chunks that have arrived, from 0 to 1."""
         return min(len(self.chunks) / self.total_chunks, 1.0) if self.total_chunks > 0 else 0.0
 
     def assemble_message(self) -> Any:
-        """Return the message; None if it is incomplete, above 50 MiB or no JSON."""
+        """Join the chunks, and return the parsed message.
+
+        The result is None if a chunk is missing, or if the message exceeds 50 MiB or is not JSON.
+        """
         if not self.is_complete():
             return None
         pieces = [self.chunks[index].data for index in range(self.total_chunks)]
@@ -119,14 +131,16 @@ class ChunkedTransfer:
 
 
 class ChunkedTransferManager:
-    """Cuts messages into chunks, and collects those of incoming transfers.
+    """Splits messages into chunks, and collects the chunks of incoming transfers.
 
     Parameters
     ----------
-    chunk_size, max_transfer_size
-        Bytes of a chunk and of a message's JSON. The latter holds for sending and for receiving.
+    chunk_size
+        The size of a chunk in bytes.
+    max_transfer_size
+        The size limit for a message's JSON, in bytes. It applies to both sending and receiving.
     expiry_minutes
-        Age at which a transfer is dropped, complete or not.
+        The age at which a transfer is dropped, whether it is complete or not.
     """
 
     DEFAULT_CHUNK_SIZE = 32768
@@ -145,12 +159,12 @@ class ChunkedTransferManager:
         return f"<{type(self).__name__} chunk_size={self.chunk_size} transfers={len(self._transfers)}>"
 
     def start(self) -> None:
-        """Drop expired transfers every minute, on the running loop."""
+        """Start a task that drops the expired transfers every minute. The call needs a running event loop."""
         if self._sweeping is None or self._sweeping.done():
             self._sweeping = asyncio.get_running_loop().create_task(self._sweep())
 
     def stop(self) -> None:
-        """Undo `start`."""
+        """Cancel the task that drops expired transfers."""
         task, self._sweeping = self._sweeping, None
         if task is not None:
             task.cancel()
@@ -158,14 +172,15 @@ class ChunkedTransferManager:
     def create_transfer(
         self, sender_id: str, recipient_id: str, msg_type: str, message: Any, metadata: dict[str, Any] | None = None
     ) -> list[MessageChunk]:
-        """Return the chunks of a message's compact JSON, under a random transfer id.
+        """Encode a message as compact JSON, and return its chunks, which share a random transfer id.
 
-        The transfer is kept as PENDING, without its chunks, while there is room for it.
+        If the manager has room, it keeps a record of the transfer with the status ``PENDING``. It does not keep the
+        chunks.
 
         Raises
         ------
         ValueError
-            If the JSON exceeds `max_transfer_size`, or needs more than 1,048,576 chunks.
+            The JSON exceeds `max_transfer_size`, or needs more than 1,048,576 chunks.
         """
         body = json_text(message, (",", ":")).encode()
         if len(body) > self.max_transfer_size:
@@ -188,12 +203,16 @@ class ChunkedTransferManager:
         total_chunks: int,
         metadata: dict[str, Any] | None = None,
     ) -> ChunkedTransfer:
-        """Expect a transfer, and return it. One that is known stays, unless it has failed or was made here.
+        """Prepare to receive the chunks of a transfer, and return the transfer.
+
+        If the manager already knows the id, it returns the existing transfer. It starts anew only if that transfer has
+        failed, or was made by its own `create_transfer`.
 
         Raises
         ------
         ValueError
-            If `total_chunks` is below 1 or beyond what a message can have, or 10,000 transfers are incomplete.
+            `total_chunks` is below 1, or is more than a message can have. This error is also raised if 10,000 transfers
+            are incomplete.
         """
         known = self._transfers.get(transfer_id)
         if known is not None and known.status is not ChunkStatus.FAILED and not known._is_outgoing:
@@ -208,10 +227,11 @@ class ChunkedTransferManager:
         return transfer
 
     def receive_chunk(self, chunk: MessageChunk) -> ChunkedTransfer | None:
-        """Keep a chunk and return its transfer. Chunks may come in any order; the first copy counts.
+        """Store a chunk, and return its transfer.
 
-        None for an unknown transfer, a wrong checksum, index or total, and beyond `max_transfer_size`, which also
-        fails the transfer.
+        Chunks may arrive in any order, and a repeated chunk is ignored. The result is None if the transfer is unknown,
+        or if the chunk has a wrong checksum, index or total. It is also None if the transfer exceeds
+        `max_transfer_size`, and the transfer then fails.
         """
         transfer = self._transfers.get(chunk.transfer_id) if isinstance(chunk.transfer_id, str) else None
         if transfer is None or not chunk.verify_checksum():
@@ -235,15 +255,18 @@ class ChunkedTransferManager:
         return transfer
 
     def get_transfer(self, transfer_id: str) -> ChunkedTransfer | None:
-        """Return a transfer, or None."""
+        """Return the transfer with this id, or None if it is unknown."""
         return self._transfers.get(transfer_id)
 
     def register_completion_callback(self, transfer_id: str, callback: Callable[[str, Any], Any]) -> None:
-        """Set what `handle_completed_transfer` calls."""
+        """Set the plain or async function that `handle_completed_transfer` calls for this transfer."""
         self._callbacks[transfer_id] = callback
 
     async def handle_completed_transfer(self, transfer: ChunkedTransfer) -> None:
-        """Await ``callback(transfer_id, message)`` of a complete transfer, once. Its errors are logged."""
+        """Call the transfer's callback as ``callback(transfer_id, message)``, if the transfer is complete.
+
+        Each callback is called only once. Its exceptions are logged, not raised.
+        """
         if transfer.transfer_id not in self._callbacks or (message := transfer.assemble_message()) is None:
             return
         try:
@@ -253,7 +276,7 @@ class ChunkedTransferManager:
             logger.exception("The callback of transfer %s failed", transfer.transfer_id)
 
     def get_stats(self) -> dict[str, Any]:
-        """Return how many transfers are kept, also by status, and the settings."""
+        """Return the number of transfers in total and by status, and the manager's settings."""
         counts = Counter(each.status for each in self._transfers.values())
         return {
             "active_transfers": len(self._transfers),
@@ -297,7 +320,7 @@ class ChunkedTransferManager:
 
 
 class ChunkedMessageProtocol:
-    """The messages that carry a transfer."""
+    """Builds and parses the messages that carry a transfer."""
 
     def __init__(self, transfer_manager: ChunkedTransferManager) -> None:
         self.transfer_manager = transfer_manager
@@ -308,7 +331,7 @@ class ChunkedMessageProtocol:
     def create_chunk_message(
         self, chunk: MessageChunk, sender_id: str, session_id: str | None = None
     ) -> dict[str, Any]:
-        """Return the message of one chunk."""
+        """Return the message that carries one chunk."""
         return {
             "version": "1.1",
             "msg_type": "chunk",
@@ -319,7 +342,7 @@ class ChunkedMessageProtocol:
         }
 
     def parse_chunk_message(self, message: dict[str, Any]) -> MessageChunk | None:
-        """Return the chunk in a message; None if it has none."""
+        """Return the chunk that a message carries, or None if it has no valid chunk."""
         try:
             return MessageChunk.from_dict(message["payload"]["chunk"])
         except (KeyError, TypeError, ValueError):
@@ -355,7 +378,15 @@ class ChunkedMessageProtocol:
 def chunk_message(
     message: Any, sender_id: str, recipient_id: str, msg_type: str, chunk_size: int = 32768
 ) -> list[dict[str, Any]]:
-    """Return the chunk messages of a message, without the one that announces them. Raises ValueError above 10 MiB."""
+    """Split a message, and return one message for each chunk.
+
+    The list does not include the message that announces the transfer.
+
+    Raises
+    ------
+    ValueError
+        The message's JSON exceeds 10 MiB.
+    """
     manager = ChunkedTransferManager(chunk_size)
     protocol = ChunkedMessageProtocol(manager)
     chunks = manager.create_transfer(sender_id, recipient_id, msg_type, message)
@@ -364,7 +395,7 @@ def chunk_message(
 
 @dataclass
 class ChunkInfo:
-    """The slices of one message's base64 text that have come, by index."""
+    """The slices of one message's base64 text. ``received_chunks`` holds those that have arrived, by index."""
 
     chunk_id: str
     total_chunks: int
@@ -385,7 +416,7 @@ class ChunkInfo:
     _received_bytes = 0
 
     def add_chunk(self, chunk_index: int, data: str) -> bool:
-        """Keep a slice. Return False for a repeat and for an index out of range."""
+        """Store a slice and return True. Return False if the slice is a repeat, or its index is out of range."""
         if not _is_index(chunk_index, self.total_chunks) or chunk_index in self.received_indices:
             return False
         self.received_chunks[chunk_index] = data
@@ -394,19 +425,22 @@ class ChunkInfo:
         return True
 
     def is_complete(self) -> bool:
-        """Whether every slice is there."""
+        """Return whether every slice has arrived."""
         return _has_all(self.received_chunks, self.total_chunks)
 
     def get_missing_indices(self) -> list[int]:
-        """Return the indices that have not come, in order."""
+        """Return the indices of the slices that have not arrived, in order."""
         return [index for index in range(self.total_chunks) if index not in self.received_indices]
 
     def get_reconstructed_data(self) -> str | None:
-        """Return the slices joined; None if one is missing."""
+        """Return the joined text of all slices, or None if a slice is missing."""
         return "".join(self.received_chunks[i] for i in range(self.total_chunks)) if self.is_complete() else None
 
     def get_payload(self) -> Any:
-        """Return the message, from JSON or its base64, whose slices may have padding of their own; or None."""
+        """Return the parsed message, or None if it is incomplete or invalid.
+
+        The joined text may be JSON, or the base64 of JSON. Each slice of base64 may have its own padding.
+        """
         text = self.get_reconstructed_data() or ""
         try:
             if text.startswith(("{", "[")):  # which base64 does not have
@@ -416,17 +450,20 @@ class ChunkInfo:
             return None
 
     def verify_checksum(self, data: bytes | str) -> bool:
-        """Whether `checksum` is unset or the hex SHA-256 of `data`."""
+        """Return whether ``checksum`` is the SHA-256 of `data` in hex. Without a checksum, the result is True."""
         digest = hashlib.sha256(data.encode() if isinstance(data, str) else data)
         return not self.checksum or digest.hexdigest() == self.checksum
 
     def is_expired(self, timeout_seconds: float = 300) -> bool:
-        """Whether it is older than `timeout_seconds`."""
+        """Return whether more than `timeout_seconds` have passed since ``created_at``."""
         return (_now() - self.created_at).total_seconds() > timeout_seconds
 
 
 class ChunkManager:
-    """Joins the slices of messages, apart for each sender. Incomplete ones expire after `timeout_seconds`."""
+    """Joins slices of base64 text into messages, separately for each sender.
+
+    An incomplete message expires `timeout_seconds` after its first slice arrived.
+    """
 
     DEFAULT_TIMEOUT_SECONDS = 300
     CLEANUP_INTERVAL_SECONDS = 60
@@ -450,10 +487,11 @@ class ChunkManager:
     async def add_chunk(
         self, chunk_id: str, chunk_index: int, total_chunks: int, data: str, original_msg_type: str, sender_id: str
     ) -> tuple[bool, Any]:
-        """Keep a slice. Return ``(True, payload)`` for the last one of a message, else ``(False, None)``.
+        """Store a slice. Return ``(True, payload)`` if it completes its message, and ``(False, None)`` otherwise.
 
-        A slice is refused, with a log line, if its index or total does not fit or 10,000 messages are incomplete. A
-        message is dropped if it exceeds 50 MiB or is no JSON in base64.
+        The manager refuses a slice with an invalid index or total. It also refuses a new message while 10,000 messages
+        are incomplete. It drops a message that exceeds 50 MiB, or that cannot be parsed. Each of these cases is logged
+        as a warning, at a limited rate.
         """
         key = (sender_id, chunk_id)
         valid = type(total_chunks) is int and total_chunks <= MAX_CHUNKS and _is_index(chunk_index, total_chunks)
@@ -482,7 +520,7 @@ class ChunkManager:
         return True, payload
 
     async def cleanup_expired(self) -> int:
-        """Drop the expired messages; return how many."""
+        """Drop the expired messages, and return their number."""
         expired = [key for key, info in self._chunks.items() if info.is_expired(self.timeout_seconds)]
         for key in expired:
             del self._chunks[key]
@@ -490,12 +528,12 @@ class ChunkManager:
         return len(expired)
 
     async def start_cleanup_task(self) -> None:
-        """Call `cleanup_expired` every minute."""
+        """Start a task that calls `cleanup_expired` every minute."""
         if self._sweeping is None or self._sweeping.done():
             self._sweeping = asyncio.create_task(self._sweep())
 
     async def stop_cleanup_task(self) -> None:
-        """Undo `start_cleanup_task`."""
+        """Cancel the cleanup task, and wait until it has ended."""
         task, self._sweeping = self._sweeping, None
         if task is not None:
             await end_task(task)

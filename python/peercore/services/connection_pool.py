@@ -65,7 +65,7 @@ _creation_lock = threading.Lock()
 
 
 def get_connection_pool() -> PooledConnectionManager:
-    """The process's HTTP pool, made on first use: always the same object until it is shut down."""
+    """Return the process's HTTP pool. The first call creates it, as does the first call after a shutdown."""
     global _pool_manager
     with _creation_lock:
         if _pool_manager is None:
@@ -74,14 +74,14 @@ def get_connection_pool() -> PooledConnectionManager:
 
 
 async def init_connection_pool() -> PooledConnectionManager:
-    """Start the process's HTTP pool and return it. Can be repeated."""
+    """Start the process's HTTP pool and return it. A repeated call returns the same pool."""
     pool = get_connection_pool()
     await pool.start()
     return pool
 
 
 async def shutdown_connection_pool() -> None:
-    """Stop the process's HTTP pool, if there is one; the next `get_connection_pool` makes a new one."""
+    """Stop the process's HTTP pool, if there is one. The next `get_connection_pool` creates a new pool."""
     global _pool_manager
     with _creation_lock:
         pool, _pool_manager = _pool_manager, None
@@ -90,7 +90,7 @@ async def shutdown_connection_pool() -> None:
 
 
 def get_websocket_pool() -> WebSocketConnectionPool:
-    """The process's WebSocket pool, made on first use: always the same object until it is shut down."""
+    """Return the process's WebSocket pool. The first call creates it, as does the first call after a shutdown."""
     global _ws_pool
     with _creation_lock:
         if _ws_pool is None:
@@ -99,14 +99,14 @@ def get_websocket_pool() -> WebSocketConnectionPool:
 
 
 async def init_websocket_pool() -> WebSocketConnectionPool:
-    """Start the process's WebSocket pool and return it. Can be repeated."""
+    """Start the process's WebSocket pool and return it. A repeated call returns the same pool."""
     pool = get_websocket_pool()
     await pool.start()
     return pool
 
 
 async def shutdown_websocket_pool() -> None:
-    """Stop the process's WebSocket pool, if there is one; the next `get_websocket_pool` makes a new one."""
+    """Stop the process's WebSocket pool, if there is one. The next `get_websocket_pool` creates a new pool."""
     global _ws_pool
     with _creation_lock:
         pool, _ws_pool = _ws_pool, None

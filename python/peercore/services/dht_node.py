@@ -61,18 +61,20 @@ _node_instances: dict[str, DHTNode] = {}
 
 
 class DHTNode:
-    """A node that holds values and serves ``/dht/…``. Until it is started it works as a client.
+    """A DHT node that stores values, and serves the HTTP routes under ``/dht/``.
+
+    A node that is not started works as a client. It can then send requests, but serves none.
 
     Parameters
     ----------
     host, port
-        Where it listens. `start` sets `port` to the real one.
+        The address to listen on. With port 0, `start` stores the chosen port in the attribute ``port``.
     node_id
-        Random by default. With the same id a node finds the values and contacts that it has saved.
+        The default is a random id. A node that starts with its earlier id loads the values and contacts that it saved.
     bootstrap_nodes
-        Seeds, as ``{"host": …, "port": …}``.
+        The nodes through which to join the network, each as ``{"host": …, "port": …}``.
     data_dir
-        The folder of its file; by default ``data/dht``.
+        The folder in which the node saves its values and contacts. The default is ``data/dht``.
     """
 
     def __init__(
@@ -98,12 +100,12 @@ class DHTNode:
 
     @property
     def endpoint(self) -> str:
-        """``http://host:port``"""
+        """The node's URL, as ``http://host:port``."""
         return endpoint_of(self.host, self.port)
 
     @property
     def routing_table(self) -> RoutingTable:
-        """Its contacts."""
+        """The table of the other nodes that this node knows."""
         return self._contacts.table
 
     @routing_table.setter
@@ -112,7 +114,7 @@ class DHTNode:
 
     @property
     def storage(self) -> dict[bytes, ValueEntry]:
-        """The values that it holds, by key."""
+        """The values that this node stores, by key."""
         return self._store.entries
 
     @storage.setter
@@ -120,7 +122,15 @@ class DHTNode:
         self._store.entries = entries
 
     async def start(self) -> None:
-        """Listen, read the file, and join through seeds and saved contacts. Raises OSError if it cannot listen."""
+        """Start to listen, load the saved values and contacts, and join the network.
+
+        The node joins through its bootstrap nodes and its saved contacts. A second call does nothing.
+
+        Raises
+        ------
+        OSError
+            The node cannot listen on its address.
+        """
         async with self._lifecycle:
             if self._started:
                 return
@@ -144,7 +154,7 @@ class DHTNode:
             raise
 
     async def stop(self) -> None:
-        """Stop serving, and save the values and contacts. Does nothing unless it is started."""
+        """Stop serving, and save the values and contacts. The call does nothing if the node is not started."""
         async with self._lifecycle:
             if self._running is None:
                 return
@@ -160,23 +170,30 @@ class DHTNode:
     __aexit__ = life_cycle.leave
 
     async def ping(self, node: NodeInfo) -> bool:
-        """Return whether a node answers at that address. If so it becomes a contact, and otherwise it is evicted."""
+        """Return whether any node responds at the address of `node`.
+
+        A node that responds becomes a contact. If nothing responds, the contact with that address is removed.
+        """
         return await self._contacts.ping((node.host, node.port)) is not None
 
     async def store(self, key: bytes, value: bytes, publisher_id: NodeID | None = None) -> bool:
-        """Store a value here and on the three nodes closest to the key, and renew it hourly.
+        """Store a value on this node and on the three nodes that are closest to the key.
+
+        While the node is started, it renews the value every hour.
+
+        The key and the value must not be empty, and may have 4,057 bytes together. Otherwise they cannot be sent, so
+        only this node stores the value, and the result is False.
 
         Returns
         -------
         bool
-            Whether there are three copies, or one on every node if there are fewer. False also if the key has
-            another's signed record, and for what the wire cannot carry: an empty key or value, or more than 4,057
-            bytes of both. That is kept on this node only.
+            Whether at least three nodes have the value, including this one. In a smaller network, every node must have
+            it. The result is also False if the key holds a record that someone else has signed.
 
         Raises
         ------
         TypeError
-            Unless key and value are bytes.
+            The key or the value is not bytes.
         """
         entry = ValueEntry(_checked("key", key), _checked("value", value), publisher_id=publisher_id or self.node_id)
         if key and value and len(key) + len(value) <= wire.MAX_STORE_BYTES:
@@ -187,21 +204,25 @@ class DHTNode:
         return False
 
     async def find_node(self, target_id: NodeID) -> list[NodeInfo]:
-        """Return the 20 other nodes closest to an id that answer, the closest first."""
+        """Return up to 20 other nodes that are closest to an id and that respond, the closest first."""
         return [each.node for each in (await self._contacts.look_up(target_id))[:K]]
 
     async def find_value(self, key: bytes) -> bytes | None:
-        """Return the own copy of a value, or else the newest in the network, or None."""
+        """Return the value of a key, or None if no node has it.
+
+        If this node has a copy, the method returns it without asking the network. Otherwise it returns the newest copy
+        in the network.
+        """
         own = self.get_local_value(key := _checked("key", key))
         return own if own is not None else records.best(key, await self._values.copies(key))
 
     def get_local_value(self, key: bytes) -> bytes | None:
-        """Return the own copy of a value, or None."""
+        """Return this node's copy of a value, or None if it has none."""
         entry = self._store.get(key)
         return entry.value if entry else None
 
     def get_stats(self) -> dict[str, Any]:
-        """Return what ``/dht/stats`` shows. ``uptime_seconds`` is None before the first start."""
+        """Return the statistics that the route ``/dht/stats`` serves. ``uptime_seconds`` is None until `start`."""
         return {
             "node_id": self.node_id.hex,
             "endpoint": self.endpoint,
@@ -295,14 +316,20 @@ class DHTNode:
 
 
 class DHTClient:
-    """Reads values without joining. `bootstrap_nodes` are seeds, as ``{"host": …, "port": …}``."""
+    """Reads values from the DHT without joining it.
+
+    Parameters
+    ----------
+    bootstrap_nodes
+        The nodes to ask first, each as ``{"host": …, "port": …}``.
+    """
 
     def __init__(self, bootstrap_nodes: list[dict[str, Any]]) -> None:
         self.bootstrap_nodes = bootstrap_nodes
         self._nodes: list[NodeInfo] = []
 
     async def connect(self) -> bool:
-        """Return whether a seed answers."""
+        """Contact the bootstrap nodes, and return whether any of them responds."""
 
         async def identify(address: wire.Address) -> NodeInfo | None:
             with suppress(wire.Unreachable, *records.MALFORMED):
@@ -313,7 +340,7 @@ class DHTClient:
         return bool(self._nodes)
 
     async def get(self, key: bytes) -> bytes | None:
-        """Return the newest value in the network, or None. Call `connect` first."""
+        """Return the newest value of a key in the network, or None if there is none. Call `connect` first."""
 
         async def ask(node: NodeInfo, route: str, query: wire.Query) -> dict[str, Any] | None:
             with suppress(wire.Unreachable):
@@ -333,14 +360,17 @@ def create_dht_node(
     node_id: NodeID | None = None,
     bootstrap_nodes: list[dict[str, Any]] | None = None,
 ) -> DHTNode:
-    """Return a new node, not started, which `get_dht_node` finds."""
+    """Return a new `DHTNode`, which you still have to start. `get_dht_node` finds it later."""
     node = DHTNode(host, port, node_id, bootstrap_nodes)
     _node_instances[node.node_id.hex] = node
     return node
 
 
 def get_dht_node(node_id: str | None = None) -> DHTNode | None:
-    """Return the node from `create_dht_node` with this hex id, or the first without one; None if there is none."""
+    """Return a node that `create_dht_node` has created, or None if there is no such node.
+
+    `node_id` is the node's id in hex. Without it, the function returns the first node that was created.
+    """
     return _node_instances.get(node_id) if node_id else next(iter(_node_instances.values()), None)
 
 

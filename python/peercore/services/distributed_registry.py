@@ -27,7 +27,10 @@ _registry_instances: Dict[str, DistributedRegistry] = {}  # noqa: UP006
 
 
 def get_distributed_registry(node_id: str) -> DistributedRegistry:
-    """Return the registry of that node id, the same one each time. For "local" it also keeps a ServiceRegistry()."""
+    """Return the process's registry for this node id. The first call for an id creates it.
+
+    The registry for the id ``"local"`` gets a new `ServiceRegistry` as its ``local_registry``.
+    """
     if node_id not in _registry_instances:
         local_registry = ServiceRegistry() if node_id == "local" else None
         _registry_instances[node_id] = DistributedRegistry(node_id, local_registry)

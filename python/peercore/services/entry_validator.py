@@ -43,7 +43,10 @@ def create_signed_entry(
     key_manager: KeyManager,
     validator: EntrySignatureValidator,
 ) -> RegistryEntry:
-    """Return a new entry of version 1, signed with the key that `key_manager` has for `entity_id`, or makes for it."""
+    """Return a new, signed entry with version 1.
+
+    The entry is signed with the key that `key_manager` has for `entity_id`. If there is no such key, it is created.
+    """
     private_key = key_manager.get_private_key(entity_id)
     if private_key is None:
         private_key, _ = key_manager.generate_keypair(entity_id)
@@ -53,7 +56,7 @@ def create_signed_entry(
 
 
 def get_validator(trusted_keys: Optional[Set[str]] = None) -> EntrySignatureValidator:  # noqa: UP006, UP045
-    """The process's validator, made on first use: always the same object. Later arguments are ignored."""
+    """Return the process's validator. The first call creates it, and later calls ignore `trusted_keys`."""
     global _validator
     with _making:
         if _validator is None:
@@ -62,7 +65,7 @@ def get_validator(trusted_keys: Optional[Set[str]] = None) -> EntrySignatureVali
 
 
 def get_key_manager(key_dir: Optional[str] = None) -> KeyManager:  # noqa: UP045
-    """The process's keys, made on first use: always the same object. Later arguments are ignored."""
+    """Return the process's `KeyManager`. The first call creates it, and later calls ignore `key_dir`."""
     global _key_manager
     with _making:
         if _key_manager is None:

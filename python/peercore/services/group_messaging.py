@@ -1,7 +1,7 @@
-"""v1.2's `services.group_messaging`: groups within one process, with a callback that delivers.
+"""v1.2's `services.group_messaging`: groups within one process, whose messages your callback delivers.
 
-Nothing here is encrypted, whatever `is_encrypted` says: a v1.2 receiver could not read it. `peercore.groups` has
-encrypted groups across nodes, with the same roles and rules.
+This module encrypts nothing, even for a group with ``is_encrypted``, because a v1.2 receiver could not decrypt it.
+`peercore.groups` has encrypted groups across nodes, with the same roles and rules.
 """
 
 from __future__ import annotations
@@ -39,7 +39,11 @@ SendCallback = Callable[[str, dict[str, Any]], Any]
 
 
 class GroupRole(Enum):
-    """Owners and admins change the members, and only owners the owners. Viewers receive but do not send."""
+    """The role of a group's member.
+
+    Owners and admins may add and remove members. Only an owner may add or remove an owner. Viewers receive messages,
+    but may not send any.
+    """
 
     OWNER = "owner"
     ADMIN = "admin"
@@ -48,7 +52,10 @@ class GroupRole(Enum):
 
 
 class MessageDeliveryStatus(Enum):
-    """What has become of a message for one member. It only rises: pending, failed, delivered, read."""
+    """The state of a message for one recipient.
+
+    The state changes only in this order: ``PENDING``, ``FAILED``, ``DELIVERED``, ``READ``. It may skip steps.
+    """
 
     PENDING = "pending"
     DELIVERED = "delivered"
@@ -72,7 +79,7 @@ class GroupMember:
 
 @dataclass
 class Group:
-    """A group. What a caller changes in `members` counts from then on."""
+    """A group and its members. If you change the dict ``members``, the change applies at once."""
 
     group_id: str
     name: str
@@ -104,7 +111,10 @@ _services: weakref.WeakValueDictionary[int, GroupMessagingService] = weakref.Wea
 
 
 class GroupManager:
-    """Groups and their members. An unknown group or a refusal gives False or None, never an exception."""
+    """Keeps groups and their members.
+
+    If a group is unknown or a change is not allowed, the methods return False or None instead of raising an exception.
+    """
 
     def __init__(self) -> None:
         self._groups: dict[str, Group] = {}
@@ -129,7 +139,7 @@ class GroupManager:
         return group.group_id
 
     async def delete_group(self, group_id: str, deleted_by: str) -> bool:
-        """Delete a group and its messages, if `deleted_by` is an owner. Returns whether it did."""
+        """Delete a group and its messages, and return whether that was done. `deleted_by` must be an owner."""
         async with self._lock:
             group = self._groups.get(group_id)
             if group is None or _role_in(group, deleted_by) != GroupRole.OWNER.value:
@@ -140,17 +150,20 @@ class GroupManager:
     async def add_member(
         self, group_id: str, member_id: str, role: GroupRole | str = GroupRole.MEMBER, added_by: str | None = None
     ) -> bool:
-        """Add a member, or change the role of one. Returns whether that was allowed.
+        """Add a member, or change the role of an existing member. Return whether the change was made.
+
+        The last owner of a group cannot be given another role.
 
         Parameters
         ----------
         added_by
-            An owner or admin. None is the trusted local call: never derive it from what came over a network.
+            The member who makes the change, and whose role must allow it. None skips that check, and is meant for
+            trusted local calls. Never pass None for a request that came over the network.
 
         Raises
         ------
         ValueError
-            `role` is neither a GroupRole nor the value of one.
+            `role` is neither a `GroupRole` nor the value of one.
         """
         role = GroupRole(role)
         async with self._lock:
@@ -163,7 +176,11 @@ class GroupManager:
             return True
 
     async def remove_member(self, group_id: str, member_id: str, removed_by: str) -> bool:
-        """Remove a member; the group ends with its last. Returns False for the last owner while others remain."""
+        """Remove a member, and return whether that was done.
+
+        `removed_by` must be that member, or have a role that allows the removal. The last owner cannot be removed while
+        the group has other members. Removing the last member deletes the group.
+        """
         async with self._lock:
             group = self._groups.get(group_id)
             if group is None or member_id not in group.members:
@@ -176,7 +193,7 @@ class GroupManager:
             return True
 
     async def get_group(self, group_id: str) -> Group | None:
-        """Return the live group, or None."""
+        """Return the stored group itself, not a copy. An unknown id gives None."""
         return self._groups.get(group_id)
 
     async def get_member_groups(self, entity_id: str) -> list[str]:
@@ -219,14 +236,14 @@ def _takes_last_owner(group: Group, target: str, role: str | None) -> bool:
 
 
 class GroupMessagingService:
-    """Sends messages to the groups of a manager, and keeps them with their delivery status.
+    """Sends messages to the groups of a `GroupManager`, and keeps the messages with their delivery status.
 
     Parameters
     ----------
     max_history
-        Messages kept for each group; the oldest go first.
+        How many messages the service keeps for each group. Beyond that, it drops the oldest.
     compat
-        "v1.2" lets viewers send, and sends nothing to them.
+        ``"v1.2"`` selects v1.2's behaviour. Viewers may then send messages, and receive none.
     """
 
     def __init__(self, group_manager: GroupManager, *, max_history: int = 10_000, compat: str | None = None) -> None:
@@ -247,13 +264,20 @@ class GroupMessagingService:
         reply_to: str | None = None,
         send_callback: SendCallback | None = None,
     ) -> str | None:
-        """Store a message and return its id; None for an unknown group, or a sender that is no member or a viewer.
+        """Store a message, and deliver it to the group's other members through `send_callback`.
 
         Parameters
         ----------
         send_callback
-            Plain or async ``(member_id, payload)``, called for all other members at once. An exception or False means
-            failed, anything else delivered. This returns when all calls have ended.
+            A plain or async function that is called as ``send_callback(member_id, payload)``, for all recipients
+            concurrently. An exception or the result False marks the delivery as failed. Any other result marks it as
+            delivered. The method returns when all calls have ended. Without a callback, the message is only stored.
+
+        Returns
+        -------
+        str or None
+            The message's id. The result is None if the group is unknown, or if the sender is a viewer or is not a
+            member.
         """
         group = await self._group_manager.get_group(group_id)
         if group is None:
@@ -317,13 +341,16 @@ class GroupMessagingService:
         _raise_status(self._messages.get(message_id), member_id, MessageDeliveryStatus.READ)
 
     async def get_message(self, message_id: str) -> GroupMessage | None:
-        """Return the live message, or None."""
+        """Return the stored message itself, not a copy. An unknown id gives None."""
         return self._messages.get(message_id)
 
     async def get_group_messages(
         self, group_id: str, limit: int = 50, before: datetime | None = None
     ) -> list[GroupMessage]:
-        """Return up to `limit` messages, newest first; only those earlier than `before`, which is UTC if naive."""
+        """Return up to `limit` messages of a group, newest first.
+
+        With `before`, the list has only messages from before that time. A time without a time zone is taken as UTC.
+        """
         if before is not None and before.utcoffset() is None:
             before = before.replace(tzinfo=timezone.utc)
         found: list[GroupMessage] = []
@@ -336,7 +363,10 @@ class GroupMessagingService:
         return found
 
     async def get_delivery_status(self, message_id: str) -> dict[str, str] | None:
-        """Return recipient -> "pending", "failed", "delivered" or "read"; None for an unknown message."""
+        """Return a dict from each recipient to its delivery status, or None if the message is unknown.
+
+        A status is ``"pending"``, ``"failed"``, ``"delivered"`` or ``"read"``.
+        """
         if (message := self._messages.get(message_id)) is None:
             return None
         return {member_id: status.value for member_id, status in message.delivery_status.items()}
@@ -355,7 +385,7 @@ def _raise_status(message: GroupMessage | None, member_id: str, status: MessageD
 
 
 class MulticastRouter:
-    """An index of who is in which group. It sends nothing and knows no manager."""
+    """An index of which entities are in which groups. It sends nothing, and is independent of any `GroupManager`."""
 
     def __init__(self) -> None:
         self._entity_groups: dict[str, set[str]] = {}
@@ -367,7 +397,7 @@ class MulticastRouter:
         self._group_entities.setdefault(group_id, set()).add(entity_id)
 
     def remove_membership(self, entity_id: str, group_id: str) -> None:
-        """Forget that an entity is in a group, if it is."""
+        """Forget that an entity is in a group. An unknown membership is ignored."""
         for index, key, value in (
             (self._entity_groups, entity_id, group_id),
             (self._group_entities, group_id, entity_id),
@@ -377,7 +407,7 @@ class MulticastRouter:
                 index.pop(key, None)
 
     def get_common_groups(self, entity1: str, entity2: str) -> set[str]:
-        """Return a new set of the groups that both are in."""
+        """Return a new set with the ids of the groups that both entities are in."""
         return self._entity_groups.get(entity1, set()) & self._entity_groups.get(entity2, set())
 
     def get_group_members(self, group_id: str) -> set[str]:
@@ -389,6 +419,6 @@ class MulticastRouter:
 
 
 async def create_group_messaging_service() -> tuple[GroupManager, GroupMessagingService]:
-    """Return a new manager, and a service for it."""
+    """Return a new `GroupManager`, and a `GroupMessagingService` for it."""
     manager = GroupManager()
     return manager, GroupMessagingService(manager)

@@ -1,4 +1,7 @@
-"""v1.2's `services.kademlia_dht`: peers by id or capability, on a `DHTNode`. New programs use `peercore.discovery`."""
+"""v1.2's `services.kademlia_dht`: finds peers by id or by capability, through a `DHTNode`.
+
+New programs should use `peercore.discovery`.
+"""
 
 from __future__ import annotations
 
@@ -38,7 +41,7 @@ _MAX_PARALLEL_LOOKUPS = 16
 
 @dataclass
 class PeerInfo:
-    """A peer's record. `last_seen` is now unless given."""
+    """The record that describes a peer. ``last_seen`` defaults to the current time."""
 
     peer_id: str
     endpoint: str
@@ -51,38 +54,41 @@ class PeerInfo:
         self.last_seen = self.last_seen or datetime.now(timezone.utc)
 
     def to_dict(self) -> dict[str, Any]:
-        """Return it as it is stored."""
+        """Return the record as the dict that is stored in the DHT."""
         return asdict(self) | {"last_seen": self.last_seen and self.last_seen.isoformat()}
 
     @classmethod
     def from_dict(cls, data: dict[str, Any]) -> PeerInfo:
-        """Undo `to_dict`. Other keys are ignored."""
+        """Create a record from a dict such as `to_dict` returns. Unknown keys are ignored."""
         optional = data.get("capabilities", []), read_time(data.get("last_seen")), data.get("metadata", {})
         return cls(data["peer_id"], data["endpoint"], data["public_key"], *optional)
 
     def is_stale(self, timeout_seconds: float = 3600) -> bool:
-        """Return whether it was last seen longer ago than that."""
+        """Return whether the peer was last seen more than `timeout_seconds` ago."""
         return self.last_seen is None or (utc_now() - naive(self.last_seen)).total_seconds() > timeout_seconds
 
 
 class DHTRegistry:
-    """Publishes and finds peers' records. Its methods log a failure, and return False, None or [].
+    """Publishes the records of peers in the DHT, and finds them by id or by capability.
+
+    A method that fails returns False, None or an empty list instead of raising an exception. The methods that use the
+    network also return those results while the registry is not started.
 
     Parameters
     ----------
     entity_id
-        This peer. The node's id is its SHA-1.
+        This peer's id. The id of its DHT node is the SHA-1 of this text.
     keypair
-        Signs this peer's record, which then yields only to this key: an `Identity`, an Ed25519 private key, or an
-        object with one as `private_key`.
+        The key that signs this peer's record. Only a record that is signed with the same key can replace a signed
+        record. Pass an `Identity`, an Ed25519 private key, or an object that has such a key as ``private_key``.
     listen_port
-        On all IPv4 addresses.
+        The port on which the node listens, on all IPv4 addresses. With 0, the system chooses a free port.
     bootstrap_nodes
-        Seeds, as ``(host, port)``.
+        The nodes through which to join the network, each as ``(host, port)``.
     refresh_interval
-        Seconds between renewals of this peer's record.
+        The seconds between renewals of this peer's record.
     data_dir
-        The folder of its files; by default ``data/dht_registry``.
+        The folder of the registry's files. The default is ``data/dht_registry``.
     """
 
     DEFAULT_REFRESH_INTERVAL = 600
@@ -121,16 +127,20 @@ class DHTRegistry:
 
     @property
     def is_running(self) -> bool:
-        """Whether it is started."""
+        """Whether the registry is started."""
         return self._dht_node is not None
 
     @property
     def node_id(self) -> str:
-        """The id of its node, in hex."""
+        """The id of the registry's DHT node, in hex."""
         return NodeID(self.entity_id).hex
 
     async def start(self) -> bool:
-        """Read the saved peers, listen and join. Return False if it cannot listen."""
+        """Start the DHT node, join the network, and load the saved peers. Return whether that succeeded.
+
+        The result is False if the node cannot listen, or if an entry of `bootstrap_nodes` is not a pair. The cause is
+        logged.
+        """
         async with self._lifecycle:
             if self._dht_node is not None:
                 return True
@@ -147,7 +157,7 @@ class DHTRegistry:
             return True
 
     async def stop(self) -> None:
-        """Stop, and save the cached peers. Does nothing unless it is started."""
+        """Save the cached peers, and stop the DHT node. The call does nothing if the registry is not started."""
         async with self._lifecycle:
             node, self._dht_node = self._dht_node, None
             if node is None:
@@ -169,14 +179,16 @@ class DHTRegistry:
         capabilities: list[str] | None = None,
         metadata: dict[str, Any] | None = None,
     ) -> bool:
-        """Publish a record, and list the peer under its capabilities.
+        """Publish a peer's record, and list the peer under each of its capabilities.
 
-        A record with this registry's `entity_id` or public key is signed and renewed. Another is listed for a day.
+        A record is this registry's own if it has the registry's `entity_id` or public key. The registry renews its own
+        records, and signs them if it has a `keypair`. Any other peer stays listed for a day.
 
         Returns
         -------
         bool
-            As `DHTNode.store`: False if another key has signed the peer's record, or it has more than 4 KB.
+            Whether the record was stored on enough nodes, as for `DHTNode.store`. The result is also False if another
+            key has signed the peer's record, or if the record takes more than about 4 KB.
         """
         if (node := self._dht_node) is None:
             return False
@@ -209,7 +221,10 @@ class DHTRegistry:
         return True
 
     async def lookup_peer(self, peer_id: str) -> PeerInfo | None:
-        """Return a peer's newest record; if the network has none, a cached one that is not stale; or None."""
+        """Return a peer's newest record in the network.
+
+        If the network has none, the method returns the cached record, unless that is stale. Otherwise it returns None.
+        """
         if (node := self._dht_node) is None:
             return None
         self._lookups_performed += 1
@@ -228,28 +243,28 @@ class DHTRegistry:
         return peer
 
     async def discover_random_peers(self, count: int = 10) -> list[PeerInfo]:
-        """Return the records of up to `count` other peers."""
+        """Return the records of up to `count` other peers, chosen at random."""
         return await self._search(_EVERYBODY, count, lambda peer: peer.peer_id != self.entity_id)
 
     async def find_peers_by_capability(self, capability: str, count: int = 10) -> list[PeerInfo]:
-        """Return the records of up to `count` peers with a capability, this one included."""
+        """Return the records of up to `count` peers that have the capability. This peer may be among them."""
         return await self._search(capability, count, lambda peer: capability in peer.capabilities)
 
     def add_peer_discovered_callback(self, callback: Callable[[PeerInfo], object]) -> None:
-        """Have a function, plain or async, called with each other peer when it is first found."""
+        """Add a plain or async function that gets the `PeerInfo` of each other peer when it is first found."""
         self._peer_callbacks.append(callback)
 
     def remove_peer_discovered_callback(self, callback: Callable[[PeerInfo], object]) -> None:
-        """Remove a callback, if it is there."""
+        """Remove a callback. An unknown callback is ignored."""
         with suppress(ValueError):
             self._peer_callbacks.remove(callback)
 
     def get_cached_peers(self) -> list[PeerInfo]:
-        """Return the peers that were registered here or found."""
+        """Return the cached records of the peers that this registry has registered or found."""
         return list(self._peers.values())
 
     def get_stats(self) -> dict[str, Any]:
-        """Return counters, and the node's as ``dht``."""
+        """Return the registry's counters. The key ``dht`` holds the result of `DHTNode.get_stats`."""
         return {
             "running": self.is_running,
             "entity_id": self.entity_id,
@@ -318,7 +333,7 @@ class DHTRegistry:
 async def create_dht_registry(
     entity_id: str, keypair: Any = None, listen_port: int = 0, bootstrap_nodes: list[tuple[str, int]] | None = None
 ) -> DHTRegistry | None:
-    """Return a started registry, or None if it cannot start."""
+    """Create a `DHTRegistry`, start it, and return it. The result is None if it cannot start."""
     registry = DHTRegistry(entity_id, keypair, listen_port, bootstrap_nodes)
     return registry if await registry.start() else None
 

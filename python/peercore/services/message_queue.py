@@ -1,7 +1,7 @@
 """The in-memory queue of v1.2's `services.peer_service`.
 
-v1.2 has no module of this name: `QueuedMessage`, `ExponentialBackoff` and `MessageQueue` stand inside peer_service,
-where ``peercore.install("message_queue")`` puts these in their place.
+v1.2 has no module of this name. It defines `QueuedMessage`, `ExponentialBackoff` and `MessageQueue` inside
+``peer_service``. ``peercore.install("message_queue")`` replaces them there with the classes of this module.
 """
 
 from __future__ import annotations

@@ -17,14 +17,14 @@ _router: Optional[MessageRouter] = None  # noqa: UP045
 
 
 def init_router(peer_service: Optional[Any] = None) -> MessageRouter:  # noqa: UP045
-    """Make a new router, which `get_router` gives from now on, and return it."""
+    """Create a router and return it. From then on, `get_router` returns that router."""
     global _router
     _router = MessageRouter(peer_service)
     return _router
 
 
 def get_router() -> Optional[MessageRouter]:  # noqa: UP045
-    """Return the process's router: None until `init_router`."""
+    """Return the router that `init_router` created last, or None if there is none."""
     return _router
 
 

@@ -39,7 +39,10 @@ def init_multi_hop_router(
     storage_path: Optional[str] = None,  # noqa: UP045
     **options: Any,
 ) -> MultiHopRouter:
-    """Make a router, keep it as the process's own and return it. `options`: those of MultiHopRouter."""
+    """Create a `MultiHopRouter` with these arguments, and return it.
+
+    From then on, `get_multi_hop_router` returns that router. The router is not started.
+    """
     global _multi_hop_router
     _multi_hop_router = MultiHopRouter(entity_id, storage_path, **options)
     return _multi_hop_router

@@ -1,6 +1,7 @@
-"""Working `send_message` and `broadcast_message` for v1.2's `PeerService`, whose own fail before they send.
+"""Replacements for the methods ``send_message`` and ``broadcast_message`` of v1.2's ``PeerService``.
 
-``peercore.install("peer_messaging")`` sets them on the class. They use only its `peers` and `entity_id`.
+v1.2's own methods fail before they send anything. ``peercore.install("peer_messaging")`` sets these functions on the
+class. They use only the service's attributes ``peers`` and ``entity_id``.
 """
 
 from __future__ import annotations
@@ -37,28 +38,31 @@ async def send_message(
     auto_chunk: bool = True,
     encrypt: bool = False,
 ) -> bool:
-    """Post a message to ``/message`` at the address that `peers` has for `target_id`.
+    """Post a message to ``/message`` at the address that the service's ``peers`` has for `target_id`.
 
     Parameters
     ----------
     max_retries
-        Attempts in all, each with a timeout of 10 s. A refusal is final unless it is a rate limit or a server error.
+        The number of attempts, including the first. Each attempt has a timeout of 10 s. There is no retry after the
+        status 400, 401, 403, 404 or 422, or if the peer reports that its handler failed. A refusal because of a rate
+        limit is always retried.
     base_delay
-        Seconds before the second attempt; doubled before each further one.
+        The seconds before the second attempt. The delay doubles for each further attempt.
     auto_chunk
-        Has no effect: v1.2's servers take a message of any size in one request.
+        This argument has no effect, because v1.2's servers accept a message of any size in one request.
     encrypt
-        No v1.2 server can decrypt, so with True nothing is sent. Use an ``https://`` address or a `Node`.
+        With True, the function sends nothing and returns False, because no v1.2 server can decrypt. For encryption, use
+        an ``https://`` address or a `Node`.
 
     Returns
     -------
     bool
-        Whether the peer responded with 200. If not, the cause is logged as a warning.
+        Whether the peer accepted the message. If it did not, the cause is logged as a warning.
 
     Raises
     ------
     TypeError, ValueError
-        The payload has no JSON form.
+        The payload cannot be encoded as JSON.
     """
     cause: object = "encrypt=True, but no v1.2 server can decrypt; use an https:// address or a peercore.Node"
     for attempt in range(0 if encrypt else max(max_retries, 1)):
@@ -84,12 +88,12 @@ async def send_message(
 async def broadcast_message(
     self: Any, message_type: str, payload: Any, exclude_peers: Iterable[str] | None = None
 ) -> dict[str, bool]:
-    """Call `send_message` for all peers but `exclude_peers`, concurrently.
+    """Call `send_message` concurrently for all peers except those in `exclude_peers`.
 
     Returns
     -------
     dict
-        Peer id -> whether it accepted the message. An exception counts as False and is logged.
+        For each peer id, whether the peer accepted the message. An exception is logged, and counts as False.
     """
 
     async def send(peer_id: str) -> bool:

@@ -49,7 +49,7 @@ _STANDARD_LIMITS = {"/message": (60, 10), "/auth/token": (10, 2), "/register": (
 
 
 def get_rate_limiter() -> TokenBucketRateLimiter:
-    """The process's limiter, created on first use: always the same object."""
+    """Return the process's default limiter. The first call creates it."""
     global _default_limiter
     if _default_limiter is None:
         # Named, since workers get here at different times and the order of creation would not agree.
@@ -58,7 +58,7 @@ def get_rate_limiter() -> TokenBucketRateLimiter:
 
 
 def get_endpoint_rate_limiter() -> EndpointRateLimiter:
-    """The process's limiter by path, created on first use: always the same object. Give it to RateLimitMiddleware."""
+    """Return the process's limiter with limits by path, for use in `RateLimitMiddleware`. The first call creates it."""
     global _endpoint_limiter
     if _endpoint_limiter is None:
         _endpoint_limiter = EndpointRateLimiter(name="get_endpoint_rate_limiter")
@@ -66,7 +66,11 @@ def get_endpoint_rate_limiter() -> EndpointRateLimiter:
 
 
 async def init_rate_limiters() -> None:
-    """Start both limiters and set the standard limits of the endpoint limiter. Can be repeated."""
+    """Start the limiters of `get_rate_limiter` and `get_endpoint_rate_limiter`, and set v1.2's standard limits.
+
+    The standard limits apply to the paths ``/message``, ``/auth/token``, ``/register`` and ``/peers``. You may call
+    this function again, which sets those four limits again.
+    """
     await get_rate_limiter().start()
     endpoint = get_endpoint_rate_limiter()
     await endpoint.start()
@@ -75,7 +79,7 @@ async def init_rate_limiters() -> None:
 
 
 async def shutdown_rate_limiters() -> None:
-    """Stop whichever limiters exist. They stay, with their buckets."""
+    """Stop the cleanup tasks of the process's two limiters. The limiters stay usable, and keep their buckets."""
     if _default_limiter is not None:
         await _default_limiter.stop()
     if _endpoint_limiter is not None:

@@ -23,7 +23,7 @@ _making = threading.Lock()
 
 
 def get_registry() -> ServiceRegistry:
-    """The process's registry, made on first use as `ServiceRegistry()`: always the same object."""
+    """Return the process's registry. The first call creates it as ``ServiceRegistry()``."""
     global _global_registry
     with _making:
         if _global_registry is None:
@@ -40,7 +40,7 @@ reset_after_fork(sys.modules[__name__], _renew_lock)  # another thread of the pa
 
 
 def reset_global_registry() -> None:
-    """Let the next `get_registry` make a new one. The old one stays usable, and its changes are saved."""
+    """Make the next `get_registry` create a new registry. The old registry stays usable, and keeps saving."""
     global _global_registry
     _global_registry = None
 

@@ -1,6 +1,7 @@
-"""v1.2's `services.websocket_transport` on the native WebSocket code; the websockets package is not needed.
+"""v1.2's `services.websocket_transport`: a WebSocket client and server that exchange JSON messages.
 
-Messages are JSON text. A client names itself in its first one, and nothing checks that name.
+The package websockets is not needed. A client gives its name in its first message, and the server does not verify that
+name.
 """
 
 from __future__ import annotations
@@ -34,7 +35,10 @@ _handler_errors = LogThrottle(100, 60.0)
 
 
 class WSConnectionState(Enum):
-    """Where a client stands. ERROR: connecting failed, or every attempt to reconnect."""
+    """The state of a client's connection.
+
+    ``ERROR`` means that `connect` failed, or that all attempts to reconnect did.
+    """
 
     DISCONNECTED = "disconnected"
     CONNECTING = "connecting"
@@ -57,7 +61,7 @@ class WSConnectionConfig:
 
 @dataclass
 class WSMessage:
-    """One message. `timestamp` defaults to now."""
+    """One message. ``timestamp`` defaults to the current time."""
 
     message_type: str
     payload: Any
@@ -69,14 +73,30 @@ class WSMessage:
             self.timestamp = datetime.now(timezone.utc)
 
     def to_json(self) -> str:
-        """Return the text that is sent. Raises TypeError or ValueError for a payload that JSON does not have."""
+        """Return the JSON text that is sent for this message.
+
+        Raises
+        ------
+        TypeError, ValueError
+            The payload cannot be encoded as JSON.
+        """
         timestamp = self.timestamp and _core.isoformat(self.timestamp)
         fields = {"type": self.message_type, "payload": self.payload, "sender_id": self.sender_id}
         return _core.json_body({**fields, "timestamp": timestamp}).decode()
 
     @classmethod
     def from_json(cls, data: str | bytes) -> WSMessage:
-        """Return the message of a text. Raises JSONDecodeError, or KeyError without `type` or `payload`."""
+        """Create a message from its JSON text.
+
+        Raises
+        ------
+        json.JSONDecodeError
+            The text is not JSON.
+        KeyError
+            The key ``type`` or ``payload`` is missing.
+        TypeError, ValueError
+            The JSON value is not an object, or its timestamp is invalid.
+        """
         fields = _core.read_json(data if isinstance(data, str) else bytes(data))
         message_type, payload, timestamp = fields["type"], fields["payload"], fields.get("timestamp")
         timestamp = datetime.fromisoformat(timestamp) if timestamp else None
@@ -84,16 +104,16 @@ class WSMessage:
 
 
 class WebSocketClient:
-    """A connection to a server that is opened again when it is lost.
+    """A client that connects to a WebSocket server, and reconnects when the connection is lost.
 
     Parameters
     ----------
     uri
-        A ws:// or wss:// URL. ``user:password@`` in it is sent as Basic authentication.
+        A ``ws://`` or ``wss://`` URL. If it contains ``user:password@``, the client uses Basic authentication.
     entity_id
-        The name that the server knows this client by.
+        The name by which the server knows this client.
     message_handler
-        Awaited with each message, in order. Its errors are logged.
+        A plain or async function that is called with each received `WSMessage`, in order. Its exceptions are logged.
     """
 
     def __init__(
@@ -121,7 +141,7 @@ class WebSocketClient:
         return self._connection is not None and not self._connection.closed
 
     async def connect(self) -> bool:
-        """Connect, or wait for the attempt in progress. Return whether it succeeded."""
+        """Connect to the server, and return whether that succeeded. If an attempt is in progress, wait for it."""
         if self.is_connected:
             return True
         if self._opening is None or self._opening.done():
@@ -133,7 +153,7 @@ class WebSocketClient:
         return not opening.cancelled() and opening.result()
 
     async def disconnect(self) -> None:
-        """Close the connection, and stop connecting. A handler may call it."""
+        """Close the connection, and stop any attempts to connect. The message handler may call this method."""
         connection, self._connection, self._opening = self._connection, None, None
         self.state = WSConnectionState.DISCONNECTED
         cancelled = self._tasks.cancel()
@@ -143,7 +163,10 @@ class WebSocketClient:
             await asyncio.wait(cancelled)
 
     async def send(self, message: WSMessage) -> bool:
-        """Send a message. Return False if there is no connection or the message has no JSON form."""
+        """Send a message, and return whether it was sent.
+
+        The result is False if there is no connection, or if the message cannot be encoded as JSON.
+        """
         return await _send(self._connection, message)
 
     async def _open(self) -> bool:
@@ -193,15 +216,15 @@ class WebSocketClient:
 
 
 class WebSocketServer:
-    """Accepts clients at any path.
+    """A WebSocket server that accepts clients at any path.
 
     Parameters
     ----------
     port
-        With 0, `start` sets the attribute to the port that it got.
+        With 0, the system chooses a free port, and `start` stores it in the attribute ``port``.
     message_handler
-        Awaited with a client's entity id (None if it gave none) and each of its messages, in order. Its errors are
-        logged.
+        A plain or async function that is called as ``message_handler(entity_id, message)`` for each message of a
+        client, in order. The id is None if the client gave none. The handler's exceptions are logged.
     """
 
     def __init__(
@@ -219,14 +242,20 @@ class WebSocketServer:
         return f"<{type(self).__name__} {self.host}:{self.port}, {len(self._clients)} clients>"
 
     async def start(self) -> None:
-        """Listen, unless it does already. Raises OSError if the address cannot be bound."""
+        """Start to listen. The call does nothing if the server is already listening.
+
+        Raises
+        ------
+        OSError
+            The address cannot be bound.
+        """
         if self._listener is None:
             listener = WebSocketListener(self._accept, _SUBPROTOCOL)
             self.port = await listener.start(self.host, self.port)
             self._listener = listener
 
     async def stop(self) -> None:
-        """Stop listening, cancel running handlers and close all connections. A handler may call it."""
+        """Stop listening, cancel the running handlers, and close all connections. A handler may call this method."""
         listener, self._listener = self._listener, None
         if listener is not None:
             listener.close()
@@ -241,11 +270,17 @@ class WebSocketServer:
     __aexit__ = life_cycle.leave
 
     async def send_to(self, entity_id: str, message: WSMessage) -> bool:
-        """Send a message to a client. Return False if it is not connected or the message has no JSON form."""
+        """Send a message to a client, and return whether it was sent.
+
+        The result is False if the client is not connected, or if the message cannot be encoded as JSON.
+        """
         return await _send(self._clients.get(entity_id), message)
 
     async def broadcast(self, message: WSMessage, exclude: set[str] | None = None) -> None:
-        """Send a message to all clients but those in `exclude`. One that reads slowly delays no other."""
+        """Send a message to all clients that gave an entity id, except the ids in `exclude`.
+
+        A client that reads slowly does not delay the others.
+        """
         await asyncio.gather(*(self.send_to(each, message) for each in self._clients if each not in (exclude or ())))
 
     def get_connected_clients(self) -> set[str]:
@@ -325,7 +360,7 @@ async def _call(handler: Callable[..., Any] | None, *arguments: Any) -> None:
 async def create_websocket_client(
     uri: str, entity_id: str, message_handler: Callable[[WSMessage], Any] | None = None
 ) -> WebSocketClient:
-    """Return a client after its `connect`, also if that failed: see `is_connected`."""
+    """Create a client, try to connect it, and return it. Its ``is_connected`` says whether the attempt succeeded."""
     client = WebSocketClient(uri, entity_id, message_handler=message_handler)
     await client.connect()
     return client
@@ -334,7 +369,7 @@ async def create_websocket_client(
 async def create_websocket_server(
     host: str = "0.0.0.0", port: int = 8765, message_handler: Callable[[Any, WSMessage], Any] | None = None
 ) -> WebSocketServer:
-    """Return a server that listens. Raises OSError if the address cannot be bound."""
+    """Create a server, start it, and return it. The call raises `OSError` if the address cannot be bound."""
     server = WebSocketServer(host, port, message_handler)
     await server.start()
     return server

@@ -23,7 +23,13 @@ _INTERVAL_S = 300.0
 
 
 class DHTDiscovery:
-    """Finds nodes by a random lookup every five minutes. `bootstrap_nodes` are seeds, as ``"host:port"``."""
+    """Finds other nodes by looking up a random id every five minutes.
+
+    Parameters
+    ----------
+    bootstrap_nodes
+        The nodes through which to join the network, each as ``"host:port"``.
+    """
 
     def __init__(self, router: DHTRouter, bootstrap_nodes: list[str] | None = None) -> None:
         self.router = router
@@ -33,7 +39,7 @@ class DHTDiscovery:
         self._discovery_task: asyncio.Task[None] | None = None
 
     async def start(self) -> None:
-        """Join through the seeds, and begin the lookups. Does nothing if it is started."""
+        """Join the network through the bootstrap nodes, and start the lookups. A second call does nothing."""
         if not self._running and self.bootstrap_nodes:
             await self.router.bootstrap(self.bootstrap_nodes)
         if not self._running:
@@ -49,11 +55,14 @@ class DHTDiscovery:
     __aexit__ = life_cycle.leave
 
     def on_peer_discovered(self, callback: Callable[[NodeInfo], object]) -> None:
-        """Have a function, plain or async, called with each node that each lookup finds."""
+        """Add a plain or async function that is called with the `NodeInfo` of each node that a lookup finds.
+
+        The function is called again each time that another lookup finds the same node.
+        """
         self.discovery_callbacks.append(callback)
 
     def get_random_peers(self, count: int = 10) -> list[types.NodeInfo]:
-        """Return up to `count` of the router's contacts."""
+        """Return up to `count` of the router's contacts, chosen at random."""
         nodes = self.router.routing_table.get_all_nodes()
         return random.sample(nodes, len(nodes))[:count]
 
@@ -63,7 +72,7 @@ class DHTDiscovery:
         return self.router.routing_table.find_closest(target, count)
 
     async def announce(self, node_info: NodeInfo) -> bool:
-        """Store the JSON of a contact under its id. Returns as `DHTNode.store`."""
+        """Store a contact as JSON in the DHT, with its id as the key. The result is that of `DHTNode.store`."""
         return await self.router.store(node_info.id_bytes, json.dumps(node_info.to_dict()).encode())
 
     def __repr__(self) -> str:

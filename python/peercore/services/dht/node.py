@@ -13,18 +13,18 @@ __all__ = ["KEY_SIZE", "NodeID", "NodeInfo"]
 
 @dataclass
 class NodeInfo(types.NodeInfo):
-    """A contact, with what its peer can do and its key."""
+    """A contact, which is a node's id and address, together with its capabilities and its public key."""
 
     capabilities: list[str] = field(default_factory=list)
     public_key: str | None = None
 
     def to_dict(self) -> dict[str, Any]:
-        """Return it as it is announced, without `failed_pings`."""
+        """Return the contact as the dict that `DHTDiscovery.announce` stores. ``failed_pings`` is left out."""
         return super().to_dict() | {"capabilities": self.capabilities, "public_key": self.public_key}
 
     @classmethod
     def from_dict(cls, data: dict[str, Any]) -> NodeInfo:
-        """Undo `to_dict`."""
+        """Create a contact from a dict such as `to_dict` returns."""
         node = super().from_dict(data)
         node.capabilities, node.public_key = data.get("capabilities", []), data.get("public_key")
         return node

@@ -29,21 +29,28 @@ class DHTValue:
     ttl: int = EXPIRATION_TIME
 
     def is_expired(self) -> bool:
-        """Return whether it is older than `ttl`."""
+        """Return whether more than ``ttl`` seconds have passed since ``timestamp``."""
         return (utc_now() - naive(self.timestamp)).total_seconds() > self.ttl
 
     def to_dict(self) -> dict[str, Any]:
-        """Return it with bytes as hex and the time as ISO text."""
+        """Return the fields as a dict, with bytes in hex and the time in ISO 8601."""
         return value_to_dict(self.key, self.value, self.timestamp, self.publisher_id) | {"ttl": self.ttl}
 
     @classmethod
     def from_dict(cls, data: dict[str, Any]) -> DHTValue:
-        """Undo `to_dict`."""
+        """Create a value from a dict such as `to_dict` returns."""
         return cls(*value_from_dict(data), data.get("ttl", EXPIRATION_TIME))
 
 
 class DHTRouter:
-    """Wraps a `DHTNode`, which the caller starts and stops. Without one it makes one, which works as a client."""
+    """Stores and finds values through a `DHTNode`.
+
+    Parameters
+    ----------
+    node
+        The node to use. You start and stop it yourself. By default, the router creates a node that is never started,
+        and so works as a client.
+    """
 
     def __init__(self, node: DHTNode | None = None) -> None:
         self._node = node or DHTNode()
@@ -59,7 +66,10 @@ class DHTRouter:
         return self._node.routing_table
 
     async def bootstrap(self, bootstrap_nodes: list[str]) -> bool:
-        """Join through seeds, as ``"host:port"``. Return whether one has answered. Bad ones are skipped."""
+        """Join the network through the given nodes, and return whether any of them has responded.
+
+        Each node is given as ``"host:port"``. An invalid entry is logged and skipped.
+        """
         seeds = []
         for text in bootstrap_nodes or ():
             try:
@@ -77,24 +87,24 @@ class DHTRouter:
         return self.routing_table.add_node(node)
 
     async def ping(self, node: NodeInfo) -> bool:
-        """As `DHTNode.ping`."""
+        """Return whether a node responds, as `DHTNode.ping` does."""
         return await self._node.ping(node)
 
     async def store(self, key: bytes, value: bytes) -> bool:
-        """As `DHTNode.store`."""
+        """Store a value, and return whether enough nodes have it, as `DHTNode.store` does."""
         return await self._node.store(key, value)
 
     async def find_node(self, target_id: NodeID) -> list[NodeInfo]:
-        """As `DHTNode.find_node`."""
+        """Return the nodes that are closest to an id, as `DHTNode.find_node` does."""
         found = await self._node.find_node(target_id)
         return [each if isinstance(each, NodeInfo) else NodeInfo.from_dict(each.to_dict()) for each in found]
 
     async def find_value(self, key: bytes) -> bytes | None:
-        """As `DHTNode.find_value`."""
+        """Return the value of a key or None, as `DHTNode.find_value` does."""
         return await self._node.find_value(key)
 
     def get_stats(self) -> dict[str, Any]:
-        """As `DHTNode.get_stats`."""
+        """Return the node's statistics, as `DHTNode.get_stats` does."""
         return self._node.get_stats()
 
     def __repr__(self) -> str:
