@@ -73,7 +73,10 @@ class Entry:
         return self.status in ("alive", "suspect")
 
     def show(self, record: Record) -> None:
-        """Copy the content of a record into this entry. Only the membership calls this method."""
+        """Copy the content of a record into this entry. Only the membership calls this method.
+
+        :meta private:
+        """
         self.run, self.signed = record.run, record.signed
         self.addresses, self.sections = record.addresses, record.sections
 

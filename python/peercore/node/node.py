@@ -887,7 +887,8 @@ class Node(_core.NodeCalls):
         if asyncio.get_running_loop() is not self._loop:
             raise RuntimeError("this node belongs to another event loop, the one on which it was started")
         for callback in self._before_send:
-            callback(peer_id)
+            if peer_id:
+                callback(peer_id)
         return self._core
 
     def __repr__(self) -> str:

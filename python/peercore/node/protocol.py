@@ -159,8 +159,7 @@ class Protocol:
     def add_send_hook(self, hook: Callable[[str], None]) -> None:
         """Make the node call ``hook(peer_id)`` before each send, until the protocol stops.
 
-        The hook may add that peer with `Node.add_peer`. Some calls that name no peer, such as `Node.dial`, run the hook
-        with an empty peer id.
+        The hook may add that peer with `Node.add_peer`.
         """
         self.__loop()
         self.node._before_send.append(hook)

@@ -252,6 +252,8 @@ class Circuit:
         """Note that the current path has broken. Only the router and the circuit itself call this method.
 
         The circuit opens the next path when it needs one. It pauses first, because that path may fail as well.
+
+        :meta private:
         """
         self._drop_line()
         if self._watch is not None:

@@ -96,7 +96,7 @@ class OnionRouter:
         self._losses = Losses(protocol)
         self._circuits = Circuits(protocol, self._codec, self._inbox, self._reach, self._losses.soon, is_relay)
         self._return_paths: dict[bytes, ReturnPath] = {}
-        self._undo: dict[bytes, list[Callable[[], object]]] = {}  # by the mark of a packet whose response is response
+        self._undo: dict[bytes, list[Callable[[], object]]] = {}  # by the mark of a packet whose response is awaited
         self._card_addresses: dict[str, str] = {}  # that the node was given from cards
         self._relay_stats = RelayStats()
         self.favour = 1.0

@@ -49,7 +49,7 @@ class ReturnPath:
 
 
 class PendingResponse:
-    """A response that is response, and may come in pieces."""
+    """A response that a caller waits for. It may come in pieces."""
 
     def __init__(self) -> None:
         self.body: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()

@@ -47,8 +47,8 @@ _listening: dict[Transports, asyncio.AbstractEventLoop] = {}
 
 
 def is_native(address: str) -> bool:
-    """Return whether the native node listens on and dials the address itself, or refuses it for having no scheme."""
-    return scheme_of(address) in (*NATIVE, "")
+    """Return whether the native node listens on and dials the address itself."""
+    return scheme_of(address) in NATIVE
 
 
 def _public(address: str) -> str:
@@ -75,6 +75,9 @@ class Transports:
         Raises ValueError for a bad one, and whatever loading its transport raises.
         """
         public = _public(address)
+        if not scheme_of(address):
+            expected = "the scheme tcp://, or another such as quic://, ws:// or unix://"
+            raise ValueError(f'"{public}" is not a node address: expected {expected}')
         if is_native(address):
             _core.Node.check_address(public)
             if public.lower() != address.lower():

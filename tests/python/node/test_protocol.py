@@ -184,3 +184,11 @@ async def test_a_replaced_version_is_refused_with_both_versions_and_logged_withi
             with pytest.raises(RequestFailed, match=named):
                 await old.request(new.peer_id, "echo.1", "hello")
     assert [named in record.message for record in caplog.records if record.levelname == "ERROR"] == [True] * 3
+
+
+async def test_a_send_hook_runs_only_for_a_peer():
+    async with Node(identity(1)) as alice, Node(identity(2)) as bob, Echo(alice) as hooked, Echo(bob, "echo"):
+        seen = []
+        hooked.add_send_hook(seen.append)
+        await alice.request(await alice.dial(bob.addresses[0]), "echo")
+        assert set(seen) == {bob.peer_id}

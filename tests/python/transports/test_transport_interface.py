@@ -101,7 +101,8 @@ async def test_errors_name_the_cause_but_no_password() -> None:
             (node.dial(wrong), OSError, "wrong password"),
             (node.send(identity(2).peer_id, "note"), LinkLost, "wrong password"),
             (node.dial(wrong.replace("plain", "tcp")), ValueError, "without a user"),
-            (node.dial(wrong.replace("plain://", "")), ValueError, "expected the scheme"),
+            (node.dial(wrong.replace("plain://", "")), ValueError, "expected the scheme tcp://, .* quic://"),
+            (Node(identity(3), wrong.replace("plain://", "")).start(), ValueError, "expected the scheme .* quic://"),
             (Node(identity(3), wrong.replace("plain", "smoke")).start(), ValueError, "adds smoke://"),
         ]:
             with pytest.raises(kind, match=cause) as failure:
