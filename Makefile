@@ -374,7 +374,7 @@ fuzz-%: FORCE
 	  2>&1 | tee build/log/fuzz-$*.log | (grep -vE '^#[0-9]+\s+(NEW|REDUCE)' || true) \
 	|| { echo "Copy build/fuzz/finds/$*/* to tests/fuzz/regressions/$*/: ctest then runs it"; exit 1; }
 
-lint: $(STAMPS)/package $(STAMPS)/extra-lint | deps-check  ## clang-format, clang-tidy, ruff, mypy, shape of the tree
+lint: $(STAMPS)/package $(STAMPS)/extra-lint $(STAMPS)/extra-docs | deps-check  ## formats, linters, types, shape of the tree
 	$(call step,clang-format)
 	@clang-format-$(CLANG) --dry-run -Werror $(CXX_SOURCES) $(CXX_HEADERS)
 	$(call step,ruff)
