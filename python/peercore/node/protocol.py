@@ -157,9 +157,10 @@ class Protocol:
         return await self.node._http.ask_for_addresses(peer_id, url)
 
     def add_send_hook(self, hook: Callable[[str], None]) -> None:
-        """Make the node call ``hook(peer_id)`` before each send, until the protocol stops.
+        """Make the node call ``hook(peer_id)`` before it sends to an unknown peer or to a peer with a URL.
 
-        The hook may add that peer with `Node.add_peer`.
+        The hook may add that peer with `Node.add_peer`. The node may also call the hook for other peers, but does not
+        always do so. The hook applies until the protocol stops.
         """
         self.__loop()
         self.node._before_send.append(hook)

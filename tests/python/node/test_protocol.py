@@ -186,9 +186,8 @@ async def test_a_replaced_version_is_refused_with_both_versions_and_logged_withi
     assert [named in record.message for record in caplog.records if record.levelname == "ERROR"] == [True] * 3
 
 
-async def test_a_send_hook_runs_only_for_a_peer():
+async def test_a_send_hook_can_add_an_unknown_peer_and_never_gets_an_empty_id():
     async with Node(identity(1)) as alice, Node(identity(2)) as bob, Echo(alice) as hooked, Echo(bob, "echo"):
-        seen = []
-        hooked.add_send_hook(seen.append)
-        await alice.request(await alice.dial(bob.addresses[0]), "echo")
-        assert set(seen) == {bob.peer_id}
+        hooked.add_send_hook(lambda peer_id: alice.add_peer(peer_id, bob.addresses))
+        assert await alice.request(bob.peer_id, "echo", 7) == 7
+        assert await alice.dial(bob.addresses[0]) == bob.peer_id
