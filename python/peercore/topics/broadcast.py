@@ -9,7 +9,7 @@ from __future__ import annotations
 import math
 from bisect import bisect_left
 from collections import Counter, OrderedDict, deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any
 
 from peercore.identity import PUBLIC_KEY_BYTES, peer_id_of
@@ -28,6 +28,7 @@ _STALL_S, _SHORT_STALL_S = 0.5, 0.03
 _FAR_BEHIND_BYTES = 4 << 20
 _PAUSE_S, _PAUSE_RENEWAL_S = 0.5, 0.04
 _START_SLACK_S = 1.0  # for the time that a neighbour's greeting took
+_HANDOVER_BYTES, _HANDOVER_S = 1 << 20, LOG_S - 5  # of the log, for a newcomer; the rest could expire before it asks
 
 
 class _Stream:
@@ -63,8 +64,10 @@ class Broadcast:
 
     Parameters
     ----------
+    started
+        When this node started.
     deliver
-        Gets each new entry and its publisher's id.
+        Gets each new entry and its publisher's id, unless the entry is from before this node's start.
     on_gap
         Gets the neighbour that could not send all of a stream.
     """
@@ -72,6 +75,7 @@ class Broadcast:
     def __init__(
         self,
         own_stream: bytes,
+        started: float,
         channels: dict[str, Channel],
         deliver: Callable[[Entry, str], None],
         on_gap: Callable[[str, float], None],
@@ -80,6 +84,7 @@ class Broadcast:
         self.confirmed = 0  # how many of this node's messages have reached another
         self.paused_until = -math.inf
         self._own_stream, self._channels = own_stream, channels
+        self._own_since = started - _START_SLACK_S  # earlier messages are only passed on
         self._deliver, self._on_gap, self._counts = deliver, on_gap, counts
         self._streams: OrderedDict[bytes, _Stream] = OrderedDict()  # the least recently active first
         self._log: deque[_Stream] = deque()  # once for each entry of theirs, oldest first
@@ -142,6 +147,7 @@ class Broadcast:
     def neighbour_up(self, peer_id: str, now: float) -> None:
         """Tell a new neighbour what is gone, and what there is."""
         channel = self._channels[peer_id]
+        channel.offered_since = min(channel.started - _START_SLACK_S, self._handover_since(now))
         channel.gaps.update({each.id: each.gone_until for each in self._streams.values()})
         self.report_gaps(channel, now)
         self._offer(peer_id, [each for each in self._streams.values() if each.has_begun])
@@ -182,8 +188,8 @@ class Broadcast:
         else:
             stream = stream or self._stream(batch.stream, batch.first, now)
             stream.parent = stream.parent or peer_id
-            if batch.first <= stream.position or self._gives_up_on_gap(stream, peer_id, batch.first, now):
-                entry = Entry(batch, len(batch.body) + ENTRY_BYTES, now - fields[0], now, fields[2])
+            entry = Entry(batch, len(batch.body) + ENTRY_BYTES, now - fields[0], now, fields[2])
+            if batch.first <= stream.position or self._gives_up_on_gap(stream, peer_id, entry):
                 self._accept(stream, entry, peer_id)
         if stream.parent != peer_id:
             self._channels[peer_id].send(["prune", stream.id])
@@ -272,17 +278,20 @@ class Broadcast:
             self._evict()
         for child in sorted(stream.children - {sender}):
             self._counts["dropped"] += self._channels[child].push(entry, now)
-        self._deliver(entry, stream.publisher)
+        if published >= self._own_since:
+            self._deliver(entry, stream.publisher)
 
-    def _gives_up_on_gap(self, stream: _Stream, peer_id: str, first: int, now: float) -> bool:
-        """Whether to go on at `first`, since the parent has nothing earlier and no other neighbour has offered it."""
+    def _gives_up_on_gap(self, stream: _Stream, peer_id: str, entry: Entry) -> bool:
+        """Whether to go on at `entry`, since the parent has nothing earlier and no other neighbour has offered it."""
+        batch, _, published, now, _ = entry
         if stream.parent != peer_id:
             return False
         if other := self._offerer(stream, but=peer_id):
             self._graft(stream, other, now)
             return False
-        stream.gone_published = now
-        self._give_up(stream, first, now)
+        if published >= self._own_since:
+            stream.gone_published = now
+            self._give_up(stream, batch.first, now)
         return True
 
     def _offerer(self, stream: _Stream, but: str = "") -> str | None:
@@ -321,12 +330,25 @@ class Broadcast:
     def _offer(self, peer_id: str, streams: list[_Stream]) -> None:
         channel, offers = self._channels[peer_id], []
         for stream in streams:
-            # It has no use for what was published before it started.
-            index = bisect_left(stream.log, channel.started - _START_SLACK_S, key=lambda entry: entry.published)
+            index = bisect_left(stream.log, channel.offered_since, key=lambda entry: entry.published)
             first = stream.log[index].batch.first if index < len(stream.log) else stream.position
             offers.append([stream.id, first, stream.position])
         for start in range(0, len(offers), _MAX_OFFERS):
             channel.send(["have", *offers[start : start + _MAX_OFFERS]])
+
+    def _handover_since(self, now: float) -> float:
+        """Return the time from which on a newcomer gets messages that were published before its start.
+
+        It has no use for them itself. But it may be the first to reach a node that has missed them, which would then
+        skip them.
+        """
+        room = _HANDOVER_BYTES
+        newest_first: dict[_Stream, Iterator[Entry]] = {}
+        for stream in reversed(self._log):
+            entry = next(newest_first.setdefault(stream, reversed(stream.log)))
+            if (room := room - entry.size) < 0:
+                return max(math.nextafter(entry.arrived, math.inf), now - _HANDOVER_S)
+        return now - _HANDOVER_S
 
     def _confirm(self, position: int) -> None:
         if stream := self._streams.get(self._own_stream):

@@ -30,6 +30,7 @@ class Channel:
 
     def __init__(self, send: Callable[[Frame], None], started: float) -> None:
         self.send, self.started = send, started
+        self.offered_since = started  # messages that were published earlier are not offered to it
         self.backlog = Backlog()
         self.queue: deque[Entry] = deque()
         self.topics: OrderedDict[str, None] = OrderedDict()  # whose retained messages it is to get

@@ -79,7 +79,8 @@ class Overlay:
         # A will is the only batch of a stream, so nodes take it once however many neighbours publish it.
         self._will = Batch.sign(identity, paired(self.session), 0, [will]) if will else None
         self.wills, self.neighbours = Wills(members), Neighbours(self, members, self._will)
-        self.broadcast = broadcast = Broadcast(self._stream, self.channels, self._on_entry, self._send_digest, counts)
+        broadcast = Broadcast(self._stream, now, self.channels, self._on_entry, self._send_digest, counts)
+        self.broadcast = broadcast
         self._held_wills: deque[tuple[Entry, str]] = deque(maxlen=_MAX_HELD_WILLS)  # published, not yet delivered
         self._tick_due, self._joining_since = now, math.inf
         self._unconfirmed: deque[tuple[int, int]] = deque()  # end and size of the batches that no other node has

@@ -2,6 +2,7 @@
 
 import contextlib
 from collections import Counter
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -107,6 +108,54 @@ def test_a_partition_heals_and_both_sides_catch_up():
     network.partition([])
     network.run(60)
     assert all(sorted(payloads(each)) == ["left", "right"] and len(each.retained) == 1 for each in members)
+
+
+@pytest.mark.parametrize("is_known_to_the_subscriber", [False, True])
+def test_a_newcomer_passes_on_what_was_published_before_its_start(is_known_to_the_subscriber):
+    network, (publisher, subscriber) = overlay_of(2)
+    if is_known_to_the_subscriber:
+        network.publish(publisher, "t", 0)
+    network.run(1)
+    network.partition([subscriber])
+    network.publish(publisher, "t", 1)
+    network.run(10)
+    newcomer = network.add()
+    network.run(5)
+    network.publish(publisher, "t", 2)
+    network.run(1)
+    network.kill(publisher)
+    heal(network)
+    assert (payloads(subscriber), subscriber.counts["lost"]) == ([0] * is_known_to_the_subscriber + [1, 2], 0)
+    assert (payloads(newcomer), newcomer.counts["lost"]) == ([2], 0)
+
+
+def test_a_newcomer_gets_only_the_last_mebibyte_of_what_was_published_before_its_start():
+    network, (publisher,) = overlay_of(1)
+    for _ in range(10):
+        network.publish(publisher, "t", bytes(300_000))
+        network.run(1)
+    network.run(5)
+    network.add()
+    network.run(5)
+    assert sorted(first for _, first in publisher.copies) == [7, 8, 9]
+
+
+def test_a_newcomer_neither_counts_earlier_gaps_nor_gets_replaced_retained_messages():
+    network, (publisher, forwarder) = overlay_of(2)
+    for number in range(3):
+        record = publisher.retained.create(publisher.identity, "t", cbor.encode(number), network.now)
+        message = cbor.encode(["t", record.payload, record.stamp, record.signature])
+        network._at(0, publisher, partial(publisher.overlay.publish, [message]))
+        network.run(1)
+    network.kill(publisher)
+    streams = forwarder.overlay.broadcast._log
+    del streams.pop().log[1]
+    network.run(5)
+    newcomer, stored = network.add(), []
+    merge = newcomer.retained.merge
+    newcomer.retained.merge = lambda record: stored.append(cbor.decode(record.payload)) or merge(record)
+    network.run(5)
+    assert (stored, newcomer.counts["lost"], len(forwarder.copies)) == ([2], 0, 2)
 
 
 def test_what_no_log_has_any_more_is_counted_as_lost():
@@ -239,6 +288,7 @@ def test_a_member_that_was_called_dead_and_returns_in_time_has_no_will_published
 @pytest.mark.parametrize(("age", "expected"), [(5.0, ["other run"]), (50.0, ["other run", "will"])])
 def test_a_will_is_void_after_a_message_of_a_later_run_but_not_of_an_earlier_one(age, expected):
     network, (forwarder, subscriber) = overlay_of(2)
+    network.run(age)
     for session, payload, its_age in ((b"\2" * 8, "other run", age), (b"\1" * 8, "will", 0.0)):
         batch = wire.Batch.sign(SAMPLE_PEER, session, 0, [wire.encode_message("status", payload)])
         subscriber.overlay.on_frame(forwarder.id, ["batch", 1, its_age, list(batch), 20.0], network.now)
