@@ -49,6 +49,7 @@ class Delivery(NamedTuple):
     size: int
     published: float
     retained: bool = False  # True: for subscriptions that began after `published`; False: for the others
+    is_missed: bool = False  # a retained message for those others, because its batch has not come
 
 
 class Overlay:
@@ -82,6 +83,7 @@ class Overlay:
         broadcast = Broadcast(self._stream, now, self.channels, self._on_entry, self._send_digest, counts)
         self.broadcast = broadcast
         self._held_wills: deque[tuple[Entry, str]] = deque(maxlen=_MAX_HELD_WILLS)  # published, not yet delivered
+        self._awaited: dict[str, Record] = {}  # by topic: retained messages that have come before their batches
         self._tick_due, self._joining_since = now, math.inf
         self._unconfirmed: deque[tuple[int, int]] = deque()  # end and size of the batches that no other node has
         self._unconfirmed_backlog = Backlog()
@@ -156,6 +158,7 @@ class Overlay:
         if now >= self._tick_due:
             self._tick_due = now + TICK_S - BUSY_TICK_S
             self.neighbours.is_stale = True
+            self._deliver_missed(now)
         self.broadcast.tick(now)
         self._deliver_wills(now)
 
@@ -241,6 +244,15 @@ class Overlay:
             if not self.broadcast.has_later_run(stream, entry.published - entry.uptime):
                 self._unpack(entry, sender)
 
+    def _deliver_missed(self, now: float) -> None:
+        """Deliver the retained messages whose batches no log has any more, or subscribers would keep an old value."""
+        for record in [each for each in self._awaited.values() if each.published + LOG_S <= now]:
+            del self._awaited[record.topic]
+            stored = self._retained.records.get(record.topic)
+            if stored and stored.repeats(record):
+                self.deliveries.append(retained_delivery(record)._replace(is_missed=True))
+                stored.is_late = True
+
     def _unpack(self, entry: Entry, sender: str) -> None:
         """Make deliveries of a batch, and store its retained messages."""
         stream = entry.batch.stream
@@ -258,6 +270,8 @@ class Overlay:
                     record = _record(message, stream[:PUBLIC_KEY_BYTES], published)
                     message = [record.topic, cbor.decode(record.payload)]
                     self._merge(record, entry.arrived)
+                    if record.repeats(self._awaited.get(record.topic)):
+                        del self._awaited[record.topic]
                     stored = self._retained.records.get(record.topic)
                     if stored and stored.signature == record.signature:
                         published = stored.live_until  # a subscription gets it either as retained or live
@@ -274,9 +288,10 @@ class Overlay:
             for channel in self.channels.values():
                 self._send_record_first(channel, record.topic, now)
             return False
-        is_repeat = last is not None and (last.public_key, last.payload) == (record.public_key, record.payload)
-        if (stored := self._retained.merge(record)) and not record.is_deletion and not is_repeat:
+        if (stored := self._retained.merge(record)) and not record.is_deletion and not record.repeats(last):
             self.deliveries.append(delivery)
+            if record.live_until >= self.started:
+                self._awaited[record.topic] = record
         return stored
 
     def _send_digest(self, peer_id: str, now: float) -> None:

@@ -55,6 +55,10 @@ class Record:
         """What counts against `MAX_BYTES`."""
         return len(self.topic.encode()) + len(self.payload)
 
+    def repeats(self, other: Record | None) -> bool:
+        """Whether both have the same publisher and payload."""
+        return other is not None and (self.public_key, self.payload) == (other.public_key, other.payload)
+
     def is_authentic(self) -> bool:
         """Whether its publisher has signed it."""
         return Identity.verify(self.public_key, _signed(self.topic, self.payload, self.stamp), self.signature)

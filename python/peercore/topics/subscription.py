@@ -31,7 +31,8 @@ _TIME_SLICE_S = 0.01
 class TopicMessage:
     """The message that a subscription's handler receives.
 
-    ``retained`` is true for a message that was published before the subscription began.
+    ``retained`` is true for a message that was published before the subscription began. It is also true for a
+    retained message that the subscription gets late, because it was lost on its first way.
     """
 
     topic: str
@@ -74,7 +75,7 @@ class Subscription:
         return f"<{type(self).__name__} {self.filter!r}{' cancelled' if self._is_cancelled else ''}>"
 
     def _push(self, messages: list[TopicMessage], delivery: Delivery, now: float) -> None:
-        if delivery.retained != (delivery.published < self._began):
+        if (delivery.retained and not delivery.is_missed) != (delivery.published < self._began):
             return
         size = len(messages) * (delivery.size // len(delivery.messages) + _MESSAGE_BYTES)
         self._queue.append((messages, size))

@@ -342,6 +342,22 @@ async def test_the_later_retained_message_wins_whatever_its_publishers_clock_say
         assert await publish_and_leave("open again", 0) == ["open again"]
 
 
+async def test_a_subscription_that_misses_a_retained_message_gets_it_once_when_its_batch_cannot_come_any_more():
+    async with member() as publisher, member(publisher) as subscriber:
+        early, overlay = await collect(subscriber), subscriber._overlay
+        await publisher.publish("door", "closed", qos=1, retain=True)
+        overlay._handlers["batch"] = lambda *_: None
+        await publisher.publish("valve", "open", qos=1, retain=True)
+        overlay._send_digest(publisher.node.peer_id, time.monotonic())
+        await until(lambda: len(subscriber._retained) == 2)
+        late = await collect(subscriber, "valve")
+        overlay._deliver_missed(time.monotonic() + broadcast.LOG_S)
+        await subscriber.publish("valve", "end")
+        await until(lambda: payloads(early)[-1:] == payloads(late)[-1:] == ["end"])
+        assert [(each.payload, each.retained) for each in early] == [("closed", False), ("open", True), ("end", False)]
+        assert payloads(late) == ["open", "end"]
+
+
 async def test_invalid_pieces_are_counted_and_change_nothing():
     async with member() as topics, Node(Identity.create()) as stranger:
         await stranger.dial(topics.node.addresses[0])
