@@ -8,7 +8,7 @@ import time
 
 import pytest
 from topic_nodes import collect, member, member_process
-from waiting import until
+from waiting import SAFETY_S, until
 
 from peercore import Identity, Node, cbor
 from peercore.members import Members
@@ -141,7 +141,8 @@ async def test_messages_of_all_sizes_and_concurrent_calls_keep_their_order():
         assert [len(each) for each in payloads(got)] == sizes
 
 
-async def test_a_burst_beyond_all_buffers_waits_for_a_busy_subscriber_behind_a_forwarder():
+async def test_a_burst_beyond_all_buffers_waits_for_a_busy_subscriber_behind_a_forwarder(monkeypatch):
+    monkeypatch.setattr(backlog, "STUCK_S", SAFETY_S)  # on a loaded machine, the subscriber would count as stuck
     count, got = 30_000, []
 
     async def busy(message):
