@@ -219,6 +219,8 @@ class Broadcast:
             stream_id, first, end, first_age, last_age = gap
             check_stream(stream_id)
             known = self._streams.get(stream_id)
+            if known and first < end and stream_id != self._own_stream:
+                self._extend_back(known, first, now - first_age, now - last_age)
             position = known.position if known else self._forgotten.get(stream_id, first)
             if position < end and stream_id != self._own_stream:
                 stream = self._stream(stream_id, first, now)
@@ -306,6 +308,16 @@ class Broadcast:
             if stream.parent is not None:
                 self._on_gap(stream.parent, now)
 
+    def _extend_back(self, stream: _Stream, first: int, first_published: float, last_published: float) -> None:
+        """Count missed messages from before those of which this node has heard, for example from a newcomer."""
+        if stream.losses.since is None:
+            stream.position = min(stream.position, first)
+        elif stream.losses.add_earlier(first):
+            stream.origin = first, first_published
+            stream.gone_published = max(stream.gone_published, last_published)
+            for channel in self._channels.values():  # nodes behind this one have lost them too
+                channel.gaps[stream.id] = stream.gone_until
+
     def _repair(self, stream: _Stream, now: float) -> None:
         best = max(stream.offers, key=lambda each: stream.offers[each][1], default=None)
         if best is None or (missing := stream.offers[best][1] - stream.position) <= 0:
@@ -358,8 +370,10 @@ class Broadcast:
         if (stream := self._streams.get(stream_id)) is None:
             if len(self._streams) >= _MAX_STREAMS:
                 self._forget_oldest()
-            position = self._forgotten.pop(stream_id, position)
-            stream = self._streams[stream_id] = _Stream(stream_id, position, Losses(self._counts), now)
+            losses = Losses(self._counts)
+            if stream_id in self._forgotten:
+                position, losses.since = self._forgotten.pop(stream_id), 0
+            stream = self._streams[stream_id] = _Stream(stream_id, position, losses, now)
         return stream
 
     def _forget_oldest(self) -> None:

@@ -12,9 +12,10 @@ class Losses:
     that comes after all is still delivered.
     """
 
-    __slots__ = ("_counts", "until")
+    __slots__ = ("_counts", "since", "until")
 
     def __init__(self, counts: Counter[str]) -> None:
+        self.since: int | None = None  # the earliest message that has come or is counted
         self.until = 0  # the messages from the position to before this number are counted
         self._counts = counts
 
@@ -24,9 +25,23 @@ class Losses:
             return False
         self._counts["lost"] += new
         self.until = end
+        self._begin_at(position)
+        return True
+
+    def add_earlier(self, first: int) -> bool:
+        """Count the messages from `first` to the earliest known one as lost, and return whether there were any."""
+        if self.since is None or first >= self.since:
+            return False
+        self._counts["lost"] += self.since - first
+        self.since = first
         return True
 
     def on_arrival(self, position: int, first: int, end: int) -> None:
         """Take back those of a batch that has come after all."""
+        self._begin_at(first)
         if self.until > first:
             self._counts["lost"] -= max(min(end, self.until) - max(first, position), 0)
+
+    def _begin_at(self, number: int) -> None:
+        if self.since is None:
+            self.since = number

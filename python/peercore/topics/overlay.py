@@ -49,7 +49,7 @@ class Delivery(NamedTuple):
     size: int
     published: float
     retained: bool = False  # True: for subscriptions that began after `published`; False: for the others
-    is_missed: bool = False  # a retained message for those others, because its batch has not come
+    is_missed: bool = False  # a retained message for those others, whose batch has not come, or not last
 
 
 class Overlay:
@@ -84,6 +84,7 @@ class Overlay:
         self.broadcast = broadcast
         self._held_wills: deque[tuple[Entry, str]] = deque(maxlen=_MAX_HELD_WILLS)  # published, not yet delivered
         self._awaited: dict[str, Record] = {}  # by topic: retained messages that have come before their batches
+        self._outdated: dict[str, float] = {}  # by topic: `published` of a replaced value that was delivered last
         self._tick_due, self._joining_since = now, math.inf
         self._unconfirmed: deque[tuple[int, int]] = deque()  # end and size of the batches that no other node has
         self._unconfirmed_backlog = Backlog()
@@ -159,6 +160,7 @@ class Overlay:
             self._tick_due = now + TICK_S - BUSY_TICK_S
             self.neighbours.is_stale = True
             self._deliver_missed(now)
+            self._correct_outdated()
         self.broadcast.tick(now)
         self._deliver_wills(now)
 
@@ -252,6 +254,25 @@ class Overlay:
             if stored and stored.repeats(record):
                 self.deliveries.append(retained_delivery(record)._replace(is_missed=True))
                 stored.is_late = True
+                self._outdated.pop(record.topic, None)
+
+    def _note_delivery(self, record: Record, stored: Record | None, published: float) -> None:
+        """Note whether a batch leaves subscribers with a value that `stored` has replaced.
+
+        A later message of the same publisher follows in the stream, unless subscribers have already got it as missed.
+        """
+        if record.repeats(stored):
+            if published >= self._outdated.get(record.topic, math.inf):
+                del self._outdated[record.topic]
+        elif stored and (stored.public_key != record.public_key or stored.is_late):
+            self._outdated[record.topic] = max(published, self._outdated.get(record.topic, published))
+
+    def _correct_outdated(self) -> None:
+        """Repeat the retained messages after which subscribers have got an older one."""
+        for topic in [each for each in self._outdated if each not in self._awaited]:
+            published = self._outdated.pop(topic)
+            if stored := self._retained.records.get(topic):
+                self.deliveries.append(retained_delivery(stored)._replace(published=published, is_missed=True))
 
     def _unpack(self, entry: Entry, sender: str) -> None:
         """Make deliveries of a batch, and store its retained messages."""
@@ -278,6 +299,7 @@ class Overlay:
                     elif (channel := self.channels.get(sender)) and record.topic in channel.topics:
                         # Its publisher has yet to learn what it must outbid, and may leave at our acknowledgement.
                         self._send_record_first(channel, record.topic, entry.arrived)
+                    self._note_delivery(record, stored, published)
                 self.deliveries.append(Delivery([message], sender, stream, size, published))
         except ValueError:
             self._counts["invalid"] += 1
@@ -288,7 +310,8 @@ class Overlay:
             for channel in self.channels.values():
                 self._send_record_first(channel, record.topic, now)
             return False
-        if (stored := self._retained.merge(record)) and not record.is_deletion and not record.repeats(last):
+        deletes_nothing = record.is_deletion and (last is None or last.is_deletion)
+        if (stored := self._retained.merge(record)) and not deletes_nothing and not record.repeats(last):
             self.deliveries.append(delivery)
             if record.live_until >= self.started:
                 self._awaited[record.topic] = record

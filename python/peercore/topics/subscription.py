@@ -32,7 +32,8 @@ class TopicMessage:
     """The message that a subscription's handler receives.
 
     ``retained`` is true for a message that was published before the subscription began. It is also true for a
-    retained message that the subscription gets late, because it was lost on its first way.
+    retained message that the subscription gets late, because it was lost on its first way. A retained message is
+    repeated with ``retained`` set if an older message for the topic has arrived after it.
     """
 
     topic: str

@@ -359,6 +359,52 @@ async def test_a_subscription_that_misses_a_retained_message_gets_it_once_when_i
         assert payloads(late) == ["open", "end"]
 
 
+async def test_a_subscription_that_misses_the_deletion_of_a_retained_message_gets_it_later():
+    async with member() as publisher, member(publisher) as subscriber:
+        early, overlay = await collect(subscriber), subscriber._overlay
+        await publisher.publish("door", "closed", qos=1, retain=True)
+        overlay._handlers["batch"] = lambda *_: None
+        for topic in ("never set", "door"):
+            await publisher.publish(topic, b"", qos=1, retain=True)
+        overlay._send_digest(publisher.node.peer_id, time.monotonic())
+        await until(lambda: len(subscriber._retained.records) == 2 and not len(subscriber._retained))
+        late = await collect(subscriber)
+        overlay._deliver_missed(time.monotonic() + broadcast.LOG_S)
+        await subscriber.publish("door", "end")
+        await until(lambda: payloads(early)[-1:] == payloads(late)[-1:] == ["end"])
+        assert [(each.payload, each.retained) for each in early] == [("closed", False), (b"", True), ("end", False)]
+        assert payloads(late) == ["end"]
+
+
+async def test_a_subscription_ends_on_the_current_retained_message_when_an_older_one_comes_after_it():
+    async with member() as one, member() as other:
+        here, there = await collect(one), await collect(other)
+        await one.publish("door", "open", qos=1, retain=True)
+        await other.publish("door", "closed", qos=1, retain=True)
+        await one.node.dial(other.node.addresses[0])
+        await until(lambda: len(here) >= 2 and len(there) >= 3)
+        await other.publish("door", "end")
+        await until(lambda: payloads(here)[-1] == payloads(there)[-1] == "end")
+        assert payloads(here) == ["open", "closed", "end"]
+        assert payloads(there) == ["closed", "open", "closed", "end"]
+        assert [each.retained for each in there] == [False, False, True, False]
+
+
+async def test_a_subscription_ends_on_a_missed_retained_message_when_older_batches_come_after_all():
+    async with member() as publisher, member(publisher) as subscriber:
+        got, overlay, delayed = await collect(subscriber), subscriber._overlay, []
+        overlay._handlers["batch"] = lambda *arguments: delayed.append(arguments)
+        for payload in ("open", "closed"):
+            await publisher.publish("door", payload, qos=1, retain=True)
+        overlay._send_digest(publisher.node.peer_id, time.monotonic())
+        await until(lambda: len(subscriber._retained))
+        overlay._deliver_missed(time.monotonic() + broadcast.LOG_S)
+        for arguments in delayed:  # a newcomer's log keeps them for longer than the publisher's
+            overlay.broadcast.on_batch(*arguments)
+        await until(lambda: len(got) >= 3)
+        assert [(each.payload, each.retained) for each in got] == [("closed", True), ("open", False), ("closed", True)]
+
+
 async def test_invalid_pieces_are_counted_and_change_nothing():
     async with member() as topics, Node(Identity.create()) as stranger:
         await stranger.dial(topics.node.addresses[0])

@@ -194,6 +194,21 @@ def test_the_end_of_a_stream_is_counted_as_lost_by_all_that_missed_it(before, ou
     assert sums == [(before + 3, 0)] * 4 + [(before, 3)] * 4 + [(0, 0)]
 
 
+@pytest.mark.parametrize("seed", range(12))
+def test_the_beginning_of_a_stream_is_counted_as_lost_also_if_a_newcomer_is_the_first_to_offer_the_rest(seed):
+    network, members = overlay_of(5, seed)
+    network.partition(members[3:])
+    for number in range(2):
+        network.publish(members[0], "t", number)
+    network.run(broadcast.LOG_S + 5)
+    network.publish(members[0], "t", 2)
+    network.run(2)
+    newcomer = network.add()
+    network.run(2)
+    heal(network)
+    assert [(payloads(each), each.counts["lost"]) for each in [*members[3:], newcomer]] == [([2], 2), ([2], 2), ([], 0)]
+
+
 def test_streams_that_all_have_forgotten_and_wills_not_needed_are_no_loss():
     network, members = overlay_of(6)
     leaver = network.add(will=("gone", 1))
