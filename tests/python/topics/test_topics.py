@@ -228,6 +228,7 @@ async def test_retained_messages_outlive_their_publisher_and_reach_newcomers():
             for number in range(1500):
                 await publisher.publish(f"state/{number % 1000}", number, retain=True)
             await publisher.publish("state/0", b"", retain=True)
+        seed._overlay.broadcast.tick(time.monotonic() + broadcast.LOG_S)  # or the last second's batches could overtake
         async with member(seed) as newcomer:
             got = await collect(newcomer, "state/#")
             await until(lambda: len(got) == 999)
