@@ -99,7 +99,7 @@ async def _opened(home: Path | None, url: str | None) -> AsyncIterator[JobTable]
     peer_id = folder.identity.peer_id
     backend = backend_for(folder.path, url or unquoted(os.environ.get("PEERCORE_TASKS_URL", "")) or None)
     if not backend.exists:
-        logger.warning("This folder has no jobs. They lie with their submitter, or where its --tasks-url leads.")
+        logger.warning("This folder has no jobs. Give the folder of their submitter, or its --tasks-url.")
     try:
         yield JobTable(backend, Roster().read_proof(peer_id, settings["proof"])[0].id, peer_id)
     finally:

@@ -67,7 +67,7 @@ class Broadcast:
     started
         When this node started.
     deliver
-        Gets each new entry and its publisher's id, unless the entry is from before this node's start.
+        Gets each new entry and its publisher's id.
     on_gap
         Gets the neighbour that could not send all of a stream.
     """
@@ -83,8 +83,7 @@ class Broadcast:
     ) -> None:
         self.confirmed = 0  # how many of this node's messages have reached another
         self.paused_until = -math.inf
-        self._own_stream, self._channels = own_stream, channels
-        self._own_since = started - _START_SLACK_S  # earlier messages are only passed on
+        self._own_stream, self._started, self._channels = own_stream, started, channels
         self._deliver, self._on_gap, self._counts = deliver, on_gap, counts
         self._streams: OrderedDict[bytes, _Stream] = OrderedDict()  # the least recently active first
         self._log: deque[_Stream] = deque()  # once for each entry of theirs, oldest first
@@ -280,8 +279,7 @@ class Broadcast:
             self._evict()
         for child in sorted(stream.children - {sender}):
             self._counts["dropped"] += self._channels[child].push(entry, now)
-        if published >= self._own_since:
-            self._deliver(entry, stream.publisher)
+        self._deliver(entry, stream.publisher)
 
     def _gives_up_on_gap(self, stream: _Stream, peer_id: str, entry: Entry) -> bool:
         """Whether to go on at `entry`, since the parent has nothing earlier and no other neighbour has offered it."""
@@ -291,7 +289,7 @@ class Broadcast:
         if other := self._offerer(stream, but=peer_id):
             self._graft(stream, other, now)
             return False
-        if published >= self._own_since:
+        if published >= self._started:  # earlier messages are no loss for this node
             stream.gone_published = now
             self._give_up(stream, batch.first, now)
         return True

@@ -7,15 +7,15 @@ from collections import Counter, deque
 from collections.abc import Callable, Iterable
 from functools import partial
 from random import Random
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any
 
-from peercore import cbor
-from peercore.identity import PUBLIC_KEY_BYTES, Identity, peer_id_of
+from peercore.identity import Identity
 from peercore.topics.backlog import Backlog
-from peercore.topics.broadcast import ENTRY_BYTES, LOG_S, Broadcast
+from peercore.topics.broadcast import ENTRY_BYTES, Broadcast
 from peercore.topics.channel import MAX_QUEUE_BYTES, Channel, Entry
 from peercore.topics.neighbours import HELLO_TIMEOUT_S, Neighbours
-from peercore.topics.retained import Record, Retained
+from peercore.topics.retained import Retained
+from peercore.topics.unpacking import Delivery, Unpacker
 from peercore.topics.wills import Wills
 from peercore.topics.wire import (
     MAX_WILL_BYTES,
@@ -37,19 +37,6 @@ MAX_WAIT_S = 5.0
 _WILL_DELAY_S = 2 * BUSY_TICK_S  # for neighbours to announce its author's last messages, which take another way
 _MAX_HELD_WILLS = 1000
 _MAX_UPTIME_S = 1e9  # the author names its own, which must not make the frames of its neighbours invalid
-_RECORD_BYTES = 1000  # of the window for each, which bounds the time that checking their signatures takes at once
-
-
-class Delivery(NamedTuple):
-    """Messages of one publisher, for the subscriptions that began within a span of time."""
-
-    messages: list[Any]  # each [topic, payload]
-    sender: str
-    stream: bytes
-    size: int
-    published: float
-    retained: bool = False  # True: for subscriptions that began after `published`; False: for the others
-    is_missed: bool = False  # a retained message for those others, whose batch has not come, or not last
 
 
 class Overlay:
@@ -74,17 +61,16 @@ class Overlay:
         self.deliveries: list[Delivery] = []
         self.position = 0  # how many messages this node has published
         self.channels: dict[str, Channel] = {}
-        self._identity, self._retained, self._counts = identity, retained, counts
+        self._identity = identity
         self.session, self.started = random.randbytes(SESSION_BYTES - 1) + b"\0", now
         self._members, self._stream = members, identity.public_key + self.session
         # A will is the only batch of a stream, so nodes take it once however many neighbours publish it.
         self._will = Batch.sign(identity, paired(self.session), 0, [will]) if will else None
         self.wills, self.neighbours = Wills(members), Neighbours(self, members, self._will)
-        broadcast = Broadcast(self._stream, now, self.channels, self._on_entry, self._send_digest, counts)
+        self.unpacker = unpacker = Unpacker(identity, retained, self.channels, self._deliver, counts, now)
+        broadcast = Broadcast(self._stream, now, self.channels, self._on_entry, unpacker.send_digest, counts)
         self.broadcast = broadcast
         self._held_wills: deque[tuple[Entry, str]] = deque(maxlen=_MAX_HELD_WILLS)  # published, not yet delivered
-        self._awaited: dict[str, Record] = {}  # by topic: retained messages that have come before their batches
-        self._outdated: dict[str, float] = {}  # by topic: `published` of a replaced value that was delivered last
         self._tick_due, self._joining_since = now, math.inf
         self._unconfirmed: deque[tuple[int, int]] = deque()  # end and size of the batches that no other node has
         self._unconfirmed_backlog = Backlog()
@@ -92,7 +78,7 @@ class Overlay:
         self._congested: set[bytes] = set()  # streams
         self._handlers: dict[str, Callable[[str, list[Any], float], None]] = {
             "batch": broadcast.on_batch,
-            "digest": self._on_digest,
+            "digest": unpacker.on_digest,
             "retained": self._on_retained,
             "have": broadcast.on_have,
             "gone": broadcast.on_gone,
@@ -159,8 +145,7 @@ class Overlay:
         if now >= self._tick_due:
             self._tick_due = now + TICK_S - BUSY_TICK_S
             self.neighbours.is_stale = True
-            self._deliver_missed(now)
-            self._correct_outdated()
+            self.unpacker.tick(now)
         self.broadcast.tick(now)
         self._deliver_wills(now)
 
@@ -178,7 +163,7 @@ class Overlay:
                 self.broadcast.report_gaps(channel, now)
             channel.send_batches(now)
             while channel.topics and channel.has_room:
-                self._send_record(channel, channel.topics.popitem(last=False)[0], now)
+                self.unpacker.send_record(channel, channel.topics.popitem(last=False)[0], now)
             if channel.to_acknowledge:
                 channel.send(["ack", channel.to_acknowledge])
                 channel.to_acknowledge = 0
@@ -219,7 +204,7 @@ class Overlay:
         """Compare streams and retained messages with a new neighbour."""
         self.channels[peer_id] = Channel(partial(self.send, peer_id), started)
         self.broadcast.neighbour_up(peer_id, now)
-        self._send_digest(peer_id, now)
+        self.unpacker.send_digest(peer_id, now)
 
     def neighbour_down(self, peer_id: str, now: float, *, link_lost: bool = False) -> None:
         """Forget what was queued for a peer, if it is a neighbour."""
@@ -229,9 +214,18 @@ class Overlay:
 
     # -- messages
 
+    def _deliver(self, delivery: Delivery) -> None:
+        self.deliveries.append(delivery)
+
+    def _on_retained(self, peer_id: str, fields: list[Any], now: float) -> None:
+        # A record seems younger by its time on the link, which is long while a newcomer gets them all. But the
+        # newcomer's own message waits for the join and is still on its way, so it comes after any of them.
+        is_newcomer = not (self.broadcast.confirmed or self._has_published_alone)
+        self.unpacker.on_retained(peer_id, fields, now, now - MAX_WAIT_S if is_newcomer else math.inf)
+
     def _on_entry(self, entry: Entry, sender: str) -> None:
         if not is_will(entry.batch.stream):
-            self._unpack(entry, sender)
+            self.unpacker.unpack(entry, sender)
         elif not entry.batch.is_empty and len(entry.batch.body) <= 2 * MAX_WILL_BYTES:
             self._held_wills.append((entry, sender))
 
@@ -244,123 +238,4 @@ class Overlay:
                 return
             self._held_wills.popleft()
             if not self.broadcast.has_later_run(stream, entry.published - entry.uptime):
-                self._unpack(entry, sender)
-
-    def _deliver_missed(self, now: float) -> None:
-        """Deliver the retained messages whose batches no log has any more, or subscribers would keep an old value."""
-        for record in [each for each in self._awaited.values() if each.published + LOG_S <= now]:
-            del self._awaited[record.topic]
-            stored = self._retained.records.get(record.topic)
-            if stored and stored.repeats(record):
-                self.deliveries.append(retained_delivery(record)._replace(is_missed=True))
-                stored.is_late = True
-                self._outdated.pop(record.topic, None)
-
-    def _note_delivery(self, record: Record, stored: Record | None, published: float) -> None:
-        """Note whether a batch leaves subscribers with a value that `stored` has replaced.
-
-        A later message of the same publisher follows in the stream, unless subscribers have already got it as missed.
-        """
-        if record.repeats(stored):
-            if published >= self._outdated.get(record.topic, math.inf):
-                del self._outdated[record.topic]
-        elif stored and (stored.public_key != record.public_key or stored.is_late):
-            self._outdated[record.topic] = max(published, self._outdated.get(record.topic, published))
-
-    def _correct_outdated(self) -> None:
-        """Repeat the retained messages after which subscribers have got an older one."""
-        for topic in [each for each in self._outdated if each not in self._awaited]:
-            published = self._outdated.pop(topic)
-            if stored := self._retained.records.get(topic):
-                self.deliveries.append(retained_delivery(stored)._replace(published=published, is_missed=True))
-
-    def _unpack(self, entry: Entry, sender: str) -> None:
-        """Make deliveries of a batch, and store its retained messages."""
-        stream = entry.batch.stream
-        try:
-            messages = cbor.decode(entry.batch.body)
-            if type(messages) is not list or set(map(type, messages)) - {list}:
-                raise InvalidFrame("a batch is a list of lists")
-            if set(map(len, messages)) == {2}:
-                self.deliveries.append(Delivery(messages, sender, stream, entry.size, entry.published))
-                return
-            for message in messages:
-                published, size = entry.published, len(cbor.encode(message))
-                if len(message) != 2:
-                    check_fields(message, str, bytes, int, bytes)
-                    record = _record(message, stream[:PUBLIC_KEY_BYTES], published)
-                    message = [record.topic, cbor.decode(record.payload)]
-                    self._merge(record, entry.arrived)
-                    if record.repeats(self._awaited.get(record.topic)):
-                        del self._awaited[record.topic]
-                    stored = self._retained.records.get(record.topic)
-                    if stored and stored.signature == record.signature:
-                        published = stored.live_until  # a subscription gets it either as retained or live
-                    elif (channel := self.channels.get(sender)) and record.topic in channel.topics:
-                        # Its publisher has yet to learn what it must outbid, and may leave at our acknowledgement.
-                        self._send_record_first(channel, record.topic, entry.arrived)
-                    self._note_delivery(record, stored, published)
-                self.deliveries.append(Delivery([message], sender, stream, size, published))
-        except ValueError:
-            self._counts["invalid"] += 1
-
-    def _merge(self, record: Record, now: float, pending_since: float = math.inf) -> bool:
-        delivery, last = retained_delivery(record), self._retained.records.get(record.topic)
-        if self._retained.outbid(self._identity, record, pending_since):
-            for channel in self.channels.values():
-                self._send_record_first(channel, record.topic, now)
-            return False
-        deletes_nothing = record.is_deletion and (last is None or last.is_deletion)
-        if (stored := self._retained.merge(record)) and not deletes_nothing and not record.repeats(last):
-            self.deliveries.append(delivery)
-            if record.live_until >= self.started:
-                self._awaited[record.topic] = record
-        return stored
-
-    def _send_digest(self, peer_id: str, now: float) -> None:
-        self.channels[peer_id].send_numbered("digest", [list(self._retained.digest)], 0, now)
-
-    def _on_digest(self, peer_id: str, fields: list[Any], now: float) -> None:
-        check_fields(fields, list)
-        self.channels[peer_id].topics.update(dict.fromkeys(self._retained.differing(fields[0])))
-
-    def _send_record(self, channel: Channel, topic: str, now: float) -> None:
-        if record := self._retained.records.get(topic):
-            fields = [now - record.published, record.public_key, topic, record.payload, record.stamp, record.signature]
-            channel.send_numbered("retained", fields, record.size + _RECORD_BYTES, now)
-
-    def _send_record_first(self, channel: Channel, topic: str, now: float) -> None:
-        channel.topics[topic] = None
-        if channel.has_room_for_urgent:
-            del channel.topics[topic]
-            self._send_record(channel, topic, now)
-
-    def _on_retained(self, peer_id: str, fields: list[Any], now: float) -> None:
-        check_fields(fields, float, bytes, str, bytes, int, bytes)
-        age, public_key = fields[:2]
-        record = _record(fields[2:], public_key, now - age)
-        record.is_late = age >= LOG_S
-        if not self._retained.is_newer(record):
-            return
-        if peer_id_of(public_key) != peer_id and not record.is_authentic():
-            raise InvalidFrame("a retained message is not signed by its publisher")
-        # A record seems younger by its time on the link, which is long while a newcomer gets them all. But the
-        # newcomer's own message waits for the join and is still on its way, so it comes after any of them.
-        is_newcomer = not (self.broadcast.confirmed or self._has_published_alone)
-        if self._merge(record, now, now - MAX_WAIT_S if is_newcomer else math.inf):
-            for other, channel in self.channels.items():
-                if other != peer_id:
-                    channel.topics[record.topic] = None
-
-
-def retained_delivery(record: Record) -> Delivery:
-    """Return a record for the subscriptions that began after it was published. Raises CborError."""
-    message = [record.topic, cbor.decode(record.payload)]
-    return Delivery([message], peer_id_of(record.public_key), b"", record.size, record.live_until, retained=True)
-
-
-def _record(fields: list[Any], public_key: bytes, published: float) -> Record:
-    topic, payload, stamp, signature = fields
-    if len(signature) != 64:
-        raise InvalidFrame("a retained message has no signature")
-    return Record(topic, payload, stamp, signature, public_key, published)
+                self.unpacker.unpack(entry, sender)

@@ -16,7 +16,7 @@ from peercore.base.logs import get_logger
 from peercore.outbox.sender import ends_task
 from peercore.topics.backlog import Backlog
 from peercore.topics.names import check_name, matches
-from peercore.topics.overlay import Delivery
+from peercore.topics.unpacking import Delivery
 
 logger = get_logger("peercore.topics")
 

@@ -24,9 +24,10 @@ from peercore.node.ordered import OrderedStream
 from peercore.node.protocol import Protocol, Timer
 from peercore.topics import older, wire
 from peercore.topics.names import check_filter, check_name, matches
-from peercore.topics.overlay import BUSY_TICK_S, MAX_WAIT_S, TICK_S, Overlay, retained_delivery
+from peercore.topics.overlay import BUSY_TICK_S, MAX_WAIT_S, TICK_S, Overlay
 from peercore.topics.retained import Retained
 from peercore.topics.subscription import Subscription, Subscriptions, TopicMessage, logger
+from peercore.topics.unpacking import retained_delivery
 from peercore.topics.wire import BATCH_BYTES, encode_message
 
 if TYPE_CHECKING:
@@ -171,8 +172,9 @@ class Topics(Protocol):
         check_handler(handler)
         _check_qos(qos)
         await self._join()
-        self._running()
+        overlay = self._running()
         self._step()  # what was published here before is not for this subscription
+        overlay.unpacker.on_subscribe(monotonic())
         subscription, levels, records = (
             self._subscriptions.add(filter, handler),
             filter.split("/"),

@@ -5,6 +5,7 @@ import contextlib
 import signal
 import sys
 import time
+from collections import Counter
 
 import pytest
 from topic_nodes import collect, member, member_process
@@ -228,7 +229,6 @@ async def test_retained_messages_outlive_their_publisher_and_reach_newcomers():
             for number in range(1500):
                 await publisher.publish(f"state/{number % 1000}", number, retain=True)
             await publisher.publish("state/0", b"", retain=True)
-        seed._overlay.broadcast.tick(time.monotonic() + broadcast.LOG_S)  # or the last second's batches could overtake
         async with member(seed) as newcomer:
             got = await collect(newcomer, "state/#")
             await until(lambda: len(got) == 999)
@@ -350,14 +350,26 @@ async def test_a_subscription_that_misses_a_retained_message_gets_it_once_when_i
         await publisher.publish("door", "closed", qos=1, retain=True)
         overlay._handlers["batch"] = lambda *_: None
         await publisher.publish("valve", "open", qos=1, retain=True)
-        overlay._send_digest(publisher.node.peer_id, time.monotonic())
+        overlay.unpacker.send_digest(publisher.node.peer_id, time.monotonic())
         await until(lambda: len(subscriber._retained) == 2)
         late = await collect(subscriber, "valve")
-        overlay._deliver_missed(time.monotonic() + broadcast.LOG_S)
+        overlay.unpacker.tick(time.monotonic() + broadcast.LOG_S)
         await subscriber.publish("valve", "end")
         await until(lambda: payloads(early)[-1:] == payloads(late)[-1:] == ["end"])
         assert [(each.payload, each.retained) for each in early] == [("closed", False), ("open", True), ("end", False)]
         assert payloads(late) == ["open", "end"]
+
+
+async def test_an_earlier_retained_message_that_a_slow_link_makes_seem_new_comes_when_its_batch_shows_its_age():
+    async with member() as forwarder, member(forwarder) as subscriber:
+        got, author, now = await collect(subscriber), Identity.create(), time.monotonic()
+        record = retained.Retained(time.time, Counter()).create(author, "door", cbor.encode("open"), now)
+        fields = ["door", record.payload, record.stamp, record.signature]
+        batch = wire.Batch.sign(author, bytes(8), 0, [cbor.encode(fields)])
+        for frame in (["retained", 1, 0.0, author.public_key, *fields], ["batch", 2, 30.0, list(batch), 0.0]):
+            subscriber._overlay.on_frame(forwarder.node.peer_id, frame, now)
+        await until(lambda: got)
+        assert [(each.payload, each.retained) for each in got] == [("open", True)]
 
 
 async def test_a_subscription_that_misses_the_deletion_of_a_retained_message_gets_it_later():
@@ -367,10 +379,10 @@ async def test_a_subscription_that_misses_the_deletion_of_a_retained_message_get
         overlay._handlers["batch"] = lambda *_: None
         for topic in ("never set", "door"):
             await publisher.publish(topic, b"", qos=1, retain=True)
-        overlay._send_digest(publisher.node.peer_id, time.monotonic())
+        overlay.unpacker.send_digest(publisher.node.peer_id, time.monotonic())
         await until(lambda: len(subscriber._retained.records) == 2 and not len(subscriber._retained))
         late = await collect(subscriber)
-        overlay._deliver_missed(time.monotonic() + broadcast.LOG_S)
+        overlay.unpacker.tick(time.monotonic() + broadcast.LOG_S)
         await subscriber.publish("door", "end")
         await until(lambda: payloads(early)[-1:] == payloads(late)[-1:] == ["end"])
         assert [(each.payload, each.retained) for each in early] == [("closed", False), (b"", True), ("end", False)]
@@ -397,9 +409,9 @@ async def test_a_subscription_ends_on_a_missed_retained_message_when_older_batch
         overlay._handlers["batch"] = lambda *arguments: delayed.append(arguments)
         for payload in ("open", "closed"):
             await publisher.publish("door", payload, qos=1, retain=True)
-        overlay._send_digest(publisher.node.peer_id, time.monotonic())
+        overlay.unpacker.send_digest(publisher.node.peer_id, time.monotonic())
         await until(lambda: len(subscriber._retained))
-        overlay._deliver_missed(time.monotonic() + broadcast.LOG_S)
+        overlay.unpacker.tick(time.monotonic() + broadcast.LOG_S)
         for arguments in delayed:  # a newcomer's log keeps them for longer than the publisher's
             overlay.broadcast.on_batch(*arguments)
         await until(lambda: len(got) >= 3)

@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 from benchmarks.topics.simulation import Network, survivors_of_a_failure
 from peercore import Identity, cbor
 from peercore.topics import broadcast, channel, wire
+from peercore.topics.retained import Retained
 
 SAMPLE = Path(__file__).parents[2] / "data/topics/frames_v2.cbor"
 GONE_SAMPLE = SAMPLE.with_name("gone_v2.cbor")
@@ -153,9 +154,23 @@ def test_a_newcomer_neither_counts_earlier_gaps_nor_gets_replaced_retained_messa
     network.run(5)
     newcomer, stored = network.add(), []
     merge = newcomer.retained.merge
-    newcomer.retained.merge = lambda record: stored.append(cbor.decode(record.payload)) or merge(record)
+    newcomer.retained.merge = lambda record: merge(record) and not stored.append(cbor.decode(record.payload))
     network.run(5)
     assert (stored, newcomer.counts["lost"], len(forwarder.copies)) == ([2], 0, 2)
+
+
+def test_a_newcomer_stores_only_the_last_retained_message_of_earlier_batches_that_come_after_its_digest():
+    network, (forwarder, newcomer) = overlay_of(2)
+    source = Retained(lambda: network.now, Counter())
+    for number in range(3):
+        record = source.create(SAMPLE_PEER, "t", cbor.encode(number), 0.0)
+        message = cbor.encode(["t", record.payload, record.stamp, record.signature])
+        batch = wire.Batch.sign(SAMPLE_PEER, bytes(8), number, [message])
+        newcomer.overlay.on_frame(forwarder.id, ["batch", 1, 30.0, list(batch), 0.0], network.now)
+        assert not newcomer.retained.records
+        network.run(0.3)
+    network.run(3)
+    assert (cbor.decode(newcomer.retained.records["t"].payload), newcomer.received) == (2, [])
 
 
 def test_what_no_log_has_any_more_is_counted_as_lost():
@@ -354,6 +369,7 @@ def test_a_forwarder_can_change_neither_a_batch_nor_a_retained_message():
 def replay(frames):
     """Give a new member the frames of the sample's peer; return it, and how many were invalid."""
     network = Network(0)
+    network.now = -10.0  # the member starts before the sample's messages are published
     member, invalid = network.add(), 0
     network.now = 2e9  # its wall clock
     for frame in frames:

@@ -1,0 +1,218 @@
+"""Turns batches into deliveries, and keeps the retained messages of a node and of its subscribers up to date."""
+
+from __future__ import annotations
+
+import math
+from collections import Counter
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+from peercore import cbor
+from peercore.identity import PUBLIC_KEY_BYTES, Identity, peer_id_of
+from peercore.topics.broadcast import LOG_S
+from peercore.topics.channel import Channel, Entry
+from peercore.topics.retained import Record, Retained
+from peercore.topics.wire import InvalidFrame, check_fields
+
+_RECORD_BYTES = 1000  # of the window for each, which bounds the time that checking their signatures takes at once
+_MAX_EARLIER_BYTES = 4 << 20
+_EARLIER_QUIET_S = 1.0  # after which no more of the earlier batches are expected
+
+
+class Delivery(NamedTuple):
+    """Messages of one publisher, for the subscriptions that began within a span of time."""
+
+    messages: list[Any]  # each [topic, payload]
+    sender: str
+    stream: bytes
+    size: int
+    published: float
+    retained: bool = False  # True: for subscriptions that began after `published`; False: for the others
+    is_missed: bool = False  # a retained message for those others, whose batch has not come, or not last
+
+
+class Unpacker:
+    """Part of an `Overlay`. A retained message reaches it in its batch, or in response to a digest, or both."""
+
+    def __init__(
+        self,
+        identity: Identity,
+        retained: Retained,
+        channels: dict[str, Channel],
+        deliver: Callable[[Delivery], None],
+        counts: Counter[str],
+        now: float,
+    ) -> None:
+        self._identity, self._retained, self._channels = identity, retained, channels
+        self._deliver, self._counts = deliver, counts
+        self._wanted_since, self._has_subscribed = now, False  # no subscription is older
+        self._earlier: list[Entry] = []
+        self._earlier_bytes = 0
+        self._awaited: dict[str, Record] = {}  # by topic: retained messages that have come before their batches
+        self._outdated: dict[str, float] = {}  # by topic: `published` of a replaced value that was delivered last
+
+    def on_subscribe(self, now: float) -> None:
+        """Note that a subscription is about to begin."""
+        if not self._has_subscribed:
+            self._wanted_since, self._has_subscribed = now, True
+
+    def tick(self, now: float) -> None:
+        """Do what is due."""
+        if self._earlier and self._earlier[-1].arrived + _EARLIER_QUIET_S <= now:
+            self._merge_earlier(now)
+        self._deliver_missed(now)
+        self._correct_outdated()
+
+    def unpack(self, entry: Entry, sender: str) -> None:
+        """Make deliveries of a batch, and store its retained messages."""
+        if entry.published < self._wanted_since:
+            self._hold_earlier(entry)
+            return
+        stream = entry.batch.stream
+        try:
+            messages = _messages_in(entry)
+            if set(map(len, messages)) == {2}:
+                self._deliver(Delivery(messages, sender, stream, entry.size, entry.published))
+                return
+            for message in messages:
+                published, size = entry.published, len(cbor.encode(message))
+                if len(message) != 2:
+                    record = _record_in(entry, message)
+                    message = [record.topic, cbor.decode(record.payload)]
+                    self._merge(record, entry.arrived)
+                    if record.repeats(self._awaited.get(record.topic)):
+                        del self._awaited[record.topic]
+                    stored = self._retained.records.get(record.topic)
+                    if stored and stored.signature == record.signature:
+                        published = stored.live_until  # a subscription gets it either as retained or live
+                    elif (channel := self._channels.get(sender)) and record.topic in channel.topics:
+                        # Its publisher has yet to learn what it must outbid, and may leave at our acknowledgement.
+                        self._send_record_first(channel, record.topic, entry.arrived)
+                    self._note_delivery(record, stored, published)
+                self._deliver(Delivery([message], sender, stream, size, published))
+        except ValueError:
+            self._counts["invalid"] += 1
+
+    def send_digest(self, peer_id: str, now: float) -> None:
+        """Ask a neighbour for the retained messages that differ from this node's."""
+        self._channels[peer_id].send_numbered("digest", [list(self._retained.digest)], 0, now)
+
+    def on_digest(self, peer_id: str, fields: list[Any], now: float) -> None:
+        """The neighbour asks for the retained messages that differ from its own."""
+        check_fields(fields, list)
+        self._channels[peer_id].topics.update(dict.fromkeys(self._retained.differing(fields[0])))
+
+    def send_record(self, channel: Channel, topic: str, now: float) -> None:
+        """Send a topic's retained message to a neighbour."""
+        if record := self._retained.records.get(topic):
+            fields = [now - record.published, record.public_key, topic, record.payload, record.stamp, record.signature]
+            channel.send_numbered("retained", fields, record.size + _RECORD_BYTES, now)
+
+    def on_retained(self, peer_id: str, fields: list[Any], now: float, pending_since: float) -> None:
+        """The neighbour sends a retained message. pending_since: as for `Retained.outbid`."""
+        check_fields(fields, float, bytes, str, bytes, int, bytes)
+        age, public_key = fields[:2]
+        record = _record(fields[2:], public_key, now - age)
+        record.is_late = age >= LOG_S
+        if not self._retained.is_newer(record):
+            return
+        if peer_id_of(public_key) != peer_id and not record.is_authentic():
+            raise InvalidFrame("a retained message is not signed by its publisher")
+        if self._merge(record, now, pending_since):
+            for other, channel in self._channels.items():
+                if other != peer_id:
+                    channel.topics[record.topic] = None
+
+    def _hold_earlier(self, entry: Entry) -> None:
+        """Keep a batch from before all subscriptions. Only its retained messages matter, and later ones may follow."""
+        self._earlier.append(entry)
+        self._earlier_bytes += entry.size
+        if self._earlier_bytes > _MAX_EARLIER_BYTES:
+            self._merge_earlier(entry.arrived)
+
+    def _merge_earlier(self, now: float) -> None:
+        """Store the held batches' retained messages, the newest first, so that no subscription gets a replaced one."""
+        entries, self._earlier, self._earlier_bytes = self._earlier, [], 0
+        for entry in reversed(entries):
+            try:
+                for message in reversed(_messages_in(entry)):
+                    if len(message) != 2:
+                        self._merge(record := _record_in(entry, message), now)
+                        if record.repeats(self._awaited.get(record.topic)):  # it seemed younger when it came alone
+                            self._deliver_awaited(record.topic)
+            except ValueError:
+                self._counts["invalid"] += 1
+
+    def _deliver_missed(self, now: float) -> None:
+        """Deliver the retained messages whose batches no log has any more, or subscribers would keep an old value."""
+        for topic in [topic for topic, each in self._awaited.items() if each.published + LOG_S <= now]:
+            self._deliver_awaited(topic)
+
+    def _deliver_awaited(self, topic: str) -> None:
+        record, stored = self._awaited.pop(topic), self._retained.records.get(topic)
+        if stored and stored.repeats(record):
+            self._deliver(retained_delivery(record)._replace(is_missed=True))
+            stored.is_late = True
+            self._outdated.pop(topic, None)
+
+    def _note_delivery(self, record: Record, stored: Record | None, published: float) -> None:
+        """Note whether a batch leaves subscribers with a value that `stored` has replaced.
+
+        A later message of the same publisher follows in the stream, unless subscribers have already got it as missed.
+        """
+        if record.repeats(stored):
+            if published >= self._outdated.get(record.topic, math.inf):
+                del self._outdated[record.topic]
+        elif stored and (stored.public_key != record.public_key or stored.is_late):
+            self._outdated[record.topic] = max(published, self._outdated.get(record.topic, published))
+
+    def _correct_outdated(self) -> None:
+        """Repeat the retained messages after which subscribers have got an older one."""
+        for topic in [each for each in self._outdated if each not in self._awaited]:
+            published = self._outdated.pop(topic)
+            if stored := self._retained.records.get(topic):
+                self._deliver(retained_delivery(stored)._replace(published=published, is_missed=True))
+
+    def _merge(self, record: Record, now: float, pending_since: float = math.inf) -> bool:
+        delivery, last = retained_delivery(record), self._retained.records.get(record.topic)
+        if self._retained.outbid(self._identity, record, pending_since):
+            for channel in self._channels.values():
+                self._send_record_first(channel, record.topic, now)
+            return False
+        deletes_nothing = record.is_deletion and (last is None or last.is_deletion)
+        if (stored := self._retained.merge(record)) and not deletes_nothing and not record.repeats(last):
+            self._deliver(delivery)
+            if record.live_until >= self._wanted_since:
+                self._awaited[record.topic] = record
+        return stored
+
+    def _send_record_first(self, channel: Channel, topic: str, now: float) -> None:
+        channel.topics[topic] = None
+        if channel.has_room_for_urgent:
+            del channel.topics[topic]
+            self.send_record(channel, topic, now)
+
+
+def retained_delivery(record: Record) -> Delivery:
+    """Return a record for the subscriptions that began after it was published. Raises CborError."""
+    message = [record.topic, cbor.decode(record.payload)]
+    return Delivery([message], peer_id_of(record.public_key), b"", record.size, record.live_until, retained=True)
+
+
+def _messages_in(entry: Entry) -> list[list[Any]]:
+    messages = cbor.decode(entry.batch.body)
+    if type(messages) is not list or set(map(type, messages)) - {list}:
+        raise InvalidFrame("a batch is a list of lists")
+    return messages
+
+
+def _record_in(entry: Entry, message: list[Any]) -> Record:
+    check_fields(message, str, bytes, int, bytes)
+    return _record(message, entry.batch.stream[:PUBLIC_KEY_BYTES], entry.published)
+
+
+def _record(fields: list[Any], public_key: bytes, published: float) -> Record:
+    topic, payload, stamp, signature = fields
+    if len(signature) != 64:
+        raise InvalidFrame("a retained message has no signature")
+    return Record(topic, payload, stamp, signature, public_key, published)
