@@ -9,6 +9,7 @@ from tests.soak.mesh.seats import SEATS
 from tests.soak.resources import SLACK as PROCESS_SLACK
 
 SLACK = PROCESS_SLACK | {
+    "untrimmed_mib": 16,  # with the free pages that malloc keeps from the round's busiest moment
     "children": 0,
     "tasks": 8,
     "heap_kib": 1024,

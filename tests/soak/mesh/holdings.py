@@ -25,8 +25,8 @@ class Holdings:
     """Of one member at one rest.
 
     jobs: that it has submitted in this life. idle_bytes: that it sends in a second. relayed_links: that it has, or
-    carries as a hub. rows: of each table in its folder. details: for whoever hunts a leak. orphans_bytes: the part of
-    idle_bytes that the system repeats for sockets which no process holds.
+    carries as a hub. rows: of each table in its folder. details: for whoever hunts a leak. orphans_bytes: at most
+    this much of idle_bytes is what the system repeats for sockets which no process holds.
     """
 
     life: int
@@ -53,7 +53,8 @@ async def measure(member: Process) -> Holdings:
     files, rows = (_files_in(folder), _rows_in(folder)) if folder else ({}, {})
     carried, links_kib = inner["stats"].get("relay_passages", 0), inner["stats"]["memory_bytes"] >> 10
     figures = {
-        "resident_mib": round(samples[-1].resident_mib, 1),
+        "untrimmed_mib": round(samples[-1].resident_mib, 1),
+        "resident_mib": round(look(pid, 0).resident_mib, 1),
         "heap_kib": inner.pop("heap_kib") - links_kib,
         "links_kib": links_kib,
         "python_blocks": inner.pop("python_blocks"),
@@ -86,6 +87,11 @@ def heap_bytes() -> int:
     return in_arenas + mapped - sqlite_used()
 
 
+def trim_heap() -> None:
+    """Give the pages that malloc keeps from a busy moment back to the system. Fragmented pages stay resident."""
+    ctypes.CDLL(None).malloc_trim(0)
+
+
 def _bytes_sent(pid: int) -> int:
     """Return what the host of a process has sent to other hosts, with all headers."""
     lines = Path(f"/proc/{pid}/net/dev").read_text(encoding="ascii").splitlines()
@@ -93,7 +99,7 @@ def _bytes_sent(pid: int) -> int:
 
 
 def _orphans_bytes(pid: int) -> int:
-    """Return the size of one packet of each TCP socket on a process's host that has no owner and gets no response."""
+    """Return the largest size of one packet of each TCP socket on a host that has no owner and gets no response."""
     total = 0
     for line in Path(f"/proc/{pid}/net/tcp").read_text(encoding="ascii").splitlines()[1:]:
         _, _, _, _, queues, _, retransmissions, _, _, inode, *_ = line.split()

@@ -24,7 +24,7 @@ from typing import Any
 from peercore import Mesh
 from peercore.spaces import Space
 from tests.soak.journal import ANSWER, ARRIVED, WRONG, obey, tell
-from tests.soak.mesh.holdings import heap_bytes
+from tests.soak.mesh.holdings import heap_bytes, trim_heap
 from tests.soak.mesh.ledger import CALL, EVENT, GROUP, MAIL, ROSTER, STALL, TOPIC
 from tests.soak.mesh.seats import GATEWAY, VISITOR, seat_of
 from tests.soak.mesh.traffic import Traffic, Work, checked
@@ -197,6 +197,7 @@ class Member:
         """Return what only the process itself can count."""
         gc.collect()
         kinds = Counter(f"{type(each).__module__}.{type(each).__qualname__}" for each in gc.get_objects())
+        trim_heap()
         return {
             "heap_kib": heap_bytes() >> 10,
             "python_blocks": sys.getallocatedblocks(),
