@@ -41,27 +41,26 @@ class Holdings:
 
 async def measure(member: Process) -> Holdings:
     """Watch an idle member for half a minute, and take the lowest of what comes and goes with attempts to dial."""
-    pid, rates, samples, tasks = member.pid, [], [], []
+    pid, rates, samples, counts = member.pid, [], [], []
     for _ in range(_SPANS):
         before, begun = _bytes_sent(pid), time.monotonic()
         for _ in range(_SAMPLES_IN_SPAN):
             await asyncio.sleep(_SAMPLE_S)
             samples.append(look(pid, 0))
-            tasks.append(await member.ask("count_tasks"))
+            counts.append(await member.ask("count"))
         rates.append((round((_bytes_sent(pid) - before) / (time.monotonic() - begun)), _orphans_bytes(pid)))
     inner, folder = await member.ask("measure"), member.task.folder and Path(member.task.folder)
     files, rows = (_files_in(folder), _rows_in(folder)) if folder else ({}, {})
-    carried, links_kib = inner["stats"].get("relay_passages", 0), inner["stats"]["memory_bytes"] >> 10
+    counts.append(await member.ask("count"))  # after the collection of garbage
+    carried = inner["stats"].get("relay_passages", 0)
     figures = {
         "untrimmed_mib": round(samples[-1].resident_mib, 1),
         "resident_mib": round(look(pid, 0).resident_mib, 1),
-        "heap_kib": inner.pop("heap_kib") - links_kib,
-        "links_kib": links_kib,
-        "python_blocks": inner.pop("python_blocks"),
+        **{name: min(each[name] for each in counts) for name in counts[0]},
+        "links_kib": inner["stats"]["memory_bytes"] >> 10,
         "descriptors": min(each.descriptors for each in samples) - 2 * carried,  # a link may use either hub
         "threads": samples[-1].threads,
         "children": _children(pid),
-        "tasks": min(tasks),
         "files": len(files),
         "files_mib": round(sum(files.values()) / 2**20, 1),
     }

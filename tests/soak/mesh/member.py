@@ -189,18 +189,20 @@ class Member:
         """Return a hash of the order of all events. It is apart from `do_look` because it reads the whole log."""
         return hashlib.sha256("".join(event.id for event in self.space.history()).encode()).hexdigest()
 
-    def do_count_tasks(self) -> int:
-        """Return the number of asyncio's tasks."""
-        return len(asyncio.all_tasks())
+    def do_count(self) -> dict[str, int]:
+        """Return the figures that rise during an attempt to dial. The heap is without the links' pools."""
+        return {
+            "heap_kib": (heap_bytes() - self.mesh.node.get_stats()["memory_bytes"]) >> 10,
+            "python_blocks": sys.getallocatedblocks(),
+            "tasks": len(asyncio.all_tasks()),
+        }
 
     def do_measure(self) -> dict[str, Any]:
-        """Return what only the process itself can count."""
+        """Free what is unused, and return what only the process itself can count."""
         gc.collect()
         kinds = Counter(f"{type(each).__module__}.{type(each).__qualname__}" for each in gc.get_objects())
         trim_heap()
         return {
-            "heap_kib": heap_bytes() >> 10,
-            "python_blocks": sys.getallocatedblocks(),
             "kinds": kinds,
             "stats": self.mesh.get_stats() | self.mesh.node.get_stats(),
             "transports": Counter(self.mesh.node.transports.values()),
