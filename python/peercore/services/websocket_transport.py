@@ -258,7 +258,7 @@ class WebSocketServer:
         """Stop listening, cancel the running handlers, and close all connections. A handler may call this method."""
         listener, self._listener = self._listener, None
         if listener is not None:
-            listener.close()
+            await listener.stop()
         connections, self._connections = self._connections, set()
         self._clients.clear()
         cancelled = self._tasks.cancel()

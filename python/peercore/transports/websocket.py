@@ -85,8 +85,7 @@ class WebSocketTransport(Transport):
         return connection.stream
 
     async def close(self) -> None:
-        for listener in self._listeners:
-            listener.close()
+        await asyncio.gather(*(listener.stop() for listener in self._listeners))
         if any(each._loop.is_closed() for each in self._connections):
             return
         try:

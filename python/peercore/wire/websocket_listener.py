@@ -47,17 +47,25 @@ class WebSocketListener:
         )
         ports: list[int] = [each.getsockname()[1] for each in server.sockets]
         if len(set(ports)) > 1:  # each address got a free port of its own
-            self.close()
+            await self.stop()
             return await self.start(host, ports[0], ssl)
         return ports[0]
 
-    def close(self) -> None:
+    async def stop(self) -> None:
         """Stop listening and cut the handshakes in progress. Open connections are their owner's to close."""
         server, self._server = self._server, None
-        if server is not None:
-            server.close()
         for handshake in list(self._pending):
             self._cut(handshake)
+        if server is None:
+            return
+        try:
+            if (loop := server.get_loop()) is asyncio.get_running_loop():
+                # asyncio leaks a socket that it has accepted, if the server closes before the socket has a transport.
+                for each in server.sockets:
+                    loop.remove_reader(each.fileno())
+                await asyncio.sleep(0)
+        finally:
+            server.close()
 
     def _add(self, handshake: _Handshake | _TlsHandshake) -> None:
         self._pending[handshake] = asyncio.get_running_loop().call_later(HANDSHAKE_TIMEOUT_S, self._cut, handshake)
