@@ -401,6 +401,7 @@ async def test_the_tokens_of_a_demoted_inviter_stay_ended(start, monkeypatch, co
         await team.add(ben.id, role)
         with pytest.raises(InvalidToken, match="the inviter was removed or demoted"):
             await cat.groups.join(token)
+    await team.add(identity(4).peer_id)  # which makes the checkpoint that is due; a later one would end the new token
     await cat.groups.join(ben.team.invite())
 
 

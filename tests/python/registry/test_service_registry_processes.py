@@ -197,13 +197,18 @@ def test_a_file_that_was_damaged_meanwhile_is_kept_aside(tmp_path):
     assert [path.read_text() for path in tmp_path.glob("registry.json.corrupt-*")] == ["{"]
 
 
+def is_in(folder, fd):
+    """The registries of earlier tests may still be saving in their threads."""
+    return os.readlink(f"/proc/self/fd/{fd}").startswith(str(folder))
+
+
 def test_a_write_that_does_not_lock_is_seen_up_to_the_rename(tmp_path, monkeypatch):
     registry, once = made(tmp_path), [1]
     sync = os.fsync
 
     def interrupted(fd):
         sync(fd)
-        if once:
+        if once and is_in(tmp_path, fd):
             once.clear()
             write(tmp_path, record("theirs"))
 
@@ -219,7 +224,8 @@ def test_a_file_that_never_rests_is_an_error(tmp_path, monkeypatch):
 
     def interrupted(fd):
         sync(fd)
-        written.append(write(tmp_path, record(f"theirs{len(written)}")))
+        if is_in(tmp_path, fd):
+            written.append(write(tmp_path, record(f"theirs{len(written)}")))
 
     with monkeypatch.context() as patch:
         patch.setattr(os, "fsync", interrupted)
