@@ -206,8 +206,9 @@ def test_threads_with_loops_that_come_and_go_admit_exactly_the_limit(store):
 
 
 FORKS = """
-import asyncio, os, sys
+import asyncio, os, sys, warnings
 from peercore.services.rate_limiter import *
+warnings.filterwarnings("ignore", ".*multi-threaded")  # a thread that helped to connect may not have ended yet
 limiter = TokenBucketRateLimiter(RateLimitConfig(0.001, 5001), store_timeout=30)
 async def ask(): return sum(await asyncio.gather(*(limiter.allow("a") for _ in range(2000))))
 loop = asyncio.new_event_loop()
