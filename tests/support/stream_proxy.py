@@ -21,12 +21,17 @@ class Proxy:
         self.bytes = 0
         self._target, self._delay = target, delay
         self._writers: set[asyncio.StreamWriter] = set()
+        self._forgotten: set[asyncio.StreamWriter] = set()
         self._tasks: set[asyncio.Task[None]] = set()
 
     def cut(self) -> None:
         """Reset every connection."""
         for writer in self._writers:
             writer.transport.abort()
+
+    def forget(self) -> None:
+        """Drop all further bytes of the present connections, as a gateway does after a long silence."""
+        self._forgotten |= self._writers
 
     def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._writers.add(writer)
@@ -47,7 +52,7 @@ class Proxy:
         with contextlib.closing(writer), contextlib.suppress(OSError):
             while data := await reader.read(1 << 16):
                 await asyncio.sleep(self._delay)
-                broken = broken or self.silent
+                broken = broken or self.silent or writer in self._forgotten
                 if not broken and not writer.is_closing():
                     self.bytes += len(data)
                     writer.write(data)

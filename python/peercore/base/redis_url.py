@@ -12,6 +12,7 @@ from typing import Any
 from urllib.parse import unquote
 
 from peercore.base.extras import needs_extra
+from peercore.base.options import check_int
 from peercore.base.paths import user_path
 from peercore.base.url import parse_url, scheme_of, with_escaped_options
 
@@ -24,6 +25,8 @@ Address = tuple[str, int]
 CHECK_INTERVAL_S = 5.0
 """How often a client that is in use checks that its server is still the one that the URL means."""
 
+TIMEOUTS = ("socket_timeout", "socket_connect_timeout")
+
 _PARTS = re.compile(r"[^:]+://([^/?#]*@|)([^/?#@]*)([^?#]*)(?:\?([^#@]*)|#[^@]*)?")
 _FORMS = {
     "": (r"/?(?P<db>\d*)/?", "HOST[:PORT][/DB]"),
@@ -31,8 +34,11 @@ _FORMS = {
     "unix": (r"/.+", "/PATH"),
 }
 """By the end of the scheme: the pattern of the path, and what an error says is expected."""
-_IGNORED = ("max_connections", "timeout", "health_check_interval", "retry_on_timeout", "retry_on_error")
-"""Options of redis-py's pools and retries, neither of which we use."""
+_OBJECTS = re.compile(
+    "retry|credential_provider|redis_connect_func|command_packer|event_dispatcher|driver_info|"
+    "socket_keepalive_options|socket_type|ssl_ocsp_context|.*_(class|config|handler|registry)"
+)
+"""Options for which redis-py takes a URL's text, and fails only when it connects."""
 _FILES = ("ssl_ca_certs", "ssl_ca_path", "ssl_certfile", "ssl_keyfile")
 _SENTINEL_PORT = 26379
 _MAX_SENTINELS = 16
@@ -50,6 +56,8 @@ class RedisUrl:
         The arguments of a connection, without its host and port.
     address
         The server's. With sentinels or a Unix socket it only stands for the server.
+    health_check_interval, max_connections, pool_timeout
+        Options that are left to the caller, as redis-py leaves them to its pool; 0, 0 and None if the URL has none.
     """
 
     def __init__(self, url: str, library: ModuleType = redis.connection) -> None:
@@ -73,14 +81,20 @@ class RedisUrl:
             fields = query.split("&")
             query = "&".join(field for field in fields if not field.startswith("sentinel_"))
             own = [field.removeprefix("sentinel_") for field in fields if field.startswith("sentinel_")]
-            shared = [field for field in fields if field.startswith("ssl_")]
+            shared = [field for field in fields if field.startswith(("ssl_", "socket_"))]
             self._sentinel_options = _read_options(f"redis://?{'&'.join(own + shared)}", refusal)
+            for unused in ("health_check_interval", "max_connections", "timeout"):  # each question has a new connection
+                self._sentinel_options.pop(unused, None)
             self.options = _read_options(f"redis://{userinfo}/{path['db']}?{query}", refusal)
         elif "," in hosts or (kind == "unix" and hosts not in ("", "localhost")):
             raise refusal
         else:
             self.options = _read_options(f"{kind or 'redis'}://{userinfo}{hosts}{path[0]}?{query}", refusal)
         self._path = self.options.pop("path") if kind == "unix" else None
+        # redis-py's own health check would begin each connection with a PING, which a user may have no permission for.
+        self.health_check_interval: int = self.options.pop("health_check_interval", 0)
+        self.max_connections: int = check_int("max_connections", self.options.pop("max_connections", 0), minimum=0)
+        self.pool_timeout: float | None = self.options.pop("timeout", None)
         try:
             self.address: Address = self.options.pop("host", "localhost"), int(self.options.pop("port", 6379))
             with suppress(FileNotFoundError):  # it may be there by the time it is needed
@@ -124,6 +138,11 @@ class RedisUrl:
                 reasons.append(f"{sentinel[0]}:{sentinel[1]}: {reason}")
         raise kind(f"no sentinel names a primary for {self._service!r}: {'; '.join(sorted(reasons))}")
 
+    def sentinel_time(self, timeout: float) -> float:
+        """Return the seconds that `find_primary` takes if every sentinel is silent."""
+        options = self._sentinel_options if self.sentinels else {}
+        return len(self.sentinels) * float(max(options.get(name, timeout) for name in TIMEOUTS))
+
     def locate(self, timeout: float) -> set[Any]:
         """Return the socket addresses that the URL means now; none if they cannot be found out. Blocks."""
         with suppress(redis.RedisError, OSError, ValueError):
@@ -131,7 +150,7 @@ class RedisUrl:
         return set()
 
     def _sentinel(self, address: Address, timeout: float) -> Any:
-        options = {"socket_timeout": timeout, "socket_connect_timeout": timeout, **self._sentinel_options}
+        options = dict.fromkeys(TIMEOUTS, timeout) | self._sentinel_options
         return self._make(redis.connection, address, options)
 
     def _make(self, library: ModuleType, address: Address, options: dict[str, Any]) -> Any:
@@ -177,6 +196,17 @@ def is_about_password(error: BaseException) -> bool:
     return isinstance(error, redis.AuthenticationError) or bool(re.search(r"\b(NO)?AUTH\b|'auth'", reason_of(error)))
 
 
+def take_retried_errors(options: dict[str, Any]) -> tuple[type[BaseException], ...]:
+    """Remove the options for retries, and return the errors after which redis-py would try once more."""
+    on_timeout, named = options.pop("retry_on_timeout", False), options.pop("retry_on_error", [])
+    return (OSError, redis.ConnectionError, redis.TimeoutError, *named) if on_timeout or named else ()
+
+
+def error_class(response: str) -> type[Exception]:
+    """Return the class that redis-py raises for a server's error response."""
+    return type(redis.connection.DefaultParser.parse_error(response))  # type: ignore[no-untyped-call]
+
+
 def _read_options(url: str, refusal: ValueError) -> dict[str, Any]:
     try:
         options = dict(redis.connection.parse_url(url))  # type: ignore[no-untyped-call]
@@ -184,7 +214,13 @@ def _read_options(url: str, refusal: ValueError) -> dict[str, Any]:
         if str(error).startswith("Invalid value for"):  # it names the option; others may quote a part of the password
             refusal = ValueError(f"the Redis URL has an option that redis-py refuses: {error}")
     else:
-        kept = {name: value for name, value in options.items() if name not in (*_IGNORED, "connection_class")}
+        kept = {name: value for name, value in options.items() if not isinstance(value, type)}  # the connection's class
+        for name in filter(_OBJECTS.fullmatch, kept):
+            raise ValueError(
+                f"the Redis URL has the option {name}, which takes a Python object and not text: remove it"
+            )
+        if named := kept.get("retry_on_error"):  # older releases of redis-py split the names into letters
+            kept["retry_on_error"] = [each if isinstance(each, type) else redis.ConnectionError for each in named]
         kept |= {name: user_path(name, kept[name]) for name in _FILES if name in kept}
         return kept | {"protocol": 2, "decode_responses": False}
     raise refusal

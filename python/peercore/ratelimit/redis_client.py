@@ -105,7 +105,7 @@ class RedisClient:
         reset_after_fork(self, RedisClient._start_afresh)
 
     def _start_afresh(self) -> None:
-        self.connections.idle = {}
+        self.connections.start_afresh()
         self.outages: dict[bytes, str] = {}
         """The reason, by prefix."""
         self._lock = threading.Lock()
@@ -220,11 +220,13 @@ class _Sender:
         self._pipelines: dict[Address, Pipeline] = {}
         self._flush_due = False
 
-    async def call(self, address: Address, *command: bytes) -> Any:
+    async def call(self, address: Address, *command: bytes, retried: bool = False) -> Any:
         future = self.loop.create_future()
         self._pipeline(address).add(pack(*command), lambda response: _resolve(future, response))
         if isinstance(response := await future, Exception):
-            raise response
+            if retried or not self._client.connections.should_retry(response):
+                raise response
+            return await self.call(address, *command, retried=True)
         return response
 
     def send(
@@ -236,8 +238,9 @@ class _Sender:
         *,
         asking: bool = False,
         load: bool = False,
+        retried: bool = False,
     ) -> None:
-        """Call the script for `items`. asking: after an ASK redirect. load: with its text."""
+        """Call the script for `items`. asking: after an ASK redirect. load: with its text. retried: after an error."""
 
         def on_response(response: Any) -> None:
             if type(response) is bytes and len(response) == len(items) * _DECISION.size:
@@ -250,13 +253,22 @@ class _Sender:
             # After these errors the script has not run, so that it takes no token twice.
             text = str(response) if isinstance(response, ErrorResponse) and redirects < _MAX_REDIRECTS else ""
             if text.startswith("NOSCRIPT"):
-                self.send(prefix, items, address, redirects + 1, asking=asking, load=True)
+                self.send(prefix, items, address, redirects + 1, asking=asking, load=True, retried=retried)
             elif redirect := re.fullmatch(r"(MOVED|ASK) \d+ (\S*:\d{1,5})", text):
                 target = split_address(redirect[2], address)
-                self.send(prefix, items, target, redirects + 1, asking=redirect[1] == "ASK")
+                self.send(prefix, items, target, redirects + 1, asking=redirect[1] == "ASK", retried=retried)
             elif text.startswith("TRYAGAIN"):  # the slot is moving, and these keys are not on one node
                 for item in items:
-                    self.send(prefix, [item], self._client.home(prefix), redirects + 1)
+                    self.send(prefix, [item], self._client.home(prefix), redirects + 1, retried=retried)
+            elif not retried and self._client.connections.should_retry(response):
+                self._client.connections.retire(address)
+                # The server may have run the script. A token that is taken twice admits nobody, but one that is given
+                # back twice would.
+                for _, request, future in items:
+                    if request[0] == GIVE_BACK:
+                        _resolve(future, None)
+                if again := [item for item in items if item[1][0] != GIVE_BACK]:
+                    self.send(prefix, again, address, redirects, asking=asking, load=load, retried=True)
             else:
                 error = response if isinstance(response, Exception) else ValueError("the response is not the script's")
                 self._client.connections.retire(address)

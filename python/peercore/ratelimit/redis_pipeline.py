@@ -13,7 +13,7 @@ import ssl
 import threading
 import time
 import weakref
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
@@ -30,6 +30,8 @@ _READ_BYTES = 1 << 16  # more than a TLS record, so that none stays half read wh
 _MAX_RESPONSE_BYTES = 64 << 20
 _SETUP_GRACE_S = 1.0
 """Beside the timeout, for the steps of connecting that have none: the name lookup and loading certificates."""
+_POOL_POLL_S = 0.001
+"""A waiter for a connection polls, because a loop that closes with a borrowed one tells nobody."""
 
 
 class ErrorResponse(Exception):
@@ -76,17 +78,79 @@ class Connections:
     def __init__(self, url: str, timeout: float) -> None:
         self._url = RedisUrl(url)
         self.timeout = check_seconds("socket_timeout", self._url.options.setdefault("socket_timeout", timeout))
-        check_seconds("socket_connect_timeout", self._url.options.setdefault("socket_connect_timeout", self.timeout))
-        self.connect_timeout = self.timeout * (1 + len(self._url.sentinels)) + _SETUP_GRACE_S
+        dial_timeout = self._url.options.setdefault("socket_connect_timeout", self.timeout)
+        check_seconds("socket_connect_timeout", dial_timeout)
+        self._retried = redis_url.take_retried_errors(self._url.options)
+        self._idle_limit = self._url.health_check_interval or math.inf
+        self._pool_timeout = self.timeout + _SETUP_GRACE_S if self._url.pool_timeout is None else self._url.pool_timeout
+        self.connect_timeout = max(self.timeout, dial_timeout) + self._url.sentinel_time(self.timeout) + _SETUP_GRACE_S
+        """The seconds that `connect` may take."""
+        if self._url.health_check_interval:
+            self.connect_timeout += self.timeout
+        if self._url.max_connections:
+            self.connect_timeout += self._pool_timeout
         self.first = self._url.address
         self.nodes: list[Address] = []
         """Of the cluster, as last seen; empty for a single server."""
-        self.idle: dict[Address, list[Any]] = {}
         self._location: set[Any] = set()
         self._check_due = 0.0 if self._url.may_move else math.inf
+        self.start_afresh()
+
+    def start_afresh(self) -> None:
+        """Forget all connections, as the child of a fork must."""
+        self.idle: dict[Address, list[Any]] = {}
+        self._open: defaultdict[Address, set[Any]] = defaultdict(set)  # kept only under max_connections
+        self._reserved: list[Address] = []  # one entry for each connection that is being made or checked
+        self._turns: defaultdict[Address, threading.Lock] = defaultdict(threading.Lock)  # held by the first waiter
+
+    def should_retry(self, error: Any) -> bool:
+        """Return whether the URL asks for a second attempt after this response."""
+        kind = redis_url.error_class(str(error)) if isinstance(error, ErrorResponse) else type(error)
+        return issubclass(kind, self._retried)
 
     def connect(self, address: Address) -> Any:
-        """Return a new redis-py connection with a non-blocking socket. Blocks."""
+        """Return a redis-py connection with a non-blocking socket: an idle one that works, or a new one. Blocks."""
+        connection = self._reserve(address)
+        try:
+            return connection if connection is not None and self._is_healthy(connection) else self._dial(address)
+        finally:
+            self._reserved.remove(address)
+
+    def _reserve(self, address: Address) -> Any:
+        """Return an idle connection, or None as soon as `max_connections` allows another."""
+        limit, give_up = self._url.max_connections, time.monotonic() + self._pool_timeout
+        with self._turns[address]:
+            while (connection := self._pop_idle(address)) is None and limit and self._count_open(address) >= limit:
+                if time.monotonic() >= give_up:
+                    raise ConnectionError(f"all connections are in use: ?max_connections= is {limit}")
+                time.sleep(_POOL_POLL_S)
+            self._reserved.append(address)
+        return connection
+
+    def _count_open(self, address: Address) -> int:
+        reserved = self._reserved.count(address)  # first, so that a connection that gets ready meanwhile is not missed
+        for connection in list(self._open[address]):
+            if (loop := connection.borrower) is not None and loop.is_closed() and connection.borrower is loop:
+                connection.disconnect()
+            if connection._sock is None:
+                self._open[address].remove(connection)
+        return reserved + len(self._open[address])
+
+    def _is_healthy(self, connection: Any) -> bool:
+        """Send a PING if the connection was idle for `health_check_interval`, and close it if no response comes."""
+        if time.monotonic() > connection.next_health_check:
+            try:
+                connection._sock.settimeout(self.timeout)
+                with suppress(ResponseError):  # a refusal also shows that the server is there
+                    connection.send_command("PING")
+                    connection.read_response()
+                connection._sock.setblocking(False)
+            except Exception:
+                connection.disconnect()
+                return False
+        return True
+
+    def _dial(self, address: Address) -> Any:
         self.check_location()
         connection = self._url.connection(self._url.find_primary(self.timeout) if address == self.first else address)
         try:
@@ -99,9 +163,28 @@ class Connections:
             raise
         # In a cycle the collector may reach the socket before the connection, and warn that it is unclosed.
         weakref.finalize(connection, connection._sock.close).atexit = False
+        connection.borrower, connection.next_health_check = None, math.inf
+        if self._url.max_connections:
+            self._open[address].add(connection)
         return connection
 
     def take_idle(self, address: Address) -> Any:
+        """Return a connection that can be used at once, or None. It overtakes no thread that waits for one."""
+        connection = None if self._turns[address].locked() else self._pop_idle(address)
+        if connection is not None and time.monotonic() > connection.next_health_check:
+            self.idle.setdefault(address, []).append(connection)  # for `connect`, which checks it
+            return None
+        return connection
+
+    def give_back(self, address: Address, connection: Any, lender: list[Any]) -> None:
+        """Return a connection to `lender`, the idle ones that it came from, or close it if those were retired."""
+        connection.borrower, connection.next_health_check = None, time.monotonic() + self._idle_limit
+        if lender is self.idle.get(address):
+            lender.append(connection)
+        else:
+            connection.disconnect()
+
+    def _pop_idle(self, address: Address) -> Any:
         """Return an idle connection that the server has not closed meanwhile, or None."""
         while True:
             try:
@@ -118,7 +201,7 @@ class Connections:
 
     def retire(self, address: Address) -> None:
         """Use none of the present connections to an address again: a new one may reach another server."""
-        connections = self.idle.pop(address, [])  # those in use return to this list, and end with it
+        connections = self.idle.pop(address, [])  # those in use are closed by `give_back`
         with suppress(IndexError):
             while True:
                 connections.pop().disconnect()
@@ -207,7 +290,7 @@ class Pipeline:
     def _keep(self, outcome: Any) -> None:
         """Leave a late connection for the next command, or a server with a slow name lookup would never be reached."""
         if not isinstance(outcome, Exception):
-            self._connections.idle.setdefault(self._address, []).append(outcome)
+            self._connections.give_back(self._address, outcome, self._connections.idle.setdefault(self._address, []))
 
     def _on_connected(self, attempt: object, outcome: Any) -> None:
         if attempt is not self._attempt:
@@ -220,7 +303,7 @@ class Pipeline:
             self._borrow(outcome)
 
     def _borrow(self, connection: Any) -> None:
-        self._connection = connection
+        self._connection, connection.borrower = connection, self._loop
         self._lender = self._connections.idle.setdefault(self._address, [])
         self._write()  # first, so that the server works meanwhile
         if self._connection is connection:
@@ -268,7 +351,7 @@ class Pipeline:
         self._heard_at = time.monotonic()
         callbacks = [self._waiting.popleft() for _ in responses]
         if not self._waiting:
-            self._lender.append(self._release())
+            self._connections.give_back(self._address, self._release(), self._lender)
         for on_response, response in zip(callbacks, responses, strict=True):
             on_response(response)
 
@@ -305,7 +388,7 @@ class Pipeline:
         return connection
 
     def _fail(self, error: Exception) -> None:
-        # Nothing is sent again: the server may have done it.
+        # Nothing is sent again from here: the server may have done it.
         self._cancel_timer()
         if (connection := self._release()) is not None:
             connection.disconnect()

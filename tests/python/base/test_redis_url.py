@@ -33,6 +33,11 @@ def test_sentinels_have_their_own_login_and_share_the_tls_options():
     assert url._sentinel_options == {"password": "own", "ssl_ca_certs": "ca.pem", **OURS}
 
 
+def test_sentinels_share_the_socket_options_unless_they_have_their_own():
+    url = RedisUrl("redis+sentinel://a,b/main?socket_timeout=3&socket_connect_timeout=2&sentinel_socket_timeout=1")
+    assert url._sentinel_options == {"socket_timeout": 1, "socket_connect_timeout": 2, **OURS}
+
+
 @pytest.mark.parametrize(
     ("url", "cause"),
     [
@@ -40,6 +45,10 @@ def test_sentinels_have_their_own_login_and_share_the_tls_options():
         ("redis://a,b/0", r"HOST\[:PORT]\[/DB]"),
         ("redis://user:s3cret", r"HOST\[:PORT]"),
         ("redis://:s3cret@h?db=one", "'db'"),
+        ("redis://:s3cret@h?max_connections=-1", "max_connections"),
+        ("redis://:s3cret@h?retry=3", "retry, which takes a Python object"),
+        ("redis://:s3cret@h?connection_class=SSLConnection", "connection_class, which takes"),
+        ("redis://:s3cret@h?socket_keepalive_options=1", "socket_keepalive_options, which takes"),
         ("redis://:s3cret@h?ssl_ca_certs=ca.pem", "ssl_ca_certs"),
         ("rediss://:s3cret@h?ssl_cert_reqs=maybe", "maybe"),
         ("unix://run/redis.sock?password=s3cret", "/PATH"),

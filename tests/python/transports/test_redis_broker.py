@@ -2,8 +2,10 @@
 
 import asyncio
 import contextlib
+import re
 
 import pytest
+import redis
 from limiter_stores import cluster, command, name_with_address, replicated, sentinel, wait_for
 from node_pairs import identity
 from stream_proxy import Ledger, proxy_to
@@ -13,6 +15,7 @@ from benchmarks import servers
 from peercore import Node
 from peercore.base import redis_url
 from peercore.node import Protocol
+from peercore.transports.brokers import connection
 from peercore.transports.brokers.address import parse
 
 
@@ -66,6 +69,33 @@ async def test_options_stay_on_this_node_and_serve_the_addresses_that_it_learns(
             await asyncio.gather(left.stop(0.05), right.stop(0.05))
 
 
+async def test_a_health_check_finds_a_forgotten_connection_and_needs_no_permission(monkeypatch, caplog):
+    monkeypatch.setattr(connection, "HEARTBEAT_INTERVAL_S", 3600)
+    monkeypatch.setattr(redis_url, "CHECK_INTERVAL_S", 3600)
+    user = "--user node on >pw +publish +subscribe &peercore.*"
+    with servers.redis(*user.split()) as server:
+        async with proxy_to(server.url) as proxy:
+            options = "username=node&password=pw&health_check_interval=1&socket_timeout=0.9"
+            async with pair(f"{proxy.address}/a?{options}", f"{server.url}/a") as (left, right):
+                await until(lambda: re.search(rb"NOPERM:count=([4-9]|\d\d)", command(server, "INFO", "errorstats")))
+                assert (right.get_stats()["broker_disconnects"], caplog.messages) == (0, [])
+                proxy.forget()
+                await until(lambda: "no response within 0.9 s" in caplog.text)
+                assert await echoes(left, right)
+
+
+@pytest.mark.parametrize(("option", "attempts"), [("retry_on_timeout=no", 1), ("retry_on_timeout=yes", 2)])
+async def test_the_timeout_and_the_retry_of_the_url_apply_while_connecting(server, option, attempts):
+    async with proxy_to(server.url) as proxy:
+        proxy.silent, query = True, f"?socket_timeout=0.1&{option}"
+        with redis.Redis.from_url(proxy.address + query) as control, pytest.raises(redis.TimeoutError):
+            await asyncio.to_thread(control.ping)
+        await until(lambda: len(proxy._tasks) == attempts)
+        with pytest.raises(ConnectionError, match="Timeout reading"):
+            await Node(identity(1), f"{proxy.address}/a{query}").start()
+        await until(lambda: len(proxy._tasks) == 2 * attempts)
+
+
 async def test_a_unix_socket_and_valkey_reach_the_same_server():
     with servers.redis("--unixsocket", "redis.sock", "--requirepass", "s3cret") as server:
         wait_for((server.folder / "redis.sock").exists)
@@ -90,6 +120,8 @@ async def test_a_unix_socket_and_valkey_reach_the_same_server():
         ("redis://h/a?password=x9&s3cret&colour=red", "colour"),
         ("redis://h/a&password=s3cret", "seems to hold a password"),
         ("redis://h/a?ssl&pwd=s3cret", "seems to hold a password"),
+        ("redis://h/a?max_connections=1", "needs 2"),
+        ("redis://h/a?socket_timeout=-1", "socket_timeout"),
         ("redis://h/a?port=7000", "not in an option"),
         ("redis+unix://:s3cret@h/a", "/SOCKET/NAME"),
     ],

@@ -9,6 +9,7 @@ from typing import Any
 
 from peercore.base.extras import needs_extra
 from peercore.base.logs import get_logger
+from peercore.base.options import check_seconds
 from peercore.base.waiting import wait_for
 from peercore.transports.addresses import public_form
 from peercore.transports.brokers.address import Broker, Login, parse
@@ -25,14 +26,20 @@ from peercore.base import redis_url
 logger = get_logger("peercore.transports")
 
 _SENTINEL_TIMEOUT_S = 1.0
+_PING_TIMEOUT_S = 5.0
+"""For a health check in a URL without a `socket_timeout`: redis-py's default for that."""
 
 
 @lru_cache(maxsize=64)  # the next client then asks the sentinels in the order that worked
 def _url(broker: Broker, login: Login) -> redis_url.RedisUrl:
     url = redis_url.RedisUrl(f"{broker}?{login.options}", library)
     url.options |= {name: value for name, value in [("username", login.user), ("password", login.password)] if value}
-    # Channels belong to no database, and the caller has the timeouts: a subscriber may hear nothing for long.
-    url.options |= {"db": 0, "socket_timeout": None, "socket_connect_timeout": None}
+    url.options["db"] = 0  # channels belong to no database
+    for name in redis_url.TIMEOUTS:  # without them, only the caller's timeouts apply
+        if url.options.setdefault(name, None) is not None:
+            check_seconds(name, url.options[name])
+    if url.max_connections == 1:
+        raise ValueError("?max_connections= is 1, but a node needs 2: one to publish and one to subscribe")
     return url
 
 
@@ -44,6 +51,8 @@ class _RedisClient(Client):
 
     async def connect(self, broker: Broker, login: Login) -> None:
         self._url = url = _url(broker, login)
+        self._unanswered: set[Connection] = set()  # silent since their last command
+        self._overdue: set[Connection] = set()
         location = await self._locate()
         address = await self._find_primary()
         self._sockets = self._subscriber, self._publisher = url.connection(address), url.connection(address)
@@ -55,7 +64,12 @@ class _RedisClient(Client):
         if self._server.get(b"mode") == b"sentinel":
             raise ConnectionError("it is a sentinel: use redis+sentinel://HOST:PORT/SERVICE/NAME")
         for connection in self._sockets:
+            connection.socket_timeout = None  # a subscriber may hear nothing for long
             self.spawn(self._read(connection))
+        if url.health_check_interval > 0:
+            self.spawn(self._ping(url.health_check_interval))
+        if timeout := url.options["socket_timeout"] or (url.health_check_interval > 0 and _PING_TIMEOUT_S):
+            self.spawn(self._expect_responses(timeout))
         if self._server.get(b"mode") != b"cluster":  # where every node passes messages on to all others
             self.spawn(self._follow_primary(broker, location))
 
@@ -107,6 +121,20 @@ class _RedisClient(Client):
                 raise ConnectionError("the primary has moved to another address")
             location = now or location
 
+    async def _ping(self, interval: float) -> None:
+        while True:
+            await asyncio.sleep(interval)
+            for connection in self._sockets:
+                await self._send(connection, b"*1\r\n$4\r\nPING\r\n")
+
+    async def _expect_responses(self, timeout: float) -> None:
+        """Raise once a command has had no response during a whole sleep. A clock would blame a busy loop on Redis."""
+        while True:
+            self._overdue = set(self._unanswered)
+            await asyncio.sleep(timeout)
+            if self._overdue:
+                raise ConnectionError(f"no response within {timeout:g} s")
+
     async def _reaches_primary(self) -> bool:
         with suppress(RedisError, OSError, asyncio.TimeoutError):
             connection = self._url.connection(await self._find_primary())
@@ -119,6 +147,7 @@ class _RedisClient(Client):
     async def _send(self, connection: Connection, command: bytes) -> None:
         if not connection.is_connected:  # it would connect again, without its subscriptions
             raise ConnectionError("the server closed the connection")
+        self._unanswered.add(connection)
         await connection.send_packed_command(command, check_health=False)
 
     async def _read(self, connection: Connection) -> None:
@@ -126,12 +155,15 @@ class _RedisClient(Client):
             try:
                 response = await connection.read_response(disconnect_on_error=False)
             except NoPermissionError as error:
-                self.on_refusal(error)
+                if "'ping'" not in str(error):  # which has shown that the server is there
+                    self.on_refusal(error)
             else:
                 if isinstance(response, list) and response[0] == b"message":
                     self.on_message(response[2])
                 elif isinstance(response, list) and response[0] == b"server":
                     self._server = redis_url.as_dict(response)
+            self._unanswered.discard(connection)
+            self._overdue.discard(connection)
 
 
 async def _describe(connection: Connection) -> dict[bytes, Any]:
