@@ -13,6 +13,7 @@ from peercore.ratelimit.config import RateLimitConfig, new_config
 from peercore.ratelimit.limiter import TokenBucketRateLimiter, logger
 from peercore.ratelimit.paths import is_template, matching_template
 from peercore.ratelimit.stores import Kind
+from peercore.ratelimit.views import attributes_of
 
 _FOREIGN_SYNTAX = re.compile(r"/[:<]|\?|\{[^}]*$|[^/]\*|\*.")
 """Parameters as Express and Flask write them, queries, globs and regular expressions."""
@@ -51,6 +52,9 @@ class EndpointRateLimiter:
         if options.get("name") is None:
             options["name"] = Kind(type(self).__qualname__)
         self._rate_limiter = TokenBucketRateLimiter(self.default_config, **options)
+        self._own_inner_limiter()
+
+    def _own_inner_limiter(self) -> None:
         # So that a middleware that is given the inner limiter applies the paths' limits too.
         self._rate_limiter._owner = weakref.ref(self)
         self._rate_limiter._path_limits = self._endpoint_configs
@@ -121,6 +125,15 @@ class EndpointRateLimiter:
         stats = await self._rate_limiter.get_stats()
         stats["endpoint_configs"] = len(self._endpoint_configs)
         return stats
+
+    def __getstate__(self) -> dict[str, Any]:
+        return attributes_of(self)
+
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        for name, value in {"_validate": True, **state}.items():  # v1.2's pickles lack it
+            object.__setattr__(self, name, value)
+        if getattr(self._rate_limiter, "_owner", None) is None:  # a shallow copy shares it with its owner
+            self._own_inner_limiter()
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} endpoints={len(self._endpoint_configs)} {self._rate_limiter!r}>"

@@ -17,13 +17,13 @@ from peercore.base.monitored import monitored
 from peercore.base.native import native
 from peercore.base.options import check_choice, check_int, check_seconds
 from peercore.base.waiting import end_task
-from peercore.compat import check_compat
+from peercore.compat import V1_2, check_compat
 from peercore.ratelimit.config import RateLimitConfig
 from peercore.ratelimit.remote_queue import wait_for_remote_tokens
 from peercore.ratelimit.settings import flag, seconds
 from peercore.ratelimit.stores import Kind, check_name, default_name, store_url, use_shared_memory
 from peercore.ratelimit.token_queue import drop_waiters, wait_for_tokens
-from peercore.ratelimit.views import BucketsView, StatsView, replace_contents
+from peercore.ratelimit.views import BucketsView, StatsView, attributes_of, replace_contents
 
 if TYPE_CHECKING:
     from peercore.ratelimit.endpoint import EndpointRateLimiter
@@ -37,6 +37,8 @@ DEFAULT_STORE_TIMEOUT_S = 0.1
 
 _SWEEP_SLICE = 4096
 """Buckets that a cleanup visits before it yields to the event loop: at most 0.5 ms of work."""
+_NOT_COPIED = ("_cleanup_task", "_lock", "_loop_lock", "_owner", "_wait_lock", "_waiting")
+"""What ties a limiter to its event loops, its threads and its owner."""
 
 
 @monitored
@@ -45,6 +47,9 @@ class TokenBucketRateLimiter(_core.RateLimiter):
 
     The limiter is thread-safe, needs no running event loop, and works without `start`. Any hashable object can be a
     key. In a shared store, a key's `repr` must show its value.
+
+    A limiter in memory can be copied and pickled. The copy has its own buckets, which begin as the original's are, and
+    it is not started. With a shared store, copying raises TypeError.
 
     Parameters
     ----------
@@ -92,6 +97,7 @@ class TokenBucketRateLimiter(_core.RateLimiter):
         "_cleanup_task",
         "_cleanup_interval",
         "_loop_lock",
+        "_native_options",
         "_owner",
         "_path_limits",
         "_remote",
@@ -131,6 +137,7 @@ class TokenBucketRateLimiter(_core.RateLimiter):
             raise TypeError(f"clock must be callable, not {type(clock).__name__}: {clock!r}")
         integer_retry_after = flag("integer_retry_after", integer_retry_after)
         self._configure(max_buckets, clock, integer_retry_after, flag("enforce_window", enforce_window), v1_2)
+        self._native_options = {"clock": clock, "integer_retry_after": integer_retry_after}  # for copies
         self.default_config = _checked(default_config or RateLimitConfig())
         self.max_waiters = max_waiters
         self._v1_2 = v1_2
@@ -361,6 +368,34 @@ class TokenBucketRateLimiter(_core.RateLimiter):
         if self._loop_lock is None:
             self._loop_lock = asyncio.Lock()
         return self._loop_lock
+
+    # -- copies
+
+    def __reduce_ex__(self, protocol: Any) -> Any:
+        # The default for protocols 0 and 1 refuses every class with a native base.
+        return super().__reduce_ex__(max(2, protocol))
+
+    def __getstate__(self) -> dict[str, Any]:
+        """The instance dictionary that a v1.2 object has, and the options that it lacks."""
+        if self._store_name:
+            raise TypeError(
+                f"cannot copy or pickle a limiter whose buckets are in {self._store_url}: "
+                f"create another with the same store and name={self._store_name!r}, which shares them"
+            )
+        fixed = {"max_buckets": self.max_buckets, "enforce_window": self._enforce_window}
+        return {name: value for name, value in attributes_of(self).items() if name not in _NOT_COPIED} | {
+            "_native_options": self._native_options | fixed | {"compat": V1_2 if self._v1_2 else None},
+            "default_config": self.default_config,
+            "_configs": self._configs,
+            "_stats": dict(StatsView(self)),
+            "_buckets": BucketsView(self).copy(),
+        }
+
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        TokenBucketRateLimiter.__init__(self, store="memory://", **state.get("_native_options", {}))
+        for name in sorted(state, key="_buckets".__eq__):  # a bucket needs its configuration
+            if name not in _NOT_COPIED:
+                object.__setattr__(self, name, state[name])
 
     def __repr__(self) -> str:
         bound = "unbounded" if self.max_buckets is None else f"max_buckets={self.max_buckets}"

@@ -134,7 +134,7 @@ def _owner_of(limiter: Any, core: Any) -> Any:
     if limiter is not core:
         return limiter
     owner = getattr(core, "_owner", None)
-    if not isinstance(owner, weakref.ref):
-        return None
-    alive = owner()
-    return alive if alive is not None else _Orphans(core._path_limits)
+    if isinstance(owner, weakref.ref) and (alive := owner()) is not None:
+        return alive
+    limits = getattr(core, "_path_limits", None)  # a copy has them too
+    return _Orphans(limits) if isinstance(limits, dict) and limits else None

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copyreg
 from collections.abc import Iterator, Mapping, MutableMapping
 from typing import TYPE_CHECKING, Any
 
@@ -88,6 +89,14 @@ class BucketsView(MutableMapping[Any, RateLimitState]):
     def clear(self) -> None:
         self._limiter._bucket_clear()
 
+    def copy(self) -> dict[Any, RateLimitState]:
+        """Return the buckets as they are now."""
+        found = ((key, self._limiter._bucket_get(key)) for key in self)
+        return {key: RateLimitState(*known) for key, known in found if known is not None}
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return dict, (self.copy(),)
+
     def __repr__(self) -> str:
         return repr({key: self[key] for key in self})
 
@@ -122,8 +131,21 @@ class StatsView(MutableMapping[str, int]):
     def __delitem__(self, name: str) -> None:
         raise TypeError("a counter cannot be removed")
 
+    def copy(self) -> dict[str, int]:
+        """Return the counters as they are now."""
+        return dict(self)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return dict, (self.copy(),)
+
     def __repr__(self) -> str:
         return repr(dict(self))
+
+
+def attributes_of(instance: object) -> dict[str, Any]:
+    """Return what `vars` would if the object and its subclasses had no slots."""
+    slots: list[str] = copyreg._slotnames(type(instance))  # type: ignore[attr-defined]
+    return {name: getattr(instance, name) for name in slots if hasattr(instance, name)} | vars(instance)
 
 
 def replace_contents(view: MutableMapping[Any, Any], contents: Mapping[Any, Any]) -> None:
