@@ -38,10 +38,20 @@ def shape(template: str) -> str:
 
 def matching_template(templates: Iterable[str], path: str) -> str | None:
     """Return the template that matches `path`, of several the one with the most literal text; None if none does."""
-    found = [template for template in templates if is_template(template) and _pattern(template).fullmatch(path)]
-    return max(found, key=_specificity) if found else None
+    for start, template in _ranked(tuple(templates)):
+        if path.startswith(start) and _pattern(template).fullmatch(path):
+            return template
+    return None
 
 
+@functools.lru_cache(maxsize=32)  # by content, because callers may change a table of limits directly
+def _ranked(paths: tuple[str, ...]) -> list[tuple[str, str]]:
+    """Return the templates among `paths`, the most specific first, each after its literal start."""
+    templates = sorted(filter(is_template, paths), key=_specificity, reverse=True)
+    return [(_PARAMETER.split(template)[0], template) for template in templates]
+
+
+@functools.lru_cache(maxsize=4096)
 def _specificity(template: str) -> tuple[int, bool]:
     return len(shape(template)), _REST not in _pattern(template).pattern
 

@@ -346,3 +346,18 @@ async def test_the_policy_names_the_reporting_window_only_where_it_is_enforced(c
     for kind, window in ((TokenBucketRateLimiter, 60), (Enforcing, 30)):
         app = RateLimitMiddleware(hello, kind(RateLimitConfig(60, 10, 30), clock=clock), headers="ratelimit")
         assert (await ask(app)).headers["ratelimit-policy"] == f'"default";q=60;w={window}'
+
+
+async def test_a_change_among_the_templates_applies_to_the_next_check():
+    endpoint = EndpointRateLimiter()
+
+    async def limit():
+        return (await endpoint.check("client", "/users/7"))[1]["limit"]
+
+    endpoint.set_limit("/*", 10)
+    assert await limit() == 10
+    endpoint.set_limit("/users/{id}", 20)
+    assert await limit() == 20
+    del endpoint._endpoint_configs["/users/{id}"]
+    endpoint.set_limit("/{kind}/7", 30)
+    assert await limit() == 30
