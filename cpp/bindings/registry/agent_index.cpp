@@ -48,6 +48,71 @@ bool AgentIndex::prepare(PyObject* is_alive) {
   return is_alive_name_ != nullptr && heartbeat_name_ != nullptr && capabilities_name_ != nullptr;
 }
 
+bool AgentIndex::put(PyObject* id, PyObject* agent) {
+  std::vector<Ref> garbage;  // released last, since that may run Python code
+  const Ref before = Ref::share(PyDict_GetItemWithError(agents_.get(), id));
+  if (!before && (agent == nullptr || PyErr_Occurred() != nullptr)) {
+    return PyErr_Occurred() == nullptr;
+  }
+  if ((agent != nullptr ? PyDict_SetItem(agents_.get(), id, agent) : PyDict_DelItem(agents_.get(), id)) < 0) {
+    return false;
+  }
+  // Whatever goes wrong, the next query can still follow the whole dict. That also closes the gaps that removals leave.
+  if (!std::exchange(dict_is_lent_, true) && follow_change(id, before.get(), agent, garbage)) {
+    dict_is_lent_ = std::cmp_not_equal(size_, PyDict_GET_SIZE(agents_.get())) || entries_.size() > 2 * size_;
+  }
+  return true;
+}
+
+bool AgentIndex::follow_change(PyObject* id, PyObject* before, PyObject* agent, std::vector<Ref>& garbage) {
+  const std::optional<Place> place = before != nullptr ? take_place(id, before) : static_cast<Place>(entries_.size());
+  if (!place) {
+    return false;
+  }
+  if (agent == nullptr) {
+    drop(*place, garbage);
+    return true;
+  }
+  if (before == nullptr) {
+    entries_.push_back({.id = Ref::share(id), .agent = Ref::share(agent)});
+    ++size_;
+  } else {
+    garbage.push_back(std::exchange(entries_[*place].agent, Ref::share(agent)));
+  }
+  if (!places_.empty()) {
+    places_[agent] = *place;
+  }
+  if (!all_are_lent_) {
+    lend(*place);
+  }
+  return true;
+}
+
+// Nothing if a caller has stored the agent under several ids, or under one that is no text.
+std::optional<AgentIndex::Place> AgentIndex::take_place(PyObject* id, PyObject* agent) {
+  if (places_.empty()) {
+    for (Place place = 0; place < entries_.size(); ++place) {
+      if (entries_[place].agent) {
+        places_[entries_[place].agent.get()] = place;
+      }
+    }
+  }
+  const auto found = places_.extract(agent);
+  PyObject* const known = found ? entries_[found.mapped()].id.get() : nullptr;
+  const bool is_same =
+      known != nullptr && PyUnicode_Check(known) && PyUnicode_Check(id) && PyUnicode_Compare(known, id) == 0;
+  return is_same ? std::optional(found.mapped()) : std::nullopt;
+}
+
+void AgentIndex::drop(Place place, std::vector<Ref>& garbage) {
+  if (entries_[place].agent) {
+    index_under(place, {});
+    garbage.push_back(std::exchange(entries_[place].agent, Ref()));
+    garbage.push_back(std::exchange(entries_[place].id, Ref()));
+    --size_;
+  }
+}
+
 PyObject* AgentIndex::lend_all() {
   all_are_lent_ = true;
   std::vector<Ref> garbage;
@@ -124,16 +189,10 @@ bool AgentIndex::collect(const AgentQuery& query) {
 
 // A dict keeps the order of the keys that stay, and puts new ones at its end. So one pass over both finds the changes.
 void AgentIndex::follow_dict(std::vector<Ref>& garbage) {
-  const auto drop = [&](Place place) {
-    if (entries_[place].agent) {
-      index_under(place, {});
-      garbage.push_back(std::exchange(entries_[place].agent, Ref()));
-      garbage.push_back(std::exchange(entries_[place].id, Ref()));
-    }
-  };
+  places_.clear();
   const auto drop_from = [&](Place place) {
     for (Place each = place; each < entries_.size(); ++each) {
-      drop(each);
+      drop(each, garbage);
     }
     entries_.resize(place);
   };
@@ -144,10 +203,11 @@ void AgentIndex::follow_dict(std::vector<Ref>& garbage) {
   PyObject *id = nullptr, *agent = nullptr;
   for (Py_ssize_t position = 0; next_item(agents_.get(), position, id, agent); ++place) {
     for (; place < entries_.size() && entries_[place].id.get() != id; ++place) {
-      drop(place);
+      drop(place, garbage);
     }
     if (place == entries_.size()) {
       entries_.push_back({.id = Ref::share(id), .agent = Ref::share(agent)});
+      ++size_;
     } else if (entries_[place].agent.get() != agent) {
       garbage.push_back(std::exchange(entries_[place].agent, Ref::share(agent)));
     }
@@ -194,6 +254,10 @@ bool AgentIndex::reindex() {
 
 bool AgentIndex::reindex(Place place) {
   Entry& entry = entries_[place];
+  if (!entry.agent) {
+    entry.is_lent = false;
+    return true;
+  }
   const Ref fields = read_fields(entry);
   if (!fields) {
     return false;

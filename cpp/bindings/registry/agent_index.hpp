@@ -4,6 +4,7 @@
 #include <optional>
 #include <string>
 #include <string_view>
+#include <unordered_map>
 #include <vector>
 
 #include "base/python_api.hpp"
@@ -43,6 +44,8 @@ class AgentIndex {
     dict_is_lent_ = true;
     return agents_.get();
   }
+  /// Stores an agent, or removes it if `agent` is null, at a constant cost. False with a Python error set.
+  [[nodiscard]] bool put(PyObject* id, PyObject* agent);
   /// A new list of all agents.
   [[nodiscard]] PyObject* lend_all();
   /// A new list in order of arrival. None if an agent has values or methods that only Python can judge.
@@ -65,6 +68,9 @@ class AgentIndex {
   };
 
   void follow_dict(std::vector<Ref>& garbage);
+  [[nodiscard]] bool follow_change(PyObject* id, PyObject* before, PyObject* agent, std::vector<Ref>& garbage);
+  [[nodiscard]] std::optional<Place> take_place(PyObject* id, PyObject* agent);
+  void drop(Place place, std::vector<Ref>& garbage);
   void lend(Place place);
   void index_under(Place place, std::string_view capabilities);
   [[nodiscard]] bool reindex();
@@ -74,6 +80,9 @@ class AgentIndex {
 
   Ref agents_;
   std::vector<Entry> entries_;
+  std::size_t size_ = 0;  ///< entries that have an agent
+  /// By agent. It is filled when a change first needs it, and emptied when the whole dict is followed.
+  std::unordered_map<PyObject*, Place> places_;
   registry::CapabilityIndex index_;
   std::vector<Place> lent_;
   bool all_are_lent_ = false;

@@ -16,7 +16,7 @@ namespace {
 enum class Field { text, texts, time, text_or_none };
 constexpr std::array<std::pair<const char*, Field>, 7> kFields{{{"entity_id", Field::text},
                                                                 {"entity_name", Field::text},
-                                                                {"endpoint", Field::text},
+                                                                {"endpoint", Field::text_or_none},
                                                                 {"capabilities", Field::texts},
                                                                 {"registered_at", Field::time},
                                                                 {"last_heartbeat", Field::time},

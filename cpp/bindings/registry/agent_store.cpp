@@ -181,6 +181,11 @@ PyObject* last_saved(PyObject* object, PyObject* /*unused*/) {
   return PyLong_FromUnsignedLongLong(log ? log->saved() : 0);
 }
 
+PyObject* last_unsaved(PyObject* object, PyObject* /*unused*/) {
+  const auto& log = as_store(object).state->log;
+  return PyLong_FromUnsignedLongLong(log && log->has_unsaved() ? log->last_change() : 0);
+}
+
 PyObject* seek(PyObject* object, PyObject* position) {
   const unsigned long long number = PyLong_AsUnsignedLongLong(position);
   if (PyErr_Occurred() != nullptr) {
@@ -202,6 +207,23 @@ Ref find_agent(PyObject* object, PyObject* id) {
 PyObject* get(PyObject* object, PyObject* id) {
   Ref agent = find_agent(object, id);
   return agent || PyErr_Occurred() != nullptr ? agent.release() : Py_NewRef(Py_None);
+}
+
+PyObject* peek(PyObject* object, PyObject* id) {
+  PyObject* const agent = PyDict_GetItemWithError(as_store(object).state->index.agents(), id);
+  return agent != nullptr || PyErr_Occurred() != nullptr ? Py_XNewRef(agent) : Py_NewRef(Py_None);
+}
+
+PyObject* put(PyObject* object, PyObject* const* arguments, Py_ssize_t count) {
+  if (count != 2) {
+    return PyErr_Format(PyExc_TypeError, "put() takes 2 arguments (%zd given)", count);
+  }
+  const bool done = as_store(object).state->index.put(arguments[0], arguments[1] != Py_None ? arguments[1] : nullptr);
+  return done ? Py_NewRef(Py_None) : nullptr;
+}
+
+PyObject* snapshot(PyObject* object, PyObject* /*unused*/) {
+  return PyDict_Copy(as_store(object).state->index.agents());
 }
 
 PyObject* heartbeat(PyObject* object, PyObject* id) {
@@ -319,6 +341,10 @@ PyMethodDef store_methods[] = {{"use", use, METH_VARARGS, nullptr},
                                {"append", Guarded<append>::call, METH_VARARGS, nullptr},
                                {"read_log", Guarded<read_log>::call, METH_NOARGS, nullptr},
                                {"last_saved", last_saved, METH_NOARGS, nullptr},
+                               {"last_unsaved", last_unsaved, METH_NOARGS, nullptr},
+                               {"peek", peek, METH_O, nullptr},
+                               {"put", method(Guarded<put>::call), METH_FASTCALL, nullptr},
+                               {"snapshot", snapshot, METH_NOARGS, nullptr},
                                {"seek", seek, METH_O, nullptr},
                                {"get", Guarded<get>::call, METH_O, nullptr},
                                {"heartbeat", Guarded<heartbeat>::call, METH_O, nullptr},

@@ -138,6 +138,8 @@ bool ChangeLog::has_news() const noexcept { return header_->state.load(std::memo
 
 ChangeLog::Number ChangeLog::saved() const noexcept { return header_->saved; }
 
+ChangeLog::Number ChangeLog::last_change() const noexcept { return header_->last_change; }
+
 bool ChangeLog::has_unsaved() const noexcept { return header_->last_change > header_->saved; }
 
 void ChangeLog::seek(Number position) noexcept {

@@ -23,7 +23,7 @@ def atomic_write(
 ) -> Iterator[BinaryIO]:
     """Yield a file whose content is synced and takes the name `path` when the block ends without an exception.
 
-    Until then it is `PATH.PID-RANDOM.tmp`.
+    Until then it is `PATH.PID-RANDOM.tmp`. It gets the owner of the file that it replaces, as far as that is allowed.
 
     Parameters
     ----------
@@ -38,6 +38,8 @@ def atomic_write(
     temporary = f"{name}.{os.getpid()}-{os.urandom(8).hex()}.tmp"
     try:
         with open(temporary, "xb", opener=lambda file, flags: os.open(file, flags, mode or 0o666)) as file:
+            with suppress(OSError):
+                give_owner_of(os.lstat(name), file.fileno())
             with suppress(OSError):  # no old file, or a file system without modes
                 os.fchmod(file.fileno(), mode or stat.S_IMODE(os.stat(name).st_mode))
             yield file
@@ -57,6 +59,14 @@ def atomic_write(
         with suppress(OSError):
             os.unlink(temporary)
     _sync_folder(os.path.dirname(name) or os.curdir)
+
+
+def give_owner_of(model: os.stat_result, fd: int) -> None:
+    """Give a new file the user and the group of another, or else only the group, or else neither."""
+    for user in (model.st_uid, -1):
+        with suppress(OSError):
+            os.fchown(fd, user, model.st_gid)
+            return
 
 
 def _sync_folder(folder: str) -> None:

@@ -19,7 +19,8 @@ from typing import Any, NamedTuple
 from peercore.base import text_files
 from peercore.registry import json_text
 from peercore.registry.change import Change
-from peercore.registry.service_info import MAX_CLOCK_SKEW_S, ServiceInfo, entry_problem, moment, text, texts
+from peercore.registry.listings import entry_of_listing
+from peercore.registry.service_info import MAX_CLOCK_SKEW_S, agent_of, entry_problem, moment, text, texts, utc_now
 from peercore.registry.shared_log import unsaved_changes
 
 DEFAULT_FILE = Path("data/agents/registry.json")
@@ -91,8 +92,10 @@ def read(path: Path) -> Snapshot:
         document = json.loads(content)
     except (ValueError, RecursionError) as error:
         raise SourceError(f"{path}: not JSON: {json_text.syntax_error(error)}") from None
-    if isinstance(document, dict) and isinstance(document.get("services"), list):
-        return _with_changes(_snapshot("registry file", content, "services", document["services"]), changes)
+    listings = document.get("listings") if isinstance(document, dict) else None
+    if isinstance(document, dict) and isinstance(services := document.get("services", listings and []), list):
+        snapshot = _snapshot("registry file", content, "services", services)
+        return _with_changes(_with_listings(snapshot, listings) if isinstance(listings, dict) else snapshot, changes)
     if isinstance(document, dict) and isinstance(document.get("entries"), list):
         kind = document.get("type", "export")
         if kind in ("export", "gossip_entries"):
@@ -143,12 +146,22 @@ def _snapshot(kind: str, content: str, key: str, entries: list[Any]) -> Snapshot
     return Snapshot(kind, list(agents.values()), skipped)
 
 
+def _with_listings(snapshot: Snapshot, listings: dict[str, Any]) -> Snapshot:
+    agents = {agent.entity_id: agent for agent in snapshot.agents}
+    for listing_id, listing in listings.items():
+        try:
+            agents[listing_id] = _service(entry_of_listing(listing_id, listing, utc_now()))
+        except TypeError as error:
+            snapshot.skipped.append(f"listing {listing_id!r}: {error}")
+    return Snapshot(snapshot.kind, list(agents.values()), snapshot.skipped)
+
+
 def _with_changes(snapshot: Snapshot, changes: list[Change]) -> Snapshot:
     """Add what running workers have not saved yet."""
     agents = {agent.entity_id: agent for agent in snapshot.agents}
     for change in changes:
         listed = agents.get(change.entity_id)
-        known = None if listed is None else ServiceInfo.from_dict(listed.record)
+        known = None if listed is None else agent_of(listed.record)
         after = change.applied_to(known)
         if after is None:
             agents.pop(change.entity_id, None)
@@ -158,13 +171,14 @@ def _with_changes(snapshot: Snapshot, changes: list[Change]) -> Snapshot:
 
 
 def _service(entry: dict[str, Any]) -> Agent:
-    info = ServiceInfo.from_dict(entry)
+    info = agent_of(entry)  # whose fields can have any type
+    capabilities: Any = info.capabilities
     return Agent(
         entry,
-        info.entity_id,
-        info.entity_name,
-        info.endpoint,
-        info.capabilities,
+        str(info.entity_id),
+        str(info.entity_name or ""),
+        str(info.endpoint or ""),
+        [capabilities] if isinstance(capabilities, str) else list(map(str, capabilities)),
         info.registered_at,
         info.last_heartbeat,
     )

@@ -46,11 +46,14 @@ class AgentTable(SharedAgents):
         self.save_error: str | None = None
         self.disk_full = False
         """Whether the last save failed for lack of room."""
-        self._file = RegistryFile(path, reject_naive=reject_naive)
+        self._file = RegistryFile(path, now=now, reject_naive=reject_naive)
         self._seen: Stamp | None = None
         """The last version of the file that was read or written here."""
         self._unreadable: list[Any] = []
+        self._left_out: list[Any] = []
         self._damage: str | None = None
+        self.on_unsaved: Callable[[int], object] = lambda position: None
+        """Told the log's position when a call finds unsaved records there. Their writer may have ended."""
 
     @property
     def path(self) -> Path:
@@ -72,7 +75,13 @@ class AgentTable(SharedAgents):
                         break
             if len(self.heard) > 2 * len(self):
                 self._forget_heartbeats_of_removed()
+        self.report_unsaved()
         return True
+
+    def report_unsaved(self) -> None:
+        """Call `on_unsaved` if there is a reason."""
+        if self.follows and (position := self.last_unsaved()):
+            self.on_unsaved(position)
 
     def _forget_heartbeats_of_removed(self) -> None:
         with self.lock:
@@ -83,6 +92,8 @@ class AgentTable(SharedAgents):
 
     def log_has_unsaved_changes(self) -> bool:
         """Whether changes wait in the log, such as those of a worker that was killed."""
+        if self.follows:
+            super().catch_up()
         return self.follows and bool(self._announced) and self.path.parent.is_dir()
 
     def load(self) -> None:
@@ -145,11 +156,12 @@ class AgentTable(SharedAgents):
                 self._writing = True
                 position = self._follow_log() if self.follows else 0
                 self._take_journal(journal)
-                services, removed = dict(self.services), dict(self._removed)
+                services, removed = self.snapshot(), dict(self._removed)
                 logged = self._base | {each: record for each, (_, record) in self._announced.items()}
             records, refused = _entries(services, logged)
             entries = [*records.values(), *(entry for entry in self._unreadable if not _is_of(entry, records))]
-            written = self._file.replace(_as_json(entries, self.now()), self._seen, self._damage)
+            left_out = [*self._left_out, *(entry for entry in self._unreadable if _is_of(entry, records))]
+            written = self._file.replace(_as_json(entries, self.now()), self._seen, self._damage, left_out)
             if written is not None:
                 break
         else:
@@ -231,7 +243,7 @@ class AgentTable(SharedAgents):
     def _know(self, found: Document) -> None:
         self._base, self._saved_heartbeats = found.entries, {}
         self._seen = self._known = found.stamp
-        self._unreadable, self._damage = found.unreadable, found.damage
+        self._unreadable, self._left_out, self._damage = found.unreadable, found.left_out, found.damage
 
 
 def _entries(

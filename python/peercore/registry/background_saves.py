@@ -26,6 +26,7 @@ logger = get_logger("services.registry")
 HEARTBEAT_SAVE_INTERVAL_S = 1.0
 """Heartbeats cause at most one save in this time."""
 _SAVE_TIMES = 20  # nor more than one in this many times a save's CPU time, for large registries
+_GRACE_INTERVALS = 2  # of the time above, which a worker that still runs gets to save its own records
 
 
 class Task(Enum):
@@ -57,6 +58,8 @@ class BackgroundSaves:
         self._retries = retries
         self._renew()
         _live[id(self)] = self
+        weak = weakref.ref(self)  # a circle would keep the table in the log until the next collection
+        table.on_unsaved = lambda position: (saves := weak()) and saves._watch(position)
         reset_after_fork(self, BackgroundSaves._after_fork)
 
     def _renew(self) -> None:
@@ -66,6 +69,8 @@ class BackgroundSaves:
         self.heartbeats_unsaved = False
         self._save_cpu_s = 0.0
         self._timer: threading.Timer | None = None
+        self._watcher: threading.Timer | None = None
+        self._watched = 0
 
     @property
     def path(self) -> Path:
@@ -87,18 +92,29 @@ class BackgroundSaves:
 
     def _start_timer(self, seconds: float) -> bool:
         """Have what waits saved after that time; whether it will be. Needs the table's lock."""
-        self._timer = threading.Timer(seconds, self._on_timer)
-        self._timer.name, self._timer.daemon = "peercore registry heartbeats", True  # the exit hook saves them
-        try:
-            self._timer.start()
-        except RuntimeError:  # the interpreter is ending, or there are too many threads
-            self._timer = None
+        self._timer = _started_timer(seconds, self._on_timer)
         return self._timer is not None
 
     def _on_timer(self) -> None:
         with self._table.lock:
             self._timer = None
         if self._has_heartbeats() or self._waits_for_room():
+            self.submit(Task.SAVE)
+
+    def _watch(self, position: int) -> None:
+        """Save the log up to `position` if its writers do not. One that ends with `os._exit` leaves that to others."""
+        with self._table.lock:
+            if self._watcher is None and self._timer is None and not self._table.unsaved and position != self._watched:
+                self._watched = position
+                self._watcher = _started_timer(_GRACE_INTERVALS * self._interval(), self._on_grace_over)
+
+    def _on_grace_over(self) -> None:
+        with self._table.lock:
+            self._watcher = None
+            is_overdue = self._table.follows and self._table.last_saved() < self._watched
+        if not is_overdue:
+            self._table.report_unsaved()  # calls may have found later records meanwhile
+        elif os.path.isdir(self.path.parent):
             self.submit(Task.SAVE)
 
     def _has_heartbeats(self) -> bool:
@@ -184,6 +200,16 @@ class BackgroundSaves:
         self.submit(Task.SAVE)
         return not self._table.unsaved
 
+    def load_now(self) -> None:
+        """Forget the agents and read the file again, in this thread."""
+        self.wait()
+        self._perform({Task.RELOAD})
+
+    def before_fork(self) -> None:
+        """Save the changes that ended children have left. A server's master makes no call, but it replaces them."""
+        if not (on_event_loop() or self._inside() or self._table.unsaved) and self._table.log_has_unsaved_changes():
+            self.save_now()
+
     def wait(self) -> None:
         """Wait until the background thread is done, unless that would deadlock."""
         if self._inside() or self._thread is None or self._thread is threading.current_thread():
@@ -213,6 +239,25 @@ class BackgroundSaves:
         self._table.after_fork()
 
 
+def on_event_loop() -> bool:
+    """Whether this thread runs an event loop, which a save must not block."""
+    try:
+        asyncio.get_running_loop()
+    except RuntimeError:
+        return False
+    return True
+
+
+def _started_timer(seconds: float, action: Callable[[], None]) -> threading.Timer | None:
+    timer = threading.Timer(seconds, action)
+    timer.name, timer.daemon = "peercore registry heartbeats", True  # the exit hook saves them
+    try:
+        timer.start()
+    except RuntimeError:  # the interpreter is ending, or there are too many threads
+        return None
+    return timer
+
+
 _live: weakref.WeakValueDictionary[int, BackgroundSaves] = weakref.WeakValueDictionary()
 """By `id`. A WeakSet cannot be iterated while another thread adds to it."""
 
@@ -224,6 +269,14 @@ def others_on(path: Path) -> list[BackgroundSaves]:
 
 def _all() -> list[BackgroundSaves]:
     return [saves for reference in _live.valuerefs() if (saves := reference()) is not None]
+
+
+def _before_fork() -> None:
+    for saves in _all():
+        saves.before_fork()
+
+
+os.register_at_fork(before=_before_fork)
 
 
 @atexit.register

@@ -6,7 +6,7 @@ import json
 from datetime import datetime
 from typing import Any, NamedTuple
 
-from peercore.registry.service_info import ServiceInfo, aware, copied, moment, text
+from peercore.registry.service_info import ServiceInfo, aware, copied, moment, text, text_or_none
 
 REGISTERED, HEARTBEAT, ADDRESS, REMOVED = "registered", "heartbeat", "address", "removed"
 DAMAGED = (KeyError, TypeError, ValueError, RecursionError)
@@ -32,7 +32,7 @@ class Change(NamedTuple):
         if kind == REGISTERED:
             ServiceInfo.from_dict(value)
         elif kind == ADDRESS:
-            text(value, "solana_address")
+            text_or_none(value, "solana_address")
         elif kind not in (HEARTBEAT, REMOVED):
             raise ValueError(f"unknown kind of change: {kind!r}")
         return cls(kind, text(entity_id, "entity_id"), moment(time, "time"), value)

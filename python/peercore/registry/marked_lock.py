@@ -14,7 +14,7 @@ class MarkedLock:
     """
 
     def __init__(self) -> None:
-        self._lock = threading.RLock()
+        self._lock, self._get_ident = threading.RLock(), threading.get_ident
         self._marked: set[int] = set()  # threads inside
         self.entries: list[bool] = []
         """One for each time that the holder has taken the lock: whether that entry has set the mark."""
@@ -24,6 +24,9 @@ class MarkedLock:
         return threading.get_ident() in self._marked
 
     def __enter__(self) -> None:
+        if self._get_ident is not threading.get_ident and not self._marked:
+            # gevent has patched `threading` since. The old lock would let in all greenlets of a thread at once.
+            self._lock, self._get_ident = threading.RLock(), threading.get_ident
         thread = threading.get_ident()
         outermost = thread not in self._marked
         try:

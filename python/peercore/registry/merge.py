@@ -9,7 +9,7 @@ from datetime import datetime, timedelta
 from types import MappingProxyType
 
 from peercore.registry.registry_file import Document
-from peercore.registry.service_info import Record, ServiceInfo, aware, copied
+from peercore.registry.service_info import Record, ServiceInfo, agent_of, aware, copied
 
 _FIELDS = operator.attrgetter("entity_name", "endpoint", "capabilities", "registered_at", "solana_address")
 _BUT_ADDRESS = operator.attrgetter("entity_name", "endpoint", "capabilities", "registered_at")
@@ -53,7 +53,7 @@ def merge(
         entry, mine = base.get(entity_id), ours.get(entity_id)
         if entry is not None and entry == theirs.entries.get(entity_id):
             continue
-        before = None if entry is None else ServiceInfo.from_dict(entry)
+        before = None if entry is None else agent_of(entry)
         if info in (before, mine):
             continue
         if mine is None:
@@ -81,7 +81,7 @@ def merge(
     for entity_id, entry in base.items():
         if entity_id not in ours or entity_id in theirs.services or entity_id in announced or theirs.merged is None:
             continue
-        before, mine = ServiceInfo.from_dict(entry), ours[entity_id]
+        before, mine = agent_of(entry), ours[entity_id]
         # One that the file showed alive was unregistered, not cleaned up: its last heartbeat must not bring it back.
         shown = max(before.last_heartbeat, saved_heartbeats.get(entity_id, before.last_heartbeat))
         unchanged = same_but_heartbeat(mine, before) and aware(mine.last_heartbeat) - shown < _ALIVE

@@ -13,22 +13,25 @@ import contextlib
 import errno
 import fcntl
 import glob
+import hashlib
 import json
 import os
 import re
 import stat
 import threading
 import time
-from collections.abc import Iterator
-from dataclasses import dataclass, field
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, field, fields
+from datetime import datetime
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from peercore import _core
 from peercore.base import text_files
-from peercore.base.atomic_file import atomic_write
+from peercore.base.atomic_file import atomic_write, give_owner_of
 from peercore.base.logs import get_logger
 from peercore.registry import json_text
-from peercore.registry.service_info import ServiceInfo, entry_problem, moment, usual_agents
+from peercore.registry.listings import entry_of_listing
+from peercore.registry.service_info import ServiceInfo, agent_of, entry_problem, moment, usual_agents, utc_now
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -42,7 +45,13 @@ _LOCK_POLL_S = 0.002
 _TURN_S, _BREAK_S = 0.25, 0.01
 _STALE_TEMP_FILE_S = 60.0  # a temporary file of this age was left by a killed process
 _LOCKS_UNSUPPORTED = {errno.ENOLCK, errno.ENOSYS, errno.EOPNOTSUPP}
+_LOCK_FLAGS = (
+    os.O_CLOEXEC | os.O_NOFOLLOW | os.O_NONBLOCK
+)  # root must not write where a link of the folder's user leads
+_MAX_LOCK_FILES = 100
 _CLOSED = -1
+_DOCUMENT_KEYS = frozenset({"services", "saved_at", "count"})
+_ENTRY_KEYS = frozenset(each.name for each in fields(ServiceInfo))
 _INNERMOST_OBJECT = re.compile(rb"\{[^{}]*\}")
 
 
@@ -63,14 +72,16 @@ class Document:
     """The result of reading the file.
 
     services: the agents, by id, in the file's order. entries: the same as the file has them. unreadable: entries that
-    are none, as parsed. damage: why the file could not be read as a whole, or None. stamp: None if there is no file.
-    merged: whether its writer looked for the agents of others before it wrote, so that missing ones were removed;
-    None if that is not known yet, because the writer may still be at work.
+    are none, as parsed. left_out: what a save does not write back, such as listings and unknown keys. damage: why the
+    file could not be read as a whole, or None. stamp: None if there is no file. merged: whether its writer looked for
+    the agents of others before it wrote, so that missing ones were removed; None if that is not known yet, because the
+    writer may still be at work.
     """
 
     services: dict[str, ServiceInfo] = field(default_factory=dict)
     entries: dict[str, dict[str, Any]] = field(default_factory=dict)
     unreadable: list[Any] = field(default_factory=list)
+    left_out: list[Any] = field(default_factory=list)
     damage: str | None = None
     stamp: Stamp | None = None
     merged: bool | None = False
@@ -82,8 +93,16 @@ class RegistryFile:
     new_mode: permissions of a file that is not there yet. By default what the umask leaves.
     """
 
-    def __init__(self, path: Path, *, reject_naive: bool = False, new_mode: int | None = None) -> None:
+    def __init__(
+        self,
+        path: Path,
+        *,
+        now: Callable[[], datetime] = utc_now,
+        reject_naive: bool = False,
+        new_mode: int | None = None,
+    ) -> None:
         self.path = path
+        self._now = now
         self._new_mode = new_mode
         self._encoded_path = os.fsencode(path)
         self._folder = path.parent
@@ -145,12 +164,22 @@ class RegistryFile:
     def _parsed(self, data: bytes) -> Document:
         text = text_files.decode(data)
         document = _core.read_json(text)
-        entries = document.get("services", None if document else []) if isinstance(document, dict) else None
+        entries = document.get("services", []) if isinstance(document, dict) else None
         if not isinstance(entries, list):
             raise ValueError("not a registry: an object with a list `services` is expected")
         if (agents := usual_agents(entries)) is not None:
             self._reported = []
-            return Document(agents, dict(zip(agents, entries, strict=True)))
+            found = Document(agents, dict(zip(agents, entries, strict=True)))
+        else:
+            found = self._unusual(text, entries)
+        if document and not document.keys() & {"services", "listings"}:
+            logger.warning("%s has neither `services` nor `listings`, and so no agents", self.path)
+        found.left_out += [{key: value} for key, value in document.items() if key not in _DOCUMENT_KEYS]
+        if isinstance(listings := document.get("listings"), dict):
+            self._add_listings(listings, found)
+        return found
+
+    def _unusual(self, text: str, entries: list[Any]) -> Document:
         found, problems = Document(), {}
         for place, entry in enumerate(entries):
             try:
@@ -160,12 +189,19 @@ class RegistryFile:
                 json.dumps(entry, indent=2)  # raises RecursionError if it is too deep to be written again
                 found.unreadable.append(entry)
                 continue
+            try:
+                ServiceInfo.from_dict(entry)
+            except TypeError as error:
+                problems[place] = f"is loaded as it is, although {error}"
             entity_id = info.entity_id
             if entity_id in found.services:
                 problems[place] = f"replaces an earlier entry with the same entity_id, {entity_id!r}"
+                found.left_out.append(found.entries[entity_id])
+            if unknown := {key: value for key, value in entry.items() if key not in _ENTRY_KEYS}:
+                found.left_out.append({entity_id: unknown})
             found.services[entity_id] = info
             found.entries[entity_id] = entry
-        # Every save keeps unreadable entries, so other workers would report them again each time.
+        # Every save keeps such entries, so other workers would report them again each time.
         if problems and list(problems.values()) != self._reported:
             lines = json_text.entry_lines(text, "services", entries)
             for place, problem in problems.items():
@@ -173,31 +209,79 @@ class RegistryFile:
         self._reported = list(problems.values())
         return found
 
+    def _add_listings(self, listings: dict[str, Any], found: Document) -> None:
+        now = self._now()
+        for listing_id, listing in listings.items():
+            try:
+                entry = entry_of_listing(listing_id, listing, now)
+                found.services[listing_id], found.entries[listing_id] = agent_of(entry), entry
+            except TypeError as error:
+                logger.error("%s: the listing %.80r is no agent and is left out: %s", self.path, listing_id, error)
+
     def _agent(self, entry: Any) -> ServiceInfo:
-        if not isinstance(entry, dict):
-            raise TypeError(f"an object is expected, not {type(entry).__name__}")
+        info = agent_of(entry)
         if self._reject_naive:
             for name in ("registered_at", "last_heartbeat"):
                 moment(entry[name], name, reject_naive=True)
-        return ServiceInfo.from_dict(entry)
+        return info
 
     # -- writing
 
     @contextlib.contextmanager
     def locked(self) -> Iterator[None]:
         """Keep other writers out. Raises TimeoutError when one does not finish, OSError if the disk fails."""
-        self._lock_fd = os.open(self._lock_path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o666)
         try:
-            self._take_turn()
+            self._lock()
             self._locked_by = threading.get_ident()
             yield
         finally:
             self._locked_by = None
+            self._unlock()
+            self._released_at = time.monotonic()
+
+    def _lock(self) -> None:
+        """Lock the file that has the lock's name now, and replace one that this user may not write."""
+        for _ in range(_MAX_LOCK_FILES):
+            try:
+                self._lock_fd = os.open(self._lock_path, os.O_RDWR | os.O_CREAT | _LOCK_FLAGS, 0o666)
+            except PermissionError:
+                if not self._remove_lock_of_another_user():
+                    raise
+                continue
+            self._take_turn()
+            if self._has_named_lock():
+                return
+            self._unlock()
+        raise OSError(f"{self._lock_path} was replaced during each of {_MAX_LOCK_FILES} attempts to lock it")
+
+    def _remove_lock_of_another_user(self) -> bool:
+        """Wait for the holder first, if the file can at least be read. Return whether there was such a file."""
+        try:
+            with contextlib.suppress(PermissionError):
+                self._lock_fd = os.open(self._lock_path, os.O_RDONLY | _LOCK_FLAGS)
+                _wait_for_lock(self._lock_fd, self._lock_path)
+                if not self._has_named_lock():
+                    return True
+            os.unlink(self._lock_path)
+        except FileNotFoundError:
+            return os.access(self._folder, os.W_OK, effective_ids=True)  # then another worker was faster
+        finally:
+            self._unlock()
+        return True
+
+    def _has_named_lock(self) -> bool:
+        try:
+            return os.path.samestat(os.fstat(self._lock_fd), os.stat(self._lock_path))
+        except FileNotFoundError:
+            return False
+
+    def _unlock(self) -> None:
+        fd, self._lock_fd = self._lock_fd, _CLOSED
+        if fd != _CLOSED:
             with contextlib.suppress(OSError):
                 # Explicitly, not by closing: a child forked meanwhile has the file open as well.
-                fcntl.flock(self._lock_fd, fcntl.LOCK_UN)
-            os.close(self._lock_fd)
-            self._lock_fd, self._released_at = _CLOSED, time.monotonic()
+                fcntl.flock(fd, fcntl.LOCK_UN)
+            os.close(fd)
 
     def _take_turn(self) -> None:
         """Take the lock. After a turn of saves, or one save that had to wait, first leave it free for a moment."""
@@ -215,12 +299,14 @@ class RegistryFile:
             os.close(self._lock_fd)
             self._lock_fd = _CLOSED
 
-    def replace(self, data: bytes, expected: Stamp | None, damage: str | None) -> Stamp | None:
+    def replace(
+        self, data: bytes, expected: Stamp | None, damage: str | None, left_out: Sequence[Any] = ()
+    ) -> Stamp | None:
         """Put `data` in the place of the file, if that is still the `expected` one; its stamp, or None if it is not.
 
         Under the lock. All or nothing: the data are on the disk before they take the file's name. damage: why the old
-        file could not be read; it is then kept under another name. Raises OSError, with the old file as it was, unless
-        it is the last sync that fails.
+        file could not be read. left_out: what the old file has and `data` lacks. With either, the old file is kept
+        under another name. Raises OSError, with the old file as it was, unless it is the last sync that fails.
         """
         self._sweep()
         written = None
@@ -230,19 +316,23 @@ class RegistryFile:
             if self.stamp() != expected:
                 raise _ChangedMeanwhile
             if damage is not None:
-                self._keep_aside(damage)
+                self._keep_damaged(damage)
+            elif left_out:
+                self._keep_original(left_out)
             written = _stamp(found)
             self._note_written(written)  # right before the rename: readers take no lock, and compare the two
 
         writing = atomic_write(self.path, mode=None if expected else self._new_mode, before_rename=before_rename)
         with contextlib.suppress(_ChangedMeanwhile), writing as file:
+            if expected is None and os.geteuid() == 0:  # or a strict umask would hide the file from the folder's user
+                give_owner_of(self._folder.stat(), file.fileno())
             file.write(data)
             file.flush()
             with contextlib.suppress(OSError):  # the kernel's time moves in ticks, and inodes are reused at once
                 os.utime(file.fileno(), ns=(time.time_ns(),) * 2)
         return written
 
-    def _keep_aside(self, damage: str) -> None:
+    def _keep_damaged(self, damage: str) -> None:
         found = os.stat(self.path)
         if not stat.S_ISREG(found.st_mode):
             raise OSError(f"{self.path} is not a regular file")
@@ -250,16 +340,26 @@ class RegistryFile:
             return  # by a save that did not get further than this
         when = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
         for number in range(1000):
-            aside = f"{self.path}.corrupt-{when}{f'-{number}' if number else ''}"
-            try:
-                os.link(self.path, aside)  # a second name, so that there is no moment without the file
-            except FileExistsError:
-                continue
-            except OSError:  # a file system without links, or another user's file
-                os.rename(self.path, aside)
-            logger.warning("%s could not be read (%s); it is kept as %s", self.path, damage, aside)
-            return
+            if self._keep_as(aside := f"{self.path}.corrupt-{when}{f'-{number}' if number else ''}"):
+                logger.warning("%s could not be read (%s); it is kept as %s", self.path, damage, aside)
+                return
         raise FileExistsError(f"{self.path}.corrupt-{when} and a thousand more are there already")
+
+    def _keep_original(self, left_out: Sequence[Any]) -> None:
+        # Named after what it preserves, so that a program which adds the same again and again fills no disk.
+        digest = hashlib.sha256(ascii(left_out).encode()).hexdigest()[:12]
+        if self._keep_as(aside := f"{self.path}.original-{digest}"):
+            logger.warning("%s holds more than a save writes, and is kept as %s: %.200r", self.path, aside, left_out)
+
+    def _keep_as(self, aside: str) -> bool:
+        """Give the file that name; False if the name is taken."""
+        if os.path.lexists(aside):
+            return False
+        try:
+            os.link(self.path, aside)  # a second name, so that there is no moment without the file
+        except OSError:  # a file system without links, or another user's file
+            os.rename(self.path, aside)
+        return True
 
     def _sweep(self) -> None:
         """Remove what killed processes have left."""

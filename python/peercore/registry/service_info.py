@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import contextlib
 import copy
+import json
 import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
@@ -35,6 +37,7 @@ class ServiceInfo:
     """An agent in a `ServiceRegistry`, with its endpoint, its capabilities and the time of its last heartbeat.
 
     ``registered_at`` and ``last_heartbeat`` default to the current time. A time without a time zone is taken as UTC.
+    ``endpoint`` is None for an agent that cannot be called, such as one that only polls.
     """
 
     entity_id: str
@@ -70,7 +73,7 @@ class ServiceInfo:
             "entity_id": self.entity_id,
             "entity_name": self.entity_name,
             "endpoint": self.endpoint,
-            "capabilities": list(self.capabilities),
+            "capabilities": _copy_of(self.capabilities),
             "registered_at": self.registered_at.isoformat(),
             "last_heartbeat": self.last_heartbeat.isoformat(),
             "solana_address": self.solana_address,
@@ -94,8 +97,9 @@ class ServiceInfo:
         """
         entity_id, name, endpoint = data["entity_id"], data["entity_name"], data["endpoint"]
         if not type(entity_id) is type(name) is type(endpoint) is str:  # three calls less for each agent
-            for key in ("entity_id", "entity_name", "endpoint"):
-                text(data[key], key)
+            text(entity_id, "entity_id")
+            text(name, "entity_name")
+            text_or_none(endpoint, "endpoint")
         address = data.get("solana_address")
         return cls(  # keywords would add a third to the time
             entity_id,
@@ -117,13 +121,38 @@ def usual_agents(entries: list[Any]) -> dict[str, ServiceInfo] | None:
     return _core.agents_of_entries(entries) if vars(ServiceInfo)["from_dict"] is _OWN_FROM_DICT else None
 
 
+def agent_of(entry: Any) -> ServiceInfo:
+    """Return the agent that v1.2 would load from an entry. It checks no types, so this takes more than `from_dict`.
+
+    Raises KeyError, TypeError and ValueError that name the field.
+    """
+    if not isinstance(entry, dict):
+        raise TypeError(f"an object is expected, not {type(entry).__name__}")
+    with contextlib.suppress(TypeError):
+        return ServiceInfo.from_dict(entry)
+    entity_id, capabilities = entry["entity_id"], entry.get("capabilities")
+    return ServiceInfo(
+        entity_id if type(entity_id) is int else text(entity_id, "entity_id"),  # type: ignore[arg-type]
+        entry["entity_name"],
+        entry["endpoint"],
+        [] if capabilities is None else _copy_of(capabilities),
+        moment(entry["registered_at"], "registered_at"),
+        moment(entry["last_heartbeat"], "last_heartbeat"),
+        entry.get("solana_address"),
+    )
+
+
 def entry_of(info: ServiceInfo) -> Record:
     """Return an agent's entry in the file. Raises an error if a caller has assigned what could not be read again."""
     record = _core.entry_of_agent(info) if ServiceInfo.to_dict is _OWN_TO_DICT else None
     if record is None:
-        texts(info.capabilities, "capabilities")
         record = info.to_dict()
-        ServiceInfo.from_dict(record)
+        agent_of(record)
+        for name, value in record.items():
+            try:
+                json.dumps(value)
+            except (TypeError, ValueError, RecursionError):
+                raise TypeError(f"{name} must be a value that JSON has, not {_shown(value)}") from None
     return record
 
 
@@ -142,8 +171,16 @@ def copied(info: _Info) -> _Info:
         twin.__dict__ = info.__dict__.copy()
     else:
         twin = copy.copy(info)
-    twin.capabilities = list(info.capabilities)
+    twin.capabilities = _copy_of(info.capabilities)
     return twin
+
+
+def _copy_of(capabilities: Any) -> Any:
+    if type(capabilities) is list:
+        return capabilities.copy()
+    if isinstance(capabilities, (str, dict)):  # v1.2 searches these with `in` too, which a list of them would spoil
+        return copy.copy(capabilities)
+    return list(capabilities) if isinstance(capabilities, Iterable) else texts(capabilities, "capabilities")
 
 
 def aware(when: datetime) -> datetime:
@@ -176,6 +213,11 @@ def text(value: Any, name: str) -> str:
     if not isinstance(value, str):
         raise TypeError(f"{name} must be a str, not {type(value).__name__}: {_shown(value)}")
     return value
+
+
+def text_or_none(value: Any, name: str) -> Any:
+    """Return `value`, a str or None. Raises TypeError that names the field."""
+    return None if value is None else text(value, name)
 
 
 def texts(value: Any, name: str) -> list[str]:

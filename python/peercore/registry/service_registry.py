@@ -2,19 +2,21 @@
 
 from __future__ import annotations
 
-import asyncio
 import functools
 import math
 from collections.abc import Callable
 from datetime import datetime, timezone
-from typing import Any, Optional
+from typing import TYPE_CHECKING, Any, Optional
 
 from peercore.base.monitored import monitored
 from peercore.base.paths import user_path
 from peercore.compat import check_compat
 from peercore.registry.agent_table import AgentTable
-from peercore.registry.background_saves import BackgroundSaves, Task, others_on
-from peercore.registry.service_info import MAX_CLOCK_SKEW_S, ServiceInfo, alive_at, copied, text, texts
+from peercore.registry.background_saves import BackgroundSaves, Task, on_event_loop, others_on
+from peercore.registry.service_info import MAX_CLOCK_SKEW_S, ServiceInfo, alive_at, copied, text, text_or_none, texts
+
+if TYPE_CHECKING:
+    from pathlib import Path
 
 DEFAULT_DATA_DIR = "data/agents"
 """Relative to the working folder, as in v1.2."""
@@ -99,12 +101,16 @@ class ServiceRegistry:
         self._table.load()
         self._saves = BackgroundSaves(self._table, retries=auto_save)
         self.auto_save = auto_save
+        self._table.report_unsaved()
 
     def __setattr__(self, name: str, value: Any) -> None:
         # No property, because `mock.patch.object` could not undo a change of one.
-        super().__setattr__(name, value)
-        if name == "auto_save" and hasattr(self, "_table"):
+        if name in ("auto_save", "_auto_save") and hasattr(self, "_table"):
+            super().__setattr__("auto_save", value)
+            super().__setattr__("_auto_save", value)
             self._table.follows = bool(value)
+        else:
+            super().__setattr__(name, value)
 
     # -- changes
 
@@ -118,7 +124,7 @@ class ServiceRegistry:
     ) -> bool:
         """Register an agent, and return True. The agent replaces any earlier agent with the same id.
 
-        Its ``registered_at`` and ``last_heartbeat`` are set to the current time.
+        Its ``registered_at`` and ``last_heartbeat`` are set to the current time. `endpoint` may be None.
 
         Raises
         ------
@@ -173,12 +179,12 @@ class ServiceRegistry:
         return self.heartbeat(entity_id)
 
     def update_solana_address(self, entity_id: str, solana_address: str) -> bool:
-        """Set an agent's Solana address, and return whether the agent is registered.
+        """Set an agent's Solana address, or clear it with None, and return whether the agent is registered.
 
         Raises
         ------
         TypeError
-            The address is not a string.
+            The address is neither a string nor None.
         """
         found = self._table.set_address(entity_id, solana_address)
         if found:
@@ -207,7 +213,7 @@ class ServiceRegistry:
         info = ServiceInfo(
             text(entity_id, "entity_id"),
             text(name, "name"),
-            text(endpoint, "endpoint"),
+            text_or_none(endpoint, "endpoint"),
             texts(capabilities, "capabilities"),
             now,
             now,
@@ -310,7 +316,7 @@ class ServiceRegistry:
     def _changed(self) -> None:
         if not self.auto_save:
             return
-        if _on_event_loop():
+        if on_event_loop():
             self._saves.submit(Task.SAVE)
         else:
             self._saves.save_now()
@@ -319,6 +325,23 @@ class ServiceRegistry:
         return not self.auto_save or await self._saves.run(Task.SAVE)
 
     # -- state, under v1.2's private names
+
+    @property
+    def _data_dir(self) -> Path:
+        return self.data_dir
+
+    @property
+    def _data_file(self) -> Path:
+        return self.data_file
+
+    def _load_from_disk(self) -> None:
+        self._saves.load_now()
+
+    async def _save_to_disk(self) -> bool:
+        return await self.force_save()
+
+    def _save_to_disk_sync(self) -> bool:
+        return self.force_save_sync()
 
     @property
     def _services(self) -> dict[str, ServiceInfo]:
@@ -348,11 +371,3 @@ _ALIVE_S = 60
 
 def _time_of(clock: Callable[[], float]) -> Callable[[], datetime]:
     return lambda: datetime.fromtimestamp(clock(), timezone.utc)
-
-
-def _on_event_loop() -> bool:
-    try:
-        asyncio.get_running_loop()
-    except RuntimeError:
-        return False
-    return True

@@ -14,7 +14,7 @@ from peercore.registry.change import ADDRESS, REGISTERED, REMOVED, Change
 from peercore.registry.marked_lock import MarkedLock
 from peercore.registry.merge import same_but_heartbeat
 from peercore.registry.registry_file import Stamp
-from peercore.registry.service_info import Record, ServiceInfo, aware, entry_of, text
+from peercore.registry.service_info import Record, ServiceInfo, aware, entry_of, text_or_none
 from peercore.registry.shared_log import Guard, Kind, LogFile, changes_in, remove_abandoned_logs
 
 if TYPE_CHECKING:
@@ -28,7 +28,8 @@ _UNKNOWN = Stamp(0, 0, 0)  # no version of any file
 class SharedAgents(_core.AgentStore):
     """The agents by id, in order of arrival. All workers of a folder apply their changes in the order of the log.
 
-    Thread-safe; `services` may be used only under `lock`.
+    Thread-safe; `services` may be used only under `lock`. After any use of it, the next query goes through all agents
+    to find what has changed. So the calls that come with a request use `peek` and `put`.
     """
 
     services: dict[str, ServiceInfo]
@@ -97,18 +98,19 @@ class SharedAgents(_core.AgentStore):
             self.heard.pop(info.entity_id, None)
             self._addresses.pop(info.entity_id, None)
             self._put(info)
-            self._announce(Change(REGISTERED, info.entity_id, info.registered_at, entry_of(info)), Guard.NONE)
+            if self.follows:
+                self._announce(Change(REGISTERED, info.entity_id, info.registered_at, entry_of(info)), Guard.NONE)
 
     def unregister(self, entity_id: str) -> bool:
         """Take an agent out; False if there is none."""
         self._refresh()
         return self._change(entity_id, lambda _: Change(REMOVED, entity_id, self.now()))
 
-    def set_address(self, entity_id: str, address: str) -> bool:
-        """Set an agent's address; False if there is no agent. Raises TypeError for what is no text."""
+    def set_address(self, entity_id: str, address: str | None) -> bool:
+        """Set or clear an agent's address; False if there is no agent. Raises TypeError for what is no text."""
 
         def decide(info: ServiceInfo) -> Change:
-            return Change(ADDRESS, entity_id, aware(info.registered_at), text(address, "solana_address"))
+            return Change(ADDRESS, entity_id, aware(info.registered_at), text_or_none(address, "solana_address"))
 
         self._refresh()
         return self._change(entity_id, decide)
@@ -133,7 +135,7 @@ class SharedAgents(_core.AgentStore):
     ) -> bool:
         """Make the change that `decide` returns for an agent. It decides again if another worker was faster."""
         with self.lock:
-            while (info := self.services.get(entity_id)) is not None and (change := decide(info)) is not None:
+            while (info := self.peek(entity_id)) is not None and (change := decide(info)) is not None:
                 if self._announce(change, guard):
                     return True
             return False
@@ -158,25 +160,26 @@ class SharedAgents(_core.AgentStore):
         return accepted
 
     def _apply(self, change: Change) -> None:
-        known = self.services.get(change.entity_id)
+        known = self.peek(change.entity_id)
         self._addresses.pop(change.entity_id, None)
         if change.kind == REGISTERED:
             info = ServiceInfo.from_dict(change.value)
             if not same_but_heartbeat(info, known):  # else it is this table's own change
                 self._put(info)
         elif change.kind == REMOVED:
-            self.services.pop(change.entity_id, None)
+            self.put(change.entity_id, None)
             self._removed[change.entity_id] = change.time
         elif known is not None and change.kind == ADDRESS:
             known.solana_address = change.value
 
     def _put(self, info: ServiceInfo) -> None:
         # The log's heartbeats are applied before its other records.
-        info.last_heartbeat = max(info.last_heartbeat, self.heard.get(info.entity_id, info.last_heartbeat), key=aware)
+        if (heard := self.heard.get(info.entity_id)) is not None:
+            info.last_heartbeat = max(info.last_heartbeat, heard, key=aware)
         if (unsaved := self._addresses.get(info.entity_id)) and unsaved[1].time == aware(info.registered_at):
             info.solana_address = unsaved[1].value
         self._removed.pop(info.entity_id, None)
-        self.services[info.entity_id] = info
+        self.put(info.entity_id, info)
 
     # -- changes made elsewhere
 
@@ -257,7 +260,7 @@ class SharedAgents(_core.AgentStore):
         return version is not None and any(_versions_in(body)[1] == version for body in saves)
 
     def _is_news(self, change: Change) -> bool:
-        known, removed = self.services.get(change.entity_id), self._removed.get(change.entity_id)
+        known, removed = self.peek(change.entity_id), self._removed.get(change.entity_id)
         return change.applied_to(known) is not known and (removed is None or change.time > removed)
 
 

@@ -6,11 +6,11 @@ Importing it configures no logging, opens no file and starts no thread.
 from __future__ import annotations
 
 import sys
-import threading
 from typing import Optional
 
 from peercore.base.fork import reset_after_fork
 from peercore.base.logs import get_logger
+from peercore.registry.marked_lock import MarkedLock
 from peercore.registry.service_info import ServiceInfo
 from peercore.registry.service_registry import ServiceRegistry
 
@@ -19,7 +19,7 @@ __all__ = ["ServiceInfo", "ServiceRegistry", "get_registry", "logger", "reset_gl
 logger = get_logger("services.registry")
 
 _global_registry: Optional[ServiceRegistry] = None  # noqa: UP045
-_making = threading.Lock()
+_making = MarkedLock()
 
 
 def get_registry() -> ServiceRegistry:
@@ -33,7 +33,7 @@ def get_registry() -> ServiceRegistry:
 
 def _renew_lock(_module: object) -> None:
     global _making
-    _making = threading.Lock()
+    _making = MarkedLock()
 
 
 reset_after_fork(sys.modules[__name__], _renew_lock)  # another thread of the parent may have had it

@@ -132,3 +132,30 @@ def test_agrees_with_a_look_at_everybody(registry: ServiceRegistry, seed: int) -
             held += registry._services.values()
         for skill in SKILLS:
             assert found(registry, skill) == looked_through(registry, order, skill), (step, act)
+
+
+def test_a_lookup_after_a_change_reads_only_the_agents_that_it_needs(registry: ServiceRegistry) -> None:
+    for name in ("unread", "x", "y", "z"):
+        register(registry, name, name)
+    # The index would refuse this agent. `peek` lends nothing, so only a look at all agents can find that out.
+    assert found(registry, "x") == ["x"]
+    registry._table.peek("unread").capabilities = None
+    for change, expected in (
+        (lambda: register(registry, "new", "x"), ["x", "new"]),
+        (lambda: register(registry, "y", "x"), ["x", "y", "new"]),
+        (lambda: registry.unregister("x"), ["y", "new"]),
+        (lambda: registry.update_solana_address("y", "address"), ["y", "new"]),
+    ):
+        change()
+        assert found(registry, "x") == expected
+
+
+def test_one_agent_under_two_ids_can_be_replaced_and_removed(registry: ServiceRegistry) -> None:
+    register(registry, "x", "a")
+    registry._services.update(y=registry._services["x"], z=registry._services["x"])
+    assert found(registry, "a") == ["x", "x", "x"]
+    register(registry, "y", "a")
+    assert found(registry, "a") == ["x", "y", "x"]
+    registry.unregister("x")
+    assert found(registry, "a") == ["y", "x"]
+    assert len(registry.list_all()) == 2

@@ -93,9 +93,9 @@ def test_a_typo_in_one_agent_costs_no_other(tmp_path, caplog, typed, said):
 
 
 def test_a_bad_entry_is_named_once_with_line_value_and_cause(tmp_path, caplog):
-    write(tmp_path, record("a"), record("b", capabilities="sum, chat"), record("a"))
+    write(tmp_path, record("a"), record("b", registered_at="sum, chat"), record("a"))
     registry = made(tmp_path)
-    assert "line 12: services[1] is no agent and is left out: capabilities must be a list" in caplog.text
+    assert "line 12: services[1] is no agent and is left out: registered_at must be a time" in caplog.text
     assert "'sum, chat'" in caplog.text
     assert "line 21: services[2] replaces an earlier entry" in caplog.text
     other = made(tmp_path, "c")

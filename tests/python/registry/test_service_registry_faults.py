@@ -86,9 +86,7 @@ async def test_async_methods_do_not_wait_for_themselves(tmp_path):
     assert await registry.reload()
 
 
-@pytest.mark.parametrize(
-    "content", ['{"services": [{"entity_id": "a"', "", "[]", "null", '{"services": 5}', '{"agents": []}']
-)
+@pytest.mark.parametrize("content", ['{"services": [{"entity_id": "a"', "", "[]", "null", '{"services": 5}'])
 def test_a_corrupt_file_is_kept_aside(tmp_path, content, caplog):
     path = tmp_path / "registry.json"
     path.write_text(content, encoding="utf-8")
@@ -108,7 +106,13 @@ def test_a_corrupt_file_is_kept_aside(tmp_path, content, caplog):
 
 
 def test_entries_that_are_none_are_kept(tmp_path, caplog):
-    strange = [record("old", last_heartbeat="?"), {"entity_id": "half"}, ["no", "agent"], None, record("a", endpoint=5)]
+    strange = [
+        record("old", last_heartbeat="?"),
+        {"entity_id": "half"},
+        ["no", "agent"],
+        None,
+        record("a", capabilities=5),
+    ]
     write(tmp_path, strange[0], record("b"), *strange[1:])
     registry = made(tmp_path)
     assert ids(registry.list_all()) == ["b"]
@@ -180,7 +184,7 @@ def test_the_sync_form_logs(tmp_path, monkeypatch, caplog, where):
     assert registry.get_stats()["save_error"] is None
 
 
-@pytest.mark.parametrize(("field", "value"), [("endpoint", object()), ("endpoint", None), ("capabilities", "sum")])
+@pytest.mark.parametrize(("field", "value"), [("endpoint", object()), ("capabilities", 7), ("capabilities", [b"x"])])
 def test_an_assigned_value_that_could_not_be_loaded_shows_and_costs_no_other_agent(tmp_path, field, value):
     registry = made(tmp_path, "a")
     before = registry.find_by_id("a")

@@ -65,7 +65,7 @@ def test_a_child_forked_while_the_process_s_registry_is_made_makes_its_own(tmp_p
         """
         import os, signal
         from peercore.services import registry
-        registry._making.acquire()  # as a thread that reads the file
+        registry._making.__enter__()  # as a thread that reads the file
         child = os.fork()
         if not child:
             signal.alarm(20)

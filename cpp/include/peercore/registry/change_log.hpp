@@ -63,6 +63,8 @@ class ChangeLog {
   void seek(Number position) noexcept;
   /// The number of the last record that a save has.
   [[nodiscard]] Number saved() const noexcept;
+  /// The number of the last record that is no save.
+  [[nodiscard]] Number last_change() const noexcept;
   [[nodiscard]] bool has_unsaved() const noexcept;
 
  private:
