@@ -27,7 +27,7 @@ SERVICES = (
 )
 """Components of which a v1.2 services folder has a module."""
 _ONLY_IN_CHECKOUT = (
-    *("methods", "onion", "topics", "groups", "dht", "bandwidth"),
+    *("methods", "replay_protection", "onion", "topics", "groups", "dht", "bandwidth"),
     *("agents", "mesh", "gateway", "spaces", "tasks"),
 )
 COMPONENTS = (*SERVICES, "node", "cbor", *_ONLY_IN_CHECKOUT)

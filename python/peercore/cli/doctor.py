@@ -50,8 +50,9 @@ def examine(
 
     Keys: ``python`` and ``packages`` (versions), ``build`` (from the compiled core), ``native_paths`` (name -> bool),
     ``overlay`` (see `_overlay`), ``links`` (address -> what `link_check.visit` finds of that node's), ``checks`` (list
-    of ``name``, ``ok``, ``detail``), ``warnings`` (list of str, no failures), ``suggestions`` (list of str),
-    ``ok`` (bool, all checks) and ``verdict`` (one sentence).
+    of ``name``, ``ok``, ``detail``), ``warnings`` (list of str, no failures), ``test_warnings`` (those about test
+    files, which ``warnings`` sums up in its last entry), ``suggestions`` (list of str), ``ok`` (bool, all checks) and
+    ``verdict`` (one sentence).
     """
     # All that are there, and what the overlay counts on.
     modules = {found.name: f"{services.__name__}.{found.name}" for found in pkgutil.iter_modules(services.__path__)}
@@ -65,6 +66,11 @@ def examine(
     loads = all(check["ok"] for check in (checks[0], *imports))
     fits, warnings = _fits(path, overlay["folder"]) if loads else ([], [])
     checks += fits
+    test_warnings = [text.removeprefix(usage.IN_TESTS) for text in warnings if text.startswith(usage.IN_TESTS)]
+    warnings = [text for text in warnings if not text.startswith(usage.IN_TESTS)]
+    if count := len(test_warnings):
+        counted = "1 warning is" if count == 1 else f"{count} warnings are"
+        warnings.append(f"{counted} only about the stack's test files: see test_warnings in the output of --json")
     return {
         "peercore": build.get("version"),
         "python": {
@@ -80,6 +86,7 @@ def examine(
         "links": links,
         "checks": checks,
         "warnings": sqlite_copies.warnings(build) + warnings,
+        "test_warnings": test_warnings,
         "suggestions": [_SUGGESTION] if "peer_service" in overlay["kept"] else [],
         "ok": all(check["ok"] for check in checks),
         "verdict": _verdict(path, checks, warnings),
@@ -148,6 +155,7 @@ def _overlay(path: Path | None) -> dict[str, Any]:
     """Return ``folder`` (str or None), ``replaced`` (name, module, file and spellings), ``kept`` (name -> file), and
 
     ``on_request``: what is replaced inside kept modules when it is named (name, module, file, spellings, names).
+    ``automatic`` is the same for what ``all`` includes.
     """
     folder = services_folder(path)
     found = catalog.modules_in(folder) if folder else {}
@@ -155,18 +163,20 @@ def _overlay(path: Path | None) -> dict[str, Any]:
         {"name": name, "file": found.get(name), "module": module, "spellings": _spellings(folder, name)}
         for name, module in catalog.SERVICES.items()
     ]
-    on_request = [
-        {
-            "name": name,
-            "file": found.get(graft.host),
-            "module": graft.module,
-            "spellings": _spellings(folder, graft.host),
-            "names": [f"{graft.owner}.{each}".lstrip(".") for each in graft.names],
-        }
-        for name, graft in catalog.GRAFTS.items()
-    ]
+    grafts: dict[str, list[dict[str, Any]]] = {"on_request": [], "automatic": []}
+    for name, graft in catalog.GRAFTS.items():
+        file = os.path.join(folder or "", f"{graft.host}.py")
+        grafts["automatic" if graft.automatic else "on_request"].append(
+            {
+                "name": name,
+                "file": found.get(graft.host, file if folder and os.path.isfile(file) else None),
+                "module": graft.module,
+                "spellings": _spellings(folder, graft.host),
+                "names": [f"{owner}.{each}" for owner in graft.owners for each in graft.names] or list(graft.names),
+            }
+        )
     kept = {name: file for name, file in found.items() if name not in catalog.SERVICES}
-    report = {"folder": folder, "replaced": replaced, "on_request": on_request, "kept": kept}
+    report = {"folder": folder, "replaced": replaced, **grafts, "kept": kept}
     return {**report, "installed": peercore.installed()}
 
 
@@ -193,7 +203,8 @@ def _fits(path: Path | None, folder: str | None) -> tuple[list[dict[str, Any]], 
         if fit.missing:
             detail = "the native module has no " + ", ".join(map(str, fit.missing))
         if fit.missing and name in catalog.GRAFTS:
-            warnings.append(f"{name}, replaced on request only, does not fit: {detail}")
+            text = f"{name}, replaced on request only, does not fit: the native module has no "
+            warnings += usage.warnings_at(text + "{}", [(use.file, str(use)) for use in fit.missing])
         else:
             checks.append(_check(f"{name} fits", not fit.missing, detail))
     return checks, warnings
@@ -281,10 +292,12 @@ def _version_rows(report: dict[str, Any]) -> list[tuple[str, ...]]:
 def _overlay_rows(overlay: dict[str, Any]) -> list[tuple[str, ...]]:
     folder = overlay["folder"] or "none found here; the names import natively after install() all the same"
     rows: list[tuple[str, ...]] = [("services folder", folder)]
-    for service in (*overlay["replaced"], *overlay["on_request"]):
+    for service in (*overlay["replaced"], *overlay["automatic"], *overlay["on_request"]):
         title, names = "replaces", " and ".join(service["spellings"])
         if "names" in service:
-            title, names = "on request", f"{', '.join(service['names'])} in {names}"
+            names = f"{', '.join(service['names'])} in {names}"
+        if service in overlay["on_request"]:
+            title = "on request"
         rows.append((f"{title} {service['name']}", names, f"{service['file'] or 'no file'} -> {service['module']}"))
     rows += [(f"keeps {name}", file) for name, file in overlay["kept"].items()]
     return rows

@@ -16,7 +16,7 @@ from peercore.overlay.catalog import GRAFTS, PACKAGE, SERVICES, SUBMODULES
 
 Function = ast.FunctionDef | ast.AsyncFunctionDef
 
-NAMED_GRAFTS = {name: graft for name, graft in GRAFTS.items() if not graft.owner}
+NAMED_GRAFTS = {name: graft for name, graft in GRAFTS.items() if not graft.owners}
 """Those that replace names of a module, which other files may use."""
 
 _MODULES = {name: name for name in SERVICES} | {graft.host: name for name, graft in NAMED_GRAFTS.items()}

@@ -25,7 +25,10 @@ from peercore.overlay.catalog import PACKAGE, SERVICES, is_services_folder, modu
 NOT_READ = "was not looked at"
 CANNOT_TELL = "cannot tell"
 """In the warnings about what could not be checked."""
+IN_TESTS = "in tests: "
+"""Begins each warning that is only about test files."""
 
+_TEST_FILE = re.compile(r"(^|/)(tests?(/|$)|(test_[^/]*|[^/]*_test|tests|conftest)\.py$)")
 _NOT_ON_IMPORT = re.compile(r"__name__ == '__main__'|(\w+\.)?TYPE_CHECKING")
 _NOT_ITS_OWN = frozenset({"__pycache__", "node_modules", "site-packages", "build", "dist"})
 
@@ -61,7 +64,7 @@ def examine(folder: Path, services: dict[str, str]) -> tuple[dict[str, Fit], lis
     class_names = {each.name for tree in trees.values() for each in _classes(tree)} - grafted
     homes = {Path(file).parent for file in services.values()}
     readers = []
-    different: dict[str, list[str]] = {}  # hint -> where
+    different: dict[str, list[tuple[str, str]]] = {}  # hint -> files and places
     for path, tree in trees.items():
         name, package = str(path.relative_to(folder)), PACKAGE if path.parent in homes else ""
         is_other = partial(_is_other_module, {path.parent} - homes)
@@ -71,14 +74,14 @@ def examine(folder: Path, services: dict[str, str]) -> tuple[dict[str, Fit], lis
         try:
             reader.visit(tree)
         except RecursionError:
-            notes.append(f"{name} {NOT_READ}: it is nested too deeply")
+            notes += warnings_at("{}", [(name, f"{name} {NOT_READ}: it is nested too deeply")])
             continue
         readers.append(reader)
         if reader.unknown:
-            places = ", ".join(f"{name}:{line}" for line in sorted(set(reader.unknown)))
-            notes.append(f"{CANNOT_TELL} which module is imported, or what is used of it ({places})")
+            places = [(name, f"{name}:{line}") for line in sorted(reader.unknown)]
+            notes += warnings_at(f"{CANNOT_TELL} which module is imported, or what is used of it ({{}})", places)
         for hint, line in differences(tree, reader.uses, path):
-            different.setdefault(hint, []).append(f"{name}:{line}")
+            different.setdefault(hint, []).append((name, f"{name}:{line}"))
     fits = {name: _fit(name, module, replaced[name], readers) for name, module in SERVICES.items()}
     for name, graft in NAMED_GRAFTS.items():
         host = trees.get(Path(services.get(graft.host, "")), ast.Module([], []))
@@ -89,12 +92,22 @@ def examine(folder: Path, services: dict[str, str]) -> tuple[dict[str, Fit], lis
         if (own := replaced[name]) and (added := ", ".join(own.added_methods(importlib.import_module(module), used))):
             notes.append(f"{CANNOT_TELL} whether the stack calls these methods; the native {name} lacks them: {added}")
     for name, fit in fits.items():
-        if fit.doubtful:
-            places = ", ".join(map(str, fit.doubtful))
-            notes.append(f"{CANNOT_TELL} whether these belong to v1.2's {name}; the native one lacks them: {places}")
-        if fit.nowhere:
-            notes.append(f"neither the stack's own {name} nor the native one has {', '.join(map(str, fit.nowhere))}")
-    return fits, notes + [f"{hint} ({', '.join(dict.fromkeys(places))})" for hint, places in different.items()]
+        doubtful = f"{CANNOT_TELL} whether these belong to v1.2's {name}; the native one lacks them: {{}}"
+        nowhere = f"neither the stack's own {name} nor the native one has {{}}"
+        for template, uses in ((doubtful, fit.doubtful), (nowhere, fit.nowhere)):
+            notes += warnings_at(template, [(use.file, str(use)) for use in uses])
+    return fits, notes + [text for hint, places in different.items() for text in warnings_at(hint + " ({})", places)]
+
+
+def warnings_at(template: str, places: Iterable[tuple[str, str]]) -> list[str]:
+    """Return one warning for the places in test files, and one for the others, as far as there are any.
+
+    places: each a file relative to the stack, and the text that stands for the place in the ``{}`` of `template`.
+    """
+    texts: dict[str, list[str]] = {}
+    for file, text in dict.fromkeys(places):
+        texts.setdefault(IN_TESTS if _TEST_FILE.search(file) else "", []).append(text)
+    return [prefix + template.format(", ".join(each)) for prefix, each in texts.items()]
 
 
 def folders(root: Path, on_error: Callable[[OSError], object] | None = None) -> Iterator[tuple[str, list[str]]]:
@@ -113,10 +126,12 @@ def folders(root: Path, on_error: Callable[[OSError], object] | None = None) -> 
 
 
 def _parse_all(folder: Path) -> tuple[dict[Path, ast.Module], list[str]]:
-    trees, notes = {}, []
+    trees = {}
+    notes: list[str] = []
 
     def note(path: str | Path, error: Exception) -> None:
-        notes.append(f"{os.path.relpath(path, folder)} {NOT_READ}: {error}")
+        name = os.path.relpath(path, folder)
+        notes.extend(warnings_at("{}", [(name, f"{name} {NOT_READ}: {error}")]))
 
     for parent, files in folders(folder, lambda error: note(error.filename, error)):
         for path in (Path(parent, each) for each in files if each.endswith(".py")):

@@ -4,7 +4,7 @@ The importing code needs no change. A replaced service has two spellings, ``serv
 Both give the same module object, ``peercore.services.<name>``.
 
 Two services have no module of their own in v1.2, but are a part of ``peer_service``. On request, the overlay replaces
-their names inside that module.
+their names inside that module. ``replay_protection`` likewise replaces one method inside ``crypto``.
 
 The overlay loads no native code until a service is imported. docs/decisions/0003-overlay.md explains the design.
 """
@@ -23,7 +23,7 @@ from peercore.base.fork import reset_after_fork
 from peercore.compat import NATIVE, check_compat, choose_for_process
 from peercore.overlay.catalog import ALL, GRAFTS, PACKAGE, SERVICES, Graft, is_services_folder, spellings
 from peercore.overlay.finder import OverlayFinder, Target
-from peercore.overlay.grafts import are_native, natives_of
+from peercore.overlay.grafts import are_native
 
 __all__ = ["OverlayError", "install", "installed", "uninstall"]
 
@@ -57,6 +57,10 @@ def install(*modules: str, bare: bool = True, force: bool = False, compat: str |
     The overlay replaces those names after ``peer_service`` has been imported. Objects that the module has created
     during its import are not replaced.
 
+    ``replay_protection`` speeds up the two classes of v1.2's module ``crypto`` that remember nonces. It also applies to
+    a module that is already imported, without `force`. It leaves a class that differs from v1.2's unchanged, and logs
+    a warning.
+
     Parameters
     ----------
     *modules
@@ -79,7 +83,7 @@ def install(*modules: str, bare: bool = True, force: bool = False, compat: str |
     OverlayError
         A v1.2 module is already imported, and `force` is not set.
     """
-    names = _checked(modules, tuple(SERVICES))
+    names = _checked(modules, (*SERVICES, *(name for name, graft in GRAFTS.items() if graft.automatic)))
     check_compat(compat)
     with _lock:
         wanted = _spellings(names, bare)
@@ -87,12 +91,15 @@ def install(*modules: str, bare: bool = True, force: bool = False, compat: str |
         targets = {name: _target(SERVICES[name]) for name in names if name in SERVICES}
         new = [spelling for spelling in wanted if spelling not in _before]
         imported = {spelling: old for spelling in new if (old := _v12_module(spelling)) is not None}
-        changed = {each: old for each in grafts if (old := _v12_host(*each)) is not None}
-        if (imported or changed) and not force:
-            raise OverlayError(_already_imported(imported | {host: old for (host, _), old in changed.items()}))
+        # A repeated call does not check, and warn of, the same classes again.
+        due = [each for each in grafts if force or not (each[1].automatic and each in _finder.grafts.wanted)]
+        changed = {each: old for each in due if (old := _v12_host(*each)) is not None}
+        too_late = imported | {host: old for (host, graft), old in changed.items() if not graft.automatic}
+        if too_late and not force:
+            raise OverlayError(_already_imported(too_late))
         natives = {spelling: importlib.import_module(targets[_name(spelling)].module) for spelling in imported}
         for host, graft in grafts:
-            natives_of(graft) if (host, graft) in changed else _target(graft.module)
+            importlib.import_module(graft.module) if (host, graft) in changed else _target(graft.module)
         _release([each for each in _spellings(names, True) if each not in wanted], _grafts(names, True) - grafts)
         for spelling in new:
             submodules = _take_submodules(spelling) if spelling in imported else {}
@@ -113,9 +120,9 @@ def uninstall(*modules: str) -> None:
     """Undo `install`, so that the names of the services import what they did before.
 
     The function restores ``sys.modules``, ``sys.meta_path`` and the attributes of the package ``services``. It brings
-    back the v1.2 modules that ``force=True`` has replaced, and the names that were replaced inside ``peer_service``.
-    Objects that you have taken from peercore's modules stay valid. When no service is left, the ``compat`` setting of
-    `install` ends too.
+    back the v1.2 modules that ``force=True`` has replaced, and the names that were replaced inside ``peer_service``
+    and ``crypto``. Objects that you have taken from peercore's modules stay valid. When no service is left, the
+    ``compat`` setting of `install` ends too.
 
     The function does nothing if nothing is installed. It is thread-safe.
 
@@ -137,8 +144,9 @@ def uninstall(*modules: str) -> None:
 def installed() -> dict[str, tuple[str, ...]]:
     """Return a new dict from the name of each replaced service to the spellings that import peercore's module.
 
-    For ``message_queue`` and ``peer_messaging``, the spellings are those of ``peer_service``. A bare name that belongs
-    to an unrelated module is not listed. The dict is empty if nothing is installed.
+    For ``message_queue`` and ``peer_messaging``, the spellings are those of ``peer_service``. For
+    ``replay_protection`` they are those of ``crypto``, unless it is imported and none of its classes was changed. A
+    bare name that belongs to an unrelated module is not listed. The dict is empty if nothing is installed.
     """
     with _lock:
         active: dict[str, tuple[str, ...]] = {}
@@ -277,7 +285,7 @@ def _is_grafted(spelling: str, graft: Graft) -> bool:
     if module is None:
         return "." in spelling or _finder.finds_host(spelling)
     native = are_native(module, graft)
-    return bool(native) and all(native)
+    return any(native) and (graft.automatic or all(native))
 
 
 def _renew_locks(finder: OverlayFinder) -> None:

@@ -40,7 +40,10 @@ class Graft(NamedTuple):
     module: str  # full name of the module in peercore that has them
     host: str  # v1.2 module that they are replaced in
     names: tuple[str, ...]
-    owner: str = ""  # class of the host whose methods they are; none for names of the module itself
+    owners: tuple[str, ...] = ()  # classes of the host whose methods they are; none for names of the module itself
+    # The graft changes only the speed, also of existing objects. So it is part of `ALL`, and may be applied late. Its
+    # module has a function `replacement(owner)`, which returns the method for a class, or None to leave it alone.
+    automatic: bool = False
 
 
 GRAFTS: dict[str, Graft] = {
@@ -48,13 +51,20 @@ GRAFTS: dict[str, Graft] = {
         "peercore.services.message_queue", "peer_service", ("QueuedMessage", "ExponentialBackoff", "MessageQueue")
     ),
     "peer_messaging": Graft(
-        "peercore.services.peer_messaging", "peer_service", ("send_message", "broadcast_message"), "PeerService"
+        "peercore.services.peer_messaging", "peer_service", ("send_message", "broadcast_message"), ("PeerService",)
+    ),
+    "replay_protection": Graft(
+        "peercore.overlay.replay",
+        "crypto",
+        ("_cleanup_old_nonces",),
+        ("ReplayProtector", "CryptoManager"),
+        automatic=True,
     ),
 }
-"""Service name -> what replaces it where. Only on request by name: it changes a module of the stack's own."""
+"""Service name -> what replaces it where. It changes a module of the stack's own, so most are only on request."""
 
 ALL = "all"
-"""Stands for every service in `SERVICES`."""
+"""Stands for every service in `SERVICES`, and for the automatic grafts."""
 
 V12_MODULES = frozenset(
     {

@@ -1,4 +1,4 @@
-"""Replacing single names inside a v1.2 module, after it has been imported: how grafts enter peer_service.
+"""Replacing single names inside a v1.2 module, after it has been imported: how grafts enter their hosts.
 
 The module stays the stack's own. Its finder and loader run as ever; only when its code has run are the names in it set
 to the native objects. What that code has made of the old ones by then (subclasses, default arguments, instances) stays.
@@ -18,11 +18,14 @@ from peercore.overlay.catalog import Graft
 _ABSENT = object()
 
 
-class _Done(NamedTuple):
-    """Names that were replaced in a module or class."""
+_Slot = tuple[Any, str]  # a module or class, and a name in it
 
-    owner: Any
-    originals: dict[str, Any]  # `_ABSENT` for a method that the class did not define itself
+
+class _Done(NamedTuple):
+    """A replacement that was made."""
+
+    original: Any  # `_ABSENT` for a method that the class did not define itself
+    native: Any
 
 
 class Grafts:
@@ -34,7 +37,7 @@ class Grafts:
     def __init__(self) -> None:
         self.wanted: frozenset[tuple[str, Graft]] = frozenset()  # import name of a host, and what to replace in it
         self.lock = threading.Lock()
-        self._done: dict[tuple[str, Graft], _Done] = {}
+        self._done: dict[tuple[str, Graft], dict[_Slot, _Done]] = {}
 
     def wanted_in(self, name: str) -> list[Graft]:
         """Return what is to be replaced in the module imported as `name`."""
@@ -50,27 +53,24 @@ class Grafts:
 
     def apply(self, name: str, graft: Graft, module: ModuleType) -> None:
         """Replace the names of `graft` in `module`, imported as `name`."""
-        natives = natives_of(graft)
+        natives = natives_for(module, graft)
         with self.lock:
-            owner, present = _slots(module, graft)
-            old = {key: value for key, value in present.items() if value is not natives[key]}
-            if not old or (name, graft) not in self.wanted:
+            if (name, graft) not in self.wanted:
                 return
-            done = self._done.get((name, graft))
-            known = done.originals if done is not None and done.owner is owner else {}
-            self._done[name, graft] = _Done(owner, {**known, **old})
-            for key in old:
-                setattr(owner, key, natives[key])
+            present = _slots(module, graft)
+            # A reload makes new classes, and the old ones need not be kept alive.
+            done = {slot: each for slot, each in self._done.get((name, graft), {}).items() if slot in present}
+            self._done[name, graft] = done
+            for (owner, key), old in present.items():
+                if (native := natives.get((owner, key))) is not None and not _is_native(old, key, graft):
+                    done[owner, key] = _Done(old, native)
+                    setattr(owner, key, native)
 
     def restore(self, name: str, graft: Graft) -> None:
         """Give the module imported as `name` its own objects back, except where other code has set others since."""
-        if (name, graft) not in self._done:
-            return
-        natives = natives_of(graft)
         with self.lock:
-            owner, originals = self._done.pop((name, graft))
-            for key, original in originals.items():
-                if vars(owner).get(key) is not natives[key]:
+            for (owner, key), (original, native) in self._done.pop((name, graft), {}).items():
+                if vars(owner).get(key) is not native:
                     continue
                 if original is _ABSENT:
                     delattr(owner, key)
@@ -80,25 +80,34 @@ class Grafts:
 
 def are_native(module: ModuleType, graft: Graft) -> list[bool]:
     """For each name of `graft` that has a place in `module`, whether it stands for the native object. Loads nothing."""
+    return [_is_native(value, key, graft) for (_, key), value in _slots(module, graft).items()]
+
+
+def _is_native(value: Any, key: str, graft: Graft) -> bool:
     native = vars(sys.modules[graft.module]) if graft.module in sys.modules else {}
-    return [value is native.get(key) for key, value in _slots(module, graft)[1].items()]
+    return getattr(value, "__globals__", None) is native if graft.automatic else value is native.get(key)
 
 
-def _slots(module: ModuleType, graft: Graft) -> tuple[Any, dict[str, Any]]:
-    """Return the module or class that the names go into, and what they stand for there.
+def _slots(module: ModuleType, graft: Graft) -> dict[_Slot, Any]:
+    """Return the places that the names go into, and what they stand for there.
 
     A module gets no name that it does not have; a class gets every method.
     """
-    if not graft.owner:
-        return module, {key: vars(module)[key] for key in graft.names if key in vars(module)}
-    owner = vars(module).get(graft.owner)
-    return owner, {key: vars(owner).get(key, _ABSENT) for key in graft.names if isinstance(owner, type)}
+    names = getattr(module, "__dict__", {})  # sys.modules may hold any object
+    if not graft.owners:
+        return {(module, key): names[key] for key in graft.names if key in names}
+    owners = [names[each] for each in graft.owners if isinstance(names.get(each), type)]
+    return {(owner, key): vars(owner).get(key, _ABSENT) for owner in owners for key in graft.names}
 
 
-def natives_of(graft: Graft) -> dict[str, Any]:
-    """Import what takes the place of the names: name -> native object."""
-    module = importlib.import_module(graft.module)
-    return {key: getattr(module, key) for key in graft.names}
+def natives_for(module: ModuleType, graft: Graft) -> dict[_Slot, Any]:
+    """Import what goes into the places of `module` that are not native yet. None leaves a place as it is."""
+    source = importlib.import_module(graft.module)
+    return {
+        (owner, key): source.replacement(owner) if graft.automatic else getattr(source, key)
+        for (owner, key), value in _slots(module, graft).items()
+        if not _is_native(value, key, graft)
+    }
 
 
 class _GraftingLoader:

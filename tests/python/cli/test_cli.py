@@ -81,6 +81,15 @@ def test_doctor_says_what_the_overlay_would_replace(inside, capsys, stack):
             "names": ["PeerService.send_message", "PeerService.broadcast_message"],
         },
     ]
+    assert overlay["automatic"] == [
+        {
+            "name": "replay_protection",
+            "file": str(services / "crypto.py"),
+            "module": "peercore.overlay.replay",
+            "spellings": ["services.crypto", "crypto"],
+            "names": ["ReplayProtector._cleanup_old_nonces", "CryptoManager._cleanup_old_nonces"],
+        }
+    ]
     assert set(overlay["kept"]) == {"api_server", "peer_discovery", "peer_service"}
     assert overlay["installed"] == {}
 
@@ -144,6 +153,7 @@ def test_doctor_prints_tables(capsys, stack):
         peercore.__version__,
         "native paths",
         "replaces rate_limiter",
+        "replaces replay_protection",
         "on request message_queue",
         "keeps peer_discovery",
         "checks",

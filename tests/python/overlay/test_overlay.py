@@ -238,6 +238,6 @@ def test_version_is_that_of_the_core(both):
 
 def test_catalog_lists_every_service_there_is():
     found = {module.name for module in pkgutil.iter_modules(peercore.services.__path__)}
-    assert {*catalog.SERVICES, *catalog.GRAFTS} == found
+    assert {*catalog.SERVICES, *catalog.GRAFTS} == found | {"replay_protection"}  # which has no names to import
     assert set(catalog.SERVICES) <= catalog.V12_MODULES
-    assert {graft.host for graft in catalog.GRAFTS.values()} <= catalog.V12_MODULES - set(catalog.SERVICES)
+    assert {graft.host for graft in catalog.GRAFTS.values()} <= {"crypto", *catalog.V12_MODULES} - {*catalog.SERVICES}

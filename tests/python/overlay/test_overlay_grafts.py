@@ -98,7 +98,7 @@ def test_all_stands_for_every_module(both):
     code = f"""
         import peercore
         peercore.install("all", "message_queue")
-        names = set({sorted(catalog.SERVICES)!r})
+        names = set({[*catalog.SERVICES, "replay_protection"]!r})
         assert set(peercore.installed()) == names | {{"message_queue"}}
         assert peercore.installed()["message_queue"] == ("services.peer_service", "peer_service")
         peercore.uninstall("message_queue")
