@@ -480,6 +480,11 @@ class ChunkManager:
         )
         self._stats = dict.fromkeys(names, 0)
         self._sweeping: asyncio.Task[None] | None = None
+        # Only other code uses these. v1.2's manager never fills the dicts either, but its peer_service names one.
+        self._lock = asyncio.Lock()
+        self._send_buffers: dict[str, Any] = {}
+        self._pending_resend: dict[str, Any] = {}
+        self._ack_waiters: dict[str, Any] = {}
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} pending={len(self._chunks)}>"

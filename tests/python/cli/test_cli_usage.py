@@ -70,6 +70,31 @@ def test_every_service_gets_a_verdict(stack: Path) -> None:
     assert "v1.2's own file, which says what else is private to it, is not there" in verdicts["message_router fits"]
 
 
+def test_the_chunk_manager_has_the_private_attributes_of_v1_2s(stack: Path) -> None:
+    (stack / "more.py").write_text(
+        "from chunked_transfer import ChunkManager as M\nM()._pending_resend, M()._ack_waiters"
+    )
+    fit = fits(stack)["chunked_transfer"]
+    assert (fit.missing, fit.private) == ([], ["_ack_waiters", "_lock", "_pending_resend", "_send_buffers"])
+
+
+@pytest.mark.parametrize("file", ["tests/deep/more.py", "services/test_more.py", "more_test.py", "conftest.py"])
+def test_warnings_about_test_files_are_summed_up(stack: Path, file: str) -> None:
+    text = "import rate_limiter\nrate_limiter.Nowhere, info['retry_after'], __import__(input())\n"
+    text += "from peer_service import MessageQueue\nMessageQueue()._retry_loop\n"
+    (stack / "latest_news.py").write_text(text)
+    before = doctor.examine(stack)
+    assert (len(before["warnings"]) >= 4, before["test_warnings"]) == (True, [])
+    (stack / file).parent.mkdir(exist_ok=True)
+    (stack / file).write_text(text)
+    (stack / "tests/broken.py").write_text("def (")
+    report = doctor.examine(stack)
+    assert report["warnings"][:-1] == before["warnings"]
+    assert report["warnings"][-1].startswith("5 warnings are only about the stack's test files")
+    assert [file in told for told in report["test_warnings"]] == [False, True, True, True, True]
+    assert report["verdict"] == before["verdict"]
+
+
 def test_what_the_stack_needs_may_be_missing_here(stack: Path) -> None:
     code = "import sys; sys.modules['fastapi'] = None; from peercore import cli; sys.exit(cli.main(['doctor', '.']))"
     ended = subprocess.run([sys.executable, "-c", code], cwd=stack, capture_output=True, text=True, check=False)
@@ -289,14 +314,14 @@ def test_what_works_in_another_way_is_a_hint(stack: Path) -> None:
         "message.created_at\n"
     )
     (stack / "mine.py").write_text("retry_after = order['retry_after'], order.created_at, patch('time.time')\n")
-    (stack / "test_agent.py").write_text("from agent import run\npatch('services.connection_pool.aiohttp.X')\n")
+    (stack / "tool.py").write_text("from agent import run\npatch('services.connection_pool.aiohttp.X')\n")
     (stack / "times.py").write_text("import persistent_offline_queue\nprint(message.expires_at > '2026')\n")
     report = doctor.examine(stack)
     assert report["ok"]
     hints = {text.partition(":")[0]: text.rpartition(" (")[2] for text in report["warnings"] if "migration.md" in text}
     assert hints == {
         "retry_after is a float, in v1.2 whole seconds": "more.py:4, services/api_server.py:50)",
-        "patches something that the native services do not use": "more.py:5, more.py:6, test_agent.py:2)",
+        "patches something that the native services do not use": "more.py:5, more.py:6, tool.py:2)",
         "created_at and expires_at are datetimes, in v1.2 text": "times.py:2)",
     }
 

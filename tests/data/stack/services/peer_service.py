@@ -13,6 +13,11 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta, timezone
 from typing import Optional
 
+try:
+    from services.chunked_transfer import ChunkManager
+except ImportError:  # this file is also loaded alone
+    ChunkManager = None
+
 logger = logging.getLogger(__name__)
 
 
@@ -112,6 +117,7 @@ class PeerService:
         self.peers = {}  # id -> URL, in the order of registration
         self._connection_pool = connection_pool
         self._handlers = {}
+        self._chunk_manager = ChunkManager() if ChunkManager else None
         self._queue = MessageQueue(backoff=ExponentialBackoff(initial_delay=0.1)) if enable_queue else None
 
     async def start(self):
@@ -179,6 +185,12 @@ class PeerService:
         if isinstance(message.get("payload"), dict) and "_encrypted_payload" in message["payload"]:
             return "Decryption failed"
         return "Handler error: no capabilities" if message.get("msg_type") == "capability_query" else None
+
+    async def resend_chunks(self, chunk_id):
+        """As in v1.2, the manager lacks the first method, so that the rest is never reached."""
+        await self._chunk_manager.get_send_buffer_info(chunk_id)
+        async with self._chunk_manager._lock:
+            return self._chunk_manager._send_buffers.get(chunk_id)
 
     def get_queue_status(self):
         return {"size": self._queue.get_queue_size(), "stats": self._queue.get_stats()} if self._queue else None
