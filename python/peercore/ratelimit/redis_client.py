@@ -17,6 +17,7 @@ from typing import Any
 
 from peercore.base.fork import reset_after_fork
 from peercore.base.logs import get_logger
+from peercore.base.marked_lock import MarkedLock
 from peercore.base.redis_url import Address, is_about_password, reason_of
 from peercore.base.url import with_escaped_options, without_credentials
 from peercore.ratelimit.redis_pipeline import Connections, ErrorResponse, Pipeline, node_address, pack, split_address
@@ -108,7 +109,7 @@ class RedisClient:
         self.connections.start_afresh()
         self.outages: dict[bytes, str] = {}
         """The reason, by prefix."""
-        self._lock = threading.Lock()
+        self._lock = MarkedLock()
         self._probing = False
         self._local = threading.local()
 
@@ -197,9 +198,19 @@ def _probe(weak: weakref.ref[RedisClient]) -> None:
         time.sleep(_PROBE_INTERVAL_S)
         client = weak()
         with suppress(OSError):  # no file descriptors for a loop
-            if client is None or not asyncio.run(client.probe(attempt)):
+            if client is None or not _probe_once(client, attempt):
                 return
         del client
+
+
+def _probe_once(client: RedisClient, attempt: int) -> bool:
+    if (loop := asyncio._get_running_loop()) is None:
+        return asyncio.run(client.probe(attempt))
+    # Under gevent this thread is a greenlet, and a second loop cannot run beside the application's.
+    probing = asyncio.run_coroutine_threadsafe(client.probe(attempt), loop)
+    while not probing.done() and loop.is_running():
+        time.sleep(_PROBE_INTERVAL_S / 10)
+    return probing.cancel() or probing.result()
 
 
 _clients: weakref.WeakValueDictionary[tuple[str, float], RedisClient] = weakref.WeakValueDictionary()

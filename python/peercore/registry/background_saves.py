@@ -15,8 +15,8 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from peercore.base.fork import reset_after_fork
 from peercore.base.logs import get_logger
+from peercore.base.marked_lock import MarkedLock
 from peercore.registry.agent_table import AgentTable
-from peercore.registry.marked_lock import MarkedLock
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -58,8 +58,8 @@ class BackgroundSaves:
         self._retries = retries
         self._renew()
         _live[id(self)] = self
-        weak = weakref.ref(self)  # a circle would keep the table in the log until the next collection
-        table.on_unsaved = lambda position: (saves := weak()) and saves._watch(position)
+        watch = weakref.WeakMethod(self._watch)  # a circle would keep the table in the log until the next collection
+        table.on_unsaved = lambda position: None if (method := watch()) is None else method(position)
         reset_after_fork(self, BackgroundSaves._after_fork)
 
     def _renew(self) -> None:

@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING
 
 from peercore import _core
 from peercore.base.logs import get_logger
+from peercore.base.marked_lock import MarkedLock
 from peercore.registry.change import ADDRESS, REGISTERED, REMOVED, Change
-from peercore.registry.marked_lock import MarkedLock
 from peercore.registry.merge import same_but_heartbeat
 from peercore.registry.registry_file import Stamp
 from peercore.registry.service_info import Record, ServiceInfo, aware, entry_of, text_or_none

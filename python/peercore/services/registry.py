@@ -10,7 +10,7 @@ from typing import Optional
 
 from peercore.base.fork import reset_after_fork
 from peercore.base.logs import get_logger
-from peercore.registry.marked_lock import MarkedLock
+from peercore.base.marked_lock import MarkedLock
 from peercore.registry.service_info import ServiceInfo
 from peercore.registry.service_registry import ServiceRegistry
 

@@ -26,8 +26,8 @@ from agents import (
 )
 from waiting import until
 
+from peercore.base.marked_lock import MarkedLock
 from peercore.registry import background_saves, registry_file
-from peercore.registry.marked_lock import MarkedLock
 from peercore.services.registry import ServiceInfo
 
 

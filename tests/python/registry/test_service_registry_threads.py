@@ -7,8 +7,8 @@ import threading
 import pytest
 from stack_process import run_code
 
+from peercore.base.marked_lock import MarkedLock
 from peercore.registry.background_saves import others_on
-from peercore.registry.marked_lock import MarkedLock
 from peercore.services.registry import ServiceRegistry
 
 

@@ -98,6 +98,10 @@ class PostgresEngine:
     def __init__(
         self, url: ServerUrl, options: QueueOptions, on_change: Callable[[str | None], None], owner: object
     ) -> None:
+        if threading.get_ident.__module__ != "_thread":  # a greenlet could not run our loop beside the caller's
+            raise RuntimeError(
+                "a queue on PostgreSQL needs real threads, but gevent has patched them; use other workers"
+            )
         self._url, self._options, self._on_change = url, options, on_change
         self._server = Server(url, options.read_only)
         self._writer = _Lane(Session(self._server, options, writes=True))

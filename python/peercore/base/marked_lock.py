@@ -7,7 +7,7 @@ from types import TracebackType
 
 
 class MarkedLock:
-    """A reentrant lock. Used with ``with``.
+    """A reentrant lock, which keeps greenlets apart even if it was made before gevent's patch. Used with ``with``.
 
     A signal handler runs in the middle of the main thread: what it waits for there must not need a lock that the
     interrupted call holds. `mine` tells; it is true from before the lock is taken until after it is given back.

@@ -1,0 +1,47 @@
+"""The stores that run an event loop in a thread of their own, where gevent has made that thread a greenlet."""
+
+from stack_process import run_code
+
+from benchmarks import servers
+
+
+def test_a_limiter_goes_back_to_redis_after_an_outage():
+    run_code(
+        f"""
+        import asyncio, logging, signal, subprocess, threading, time
+        from peercore.services.rate_limiter import TokenBucketRateLimiter
+        signal.alarm(60)
+        logging.disable()
+        port = "{servers.free_port()}"
+        limiter = TokenBucketRateLimiter(store=f"redis://127.0.0.1:{{port}}", on_store_error="deny")
+        import gevent.monkey
+        gevent.monkey.patch_all(ssl=False)
+
+        async def main():
+            assert not (await limiter.check_rate_limit("a"))[0]
+            command = ["{servers.program("redis-server")}", "--bind", "127.0.0.1", "--port", port, "--save", ""]
+            with subprocess.Popen(["timeout", "60", *command], stdout=subprocess.DEVNULL) as server:
+                while not (await limiter.check_rate_limit("a"))[0]:
+                    await asyncio.sleep(0.01)
+                server.terminate()
+
+        asyncio.run(main())
+        """
+    )
+
+
+def test_a_queue_on_postgresql_says_that_it_cannot_work():
+    said = run_code(
+        f"""
+        import gevent.monkey
+        gevent.monkey.patch_all()
+        import asyncio, signal
+        from peercore.services.persistent_offline_queue import PersistentOfflineQueue
+        signal.alarm(60)
+        try:
+            asyncio.run(PersistentOfflineQueue("postgresql://127.0.0.1:{servers.free_port()}/db").initialize())
+        except RuntimeError as error:
+            print(error)
+        """
+    )
+    assert "needs real threads" in said
