@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import json
+import socket
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -14,7 +15,18 @@ import pytest
 from nat_pairs import BOB, Pair, wait
 
 from benchmarks.namespaces import connect, hosts
-from benchmarks.node.nat import MIDDLE, ORDINARY, OUTSIDE, SYMMETRIC, Internet, Machine, internet, relay_in
+from benchmarks.node.nat import (
+    INSIDE,
+    MIDDLE,
+    ORDINARY,
+    OUTSIDE,
+    SYMMETRIC,
+    Internet,
+    Machine,
+    entered,
+    internet,
+    relay_in,
+)
 from peercore.node.nat import check, hole_punch
 
 
@@ -41,6 +53,20 @@ def test_a_host_without_a_nat_gets_a_direct_link_even_through_a_symmetric_one(ne
     net.set_nats(SYMMETRIC, SYMMETRIC)
     with contextlib.ExitStack() as stack:
         pair = Pair(stack, net, (net.hosts[0], net.middle) if public else (net.middle, net.hosts[1]))
+        pair.runs_over("tcp")
+        pair.settle()
+
+
+@pytest.mark.parametrize("busy", [0, 1])
+def test_a_host_whose_other_connections_share_their_ports_punches(net: Internet, busy: int) -> None:
+    """Linux dials from the even ports, and shares each between destinations. Nothing can listen on such a port."""
+    net.hosts[busy].run("tee /proc/sys/net/ipv4/ip_local_port_range", "40000 40099")
+    with contextlib.ExitStack() as stack:
+        with entered(net.hosts[busy]):
+            server = stack.enter_context(socket.create_server((INSIDE[busy], 7400), backlog=50))
+            for _ in range(50):
+                stack.enter_context(socket.create_connection(server.getsockname()))
+        pair = Pair(stack, net, net.hosts)
         pair.runs_over("tcp")
         pair.settle()
 

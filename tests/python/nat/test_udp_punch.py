@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 from nat_pairs import ALICE, BOB, Pair, wait
-from waiting import until
+from waiting import SAFETY_S, until
 
 from benchmarks.node.nat import (
     INSIDE,
@@ -35,11 +35,20 @@ from peercore.bench.certificates import Authority
 from peercore.node.nat import check, hole_punch, udp_addresses, udp_punch
 from peercore.node.nat.servers import StunServer
 
-pytest.importorskip("aioice", reason="it needs Python 3.11")
+aioice = pytest.importorskip("aioice", reason="it needs Python 3.11")
 
 QUIC = "quic://0.0.0.0:0"
 SHIFTING = 'meta l4proto udp masquerade to :30000-30999; oifname "wan*" masquerade'
 """An ordinary NAT that does not keep a UDP port, which only STUN can find out."""
+_CROSSING = """
+table ip crossing {
+    set dialled { type ipv4_addr . inet_service; flags dynamic; }
+    chain transit {
+        type filter hook forward priority 0;
+        tcp flags == syn add @dialled { ip saddr . tcp sport } ip daddr . tcp dport != @dialled drop
+    }
+}
+"""
 
 
 @pytest.fixture
@@ -59,9 +68,21 @@ def turn_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(udp_punch, "TURN_AFTER_S", 0)
 
 
+def set_nats_that_refuse_tcp(net: Internet, kind: str, unasked: str) -> None:
+    """Also refuse a SYN that crosses the one from inside. Or TCP would win whenever both dial within 20 µs."""
+    net.set_nats(kind, kind, unasked=unasked)
+    for router in net.routers:
+        router.run('nft insert rule inet filter forward iifname "wan*" tcp flags == syn reject with tcp reset')
+
+
+def make_dials_cross(net: Internet) -> None:
+    """Let no SYN reach a router before that router's host has dialled too, as on a long path."""
+    net.middle.run("nft -f -", _CROSSING)
+
+
 @pytest.mark.parametrize("unasked", [REJECTS, RESPONDS])
 def test_the_link_moves_to_quic_through_routers_that_do_not_drop(net: Internet, stack: ExitStack, unasked: str) -> None:
-    net.set_nats(*[SHIFTING if unasked == REJECTS else ORDINARY] * 2, unasked=unasked)
+    set_nats_that_refuse_tcp(net, SHIFTING if unasked == REJECTS else ORDINARY, unasked)
     server = stack.enter_context(coturn_in(net))
     pair = Pair(stack, net, net.hosts, listen=QUIC, stun=f"stun:{MIDDLE}:{server.port}")
     pair.runs_over("quic")
@@ -69,6 +90,47 @@ def test_the_link_moves_to_quic_through_routers_that_do_not_drop(net: Internet, 
     server.kill()
     pair.runs_over("quic")
     pair.settle()
+
+
+@pytest.mark.parametrize("unasked", [REJECTS, RESPONDS])
+def test_dials_that_cross_get_tcp_through_routers_that_do_not_drop(
+    net: Internet, stack: ExitStack, unasked: str
+) -> None:
+    net.set_nats(ORDINARY, ORDINARY, unasked=unasked)
+    make_dials_cross(net)
+    pair = Pair(stack, net, net.hosts, listen=QUIC)
+    pair.runs_over("tcp")
+    pair.settle()
+
+
+@pytest.mark.parametrize("spoiled", [[0], [1], [0, 1]], ids=["caller", "called", "both"])
+def test_new_ports_get_past_a_nat_that_has_moved_the_usual_port(
+    net: Internet, stack: ExitStack, spoiled: list[int], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """After one clash, Linux gives every new flow of that port the second mapping, while STUN still sees the first."""
+    monkeypatch.setattr(udp_punch, "PROBE_FOR_S", 0.5)
+    monkeypatch.setattr(udp_punch, "_UNUSED_CHECK_S", 0.02)
+    monkeypatch.setattr(hole_punch, "tcp_targets", lambda *_: [])
+    monkeypatch.setattr(hole_punch, "retry_delay", lambda _: 0)
+    net.set_nats(SHIFTING, SHIFTING, unasked=RESPONDS)
+    server = stack.enter_context(coturn_in(net))
+    for side in spoiled:
+        with entered(net.hosts[side]), socket.socket(type=socket.SOCK_DGRAM) as usual:
+            usual.bind(("0.0.0.0", 7400))
+            usual.settimeout(SAFETY_S)
+            usual.sendto(bytes.fromhex("0001 0000 2112a442") + bytes(12), (MIDDLE, server.port))
+            outside = aioice.stun.parse_message(usual.recv(1500)).attributes["XOR-MAPPED-ADDRESS"]
+            with entered(net.middle), socket.socket(type=socket.SOCK_DGRAM) as early:
+                early.bind((MIDDLE, 0))
+                early.settimeout(SAFETY_S)
+                early.sendto(b"x", outside)
+                usual.sendto(b"x", early.getsockname())
+                assert early.recvfrom(1)[1] != outside
+    pair = Pair(stack, net, net.hosts, listen="quic://0.0.0.0:7400", stun=f"stun:{MIDDLE}:{server.port}")
+    pair.runs_over("quic")
+    pair.settle()
+    pair.right.run(pair.bob.stop())
+    wait(lambda: len(net.hosts[0].run("ss --udp --all --no-header").splitlines()) == 1)
 
 
 def test_a_new_port_gets_past_the_entry_that_an_early_dial_has_left_in_a_nat(
@@ -115,7 +177,7 @@ def test_a_host_that_moves_turns_to_its_relay_and_servers_at_once(
 
 
 def test_without_stun_the_local_port_is_tried_at_the_outside_address(net: Internet, stack: ExitStack) -> None:
-    net.set_nats(ORDINARY, ORDINARY, unasked=REJECTS)
+    set_nats_that_refuse_tcp(net, ORDINARY, REJECTS)
     pair = Pair(stack, net, net.hosts, listen="quic://[::]:0")
     pair.runs_over("quic")
     pair.settle()
@@ -178,7 +240,7 @@ async def _echoed(node: Node, payload: object, peer_id: str = BOB.peer_id) -> ob
 
 def test_a_direct_path_is_preferred_to_turn(net: Internet, stack: ExitStack, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(udp_punch, "TURN_AFTER_S", 3)  # for a loaded machine
-    net.set_nats(ORDINARY, ORDINARY, unasked=REJECTS)
+    set_nats_that_refuse_tcp(net, ORDINARY, REJECTS)
     turn = {"turn": stack.enter_context(coturn_in(net)).url}
     pair = Pair(stack, net, net.hosts, (turn, turn), listen=QUIC)
     pair.runs_over("quic")
@@ -221,7 +283,7 @@ def test_members_learn_their_outside_address_from_a_hub(net: Internet, stack: Ex
     def start(machine: Machine, **options: Any) -> Any:
         return stack.enter_context(machine.running(machine.run(make(**options))))
 
-    net.set_nats(SHIFTING, SHIFTING, unasked=REJECTS)
+    set_nats_that_refuse_tcp(net, SHIFTING, REJECTS)
     middle, left, right = (stack.enter_context(Machine(host)) for host in (net.middle, *net.hosts))
     hub = start(middle, create=True, name="hub", hub=True, listen=listen)
     alice = start(left, join=middle.run(hub.invite("alice")))

@@ -11,6 +11,7 @@ import asyncio
 import math
 import socket
 import time
+from collections import Counter
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractContextManager, nullcontext, suppress
 from itertools import starmap
@@ -45,6 +46,11 @@ _MAX_PUNCHING = 32
 _MIN_INTERVAL_S = 0.5
 """Between two attempts with one peer, and for which an attempt counts after its end."""
 _STABLE_S = 30.0
+_CALLED_PORT_PERIOD, _CALLER_PORT_PERIOD = 2, 3
+"""One punch in so many is from the usual UDP port, which may be the only open one, and the others from new ports.
+
+The periods have no common factor, so every pairing comes up within six punches even if the two nodes' counts differ.
+"""
 _FAILURES = (OSError, ValueError, NodeError, asyncio.TimeoutError)
 
 
@@ -68,14 +74,14 @@ class HolePunch(Protocol):
         self._makes_offers = False
         self._punching: set[str] = set()
         self._retries: dict[str, tuple[int, float]] = {}  # peer id -> attempts, and the time of the next
-        self._needs_new_port: set[str] = set()  # peers with which the last punch was from the usual one
+        self._punches: Counter[str] = Counter()  # by peer id, the attempts in which both made an offer
         self.claim(OFFER, self._on_offer)
 
     def on_start(self) -> None:
         """Forget the last run."""
         self._punching.clear()
         self._retries.clear()
-        self._needs_new_port.clear()
+        self._punches.clear()
         self._makes_offers = False
 
     def make_offers(self) -> None:
@@ -100,7 +106,7 @@ class HolePunch(Protocol):
 
     def _forget(self, peer_id: str) -> None:
         self._retries.pop(peer_id, None)
-        self._needs_new_port.discard(peer_id)
+        self._punches.pop(peer_id, None)
 
     def _relay_of(self, peer_id: str, dialled: bool) -> str | None:
         """Return the relay of a link to a peer that punches holes, if it was opened in that direction."""
@@ -120,7 +126,10 @@ class HolePunch(Protocol):
     def _is_relayed(self, peer_id: str) -> bool:
         return self.relay_to_punch_through(peer_id) is not None
 
-    async def _own_side(self, relay: str, seen: Observation, endpoint: Endpoint | None = None) -> Side | None:
+    def _new_port_if_due(self, peer_id: str, period: int) -> AbstractContextManager[Endpoint | None]:
+        return at_new_port(self) if self._punches[peer_id] % period else nullcontext()
+
+    async def _own_side(self, relay: str, seen: Observation, endpoint: Endpoint | None) -> Side | None:
         if (endpoint := endpoint or outward_endpoint(self.node)) is None:
             return None
         port = self.stun_port_at(relay)
@@ -148,7 +157,7 @@ class HolePunch(Protocol):
                     if peer_id in self._retries:
                         self._retries[peer_id] = 0, math.inf
                     return
-                new_port = at_new_port(self) if peer_id in self._needs_new_port else nullcontext()
+                new_port = self._new_port_if_due(peer_id, _CALLED_PORT_PERIOD)
                 with _listener(relay, seen) as listener, new_port as endpoint:
                     own = await self._own_side(address, seen, endpoint)
                     offer = write_offer(seen, own.offer if own else None)
@@ -156,7 +165,7 @@ class HolePunch(Protocol):
                         peer_id, OFFER, offer, timeout=_SIGNAL_TIMEOUT_S, priority="urgent"
                     )
                     if theirs is not None:
-                        self._needs_new_port ^= {peer_id}
+                        self._punches[peer_id] += 1
                         await self._be_called(peer_id, listener, seen, own, read_offer(theirs))
         except _FAILURES as error:
             _log_failure(peer_id, error)
@@ -189,16 +198,18 @@ class HolePunch(Protocol):
     ) -> None:
         try:
             theirs = read_offer(offer)
-            with RelayClient() as relay:
+            with RelayClient() as relay, self._new_port_if_due(peer_id, _CALLER_PORT_PERIOD) as endpoint:
                 seen = await wait_for(relay.observe(address), _SIGNAL_TIMEOUT_S)
-                own = await self._own_side(address, seen) if theirs.udp else None
+                own = await self._own_side(address, seen, endpoint) if theirs.udp else None
                 if own is None:
                     _vetted(theirs, seen)
                 with _listener(relay, seen) as listener, _probing(own, theirs, seen) as probing:
                     if probing:
                         probing.open_own_nat()
                     response.set_result(write_offer(seen, own.offer if own else None))
+                    self._punches[peer_id] += 1
                     await self._call(peer_id, listener, seen, probing, theirs)
+            self._punches.pop(peer_id, None)
         except _FAILURES as error:
             _log_failure(peer_id, error)
         finally:

@@ -7,7 +7,7 @@ import ipaddress
 import re
 import socket
 import time
-from collections.abc import Iterator
+from collections.abc import Awaitable, Iterator
 from contextlib import contextmanager, nullcontext, suppress
 from typing import Any, NamedTuple
 
@@ -136,11 +136,16 @@ class RelayClient:
             found = socket.getaddrinfo(url.host, url.port, family, socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST)
         except socket.gaierror:
             found = await loop.getaddrinfo(url.host, url.port, family=family, type=socket.SOCK_STREAM)
+
+        def dial(family: int, to: Any) -> Awaitable[socket.socket]:
+            # Bind first. A port that `connect` picks may be another connection's too, and then a punch cannot listen.
+            return connect(family, to, local or IpPort.of(("::" if family == socket.AF_INET6 else "0.0.0.0", 0)))
+
         for each in found[:-1]:
             with suppress(OSError, asyncio.TimeoutError):
-                self._socket = await wait_for(connect(each[0], each[4], local), _NEXT_ADDRESS_AFTER_S)
+                self._socket = await wait_for(dial(each[0], each[4]), _NEXT_ADDRESS_AFTER_S)
                 return
-        self._socket = await connect(found[-1][0], found[-1][4], local)
+        self._socket = await dial(found[-1][0], found[-1][4])
 
     async def observe(self, address: str, local: IpPort | None = None) -> Observation:
         """Connect, and ask where the relay sees the connection come from."""

@@ -56,7 +56,8 @@ def at_new_port(protocol: Protocol) -> Iterator[Endpoint | None]:
     """Give a further endpoint, which lasts as long as the context and then as its connections. None without QUIC.
 
     A dial that came too early, or a host's last address, can leave an entry in a NAT that blocks the way between two
-    ports. It would expire, but each further attempt between those ports renews it.
+    ports. The NAT may then map the port anew for all later peers, while STUN still sees the old mapping. Both would
+    expire, but each further attempt from that port renews them.
     """
     if (usual := outward_endpoint(protocol.node)) is None:
         yield None
