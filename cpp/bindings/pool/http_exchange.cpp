@@ -41,7 +41,9 @@ Exchange::Exchange(PyObject* self, std::shared_ptr<HttpPeer> peer, net::HttpRequ
       http_(std::move(request), {}, *this),
       target_(std::move(target)),
       connect_timeout_(connect_timeout),
-      total_timeout_(total_timeout) {}
+      total_timeout_(total_timeout) {
+  http_.settings = &peer_->settings();
+}
 
 Exchange::~Exchange() { cancel(); }
 

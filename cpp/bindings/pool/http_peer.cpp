@@ -19,7 +19,8 @@ HttpPeer::HttpPeer(wire::http::Url url, net::HttpOriginSettings settings,
                    std::vector<std::pair<std::string, std::string>> default_fields)
     : url_(std::move(url)), settings_(std::move(settings)), default_fields_(std::move(default_fields)) {
   static std::uint64_t last = 0;  // guarded by the GIL
-  number_ = ++last;
+  origins_->number = ++last;
+  origins_->limits = settings_.slots;
   settings_.totals = std::make_shared<net::HttpTotals>();
 }
 
@@ -35,28 +36,52 @@ net::HttpOrigin* HttpPeer::origin(std::shared_ptr<LoopIo>& driver) {
   if (driver == nullptr) {
     return nullptr;
   }
-  if (driver->serial() == last_driver_ && last_origin_ != nullptr && !driver->closed()) [[likely]] {
-    return last_origin_;
+  if (driver->serial() == origins_->last_driver && origins_->last_origin != nullptr && !driver->closed()) [[likely]] {
+    return origins_->last_origin;
   }
-  if (closed_) {
+  if (origins_->closed) {
     PyErr_SetString(PyExc_RuntimeError, "the connections to this peer were closed");
     return nullptr;
   }
-  net::HttpOrigin& found = driver->origin(number_, [this] { return settings_; });
-  std::erase_if(drivers_, [&](const std::weak_ptr<LoopIo>& each) {
+  net::HttpOrigin& found = driver->origin(origins_->number, [this] {
+    net::HttpOriginSettings settings = settings_;
+    settings.slots = origins_->limits;
+    return settings;
+  });
+  std::erase_if(origins_->drivers, [&](const std::weak_ptr<LoopIo>& each) {
     const std::shared_ptr<LoopIo> alive = each.lock();
     return alive == nullptr || alive == driver;
   });
-  drivers_.push_back(driver);
-  last_driver_ = driver->serial();
-  last_origin_ = &found;
+  origins_->drivers.push_back(driver);
+  origins_->last_driver = driver->serial();
+  origins_->last_origin = &found;
   return &found;
 }
 
-void HttpPeer::retire() {
-  for (const std::weak_ptr<LoopIo>& weak : drivers_) {
+void HttpPeer::take_over(const HttpPeer& earlier) {
+  origins_ = earlier.origins_;
+  origins_->limits = settings_.slots;
+  settings_.version = ++origins_->version;
+  settings_.totals = earlier.settings_.totals;
+  for (const std::weak_ptr<LoopIo>& weak : std::vector(origins_->drivers)) {
     if (const std::shared_ptr<LoopIo> driver = weak.lock()) {
-      when_not_in_tls(*driver, [io = driver.get(), number = number_] {
+      const std::function<void()> apply = [io = driver.get(), origins = origins_] {
+        if (net::HttpOrigin* const origin = io->find_origin(origins->number)) {
+          origin->reconfigure(origins->limits);
+        }
+      };
+      // A higher limit starts waiters, which only their own thread may do.
+      if (driver->on_own_thread() || !driver->io().inbox()->post(apply)) {
+        when_not_in_tls(*driver, apply);
+      }
+    }
+  }
+}
+
+void HttpPeer::retire() {
+  for (const std::weak_ptr<LoopIo>& weak : origins_->drivers) {
+    if (const std::shared_ptr<LoopIo> driver = weak.lock()) {
+      when_not_in_tls(*driver, [io = driver.get(), number = origins_->number] {
         if (net::HttpOrigin* const origin = io->find_origin(number)) {
           origin->retire();
         }
@@ -66,12 +91,12 @@ void HttpPeer::retire() {
 }
 
 void HttpPeer::close() {
-  closed_ = true;
-  last_driver_ = 0;
-  last_origin_ = nullptr;
-  for (const std::weak_ptr<LoopIo>& weak : std::exchange(drivers_, {})) {
+  origins_->closed = true;
+  origins_->last_driver = 0;
+  origins_->last_origin = nullptr;
+  for (const std::weak_ptr<LoopIo>& weak : std::exchange(origins_->drivers, {})) {
     if (const std::shared_ptr<LoopIo> driver = weak.lock()) {
-      when_not_in_tls(*driver, [io = driver.get(), number = number_] {
+      when_not_in_tls(*driver, [io = driver.get(), number = origins_->number] {
         io->close_origin(number, {Errc::connection_lost, "the peer was unregistered, or the pool stopped"});
       });
     }

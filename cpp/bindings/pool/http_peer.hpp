@@ -62,22 +62,28 @@ class HttpPeer {
     return default_fields_;
   }
   [[nodiscard]] PlainRequests& plain_requests() noexcept { return plain_requests_; }
+  [[nodiscard]] const net::HttpOriginSettings& settings() const noexcept { return settings_; }
 
   /// The origin on the running loop, and its driver. Null with a Python error set.
   [[nodiscard]] net::HttpOrigin* origin(std::shared_ptr<LoopIo>& driver);
+  /// Takes over the origins and counters of the same peer's `earlier` settings. Requests of both then share one limit
+  /// and one wait queue, but no connection. Precondition: this has not been used.
+  void take_over(const HttpPeer& earlier);
+  /// Whether another has taken over its origins.
+  [[nodiscard]] bool is_replaced() const noexcept { return settings_.version != origins_->version; }
   /// No connection that exists now is used again.
   void retire();
   /// Ends every connection, on every loop.
   void close();
   /// The counters of its connections on all loops, closed ones included.
   [[nodiscard]] net::HttpTotals totals() const;
-  [[nodiscard]] pool::LatencyHistogram& latency() noexcept { return latency_; }
+  [[nodiscard]] pool::LatencyHistogram& latency() noexcept { return origins_->latency; }
 
   template <class Visit>
   void each_origin(const Visit& visit) const {
-    for (const std::weak_ptr<LoopIo>& weak : drivers_) {
+    for (const std::weak_ptr<LoopIo>& weak : origins_->drivers) {
       const std::shared_ptr<LoopIo> driver = weak.lock();
-      if (net::HttpOrigin* origin = driver != nullptr ? driver->find_origin(number_) : nullptr) {
+      if (net::HttpOrigin* origin = driver != nullptr ? driver->find_origin(origins_->number) : nullptr) {
         visit(*origin);
       }
     }
@@ -90,16 +96,22 @@ class HttpPeer {
   Seconds receive_spin{0.0};     ///< how long to busy-poll for the response to the only request in flight
 
  private:
+  struct Origins {
+    std::uint64_t number = 0;
+    std::uint64_t version = 0;      ///< of the latest settings
+    pool::SlotLimits limits;        ///< of the latest settings
+    std::uint64_t last_driver = 0;  ///< serial of the driver that was used last
+    net::HttpOrigin* last_origin = nullptr;
+    std::vector<std::weak_ptr<LoopIo>> drivers;
+    pool::LatencyHistogram latency;
+    bool closed = false;
+  };
+
   wire::http::Url url_;
   net::HttpOriginSettings settings_;
   std::vector<std::pair<std::string, std::string>> default_fields_;
   PlainRequests plain_requests_;
-  std::uint64_t number_;
-  std::uint64_t last_driver_ = 0;  ///< serial of the driver that used it last
-  net::HttpOrigin* last_origin_ = nullptr;
-  std::vector<std::weak_ptr<LoopIo>> drivers_;
-  pool::LatencyHistogram latency_;
-  bool closed_ = false;
+  std::shared_ptr<Origins> origins_ = std::make_shared<Origins>();
 };
 
 /// The peer inside a peercore._core.HttpPeer. Throws for any other object.

@@ -97,7 +97,11 @@ struct PeerHandle {
   }
   PeerHandle(const PeerHandle&) = delete;
   PeerHandle& operator=(const PeerHandle&) = delete;
-  ~PeerHandle() { peer->close(); }
+  ~PeerHandle() {
+    if (!peer->is_replaced()) {
+      peer->close();
+    }
+  }
 
   std::shared_ptr<HttpPeer> peer;
 };
@@ -224,6 +228,9 @@ void register_http_peer(py::module_& module) {
       .def("redirect", &resolve_location, "target"_a, "location"_a,
            "Return the origin (None for the same one), target and userinfo of a Location.")
       .def("counters", &counters_of, "Return `connections` and `latency` of the pool's snapshot.")
+      .def(
+          "take_over", [](Self self, Self earlier) { self.peer->take_over(*earlier.peer); }, "earlier"_a,
+          "Replace the peer's earlier settings. Their busy connections count toward max_connections until they close.")
       .def(
           "retire", [](Self self) { self.peer->retire(); }, "Reuse none of the present connections.")
       .def(

@@ -55,7 +55,7 @@ Seconds keep_for(const ResponseHead& head) {
 }  // namespace
 
 HttpConnection::HttpConnection(HttpOrigin& origin, pool::PeerSlots::ConnectionId id, HttpExchange& exchange)
-    : origin_(origin), id_(id), parser_(origin.settings_.parser) {
+    : origin_(origin), id_(id), version_(origin.settings_of(exchange).version), parser_(origin.settings_.parser) {
   take(exchange);
 }
 
@@ -75,7 +75,7 @@ HttpConnection::~HttpConnection() {
 
 void HttpConnection::dial(Seconds deadline) {
   dialing_ =
-      origin_.loop_.dialer.dial(origin_.settings_.target, deadline,
+      origin_.loop_.dialer.dial(origin_.settings_of(*exchange_).target, deadline,
                                 [this](Result<std::unique_ptr<Stream>> dialed) { on_dialed(std::move(dialed)); });
 }
 
@@ -238,7 +238,7 @@ bool HttpConnection::waits_for_peer() const noexcept {
 // A FIN acknowledges all that the peer had received when it closed. A reset does not, and proves nothing.
 bool HttpConnection::undelivered() const noexcept {
   int unacknowledged = 0;
-  return exchange_->written_ == 0 || (peer_closed_ && origin_.settings_.target.unix_path.empty() &&
+  return exchange_->written_ == 0 || (peer_closed_ && origin_.settings_of(*exchange_).target.unix_path.empty() &&
                                       ::ioctl(stream_->fd(), SIOCOUTQ, &unacknowledged) == 0 &&
                                       static_cast<std::size_t>(unacknowledged) >= exchange_->written_);
 }

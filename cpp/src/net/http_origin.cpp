@@ -134,7 +134,8 @@ void HttpOrigin::open(HttpExchange& exchange, ConnectionId id) {
 
 // Validate, use.
 void HttpOrigin::reuse(HttpExchange& exchange, ConnectionId id, Seconds now) {
-  if (exchange.request.placeholder || connection(id).stale(now, exchange.request.idempotent)) {
+  if (exchange.request.placeholder || connection(id).version() != settings_of(exchange).version ||
+      connection(id).stale(now, exchange.request.idempotent)) {
     destroy(id);
     open(exchange, slots_.replace(id));
     return;
@@ -254,8 +255,9 @@ void HttpOrigin::timed_out(HttpExchange& exchange) {
   if (whole || !waiting) {
     complete(exchange, Error{Errc::request_timeout, {}});
   } else {
-    complete(exchange, Error{Errc::pool_saturated, "all " + std::to_string(slots_.limits().max_connections) +
-                                                       " connections to " + settings_.target.text() + " are busy"});
+    complete(exchange,
+             Error{Errc::pool_saturated, "all " + std::to_string(slots_.limits().max_connections) + " connections to " +
+                                             settings_of(exchange).target.text() + " are busy"});
   }
 }
 
@@ -327,6 +329,17 @@ void HttpOrigin::retire() {
   pool::SlotLimits limits = slots_.limits();
   limits.max_keepalive = 0;
   static_cast<void>(slots_.reconfigure(limits, loop_.driver.now()));  // nothing is idle now: no change to carry out
+}
+
+void HttpOrigin::reconfigure(const pool::SlotLimits& limits) {
+  for (const ConnectionId id : slots_.retire()) {
+    drop(id);
+  }
+  const Seconds now = loop_.driver.now();
+  const PeerSlots::Changes changes = slots_.reconfigure(limits, now);  // nothing is idle, so nothing is to be closed
+  for (const PeerSlots::Grant& granted : changes.grants) {
+    grant(granted, now);
+  }
 }
 
 void HttpOrigin::close(const Error& error) {

@@ -55,6 +55,7 @@ async def perform(
     `admission` and `first` are the breaker's permit and the finished first attempt, if the fast path got that far.
     """
     ends = None if call.deadline is None else time.monotonic() + call.deadline
+    metrics = peer.metrics  # with compat="v1.2", registering the peer again replaces them
     if admission is None:
         admission = await admit(peer)
     try:
@@ -72,18 +73,19 @@ async def perform(
                 if call.only_connect:  # a connection alone is no success for the breaker
                     return None
                 await _settle(admission, "success")
-                peer.metrics.record_success(exchange.elapsed * 1000)
+                metrics.record_success(exchange.elapsed * 1000)
                 if isinstance(value, _Refusal):
                     raise value.error
                 return value
             delay = _next_delay(peer, call, error, retries, ends)
             if not await _record_failure(peer, admission, error, delay):
+                metrics.record_failure()
                 raise _public_error(peer, error) from None
             await _pause(peer, delay or 0.0)
             if peer.closed or not admission.still_admitted:  # unregistered, or opened by others, in the meantime
-                peer.metrics.record_failure()
+                metrics.record_failure()
                 raise _public_error(peer, error) from None
-            peer.metrics.record_retry()
+            metrics.record_retry()
     finally:
         await _settle(admission, "neutral")  # does nothing if it is settled already
 
@@ -133,7 +135,7 @@ async def _settle(admission: _core.Admission | OverriddenAdmission, outcome: str
 async def _record_failure(
     peer: Peer, admission: _core.Admission | OverriddenAdmission, error: Exception, delay: float | None
 ) -> bool:
-    """Record a failed attempt. Return whether to retry: not once the breaker has opened."""
+    """Tell the breaker of a failed attempt. Return whether to retry: not once the breaker has opened."""
     from peercore.pool import errors
 
     ours = (errors.PoolSaturated, errors.AnswerTooLarge, errors.BodyIsGone, ValueError, TypeError)
@@ -147,7 +149,6 @@ async def _record_failure(
     if delay is not None and admission.still_admitted and not peer.closed:
         return True
     await _settle(admission, "neutral" if peer.options.breaker_per_attempt else outcome)
-    peer.metrics.record_failure()
     return False
 
 

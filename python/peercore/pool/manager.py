@@ -16,10 +16,11 @@ from peercore.base.fork import reset_after_fork
 from peercore.base.monitored import monitored
 from peercore.base.native import native
 from peercore.base.task_group import TaskGroup
+from peercore.compat import V1_2
 from peercore.pool.attempts import perform
-from peercore.pool.breaker import CircuitBreaker, states_of
+from peercore.pool.breaker import CircuitBreaker, apply_settings, states_of
 from peercore.pool.call import Call, read_call
-from peercore.pool.config import ConnectionMetrics, PeerConnectionPool
+from peercore.pool.config import CircuitState, ConnectionMetrics, PeerConnectionPool
 from peercore.pool.connection import PeerConnection
 from peercore.pool.options import DEFAULT_MAX_ANSWER_BYTES, HttpPoolOptions
 from peercore.pool.peer import Peer
@@ -28,7 +29,7 @@ from peercore.pool.refusals import ConnectionPoolError, PeerNotRegisteredError
 from peercore.pool.response import FullResponse
 from peercore.pool.tls import client_tls
 
-_CONFIG = tuple(field.name for field in fields(PeerConnectionPool) if field.name not in ("peer_id", "base_url"))
+_CONFIG = frozenset(field.name for field in fields(PeerConnectionPool) if field.name not in ("peer_id", "base_url"))
 _TLS = ("verify", "ca_file", "client_cert", "client_key", "spki_pins")
 
 
@@ -183,6 +184,10 @@ class PooledConnectionManager(_core.HttpPool):
         A peer that is registered again keeps its statistics. It also keeps the state of its circuit breaker, unless the
         URL changes. With ``compat="v1.2"``, it keeps neither.
 
+        The peer keeps its connections, unless its URL, ``max_connections``, ``max_keepalive``, ``keepalive_timeout``,
+        an option for HTTPS or a certificate file has changed. Busy connections then finish their requests, and count
+        toward ``max_connections`` until they close.
+
         Parameters
         ----------
         base_url
@@ -211,26 +216,34 @@ class PooledConnectionManager(_core.HttpPool):
             self.default_max_keepalive,
             self.default_keepalive_timeout,
         )
-        if kwargs:
-            tls = client_tls({name: kwargs.pop(name) for name in _TLS if name in kwargs})
-            unknown = [name for name in kwargs if name not in _CONFIG]
-            if unknown and not self._options.ignore_unknown_options:
-                raise TypeError(f"register_peer() got an unexpected keyword argument {unknown[0]!r}")
-            vars(config).update((name, value) for name, value in kwargs.items() if name in self._config_fields)
+        for name, value in kwargs.items():
+            if name in _CONFIG:
+                if name != "half_open_max_calls" or not self._options.v1_2:  # v1.2 ignores that one
+                    setattr(config, name, value)
+            elif name in _TLS:
+                tls[name] = value
+            elif not self._options.ignore_unknown_options:
+                raise TypeError(f"register_peer() got an unexpected keyword argument {name!r}")
+        if tls:
+            tls = client_tls(tls)
         with self._peers_lock:
-            known = self._find_peer(peer_id) if peer_id in self._pools else None
-            if known is not None and not self._options.v1_2:
-                known.reconfigure(config, tls)
-                self._pools[peer_id] = config
-                self._publish(known)
-                return config
-            breaker, metrics = self._new_breaker(config), ConnectionMetrics()
-            if tls or known is not None:  # the files of `tls` may be gone by the first request
-                self._peers[peer_id] = peer = Peer(peer_id, config, breaker, metrics, self._options, tls)
+            before, peer = self._pools.get(peer_id), self._peers.get(peer_id)
+            breaker = self._circuit_breakers.get(peer_id) if peer is None else peer.breaker
+            if before is None or breaker is None or self._options.compat == V1_2:
+                breaker, metrics = self._new_breaker(config), ConnectionMetrics()
+                self._circuit_breakers[peer_id], self._metrics[peer_id] = breaker, metrics
+                if peer is not None:
+                    peer.breaker, peer.metrics = breaker, metrics
+            else:
+                apply_settings(breaker, config)
+                if config.base_url != (peer or before).base_url:  # what failed was the old address
+                    breaker.state, breaker.failure_count = CircuitState.CLOSED, 0
+            self._pools[peer_id] = config
+            if peer is not None:
+                peer.reconfigure(config, tls)
                 self._publish(peer)
-            self._circuit_breakers[peer_id], self._metrics[peer_id], self._pools[peer_id] = breaker, metrics, config
-        if known is not None:
-            known.close()
+            elif tls:  # its files may be gone by the first request
+                self._make_peer(peer_id, config, tls)
         return config
 
     def _new_breaker(self, config: PeerConnectionPool) -> CircuitBreaker:
@@ -244,26 +257,25 @@ class PooledConnectionManager(_core.HttpPool):
             return peer
         with self._peers_lock:
             if (peer := self._peers.get(peer_id)) is None and (config := self._pools.get(peer_id)) is not None:
-                # Callers may have emptied v1.2's two tables, which does not unregister a peer.
-                breaker = self._circuit_breakers.get(peer_id) or self._new_breaker(config)
-                metrics = self._metrics.get(peer_id) or ConnectionMetrics()
-                peer = self._peers[peer_id] = Peer(peer_id, config, breaker, metrics, self._options, {})
-                self._publish(peer)
+                peer = self._make_peer(peer_id, config, {})
             return peer
+
+    def _make_peer(self, peer_id: str, config: PeerConnectionPool, tls: dict[str, Any]) -> Peer:
+        # Callers may have emptied v1.2's two tables, which does not unregister a peer.
+        breaker = self._circuit_breakers.get(peer_id) or self._new_breaker(config)
+        metrics = self._metrics.get(peer_id) or ConnectionMetrics()
+        peer = self._peers[peer_id] = Peer(peer_id, config, breaker, metrics, self._options, tls)
+        self._publish(peer)
+        return peer
 
     def _find_native(self, peer_id: str) -> tuple[Any, ...] | None:
         """For the native methods, when `_natives` lacks a peer."""
         self._find_peer(peer_id)
         return self._natives.get(peer_id)
 
-    @property
-    def _config_fields(self) -> tuple[str, ...]:
-        """v1.2 does not take `half_open_max_calls`."""
-        return tuple(name for name in _CONFIG if name != "half_open_max_calls" or not self._options.v1_2)
-
     def _publish(self, peer: Peer) -> None:
         """Let the native methods find the peer, unless Python has to look at every request to it."""
-        if peer.native is not None and not self._options.breaker_per_attempt and not self._options.v1_2:
+        if peer.native is not None and not self._options.breaker_per_attempt and self._options.compat != V1_2:
             self._natives[peer.peer_id] = (peer.native, peer, peer.config, peer.breaker, peer.metrics)
         else:
             self._natives.pop(peer.peer_id, None)

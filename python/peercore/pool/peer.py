@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import base64
 from collections import OrderedDict
+from collections.abc import Hashable
 from contextlib import suppress
 from typing import Any
 
@@ -13,10 +14,10 @@ from peercore.base.url import ascii_url, parse_url, scheme_of
 from peercore.pool.aiohttp_session import Sessions
 from peercore.pool.breaker import CircuitBreaker
 from peercore.pool.call import Call, Timeouts
-from peercore.pool.config import CircuitState, ConnectionMetrics, PeerConnectionPool
+from peercore.pool.config import ConnectionMetrics, PeerConnectionPool
 from peercore.pool.cookies import Cookies
 from peercore.pool.options import HttpPoolOptions
-from peercore.pool.tls import tls_settings
+from peercore.pool.tls import file_version, tls_settings
 
 MAX_VARIANTS = 16
 """Other origins and TLS settings per peer whose connections are kept."""
@@ -38,7 +39,10 @@ class Peer:
         "pauses",
         "cookies",
         "sessions",
+        "base_url",
+        "_limits",
         "_tls",
+        "_ca_versions",
         "_variants",
         "_retired",
         "_past",
@@ -65,16 +69,18 @@ class Peer:
         self.cookies = Cookies()
         self.sessions = Sessions()
         self._tls = tls
+        self._ca_versions: dict[str, Hashable] = {}  # of the files that variants have read
         self._variants: OrderedDict[Any, _core.HttpPeer] = OrderedDict()
         self._retired: list[_core.HttpPeer] = []  # not for new requests: they finish those in flight
         self._past: dict[str, Any] = {}  # counters of closed connections
-        self.native = self._connect(config.base_url, tls)
+        self.native: _core.HttpPeer | None = None  # None while the settings are invalid
+        with suppress(ValueError, TypeError):  # each request reports it
+            self.native = self._connect()
 
-    def _connect(self, url: str, tls: dict[str, Any]) -> _core.HttpPeer | None:
-        """Return the connections to a URL; None if it is invalid, which each request then reports."""
-        with suppress(ValueError, TypeError):
-            return self._connect_to(url, tls)
-        return None
+    def _connect(self) -> _core.HttpPeer:
+        """Return the connections for the present settings. Those are noted, because callers can change `config`."""
+        self.base_url, self._limits = self.config.base_url, _limits_of(self.config)
+        return self._connect_to(self.base_url, self._tls)
 
     def _connect_to(self, url: str, tls: dict[str, Any]) -> _core.HttpPeer:
         config, options = self.config, self.options
@@ -134,7 +140,7 @@ class Peer:
     def native_for(self, call: Call) -> _core.HttpPeer:
         """Return the connections that the call's `ssl=` asks for."""
         if self.native is None:
-            self.native = self._connect_to(self.config.base_url, self._tls)
+            self.native = self._connect()
         if call.ssl is True or call.ssl is None or not self.native.secure:
             return self.native
         return self._variant(self.config.base_url, self.tls_for(call))
@@ -153,6 +159,8 @@ class Peer:
         key = (url, *sorted(tls.items()))
         native = self._variants.get(key)
         if native is None:
+            if path := tls.get("ca_file"):
+                self._ca_versions.setdefault(path, file_version(path))
             native = self._variants.setdefault(key, self._connect_to(url, tls))  # another thread may have been quicker
             if len(self._variants) > MAX_VARIANTS:
                 self._drop_oldest_variant()
@@ -164,21 +172,27 @@ class Peer:
     # -- lifetime
 
     def reconfigure(self, config: PeerConnectionPool, tls: dict[str, Any]) -> None:
-        """Apply new settings. Existing connections finish their requests and close."""
-        has_moved = config.base_url != self.config.base_url
-        old, self.config, self._tls = self.native, config, tls
+        """Apply new settings. Connections that were made with other settings finish their requests and close."""
+        old, self.config = self.native, config
+        if old is not None and self._connections_fit(config, tls):
+            return
+        self._tls, self._ca_versions, new = tls, {}, None
         while self._variants:
             self._drop_oldest_variant()
-        self.native = self._connect(config.base_url, tls)
-        self.note_cookies()
-        breaker = self.breaker
-        breaker.failure_threshold = config.failure_threshold
-        breaker.recovery_timeout = config.recovery_timeout
-        breaker.half_open_max_calls = config.half_open_max_calls
-        if has_moved:  # what failed was the old address
-            breaker.state, breaker.failure_count = CircuitState.CLOSED, 0
-        if old is not None:
+        with suppress(ValueError, TypeError):  # each request reports it
+            new = self._connect()
+        if old is not None and new is not None:
+            new.take_over(old)
+        elif old is not None:
             self._retire(old)
+        self.native = new
+        self.note_cookies()
+
+    def _connections_fit(self, config: PeerConnectionPool, tls: dict[str, Any]) -> bool:
+        if config.base_url != self.base_url or _limits_of(config) != self._limits or tls != self._tls:
+            return False
+        versions = self._ca_versions
+        return not versions or all(file_version(path) == version for path, version in list(versions.items()))
 
     def close(self) -> None:
         """Close every connection. Requests in flight fail."""
@@ -241,6 +255,10 @@ class OverriddenAdmission:
             await breaker.record_success()
         elif outcome == "failure":
             await breaker.record_failure()
+
+
+def _limits_of(config: PeerConnectionPool) -> tuple[int, int, int]:
+    return config.max_connections, config.max_keepalive, config.keepalive_timeout
 
 
 def default_fields(url: str, keepalive_timeout: float) -> list[tuple[str, str]]:

@@ -19,20 +19,33 @@ _SHA256_BYTES = 32
 _RECORD_BYTES = 1 << 14
 _FILES = ("ca_file", "client_cert", "client_key")
 
-_loaded: weakref.WeakKeyDictionary[ssl_module.SSLContext, str] = weakref.WeakKeyDictionary()
-"""The contexts that a peer's `client_cert` was loaded into, and its path."""
+_loaded: weakref.WeakKeyDictionary[ssl_module.SSLContext, tuple[str, Hashable]] = weakref.WeakKeyDictionary()
+"""The contexts that a peer's `client_cert` was loaded into, with that file's path and version."""
 _loading = threading.Lock()
 
 
 def client_tls(given: dict[str, Any]) -> dict[str, Any]:
-    """Return the TLS keywords of `register_peer` as the native client takes them. None stands for the default."""
+    """Return the TLS keywords of `register_peer` as the native client takes them. None stands for the default.
+
+    The result shares nothing mutable with `given`, and differs from an earlier one if a file has changed since.
+    """
     tls = {name: value for name, value in given.items() if value is not None}
     tls |= {name: user_path(name, tls[name]) for name in _FILES if name in tls}
+    tls |= {f"{name}_version": file_version(tls[name]) for name in _FILES if name in tls}
     if "spki_pins" in tls:
         pins = tls["spki_pins"]
         pins = [pins] if pins and isinstance(pins, (str, bytes)) else pins
         tls["spki_pins"] = tuple(bytes.fromhex(pin) if isinstance(pin, str) else bytes(pin) for pin in pins)
     return tls
+
+
+def file_version(path: str) -> Hashable:
+    """Return a value that changes when the file is rewritten or replaced."""
+    try:
+        found = os.stat(path)
+    except (OSError, ValueError):  # the first request reports it
+        return None
+    return found.st_ino, found.st_size, found.st_mtime_ns, found.st_ctime_ns
 
 
 def tls_settings(ssl: Any, defaults: dict[str, Any]) -> dict[str, Any]:
@@ -55,7 +68,7 @@ def tls_settings(ssl: Any, defaults: dict[str, Any]) -> dict[str, Any]:
         path = os.fsdecode(ssl)  # this runs for every call, so other paths are not examined
         return {**defaults, "verify": True, "ca_file": user_path("ssl", path) if path[:1] == "~" else path}
     if isinstance(ssl, ssl_module.SSLContext):
-        _load_client_cert(ssl, defaults.get("client_cert", ""), defaults.get("client_key"))
+        _load_client_cert(ssl, defaults)
         pins = defaults.get("spki_pins", ())
         return {"context": ssl, "restrictions": _restrictions(ssl), "spki_pins": pins}
     fingerprint = ssl if isinstance(ssl, bytes) else getattr(ssl, "fingerprint", None)
@@ -64,19 +77,21 @@ def tls_settings(ssl: Any, defaults: dict[str, Any]) -> dict[str, Any]:
     raise TypeError(f"ssl must be a bool, a CA file, an aiohttp Fingerprint or an SSLContext, not {type(ssl).__name__}")
 
 
-def _load_client_cert(context: ssl_module.SSLContext, certificate: str, key: str | None) -> None:
+def _load_client_cert(context: ssl_module.SSLContext, tls: dict[str, Any]) -> None:
     """Load a peer's certificate into the context, as urllib3 does: Python can neither copy a context nor unload it."""
+    certificate, key = tls.get("client_cert", ""), tls.get("client_key")
+    version = tls.get("client_cert_version")
     with _loading:
-        loaded = _loaded.get(context, "")
-        if loaded == certificate:
+        loaded, loaded_version = _loaded.get(context, ("", None))
+        if loaded == certificate and version in (loaded_version, None):
             return
-        if loaded:
+        if loaded and loaded != certificate:
             raise ValueError(f"this SSLContext holds another peer's client_cert {loaded!r}: use one context per peer")
         try:
             context.load_cert_chain(certificate, key or None, password="")  # or it would be asked for on the terminal
         except OSError as error:
             raise ValueError(f"client_cert {certificate!r} cannot be loaded: {error}") from error
-        _loaded[context] = certificate
+        _loaded[context] = certificate, version
 
 
 def _restrictions(context: ssl_module.SSLContext) -> Hashable:

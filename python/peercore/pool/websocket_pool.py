@@ -253,13 +253,12 @@ class WebSocketConnectionPool:
             clock=None if self._options.clock is time.monotonic else self._options.clock,
             compat=self._options.compat,
         )
+        if (link := self._links.get(peer_id)) is not None:
+            link.received -= self._received(peer_id)  # traffic that only the old metrics show still counts as traffic
         self._configs[peer_id], self._metrics[peer_id] = config, WebSocketMetrics()  # the breaker may refuse a setting
         self._unregistered_ids.pop(peer_id, None)
         if message_handler is not None:
             self._message_handlers[peer_id] = message_handler
-        link = self._links.get(peer_id)
-        if link is not None:
-            link.received = 0
         logger.info("Registered WebSocket peer %s at %s", peer_id, endpoint_url, extra={"peer_id": peer_id})
         return config
 

@@ -75,6 +75,16 @@ async def test_connections_without_traffic_are_closed(pool):
     assert websocket.closed == 1
 
 
+@in_virtual_time(peer={"heartbeat_interval": 0})
+async def test_a_peer_that_is_registered_before_each_check_keeps_its_busy_connection(pool):
+    websocket = await connected(pool)
+    for _ in range(10):
+        pool._metrics["p"].record_message(sent=False)  # as a caller that reads the socket itself
+        pool.register_peer("p", pool._configs["p"].endpoint_url, heartbeat_interval=0)
+        await asyncio.sleep(60)
+    assert (pool.is_connected("p"), websocket.closed) == (True, 0)
+
+
 @in_virtual_time()
 async def test_a_socket_that_takes_no_more_pings_is_idle(pool):
     websocket = await connected(pool)

@@ -54,6 +54,8 @@ class HttpConnection final : private Poller::Handler {
   [[nodiscard]] bool undelivered() const noexcept;
 
   [[nodiscard]] pool::PeerSlots::ConnectionId id() const noexcept { return id_; }
+  /// Of the settings that it was opened with.
+  [[nodiscard]] std::uint64_t version() const noexcept { return version_; }
   /// Null while it is idle.
   [[nodiscard]] HttpExchange* exchange() const noexcept { return exchange_; }
   void detach() noexcept { exchange_ = nullptr; }
@@ -82,6 +84,7 @@ class HttpConnection final : private Poller::Handler {
 
   HttpOrigin& origin_;
   pool::PeerSlots::ConnectionId id_;
+  std::uint64_t version_;
   HttpExchange* exchange_ = nullptr;
   HttpLease* lease_ = nullptr;
   std::unique_ptr<Dial> dialing_;

@@ -18,6 +18,7 @@ namespace peercore::net {
 
 class HttpConnection;
 class HttpOrigin;
+struct HttpOriginSettings;
 
 /// A serialized request, and how to treat its response.
 struct HttpRequest {
@@ -103,6 +104,8 @@ class HttpExchange final : private TimerHeap::Handler {
   int os_error = 0;             ///< the `errno` behind `error`, or 0
   bool read_timed_out = false;  ///< `error` is that `read_timeout` has passed
   HttpLease* lease = nullptr;   ///< whose connection it takes; null: any
+  /// Those that the request was made for, if a peer's settings can change; null: the origin's. They outlive it.
+  const HttpOriginSettings* settings = nullptr;
 
   [[nodiscard]] bool done() const noexcept { return state_ == State::done; }
   /// Waiting for a connection, or on one.

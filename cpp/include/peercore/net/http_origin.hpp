@@ -50,6 +50,7 @@ struct HttpOriginSettings {
   wire::http::ParserLimits parser;
   wire::http::DecoderLimits decoder;
   std::shared_ptr<HttpTotals> totals;  ///< where its counters go at its end; null: nowhere
+  std::uint64_t version = 0;           ///< a connection serves only requests of the version that it was opened for
 };
 
 /// The connections of one event loop to one peer, and the requests that wait for one.
@@ -85,6 +86,8 @@ class HttpOrigin final : private TimerHeap::Handler {
 
   /// Keeps no connection from now on. Pending requests finish, and then their connections close.
   void retire();
+  /// Reuses none of the present connections. The busy ones count toward the new limits until they close.
+  void reconfigure(const pool::SlotLimits& limits);
   /// Ends all connections; what is pending fails with `error`.
   void close(const Error& error);
 
@@ -96,6 +99,9 @@ class HttpOrigin final : private TimerHeap::Handler {
   friend class HttpExchange;
   using ConnectionId = pool::PeerSlots::ConnectionId;
 
+  [[nodiscard]] const HttpOriginSettings& settings_of(const HttpExchange& exchange) const noexcept {
+    return exchange.settings != nullptr ? *exchange.settings : settings_;
+  }
   void on_timer(Timer timer, std::uint64_t tag) override;
   void start_timer(HttpExchange& exchange, const std::optional<Seconds>& when);
   void start_read_timer(HttpExchange& exchange, Seconds silent_since);
