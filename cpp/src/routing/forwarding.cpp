@@ -256,9 +256,12 @@ bool Forwarding::confirm(std::string_view id, std::string_view by, Moment now) {
 bool Forwarding::add_route(std::string_view destination, Route route, Moment now) {
   const Route* const before = routes_.find(destination);
   const std::string old_hop = before != nullptr ? before->next_hop : std::string();
+  // Placing scans all held messages, and a next hop that is only announced again gives none of them a new way.
+  const bool may_help =
+      (rests_until(old_hop) > now.steady || !stranded_.empty()) &&
+      routes_.choose(destination, [&](const Route& known) { return known.next_hop == route.next_hop; }) == nullptr;
   const bool changed = routes_.add(destination, std::move(route), now);
-  if (changed &&
-      (routes_.find(destination)->next_hop != old_hop || rests_until(old_hop) > now.steady || !stranded_.empty())) {
+  if (changed && (may_help || routes_.find(destination)->next_hop != old_hop)) {
     place_again({destination}, now);
   }
   return changed;
