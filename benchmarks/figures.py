@@ -90,11 +90,20 @@ RECORDED = {
     "node": ("over TCP", "requests", "one way", "over QUIC", "over WebSocket", "through brokers", "through NATs"),
     "cbor": ("frames",),
     "methods": (),
+    "replay_protection": (),
     **dict.fromkeys(("topics", "groups", "dht", "bandwidth", "agents", "mesh", "gateway", "spaces", "tasks"), ()),
 }
 """What `record` measures: component -> its parts, or none for all."""
 _SCANS = tuple(
     f"ServiceRegistry: {name}" for name in ("load", "find_by_capability", "list_alive", "cleanup_stale", "get_stats")
+)
+_PROCESSOR = "MessageQueue: the processor"
+"""Its rows stand together: one has a send function that does nothing, and one has a real one."""
+_ALWAYS_SHOWN = (
+    *_SCANS,
+    _PROCESSOR,
+    "ServiceRegistry: register without auto_save",
+    "PooledConnectionManager: register_peer of a known peer",
 )
 _INTRODUCTION = """# Measurements
 
@@ -111,6 +120,8 @@ _NOTES = {
     "methods": """Each public method of the services runs on an object with default arguments and 1,000 agents, keys,
 peers or messages. These are the ten with the lowest ratios, and then the load and the scans of `ServiceRegistry`.
 `python -m benchmarks.methods` prints all rows.""",
+    "replay_protection": "500 messages a second arrive with ISO timestamps, in no exact order. For each new nonce,\n"
+    "an old one expires. The clock is simulated, and the times are CPU time.",
     "topics": "The other sides are not encrypted. Times are per message.",
     "groups": "The other side only encrypts and signs for each member; it sends nothing.",
     "dht": "The simulation runs the real node's logic in virtual time. Its costs grow with the logarithm of the size,\n"
@@ -198,7 +209,8 @@ def _shown(section: Section) -> list[Row]:
     if section.component != "methods":
         return section.rows
     ranked = sorted(section.rows, key=lambda row: row.ratio.median if row.ratio else math.inf)
-    return ranked[:10] + [row for row in section.rows if row.name.startswith(_SCANS) and row not in ranked[:10]]
+    others = [row for row in section.rows if row.name.startswith(_ALWAYS_SHOWN) and row not in ranked[:10]]
+    return sorted(ranked[:10] + others, key=lambda row: not row.name.startswith(_PROCESSOR))
 
 
 def page(report: Report) -> str:

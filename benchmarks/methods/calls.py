@@ -88,6 +88,13 @@ _SERVICE_REGISTRY = (
     Call("it.find_by_capability('skill-7')", SCAN, label="find_by_capability, 1 in 50 match"),
     Call("it.find_by_capability('chat')", SCAN, label="find_by_capability, all match"),
     Call(
+        f"{_REGISTER}; it.find_by_capability('skill-7')",
+        100,
+        fresh=True,
+        setup="it = large_registry(module, folder, 10 * len(keys))",
+        label="register without auto_save, then find_by_capability, 10 of 10,000 agents match",
+    ),
+    Call(
         "it.find_endpoints('skill-7')",
         SCAN,
         theirs="{each.entity_id: each.endpoint for each in it.find_by_capability('skill-7')}",
@@ -193,6 +200,12 @@ _POOL_METRICS = (
 )
 _HTTP_POOL = (
     Call("it.register_peer(key + '+', url)", fresh=True),
+    Call(
+        "it.register_peer(key, url)",
+        100,
+        setup="[await it.get(each, '/small') for each in some]",
+        label="register_peer of a known peer, unchanged",
+    ),
     Call(_GET, 100, waits=True),
     _waiting("await asyncio.gather(*(it.get(keys[0], '/small') for _ in range(50)))", label="get, 50 at once"),
     Call("await it.post(keys[0], '/sink', json=PAYLOAD)", 100, waits=True),
@@ -204,6 +217,7 @@ _HTTP_POOL = (
 )
 _WEBSOCKET_POOL = (
     Call("it.register_peer(key + '+', 'ws://there')", fresh=True),
+    Call("it.register_peer(key, f'ws://{key}')", label="register_peer of a known peer, unchanged"),
     Call("await it.accept_connection(key + '+', SocketStub())", fresh=True),
     Call("await it.disconnect(key)", fresh=True),
     Call("await it.connect('far')", DISK, waits=True, theirs=None, setup="it.register_peer('far', websocket_url)"),
@@ -269,6 +283,9 @@ _MESSAGE_QUEUE = (
         1,
         fresh=True,
         label="the processor, from its start until all are sent",
+    ),
+    _waiting(
+        "await post_all(it, url)", 1, fresh=True, label="the processor, when each send is an HTTP POST on loopback"
     ),
     _waiting(
         "await it.hand_over(); await it.persistent.close()",

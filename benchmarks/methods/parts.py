@@ -21,7 +21,7 @@ from typing import Any
 from aiohttp import web
 
 from benchmarks.methods.calls import CALLS, SAME, SUBJECTS, Call, Subject
-from benchmarks.methods.subjects import PAYLOAD, Setting, SocketStub, deliver
+from benchmarks.methods.subjects import PAYLOAD, Setting, SocketStub, deliver, large_registry, post_all
 from peercore.bench import nginx
 from peercore.bench.harness import PEERCORE, Bench, Parts
 from peercore.bench.report import Row, compared
@@ -34,6 +34,8 @@ NAMES = {
     "json": json,
     "create_offline_queue": create_offline_queue,
     "deliver": deliver,
+    "large_registry": large_registry,
+    "post_all": post_all,
     "PAYLOAD": PAYLOAD,
     "SocketStub": SocketStub,
 }
@@ -148,7 +150,7 @@ def call_rows(bench: MethodsBench, name: str) -> list[Row]:
     """Measure one call on both sides, or on ours alone. Raises ResultsDiffer."""
     subject, call = CALLS[name]
     opponent, modules = bench.services.name, bench.sides[subject.module]
-    if subject.name == "PooledConnectionManager" and not bench.url:
+    if (subject.name == "PooledConnectionManager" or "post_all" in call.code) and not bench.url:
         return [Row(name, "ns", opponent, absent="not installed", note="apt-get install nginx-light")]
     callers = {PEERCORE: Caller(bench, subject, call, modules[PEERCORE], call.code)}
     if call.theirs is not None:

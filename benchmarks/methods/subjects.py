@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import shutil
 from collections.abc import AsyncIterator, Sequence
@@ -10,6 +11,8 @@ from datetime import datetime, timezone
 from pathlib import Path
 from types import ModuleType
 from typing import Any, NamedTuple
+
+import aiohttp
 
 from peercore.bench.message_router import PeerStub
 from peercore.bench.queue_disk import execute
@@ -47,17 +50,53 @@ async def deliver(*_: object) -> bool:
     return True
 
 
-def _skills(number: int) -> list[str]:
-    return ["chat", f"skill-{number % SKILLS}"]
+async def post_all(queue: Any, url: str) -> int:
+    """Run the processor with a send function that posts through aiohttp, until all is sent. Return how many were."""
+    left, finished = queue.get_queue_size(), asyncio.Event()
+
+    async def post(target_id: str, message_type: str, payload: Any) -> bool:
+        nonlocal left
+        try:
+            async with session.post(f"{url}/sink", json=payload, raise_for_status=True) as response:
+                await response.read()
+        finally:  # a failure shows in the result
+            left -= 1
+            if not left:
+                finished.set()
+        return True
+
+    async with aiohttp.ClientSession() as session:
+        await queue.start_retry_processor(post)
+        await finished.wait()  # polling would slow down the side that waits more often
+        await queue.stop_retry_processor()
+    return int(queue.get_stats()["sent"])
 
 
-def _write_agents(folder: Path, keys: Sequence[str]) -> str:
+def large_registry(module: ModuleType, folder: Path, count: int) -> Any:
+    """Return a ServiceRegistry without `auto_save` that has served a lookup. Ten of its agents have each skill."""
+    keys = [f"agent-{number}" for number in range(count)]
+    made = module.ServiceRegistry(_write_agents(folder / "large", keys, count // 10), auto_save=False)
+    assert len(made.find_by_capability("skill-7")) == 10
+    return made
+
+
+def _skills(number: int, skills: int = SKILLS) -> list[str]:
+    return ["chat", f"skill-{number % skills}"]
+
+
+def _write_agents(folder: Path, keys: Sequence[str], skills: int = SKILLS) -> str:
     """Make a registry's folder as v1.2 leaves it."""
     now = datetime.now(timezone.utc).isoformat()
     common = {"registered_at": now, "last_heartbeat": now, "solana_address": None}
     agents = [
-        {"entity_id": key, "entity_name": key, "endpoint": f"http://{key}", "capabilities": _skills(number), **common}
-        for number, key in enumerate(keys)
+        {
+            "entity_id": key,
+            "entity_name": key,
+            "endpoint": f"http://{key}",
+            "capabilities": _skills(n, skills),
+            **common,
+        }
+        for n, key in enumerate(keys)
     ]
     folder.mkdir()
     document = {"services": agents, "saved_at": now, "count": len(agents)}
