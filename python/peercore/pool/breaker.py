@@ -217,9 +217,14 @@ class CircuitBreaker(_core.CircuitBreaker):
         )
 
 
+def given_values(breaker: Any) -> Mapping[str, Any]:
+    """Return what was assigned to a breaker. That is much quicker than its attributes, which ask the native one."""
+    return getattr(breaker, "_given", {})
+
+
 def apply_settings(breaker: Any, config: PeerConnectionPool) -> None:
     """Give a breaker a peer's settings. It keeps its state."""
-    given = getattr(breaker, "_given", {})  # ten times as quick as the attributes, which ask the native breaker
+    given = given_values(breaker)
     for name in ("failure_threshold", "recovery_timeout", "half_open_max_calls"):
         value, present = getattr(config, name), given.get(name)
         if not present or present[0] != value:

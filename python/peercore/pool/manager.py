@@ -208,14 +208,13 @@ class PooledConnectionManager(_core.HttpPool):
         TypeError
             A keyword is unknown, and the pool does not have `ignore_unknown_options`.
         """
+        defaults = (self.default_max_connections, self.default_max_keepalive, self.default_keepalive_timeout)
+        arguments = (base_url, kwargs, defaults)
+        peer = self._peers.get(peer_id)
+        if peer is not None and peer.is_as_registered(arguments) and self._pools.get(peer_id) is peer.config:
+            return peer.config
         tls: dict[str, Any] = {}
-        config = PeerConnectionPool(
-            peer_id,
-            base_url.rstrip("/"),
-            self.default_max_connections,
-            self.default_max_keepalive,
-            self.default_keepalive_timeout,
-        )
+        config = PeerConnectionPool(peer_id, base_url.rstrip("/"), *defaults)
         for name, value in kwargs.items():
             if name in _CONFIG:
                 if name != "half_open_max_calls" or not self._options.v1_2:  # v1.2 ignores that one
@@ -241,6 +240,8 @@ class PooledConnectionManager(_core.HttpPool):
             self._pools[peer_id] = config
             if peer is not None:
                 peer.reconfigure(config, tls)
+                # Other keywords can be mutable or name files, and v1.2's side has something to do at every call.
+                peer.note_registration(arguments if kwargs.keys() <= _CONFIG and not self._options.v1_2 else None)
                 self._publish(peer)
             elif tls:  # its files may be gone by the first request
                 self._make_peer(peer_id, config, tls)

@@ -12,7 +12,7 @@ from typing import Any
 from peercore import _core
 from peercore.base.url import ascii_url, parse_url, scheme_of
 from peercore.pool.aiohttp_session import Sessions
-from peercore.pool.breaker import CircuitBreaker
+from peercore.pool.breaker import CircuitBreaker, given_values
 from peercore.pool.call import Call, Timeouts
 from peercore.pool.config import ConnectionMetrics, PeerConnectionPool
 from peercore.pool.cookies import Cookies
@@ -43,6 +43,7 @@ class Peer:
         "_limits",
         "_tls",
         "_ca_versions",
+        "_registration",
         "_variants",
         "_retired",
         "_past",
@@ -70,6 +71,7 @@ class Peer:
         self.sessions = Sessions()
         self._tls = tls
         self._ca_versions: dict[str, Hashable] = {}  # of the files that variants have read
+        self._registration: tuple[Any, ...] | None = None
         self._variants: OrderedDict[Any, _core.HttpPeer] = OrderedDict()
         self._retired: list[_core.HttpPeer] = []  # not for new requests: they finish those in flight
         self._past: dict[str, Any] = {}  # counters of closed connections
@@ -187,6 +189,16 @@ class Peer:
             self._retire(old)
         self.native = new
         self.note_cookies()
+
+    def note_registration(self, arguments: tuple[Any, ...] | None) -> None:
+        """Note the arguments of `register_peer`, with copies of what callers can change in place afterwards."""
+        noted = (arguments, dict(vars(self.config)), dict(given_values(self.breaker)))
+        self._registration = None if self.native is None else noted
+
+    def is_as_registered(self, arguments: tuple[Any, ...]) -> bool:
+        """Return whether `register_peer` with these arguments is certain to change nothing."""
+        present = (arguments, vars(self.config), given_values(self.breaker))
+        return self._registration == present and not self._ca_versions
 
     def _connections_fit(self, config: PeerConnectionPool, tls: dict[str, Any]) -> bool:
         if config.base_url != self.base_url or _limits_of(config) != self._limits or tls != self._tls:

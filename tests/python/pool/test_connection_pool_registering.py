@@ -82,6 +82,19 @@ async def test_what_a_caller_changed_in_place_is_not_taken_for_the_settings_in_u
             assert [each.headers["keep-alive"] for each in second.requests] == ["timeout=30", "timeout=7"]
 
 
+async def test_a_repeated_call_undoes_changes_in_place_and_takes_new_defaults() -> None:
+    with ScriptedServer(FLAWLESS) as server:
+        async with manager_for(server.url) as pool:
+            await pool.get(PEER, "/")
+            pool.register_peer(PEER, server.url).max_retries = 9
+            assert pool.register_peer(PEER, server.url).max_retries == 3
+            pool._circuit_breakers[PEER].failure_threshold = 9
+            pool.register_peer(PEER, server.url)
+            assert pool._circuit_breakers[PEER].failure_threshold == 5
+            pool.default_max_connections = 9
+            assert pool.register_peer(PEER, server.url).max_connections == 9
+
+
 async def test_a_list_of_pins_that_was_changed_in_place_is_a_change(authority: Authority) -> None:
     with ScriptedServer(tls_script(authority)) as server:
         url, pins = f"https://localhost:{server.port}", list[bytes]()
@@ -105,7 +118,8 @@ async def test_a_changed_ca_file_is_a_change(authority: Authority, tmp_path: Pat
                 pool.register_peer(PEER, f"https://localhost:{server.port}", max_retries=1, **of_peer)
                 return await pool.get(PEER, "/", **of_call)
 
-            assert [await register_and_get(), await register_and_get(), len(server.connections)] == [OK, OK, 1]
+            assert [await register_and_get() for _ in range(3)] == [OK] * 3
+            assert len(server.connections) == 1
             shutil.copy(Authority(tmp_path, "Another authority").ca_file, trusted)
             with pytest.raises(aiohttp.ClientConnectorCertificateError):
                 await register_and_get()
