@@ -101,7 +101,8 @@ class Connections:
         self.idle: dict[Address, list[Any]] = {}
         self._open: defaultdict[Address, set[Any]] = defaultdict(set)  # kept only under max_connections
         self._reserved: list[Address] = []  # one entry for each connection that is being made or checked
-        self._turns: defaultdict[Address, threading.Lock] = defaultdict(threading.Lock)  # held by the first waiter
+        # Held by the first waiter. The class is looked up late, because gevent may patch it after a fork.
+        self._turns: defaultdict[Address, threading.Lock] = defaultdict(lambda: threading.Lock())
 
     def should_retry(self, error: Any) -> bool:
         """Return whether the URL asks for a second attempt after this response."""
