@@ -9,6 +9,8 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import BinaryIO
 
+from peercore.base.owners import give_owner_of
+
 DISK_FULL = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
 """The error numbers of a write for which there is no room."""
 
@@ -59,14 +61,6 @@ def atomic_write(
         with suppress(OSError):
             os.unlink(temporary)
     _sync_folder(os.path.dirname(name) or os.curdir)
-
-
-def give_owner_of(model: os.stat_result, fd: int) -> None:
-    """Give a new file the user and the group of another, or else only the group, or else neither."""
-    for user in (model.st_uid, -1):
-        with suppress(OSError):
-            os.fchown(fd, user, model.st_gid)
-            return
 
 
 def _sync_folder(folder: str) -> None:

@@ -92,10 +92,11 @@ def read(path: Path) -> Snapshot:
         document = json.loads(content)
     except (ValueError, RecursionError) as error:
         raise SourceError(f"{path}: not JSON: {json_text.syntax_error(error)}") from None
-    listings = document.get("listings") if isinstance(document, dict) else None
-    if isinstance(document, dict) and isinstance(services := document.get("services", listings and []), list):
-        snapshot = _snapshot("registry file", content, "services", services)
-        return _with_changes(_with_listings(snapshot, listings) if isinstance(listings, dict) else snapshot, changes)
+    if isinstance(document, dict) and (not document or document.keys() & {"services", "listings"}):
+        services, listings = document.get("services", []), document.get("listings")
+        if isinstance(services, list):
+            found = _snapshot("registry file", content, "services", services)
+            return _with_changes(_with_listings(found, listings) if isinstance(listings, dict) else found, changes)
     if isinstance(document, dict) and isinstance(document.get("entries"), list):
         kind = document.get("type", "export")
         if kind in ("export", "gossip_entries"):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import time
+from collections import deque
 from collections.abc import Iterator
 from types import CodeType, FunctionType, SimpleNamespace
 from typing import Any
@@ -63,6 +64,7 @@ def _trial_object(owner: type, now: float) -> Any:
     scope = {
         name: _Silent() if each is logging or type(each) is logging.Logger else each for name, each in host.items()
     }
+    scope |= {name: each.copy() for name, each in host.items() if type(each) in (list, set, dict, deque)}
     scope |= {"time": SimpleNamespace(**vars(time) | {"time": lambda: now}), "REPLAY_WINDOW_SECONDS": _WINDOW_S}
     members = {name: each for name, each in vars(owner).items() if not name.startswith("__")}
     for name, each in members.items():

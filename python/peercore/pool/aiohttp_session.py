@@ -18,6 +18,7 @@ from peercore.base.url import parse_url
 from peercore.pool.call import MIN_TIMEOUT_S, OWN
 from peercore.pool.error_import import import_errors
 from peercore.pool.response import PooledResponse, RequestInfo
+from peercore.pool.tls import file_version
 
 if TYPE_CHECKING:
     from peercore import _core
@@ -50,7 +51,7 @@ class Sessions:
 
     async def ssl_for(self, tls: dict[str, Any]) -> ssl.SSLContext:
         """Return a context with these settings: always the same object, or no connection would be reused."""
-        key = repr(tls)
+        key = repr((tls, file_version(tls.get("ca_file", ""))))
         if (found := self._ssl.get(key)) is None:
             found = await asyncio.to_thread(_ssl_context, tls)  # which reads files
             if len(self._ssl) >= MAX_TLS_SETTINGS:

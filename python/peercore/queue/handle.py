@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from peercore import _core
 from peercore.base import loop_io
 from peercore.base.logs import get_logger
+from peercore.base.owners import make_file_for_owner, make_folder
 from peercore.base.paths import user_path
 from peercore.queue import codec, engines
 from peercore.queue.blocking_call import BlockingCall
@@ -73,7 +74,7 @@ class QueueHandle:
 
             self._factory = message_factory(self._options)
         elif not self._options.read_only:
-            self.db_path.parent.mkdir(parents=True, exist_ok=True)
+            make_folder(self.db_path.parent)
 
     # -- calling the engine
 
@@ -191,6 +192,8 @@ class QueueHandle:
 
     def _new_engine(self) -> _Engine:
         if self._url is None:
+            if not self._options.read_only and str(self.db_path) != ":memory:":
+                make_file_for_owner(self.db_path, 0o644 if self._options.v1_2 else 0o600)
             return _core.QueueEngine(str(self.db_path), self._engine_options)
         from peercore.queue.postgres.engine import PostgresEngine
 

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 from peercore import _core
 from peercore.base.atomic_file import DISK_FULL
 from peercore.base.logs import get_logger
-from peercore.registry.change import HEARTBEAT
+from peercore.registry.change import HEARTBEAT, Change
 from peercore.registry.journal import Journal
 from peercore.registry.merge import merge
 from peercore.registry.registry_file import Document, RegistryFile, Stamp
@@ -51,6 +51,7 @@ class AgentTable(SharedAgents):
         """The last version of the file that was read or written here."""
         self._unreadable: list[Any] = []
         self._left_out: list[Any] = []
+        self._listed: set[str] = set()
         self._damage: str | None = None
         self.on_unsaved: Callable[[int], object] = lambda position: None
         """Told the log's position when a call finds unsaved records there. Their writer may have ended."""
@@ -95,6 +96,10 @@ class AgentTable(SharedAgents):
         if self.follows:
             super().catch_up()
         return self.follows and bool(self._announced) and self.path.parent.is_dir()
+
+    def is_being_saved(self) -> bool:
+        """Whether any process or thread is writing the file."""
+        return self._file.is_locked()
 
     def load(self) -> None:
         """Have what the file and the log hold, and nothing else. What cannot be read is logged and left out."""
@@ -160,7 +165,7 @@ class AgentTable(SharedAgents):
                 logged = self._base | {each: record for each, (_, record) in self._announced.items()}
             records, refused = _entries(services, logged)
             entries = [*records.values(), *(entry for entry in self._unreadable if not _is_of(entry, records))]
-            left_out = [*self._left_out, *(entry for entry in self._unreadable if _is_of(entry, records))]
+            left_out = [*self._left_out, *({"services": [each]} for each in self._unreadable if _is_of(each, records))]
             written = self._file.replace(_as_json(entries, self.now()), self._seen, self._damage, left_out)
             if written is not None:
                 break
@@ -244,6 +249,11 @@ class AgentTable(SharedAgents):
         self._base, self._saved_heartbeats = found.entries, {}
         self._seen = self._known = found.stamp
         self._unreadable, self._left_out, self._damage = found.unreadable, found.left_out, found.damage
+        self._listed = found.listed
+
+    def _is_news(self, change: Change) -> bool:
+        # A listing's times only say when it was read, so they would outrank every change.
+        return (change.entity_id in self._listed and change.kind != HEARTBEAT) or super()._is_news(change)
 
 
 def _entries(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import _thread
 import asyncio
 import atexit
 import contextlib
@@ -68,9 +69,8 @@ class BackgroundSaves:
         self._thread: threading.Thread | None = None
         self.heartbeats_unsaved = False
         self._save_cpu_s = 0.0
-        self._timer: threading.Timer | None = None
-        self._watcher: threading.Timer | None = None
-        self._watched = 0
+        self._timer: object | None = None  # stands for the timer's thread
+        self._watched, self._watch_ends = 0, 0.0  # a position in the log, and when it must have been saved
 
     @property
     def path(self) -> Path:
@@ -83,39 +83,54 @@ class BackgroundSaves:
         """Have a timer save the heartbeats. Needed only while `heartbeats_unsaved` is false."""
         with self._table.lock:
             self.heartbeats_unsaved = True
-            if self._timer is not None or self._start_timer(self._interval()):
+            if self._start_timer():
                 return
         self.submit(Task.SAVE)
 
     def _interval(self) -> float:
         return max(HEARTBEAT_SAVE_INTERVAL_S, _SAVE_TIMES * self._save_cpu_s)
 
-    def _start_timer(self, seconds: float) -> bool:
-        """Have what waits saved after that time; whether it will be. Needs the table's lock."""
-        self._timer = _started_timer(seconds, self._on_timer)
-        return self._timer is not None
-
-    def _on_timer(self) -> None:
-        with self._table.lock:
-            self._timer = None
-        if self._has_heartbeats() or self._waits_for_room():
-            self.submit(Task.SAVE)
-
     def _watch(self, position: int) -> None:
         """Save the log up to `position` if its writers do not. One that ends with `os._exit` leaves that to others."""
-        with self._table.lock:
-            if self._watcher is None and self._timer is None and not self._table.unsaved and position != self._watched:
-                self._watched = position
-                self._watcher = _started_timer(_GRACE_INTERVALS * self._interval(), self._on_grace_over)
+        if not self._watched:
+            with self._table.lock:
+                self._watched, self._watch_ends = position, time.monotonic() + _GRACE_INTERVALS * self._interval()
+                self._start_timer()
 
-    def _on_grace_over(self) -> None:
-        with self._table.lock:
-            self._watcher = None
-            is_overdue = self._table.follows and self._table.last_saved() < self._watched
-        if not is_overdue:
+    def _start_timer(self) -> bool:
+        """Have what waits saved after the interval; whether it will be. Needs the table's lock."""
+        if self._timer is None:
+            self._timer = object()
+            try:
+                # Under gevent the timer is a greenlet that outlives a fork, which `threading` could not cope with.
+                _thread.start_new_thread(self._run_timer, (self._timer,))
+            except RuntimeError:  # the interpreter is ending, or there are too many threads
+                self._timer = None
+        return self._timer is not None
+
+    def _run_timer(self, timer: object) -> None:
+        """Save what is due until nothing waits. The interpreter does not wait for this thread: the exit hook saves.
+
+        It starts no other thread. If gevent has patched them since, that would be a greenlet which ends with this one.
+        """
+        while self._timer is timer:
+            time.sleep(self._interval())
+            if self._timer is not timer:  # this is a forked child
+                return
+            if self._is_overdue() or self._has_heartbeats() or self._waits_for_room():
+                self._perform({Task.SAVE})
+            with self._table.lock:
+                if not (self._watched or self.heartbeats_unsaved or self._waits_for_room()):
+                    self._timer = None
+
+    def _is_overdue(self) -> bool:
+        if not self._watched or time.monotonic() < self._watch_ends:
+            return False
+        position, self._watched = self._watched, 0
+        if self._table.last_saved() >= position:
             self._table.report_unsaved()  # calls may have found later records meanwhile
-        elif os.path.isdir(self.path.parent):
-            self.submit(Task.SAVE)
+            return False
+        return self._table.follows and self._table.last_unsaved() != 0 and os.path.isdir(self.path.parent)
 
     def _has_heartbeats(self) -> bool:
         """Whether heartbeats wait to be saved. Those of a folder that was deleted are dropped."""
@@ -187,8 +202,7 @@ class BackgroundSaves:
                 self._table.load()
             if self._waits_for_room():
                 with self._table.lock:
-                    if self._timer is None:
-                        self._start_timer(self._interval())
+                    self._start_timer()
             return not self._table.unsaved
 
     # -- in the caller's thread
@@ -207,7 +221,9 @@ class BackgroundSaves:
 
     def before_fork(self) -> None:
         """Save the changes that ended children have left. A server's master makes no call, but it replaces them."""
-        if not (on_event_loop() or self._inside() or self._table.unsaved) and self._table.log_has_unsaved_changes():
+        if on_event_loop() or self._inside() or not self._table.log_has_unsaved_changes():
+            return
+        if not self._table.is_being_saved():  # a fork must not wait for another writer
             self.save_now()
 
     def wait(self) -> None:
@@ -222,6 +238,9 @@ class BackgroundSaves:
     def flush(self) -> bool:
         """Wait for the background, then save heartbeats and what failed; whether the file has everything."""
         self.wait()
+        if not self._inside():
+            with self._save_lock:  # the timer may be saving
+                pass
         waiting = self._table.unsaved or self._has_heartbeats() or self._table.log_has_unsaved_changes()
         return not waiting or self.save_now()
 
@@ -246,16 +265,6 @@ def on_event_loop() -> bool:
     except RuntimeError:
         return False
     return True
-
-
-def _started_timer(seconds: float, action: Callable[[], None]) -> threading.Timer | None:
-    timer = threading.Timer(seconds, action)
-    timer.name, timer.daemon = "peercore registry heartbeats", True  # the exit hook saves them
-    try:
-        timer.start()
-    except RuntimeError:  # the interpreter is ending, or there are too many threads
-        return None
-    return timer
 
 
 _live: weakref.WeakValueDictionary[int, BackgroundSaves] = weakref.WeakValueDictionary()

@@ -13,7 +13,6 @@ import contextlib
 import errno
 import fcntl
 import glob
-import hashlib
 import json
 import os
 import re
@@ -27,8 +26,9 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from peercore import _core
 from peercore.base import text_files
-from peercore.base.atomic_file import atomic_write, give_owner_of
+from peercore.base.atomic_file import atomic_write
 from peercore.base.logs import get_logger
+from peercore.base.owners import hand_over
 from peercore.registry import json_text
 from peercore.registry.listings import entry_of_listing
 from peercore.registry.service_info import ServiceInfo, agent_of, entry_problem, moment, usual_agents, utc_now
@@ -72,16 +72,17 @@ class Document:
     """The result of reading the file.
 
     services: the agents, by id, in the file's order. entries: the same as the file has them. unreadable: entries that
-    are none, as parsed. left_out: what a save does not write back, such as listings and unknown keys. damage: why the
-    file could not be read as a whole, or None. stamp: None if there is no file. merged: whether its writer looked for
-    the agents of others before it wrote, so that missing ones were removed; None if that is not known yet, because the
-    writer may still be at work.
+    are none, as parsed. left_out: the parts that a save does not write back, such as unknown keys. listed: the ids that
+    came from listings. damage: why the file could not be read as a whole, or None. stamp: None if there is no file.
+    merged: whether its writer looked for the agents of others before it wrote, so that missing ones were removed;
+    None if that is not known yet, because the writer may still be at work.
     """
 
     services: dict[str, ServiceInfo] = field(default_factory=dict)
     entries: dict[str, dict[str, Any]] = field(default_factory=dict)
     unreadable: list[Any] = field(default_factory=list)
     left_out: list[Any] = field(default_factory=list)
+    listed: set[str] = field(default_factory=set)
     damage: str | None = None
     stamp: Stamp | None = None
     merged: bool | None = False
@@ -174,9 +175,11 @@ class RegistryFile:
             found = self._unusual(text, entries)
         if document and not document.keys() & {"services", "listings"}:
             logger.warning("%s has neither `services` nor `listings`, and so no agents", self.path)
-        found.left_out += [{key: value} for key, value in document.items() if key not in _DOCUMENT_KEYS]
-        if isinstance(listings := document.get("listings"), dict):
-            self._add_listings(listings, found)
+        for key, value in document.items():
+            if key == "listings" and isinstance(value, dict):
+                self._add_listings(value, found)
+            elif key not in _DOCUMENT_KEYS:
+                found.left_out.append({key: value})
         return found
 
     def _unusual(self, text: str, entries: list[Any]) -> Document:
@@ -196,9 +199,9 @@ class RegistryFile:
             entity_id = info.entity_id
             if entity_id in found.services:
                 problems[place] = f"replaces an earlier entry with the same entity_id, {entity_id!r}"
-                found.left_out.append(found.entries[entity_id])
+                found.left_out.append({"services": [found.entries[entity_id]]})
             if unknown := {key: value for key, value in entry.items() if key not in _ENTRY_KEYS}:
-                found.left_out.append({entity_id: unknown})
+                found.left_out.append({"services": [{"entity_id": entity_id, **unknown}]})
             found.services[entity_id] = info
             found.entries[entity_id] = entry
         # Every save keeps such entries, so other workers would report them again each time.
@@ -212,11 +215,17 @@ class RegistryFile:
     def _add_listings(self, listings: dict[str, Any], found: Document) -> None:
         now = self._now()
         for listing_id, listing in listings.items():
+            found.left_out.append({"listings": {listing_id: listing}})
             try:
-                entry = entry_of_listing(listing_id, listing, now)
-                found.services[listing_id], found.entries[listing_id] = agent_of(entry), entry
+                info = agent_of(entry := entry_of_listing(listing_id, listing, now))
             except TypeError as error:
                 logger.error("%s: the listing %.80r is no agent and is left out: %s", self.path, listing_id, error)
+                continue
+            replaced = found.entries.get(listing_id, entry)
+            if any(replaced.get(key) != entry[key] for key in _ENTRY_KEYS - {"registered_at", "last_heartbeat"}):
+                found.left_out.append({"services": [replaced]})
+            found.services[listing_id], found.entries[listing_id] = info, entry
+            found.listed.add(listing_id)
 
     def _agent(self, entry: Any) -> ServiceInfo:
         info = agent_of(entry)
@@ -283,6 +292,16 @@ class RegistryFile:
                 fcntl.flock(fd, fcntl.LOCK_UN)
             os.close(fd)
 
+    def is_locked(self) -> bool:
+        """Whether a writer is at work now."""
+        with contextlib.suppress(OSError), open(os.open(self._lock_path, os.O_RDONLY | _LOCK_FLAGS), "rb") as lock:
+            try:
+                fcntl.flock(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
+            except BlockingIOError:
+                return True
+            fcntl.flock(lock, fcntl.LOCK_UN)
+        return False
+
     def _take_turn(self) -> None:
         """Take the lock. After a turn of saves, or one save that had to wait, first leave it free for a moment."""
         now = time.monotonic()
@@ -305,10 +324,12 @@ class RegistryFile:
         """Put `data` in the place of the file, if that is still the `expected` one; its stamp, or None if it is not.
 
         Under the lock. All or nothing: the data are on the disk before they take the file's name. damage: why the old
-        file could not be read. left_out: what the old file has and `data` lacks. With either, the old file is kept
-        under another name. Raises OSError, with the old file as it was, unless it is the last sync that fails.
+        file could not be read. It is then kept under another name. left_out: the parts of the old file that `data`
+        lacks, which are kept too. Raises OSError, with the old file as it was, unless it is the last sync that fails.
         """
         self._sweep()
+        if left_out:
+            self._keep_left_out(left_out)
         written = None
 
         def before_rename(found: os.stat_result) -> None:
@@ -316,23 +337,21 @@ class RegistryFile:
             if self.stamp() != expected:
                 raise _ChangedMeanwhile
             if damage is not None:
-                self._keep_damaged(damage)
-            elif left_out:
-                self._keep_original(left_out)
+                self._keep_aside(damage)
             written = _stamp(found)
             self._note_written(written)  # right before the rename: readers take no lock, and compare the two
 
         writing = atomic_write(self.path, mode=None if expected else self._new_mode, before_rename=before_rename)
         with contextlib.suppress(_ChangedMeanwhile), writing as file:
-            if expected is None and os.geteuid() == 0:  # or a strict umask would hide the file from the folder's user
-                give_owner_of(self._folder.stat(), file.fileno())
+            if expected is None:
+                hand_over(file.fileno(), self._folder)
             file.write(data)
             file.flush()
             with contextlib.suppress(OSError):  # the kernel's time moves in ticks, and inodes are reused at once
                 os.utime(file.fileno(), ns=(time.time_ns(),) * 2)
         return written
 
-    def _keep_damaged(self, damage: str) -> None:
+    def _keep_aside(self, damage: str) -> None:
         found = os.stat(self.path)
         if not stat.S_ISREG(found.st_mode):
             raise OSError(f"{self.path} is not a regular file")
@@ -340,26 +359,28 @@ class RegistryFile:
             return  # by a save that did not get further than this
         when = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
         for number in range(1000):
-            if self._keep_as(aside := f"{self.path}.corrupt-{when}{f'-{number}' if number else ''}"):
-                logger.warning("%s could not be read (%s); it is kept as %s", self.path, damage, aside)
-                return
+            aside = f"{self.path}.corrupt-{when}{f'-{number}' if number else ''}"
+            try:
+                os.link(self.path, aside)  # a second name, so that there is no moment without the file
+            except FileExistsError:
+                continue
+            except OSError:  # a file system without links, or another user's file
+                os.rename(self.path, aside)
+            logger.warning("%s could not be read (%s); it is kept as %s", self.path, damage, aside)
+            return
         raise FileExistsError(f"{self.path}.corrupt-{when} and a thousand more are there already")
 
-    def _keep_original(self, left_out: Sequence[Any]) -> None:
-        # Named after what it preserves, so that a program which adds the same again and again fills no disk.
-        digest = hashlib.sha256(ascii(left_out).encode()).hexdigest()[:12]
-        if self._keep_as(aside := f"{self.path}.original-{digest}"):
-            logger.warning("%s holds more than a save writes, and is kept as %s: %.200r", self.path, aside, left_out)
-
-    def _keep_as(self, aside: str) -> bool:
-        """Give the file that name; False if the name is taken."""
-        if os.path.lexists(aside):
-            return False
-        try:
-            os.link(self.path, aside)  # a second name, so that there is no moment without the file
-        except OSError:  # a file system without links, or another user's file
-            os.rename(self.path, aside)
-        return True
+    def _keep_left_out(self, parts: Sequence[Any]) -> None:
+        """Keep each part once. Whole copies would fill the disk beside a program that writes the file all the time."""
+        path, kept = self.path.with_name(f"{self.path.name}.left-out"), b""
+        with contextlib.suppress(FileNotFoundError):
+            kept = _content(path, os.O_NOFOLLOW)[0]
+        known = set(kept.splitlines())
+        if new := [line for line in dict.fromkeys(json.dumps(part).encode() for part in parts) if line not in known]:
+            with atomic_write(path, mode=stat.S_IMODE(self.path.stat().st_mode)) as file:
+                hand_over(file.fileno(), self._folder)
+                file.write(b"\n".join([*kept.splitlines(), *new, b""]))
+            logger.warning("%s has %d parts that a save does not write; they are kept in %s", self.path, len(new), path)
 
     def _sweep(self) -> None:
         """Remove what killed processes have left."""
@@ -406,9 +427,9 @@ class RegistryFile:
             return False
 
 
-def _content(path: Path) -> tuple[bytes, Stamp]:
+def _content(path: Path, flags: int = 0) -> tuple[bytes, Stamp]:
     """Return what a file holds, and its stamp. Raises OSError; waits for no pipe."""
-    fd = os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
+    fd = os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC | flags)
     try:
         found = os.fstat(fd)
         if not stat.S_ISREG(found.st_mode):

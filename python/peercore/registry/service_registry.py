@@ -9,6 +9,7 @@ from datetime import datetime, timezone
 from typing import TYPE_CHECKING, Any, Optional
 
 from peercore.base.monitored import monitored
+from peercore.base.owners import make_folder
 from peercore.base.paths import user_path
 from peercore.compat import check_compat
 from peercore.registry.agent_table import AgentTable
@@ -93,7 +94,7 @@ class ServiceRegistry:
         self.max_clock_skew = max_clock_skew
         self.copy_on_read = copy_on_read
         now = functools.partial(datetime.now, timezone.utc) if clock is None else _time_of(clock)
-        self.data_dir.mkdir(parents=True, exist_ok=True)
+        make_folder(self.data_dir)
         self._table = AgentTable(self.data_file.absolute(), now, reject_naive=reject_naive)
         self._table.v1_2 = v1_2
         for other in others_on(self._table.path):

@@ -22,6 +22,7 @@ from peercore import _core
 from peercore.base.atomic_file import DISK_FULL
 from peercore.base.json_stream import JsonStream
 from peercore.base.logs import get_logger
+from peercore.base.owners import make_folder
 from peercore.base.paths import user_path
 from peercore.registry.registry_file import RegistryFile
 from peercore.routing.multi_hop_types import restore
@@ -142,7 +143,7 @@ class HopFile:
         return text.getvalue()
 
     def _write(self, text: bytes) -> None:
-        self.path.parent.mkdir(parents=True, exist_ok=True)
+        make_folder(self.path.parent)
         file = RegistryFile(self.path, new_mode=_PRIVATE)
         with file.locked():
             self._make_private()

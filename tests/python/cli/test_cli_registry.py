@@ -231,7 +231,7 @@ def test_the_default_file_is_the_services_own(capsys, tmp_path, monkeypatch):
         (b"[" * 100_000, "not JSON"),
         (b"", "not JSON"),
         (b"[]", "neither a registry file"),
-        (b"{}", "neither a registry file"),
+        (b'{"agents": []}', "neither a registry file"),
         (b'{"services": {}}', "neither a registry file"),
         (b'{"entries": null}', "neither a registry file"),
         (b'{"type": "gossip_digest", "digest": {}}', "neither a registry file"),

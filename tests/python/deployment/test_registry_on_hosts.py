@@ -14,7 +14,7 @@ from benchmarks.servers import temporary_folder
 needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root can change its user")
 
 START = """
-    import asyncio, json, os, pathlib, pwd, signal, threading, time, traceback
+    import _thread, asyncio, fcntl, json, os, pathlib, pwd, signal, threading, time, traceback
     from peercore.services.registry import ServiceRegistry, get_registry
     signal.alarm(60)
 
@@ -36,7 +36,7 @@ START = """
 
     def leave_unsaved(change):
         # The child ends before the thread that would save has done anything.
-        threading.Thread.start = lambda thread: None
+        threading.Thread.start = _thread.start_new_thread = lambda *arguments: None
         async def job():
             change()
         asyncio.run(job())
@@ -69,6 +69,40 @@ def test_greenlets_take_turns_in_a_registry_that_was_made_before_the_patch(tmp_p
 
         gevent.joinall([gevent.spawn(request, number) for number in range(20)], raise_error=True)
         assert registry.get_stats()["save_error"] is None
+        """,
+        tmp_path,
+    )
+
+
+def test_saves_go_on_if_the_timer_was_started_before_the_patch(tmp_path):
+    run(
+        """
+        registry = ServiceRegistry(".")
+        add(registry, "a")
+        before = saved()
+        import gevent.monkey
+        registry.heartbeat("a")
+        gevent.monkey.patch_all(ssl=False)
+        while saved() == before:
+            time.sleep(0.01)
+        assert asyncio.run(registry.register_async("b", "B", None, []))
+        """,
+        tmp_path,
+    )
+
+
+def test_a_timer_that_is_a_greenlet_ends_quietly_in_a_forked_child(tmp_path):
+    run(
+        """
+        import gevent.monkey
+        gevent.monkey.patch_all(ssl=False)
+        registry = ServiceRegistry(".")
+        add(registry, "a")
+        from peercore.registry import background_saves
+        background_saves.BackgroundSaves._interval = lambda self: 0.05
+        registry.heartbeat("a")
+        time.sleep(0)  # the timer begins its wait
+        in_child(lambda: time.sleep(0.1))
         """,
         tmp_path,
     )
@@ -139,6 +173,27 @@ def test_root_and_workers_of_another_user_that_save_at_once_lose_nothing():
 
 
 @needs_root
+def test_the_service_can_use_the_folders_and_the_queue_that_root_has_created():
+    with temporary_folder("nobody") as folder:
+        run(
+            """
+            from peercore.services.persistent_offline_queue import PersistentOfflineQueue
+
+            async def use(name):
+                assert await ServiceRegistry().register_async(name, name, None, [])
+                async with PersistentOfflineQueue("state/mail/queue.db") as queue:
+                    await queue.enqueue(name, "bob", "note", {})
+
+            asyncio.run(use("root"))
+            in_child(lambda: [as_service_user(), asyncio.run(use("service"))])
+            """,
+            folder,
+        )
+        assert stored_ids(folder / "data/agents") == ["root", "service"]
+        assert {path.owner() for path in folder.rglob("*")} == {"nobody"}
+
+
+@needs_root
 def test_a_save_by_root_keeps_the_owner_and_the_mode():
     with temporary_folder() as folder:
         (path := folder / "registry.json").write_text("{}")
@@ -170,6 +225,28 @@ def test_what_a_child_left_unsaved_is_saved_by_another_process(tmp_path, then):
         {then}
         while list(saved()) != ["left"]:
             time.sleep(0.01)
+        """,
+        tmp_path,
+    )
+
+
+def test_a_fork_waits_for_no_other_writer_and_a_failed_save_is_tried_again(tmp_path):
+    run(
+        """
+        import logging
+        from peercore.registry import registry_file
+        logging.disable()
+        registry_file.LOCK_TIMEOUT_S = 3600
+        registry = ServiceRegistry(".")
+        add(registry, "a")
+        in_child(lambda: leave_unsaved(lambda: add(registry, "left")))
+        with open("registry.lock") as lock:
+            fcntl.flock(lock, fcntl.LOCK_EX)
+            in_child(lambda: None)
+            registry_file.LOCK_TIMEOUT_S = 0
+            assert not registry.flush()
+        in_child(lambda: None)
+        assert "left" in saved()
         """,
         tmp_path,
     )

@@ -106,11 +106,12 @@ async def test_a_list_of_pins_that_was_changed_in_place_is_a_change(authority: A
                 await pool.get(PEER, "/")
 
 
-@pytest.mark.parametrize("way", ["the peer's", "the call's", "through aiohttp"])
-async def test_a_changed_ca_file_is_a_change(authority: Authority, tmp_path: Path, way: str) -> None:
+@pytest.mark.parametrize("whose", ["the peer's", "the call's"])
+@pytest.mark.parametrize("way", [{}, {"max_line_size": 9000}], ids=["native", "through aiohttp"])
+async def test_a_changed_ca_file_is_a_change(authority: Authority, tmp_path: Path, whose: str, way: Any) -> None:
     trusted = Path(shutil.copy(authority.ca_file, tmp_path / "trusted.pem"))
-    of_peer: dict[str, Any] = {} if way == "the call's" else {"ca_file": trusted}
-    of_call = {"the peer's": {}, "the call's": {"ssl": trusted}, "through aiohttp": {"max_line_size": 9000}}[way]
+    of_peer: dict[str, Any] = {} if whose == "the call's" else {"ca_file": trusted}
+    of_call = way if of_peer else {**way, "ssl": trusted}
     with ScriptedServer(tls_script(authority)) as server:
         async with make_manager() as pool:
 

@@ -1,6 +1,7 @@
 """What v1.2 loads from `registry.json` is loaded, and what a save does not write back is kept in a copy."""
 
 import json
+from unittest import mock
 
 import pytest
 from agents import MOMENT, Clock, add, at, ids, made, names, record, stored, stored_ids, write
@@ -9,13 +10,11 @@ from peercore.cli import registry_source
 
 
 def put(folder, **document):
-    content = json.dumps(document)
-    (folder / "registry.json").write_text(content)
-    return content
+    (folder / "registry.json").write_text(json.dumps(document))
 
 
-def copies(folder):
-    return [path.read_text() for path in folder.glob("registry.json.original-*")]
+def left_out(folder):
+    return [json.loads(line) for line in (folder / "registry.json.left-out").read_text().splitlines()]
 
 
 def test_listings_become_agents_and_are_saved_as_services(tmp_path):
@@ -25,7 +24,7 @@ def test_listings_become_agents_and_are_saved_as_services(tmp_path):
         "undated": {"created_at": "yesterday", "endpoint": None},
         "none": 7,
     }
-    content = put(tmp_path, services=[record("a"), record("b")], listings=listings)
+    put(tmp_path, services=[record("a"), record("b")], listings=listings)
     assert [agent.name for agent in registry_source.read(tmp_path / "registry.json").agents][:2] == ["acme/Sums", "B"]
     registry = made(tmp_path, "c", clock=Clock())
     assert stored(tmp_path)["services"][:4] == [
@@ -37,36 +36,47 @@ def test_listings_become_agents_and_are_saved_as_services(tmp_path):
     assert ids(registry.find_by_capability("sum")) == ["a"]
     registry.unregister("dated")
     assert ids(made(tmp_path).list_all()) == ["a", "b", "undated", "c"]
-    assert copies(tmp_path) == [content]
+    parts = [{"listings": {name: listing}} for name, listing in listings.items()]
+    assert left_out(tmp_path) == [parts[0], {"services": [record("a")]}, *parts[1:]]
 
 
 def test_listings_that_come_while_the_registry_runs_are_taken_over(tmp_path):
     registry = made(tmp_path, "a")
-    content = put(tmp_path, listings={"new": {}})
+    put(tmp_path, listings={"new": {}})
     assert [agent.entity_id for agent in registry_source.read(tmp_path / "registry.json").agents] == ["new"]
     add(registry, "b")
-    assert (set(stored_ids(tmp_path)), copies(tmp_path)) == ({"a", "b", "new"}, [content])
+    assert (set(stored_ids(tmp_path)), left_out(tmp_path)) == ({"a", "b", "new"}, [{"listings": {"new": {}}}])
 
 
 @pytest.mark.parametrize(
-    "document",
+    ("document", "kept"),
     [
-        {"agents": [record("a")]},
-        {"services": [record("a")], "version": 2},
-        {"services": [record("a")], "listings": ["a list"]},
-        {"services": [record("a", colour="red")]},
-        {"services": [record("a", endpoint="http://first"), record("a")]},
-        {"services": [record("new", registered_at="never")]},
+        ({"agents": [record("a")]}, {"agents": [record("a")]}),
+        ({"services": [record("a")], "version": 2}, {"version": 2}),
+        ({"services": [record("a")], "listings": ["a list"]}, {"listings": ["a list"]}),
+        ({"services": [record("a", colour="red")]}, {"services": [{"entity_id": "a", "colour": "red"}]}),
+        ({"services": [record("a", endpoint="first"), record("a")]}, {"services": [record("a", endpoint="first")]}),
+        ({"services": [record("new", registered_at="?")]}, {"services": [record("new", registered_at="?")]}),
     ],
     ids=["neither key", "key", "listings", "field", "repeated id", "unreadable and registered again"],
 )
-def test_what_a_save_leaves_out_is_kept_in_one_copy(tmp_path, document, caplog):
-    content = put(tmp_path, **document)
+def test_what_a_save_leaves_out_is_kept_once(tmp_path, document, kept, caplog):
+    put(tmp_path, **document)
     registry = made(tmp_path, "new", "more")
-    assert f"is kept as {tmp_path}/registry.json.original-" in caplog.text
-    put(tmp_path, **document)  # as its writer may do again and again
+    assert f"they are kept in {tmp_path}/registry.json.left-out" in caplog.text
+    put(tmp_path, **document, turn=2)  # as its writer may do again and again
     add(registry, "last")
-    assert copies(tmp_path) == [content]
+    assert left_out(tmp_path) == [kept, {"turn": 2}]
+
+
+def test_unsaved_changes_of_listed_agents_outlive_their_worker(tmp_path):
+    put(tmp_path, listings={"a": {}, "b": {}})
+    ended = made(tmp_path)
+    with mock.patch.object(ended, "_changed"):
+        ended.unregister("a")
+        add(ended, "b", "sum")
+    ended._table.close()
+    assert [(each.entity_id, each.capabilities) for each in made(tmp_path).list_all()] == [("b", ["sum"])]
 
 
 @pytest.mark.parametrize(

@@ -333,7 +333,6 @@ def test_decision_registry_file_gets_heartbeats_with_few_writes(registry, clock,
     assert saved() == at(0).isoformat()
     assert registry.flush()
     assert saved() == at(15).isoformat()
-    registry._saves._timer.cancel()
 
 
 async def test_the_last_heartbeat_reaches_the_file_unasked(registry, clock, monkeypatch):

@@ -1,0 +1,50 @@
+"""Who gets a new file. What root creates in a user's folder must stay usable for that user's service."""
+
+from __future__ import annotations
+
+import os
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+
+def give_owner_of(model: os.stat_result, fd: int) -> None:
+    """Give a new file the user and the group of another, or else only the group, or else neither."""
+    for user in (model.st_uid, -1):
+        with suppress(OSError):
+            os.fchown(fd, user, model.st_gid)
+            return
+
+
+def hand_over(fd: int, folder: Path) -> None:
+    """If root has just created this file in another user's folder, give it to that user."""
+    if os.geteuid() == 0 and (found := folder.stat()).st_uid != 0:
+        give_owner_of(found, fd)
+
+
+def make_folder(path: Path) -> None:
+    """Create a folder and its missing parents, and hand them over. Raises OSError as `Path.mkdir` does."""
+    missing = [each for each in (path, *path.parents) if not each.exists()] if os.geteuid() == 0 else []
+    for each in reversed(missing):
+        with suppress(FileExistsError):
+            each.mkdir()
+            _hand_over_opened(each, os.O_DIRECTORY | os.O_NOFOLLOW)
+    path.mkdir(parents=True, exist_ok=True)
+
+
+def make_file_for_owner(path: Path, mode: int) -> None:
+    """As root, create an empty file for the folder's owner, before a library creates it for root."""
+    with suppress(OSError):  # it exists, or the library will report what is wrong
+        if os.geteuid() == 0 and path.parent.stat().st_uid != 0:
+            _hand_over_opened(path, os.O_CREAT | os.O_EXCL, mode)
+
+
+def _hand_over_opened(path: Path, flags: int, mode: int = 0) -> None:
+    # By descriptor: the user could meanwhile put a link to any file in its place.
+    fd = os.open(path, flags | os.O_RDONLY | os.O_CLOEXEC, mode)
+    try:
+        hand_over(fd, path.parent)
+    finally:
+        os.close(fd)
