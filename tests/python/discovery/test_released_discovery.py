@@ -1,4 +1,4 @@
-"""The DHT beside a node of release 0.6.0, the first that has it. `make released` builds it."""
+"""The DHT beside nodes of the releases that have it. `make released` builds them."""
 
 import asyncio
 import os
@@ -12,7 +12,7 @@ from dht_nodes import ANY_PORT
 from peercore import Identity, Node
 from peercore.discovery import Discovery
 
-RELEASE = Path(__file__).parents[3] / "build/released/0.6.0"
+BUILT = Path(__file__).parents[3] / "build/released"
 ECHO = """
 import asyncio, sys, peercore
 from peercore.discovery import Discovery
@@ -29,13 +29,14 @@ asyncio.run(main())
 
 
 @pytest.mark.slow
-async def test_a_released_node_shares_the_dht(caplog):
+@pytest.mark.parametrize("release", [BUILT / "0.6.0", BUILT / "0.7.0"], ids=lambda folder: folder.name)
+async def test_a_released_node_shares_the_dht(release, caplog):
     async with Node(Identity.create()) as node, Discovery(node, ANY_PORT, [], ["call"]) as discovery:
-        command, environ = [sys.executable, "-c", ECHO, discovery.address], {**os.environ, "PYTHONPATH": str(RELEASE)}
+        command, environ = [sys.executable, "-c", ECHO, discovery.address], {**os.environ, "PYTHONPATH": str(release)}
         pipes = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
         with subprocess.Popen(command, env=environ, text=True, **pipes) as old:  # noqa: ASYNC220
             assert (await asyncio.to_thread(old.stdout.readline)).split() == [node.peer_id]
-            assert Path(await discovery.dht.get("file")).is_relative_to(RELEASE)
+            assert Path(await discovery.dht.get("file")).is_relative_to(release)
             (record,) = await discovery.find("echo")
             assert await node.dial(record.addresses[0]) == record.peer_id
             assert (await asyncio.to_thread(old.communicate))[1] == ""

@@ -78,6 +78,11 @@ def sdist(tmp_path_factory: pytest.TempPathFactory) -> set[str]:
         return {name.partition("/")[2] for name in tar.getnames()}
 
 
+def installed_files() -> list[str]:
+    """Return what pip has installed. `make` removes that copy afterwards, so that the sources are used."""
+    return [line.partition(",")[0] for line in importlib.metadata.distribution("peercore").read_text("RECORD").split()]
+
+
 def test_version_is_the_one_of_pyproject() -> None:
     assert peercore.__version__ == _core.__version__ == importlib.metadata.version("peercore") == VERSION
 
@@ -98,11 +103,11 @@ def test_version_is_written_in_one_place() -> None:
 
 @pytest.mark.parametrize("name", ["py.typed", "_core.pyi"])
 def test_typing_files_are_shipped(name: str) -> None:
-    assert (PACKAGE / name).is_file()
+    assert f"peercore/{name}" in installed_files()
 
 
 def test_installation_holds_the_package_and_nothing_else() -> None:
-    names = [str(path) for path in importlib.metadata.files("peercore") or []]
+    names = installed_files()
     assert sum(name.startswith("peercore/_core.") and name.endswith(".so") for name in names) == 1
     stray = re.compile(r"(^|/)(tests?|benchmarks|cpp|include|lib|cmake)/|\.(cpp|hpp|a|o|cmake)$|^(?!peercore)")
     scripts = re.compile(r"^(\.\./)+bin/")
@@ -110,7 +115,7 @@ def test_installation_holds_the_package_and_nothing_else() -> None:
 
 
 def test_sdist_holds_every_source(sdist: set[str]) -> None:
-    top = ["pyproject.toml", "CMakeLists.txt", "Makefile", "README.md", "LICENSE"]
+    top = ["pyproject.toml", "CMakeLists.txt", "Makefile", "README.md", "LICENSE", ".ci/install-package"]
     suffixes = {".cpp", ".hpp", ".py", ".pyi", ".cmake", ".txt", ".typed", ".md"}
     sources = [
         path.relative_to(ROOT).as_posix()
@@ -122,7 +127,7 @@ def test_sdist_holds_every_source(sdist: set[str]) -> None:
 
 
 def test_sdist_holds_nothing_that_was_built(sdist: set[str]) -> None:
-    built = re.compile(r"^(build|dist|wheelhouse|\.ci|\.git)/|__pycache__|\.(so|o|a|pyc|whl|gz)$|_cache/|\.hypothesis/")
+    built = re.compile(r"^(build|dist|wheelhouse|\.git)/|__pycache__|\.(so|o|a|pyc|whl|gz)$|_cache/|\.hypothesis/")
     assert [name for name in sdist if built.search(name)] == []
 
 

@@ -23,7 +23,7 @@ BUILT = Path(__file__).parents[3] / "build" / "released"
 WAYS = ["request", "large", "send", "onion", "circuit", "multi-hop"]
 
 
-@pytest.fixture(params=["0.5.9", "0.6.0"])
+@pytest.fixture(params=["0.5.9", "0.6.0", "0.7.0"])
 def release(request):
     """The folder in which a release is installed."""
     assert (BUILT / request.param).is_dir(), "`make released` builds it"
@@ -67,6 +67,7 @@ async def test_released_nodes_and_ours_reach_and_relay_for_each_other(release):
             await asyncio.wait_for(converged(), 20)
 
 
+@pytest.mark.parametrize("release", ["0.5.9", "0.6.0"], indirect=True)
 async def test_a_released_node_answers_no_knock_and_takes_a_released_link_as_left(release):
     with released_member(release) as old:
         async with Node(Identity.create()) as node, Protocol(node) as protocol:
@@ -114,7 +115,7 @@ asyncio.run(main(*sys.argv[1:]))
 """
 
 
-@pytest.mark.parametrize("release", ["0.6.0"], indirect=True)
+@pytest.mark.parametrize("release", ["0.6.0", "0.7.0"], indirect=True)
 @pytest.mark.parametrize("old_calls", [True, False])
 def test_a_released_node_and_one_on_quic_punch_by_tcp(release, old_calls, namespaces, tmp_path):
     old, own = Identity.load_or_create(tmp_path / "old.pem"), Identity.create()

@@ -1,0 +1,38 @@
+"""`make test-changed` chooses the tests of what has changed and of its users, and not all the others."""
+
+import runpy
+from pathlib import Path
+
+import pytest
+
+SCRIPT = Path(__file__).parents[3] / ".ci/changed_tests.py"
+
+
+@pytest.fixture(scope="module")
+def choose():
+    return runpy.run_path(str(SCRIPT))["choose"]
+
+
+@pytest.mark.parametrize(
+    ("changed", "chosen", "left_out"),
+    [
+        ("python/peercore/mesh/tasks/worker.py", ["tasks/test_tasks", "mesh/test_task_ledger"], "spaces/"),
+        ("python/peercore/registry/merge.py", ["registry/test_journal", "test_service_registry_parity"], "tasks/"),
+        ("python/peercore/outbox/schedule.py", ["outbox/", "queue/test_delivery_worker"], "gateway/"),
+        ("cpp/src/storage/deleted.cpp", ["queue/test_delivery_worker", "test_offline_queue_parity"], "test_cbor"),
+        ("tests/support/agents.py", ["registry/test_registry_file"], "tasks/"),
+        ("tests/python/registry/test_journal.py", ["registry/test_journal"], "registry/test_registry_file"),
+        ("tests/data/release_0_6_0/surface.lines", ["release/test_release"], "tasks/"),
+        ("docs/how-to/registry.md", ["project/test_readme"], "registry/"),
+        ("pyproject.toml", ["tasks/", "registry/", "parity/"], "data/stack"),
+    ],
+)
+def test_a_change_chooses_its_tests(choose, changed, chosen, left_out):
+    choice = choose([changed])
+    assert [part for part in chosen if not any(part in file for file in choice.files)] == []
+    assert [file for file in choice.files if left_out in file] == []
+    assert choice.cpp is changed.startswith("cpp/")
+
+
+def test_no_change_chooses_nothing(choose):
+    assert choose([]) == (False, [])

@@ -1,0 +1,125 @@
+"""CI skips a check or a link only if exactly the same inputs have been through it before."""
+
+import os
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+
+SCRIPTS = Path(__file__).parents[3] / ".ci"
+CHECK = "echo ran >>../runs"
+
+
+class Clone:
+    """A small repository with our scripts, and tools of its own in front of the system's."""
+
+    def __init__(self, folder):
+        self.root, self.folder = folder / "clone", folder
+        shutil.copytree(SCRIPTS, self.root / ".ci", ignore=shutil.ignore_patterns("__pycache__"))
+        for name in ("cpp/src/base/clock.cpp", "cpp/include/clock.hpp", "tests/cpp/clock_test.cpp", "Makefile"):
+            self.write(name, name)
+        self.write(".gitignore", "/build/\n")
+        self.tool("dpkg-query", "echo libssl3 3.0.1")
+        self.environment = {"PATH": f"{folder}/tools:{os.environ['PATH']}", "PEERCORE_CI_CACHE": str(folder / "cache")}
+        self.run("sh", "-c", "git init -q && git add .")
+
+    def write(self, name, text):
+        (self.root / name).parent.mkdir(parents=True, exist_ok=True)
+        with (self.root / name).open("a") as file:
+            file.write(text)
+
+    def tool(self, name, script):
+        (self.folder / "tools").mkdir(exist_ok=True)
+        (self.folder / "tools" / name).write_text(f"#!/bin/sh\n{script}\n")
+        (self.folder / "tools" / name).chmod(0o755)
+
+    def run(self, *command):
+        return subprocess.run(command, cwd=self.root, env=self.environment, capture_output=True, text=True, check=False)
+
+    def check(self, script=CHECK):
+        return self.run(".ci/unless-passed", "sh", "-c", script)
+
+    def runs(self):
+        return len((self.folder / "runs").read_text().split())
+
+
+@pytest.fixture
+def clone(tmp_path):
+    return Clone(tmp_path)
+
+
+def test_a_check_is_skipped_in_another_clone_after_changes_that_it_cannot_see(clone):
+    assert "Skipped" not in clone.check().stdout
+    clone.root = clone.root.rename(clone.folder / "another")
+    for name in ("python/peercore/node.py", "tests/python/test_node.py", "docs/index.md", "README.md", "build/a.o"):
+        clone.write(name, "changed")
+    skipped = clone.check()
+    assert (skipped.returncode, clone.runs()) == (0, 1)
+    assert skipped.stdout.startswith(f"Skipped: `sh -c {CHECK}` passed on exactly these inputs")
+
+
+CHANGES = {
+    "source": lambda clone: clone.write("cpp/src/base/clock.cpp", " "),
+    "header": lambda clone: clone.write("cpp/include/clock.hpp", " "),
+    "test": lambda clone: clone.write("tests/cpp/clock_test.cpp", " "),
+    "new data": lambda clone: clone.write("tests/data/vector.bin", ""),
+    "unknown kind of file": lambda clone: clone.write("settings.ini", ""),
+    "deleted source": lambda clone: (clone.root / "cpp/src/base/clock.cpp").unlink(),
+    "renamed source": lambda clone: clone.run("git", "mv", "cpp/src/base/clock.cpp", "cpp/src/base/clocks.cpp"),
+    "Makefile": lambda clone: clone.write("Makefile", " "),
+    "script": lambda clone: clone.write(".ci/fuzz", " "),
+    "compiler flags": lambda clone: clone.environment.update(CXXFLAGS="-O0"),
+    "sanitizer options": lambda clone: clone.environment.update(ASAN_OPTIONS="detect_leaks=0"),
+    "variable of the Makefile": lambda clone: clone.environment.update(FUZZ_S="1"),
+    "compiler": lambda clone: clone.tool("clang++-14", "another"),
+    "cmake": lambda clone: clone.tool("cmake", "another"),
+    "library": lambda clone: clone.tool("dpkg-query", "echo libssl3 3.0.2"),
+    "no list of libraries": lambda clone: clone.tool("dpkg-query", "exit 1"),
+    "no records": lambda clone: clone.environment.update(PEERCORE_CI_RECORDS=str(clone.folder / "empty")),
+}
+
+
+@pytest.mark.parametrize("change", CHANGES)
+def test_each_kind_of_change_runs_a_check_again(clone, change):
+    clone.check()
+    CHANGES[change](clone)
+    assert (clone.check().returncode, clone.runs()) == (0, 2)
+
+
+def test_another_command_is_another_check(clone):
+    clone.check()
+    clone.check(f"{CHECK} # with other arguments")
+    assert clone.runs() == 2
+
+
+def test_a_failure_is_not_recorded(clone):
+    assert [clone.check(f"{CHECK}; exit 3").returncode for _ in range(2)] == [3, 3]
+    assert clone.runs() == 2
+
+
+def test_a_pass_is_not_recorded_if_a_source_changed_meanwhile(clone):
+    for _ in range(2):
+        (clone.root / "Makefile").write_text("before")
+        clone.check(f"{CHECK}; echo after >Makefile")
+    assert clone.runs() == 2
+
+
+def test_the_extension_is_linked_again_only_for_other_inputs(clone):
+    clone.tool("linker", f'{CHECK}; cat build/a.o >"$3"')
+    clone.write("build/a.o", "first")
+
+    def link(*flags):
+        (clone.root / "build/_core.abi.so").unlink(missing_ok=True)
+        assert (
+            clone.run(".ci/cached-link", "linker", "-flto", "-o", "build/_core.abi.so", "build/a.o", *flags).stderr
+            == ""
+        )
+        return (clone.root / "build/_core.abi.so").read_text(), clone.runs()
+
+    assert link() == link() == ("first", 1)
+    assert link("-O0") == ("first", 2)
+    clone.write("build/a.o", " and second")
+    assert link() == ("first and second", 3)
+    clone.tool("dpkg-query", "echo gcc 13")
+    assert link() == ("first and second", 4)

@@ -1,0 +1,3 @@
+"""Fixtures of the tests with released members."""
+
+from meshes import meshes  # noqa: F401
