@@ -118,8 +118,9 @@ _NOTES = {
     "node": "Two processes, but for memory://. Our links are encrypted; the other sides are not. Where ours use\n"
     "shared memory, the other sides use loopback. TCP runs over a veth pair between two network namespaces.",
     "methods": """Each public method of the services runs on an object with default arguments and 1,000 agents, keys,
-peers or messages. These are the ten with the lowest ratios, and then the load and the scans of `ServiceRegistry`.
-`python -m benchmarks.methods` prints all rows.""",
+peers or messages. These are the ten with the lowest ratios, and then some calls that servers make often.
+`python -m benchmarks.methods` prints all rows. `MessageQueue` has one row with a send function that does nothing, and
+one that posts to nginx. It sends to the ten targets concurrently, where v1.2 sends one message at a time.""",
     "replay_protection": "500 messages a second arrive with ISO timestamps, in no exact order. For each new nonce,\n"
     "an old one expires. The clock is simulated, and the times are CPU time.",
     "topics": "The other sides are not encrypted. Times are per message.",

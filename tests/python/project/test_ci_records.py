@@ -21,6 +21,8 @@ class Clone:
             self.write(name, name)
         self.write(".gitignore", "/build/\n")
         self.tool("dpkg-query", "echo libssl3 3.0.1")
+        for name in ("c++", "ld", "cmake", "ctest"):  # the real ones take long to hash
+            self.tool(name, "")
         self.environment = {"PATH": f"{folder}/tools:{os.environ['PATH']}", "PEERCORE_CI_CACHE": str(folder / "cache")}
         self.run("sh", "-c", "git init -q && git add .")
 
