@@ -142,8 +142,11 @@ class Server:
             raise LoginRefused(refusal)  # without a context, whose frames hold the password
         return None
 
-    async def login(self, host: Host, *, prepares: bool = False) -> Any:
-        """Return a plain connection. prepares: it keeps named statements on the server."""
+    async def login(self, host: Host, *, prepares: bool = False, timeout: float = 2**31) -> Any:
+        """Return a plain connection. prepares: it keeps named statements on the server.
+
+        `timeout` applies if the URL has switched `connect_timeout` off.
+        """
         parameters = self.url.parameters
         _address.set(host.address)
         connection: Any = await asyncpg.connect(
@@ -153,7 +156,7 @@ class Server:
             server_settings=parameters.startup,
             target_session_attrs=SessionAttribute.any,
             statement_cache_size=100 if prepares else 0,
-            timeout=self.timeout or 2**31,
+            timeout=self.timeout or timeout,
         )
         channel = connection._transport.get_extra_info("socket")
         with contextlib.suppress(OSError):  # a Unix socket has none of these

@@ -221,7 +221,8 @@ class Session:
         """Return whether the server works on our operation; None if that cannot be told through the pooler."""
         backend, timeout = self.backend, max(CONNECT_TIMEOUT_S, self._server.timeout or 0)
         process = _HOLDER.format(self._tag) if backend.is_shared else backend.process_id
-        probe = await wait_for(self._server.login(backend.host), timeout)
+        # Not through `wait_for`, which drops the connection unclosed if we are cancelled just as it is made.
+        probe = await self._server.login(backend.host, timeout=timeout)
         try:
             found = await wait_for(probe.execute(_IS_WORKING.format(process)), 2.0 if backend.is_pooled else timeout)
             await wait_for(probe.execute("COMMIT"), timeout)  # or a pooler would close its connection
