@@ -57,7 +57,7 @@ BUILD_TOOLS = $(shell sed -n 's/^requires = \[\(.*\)\]/\1/p' pyproject.toml | se
 
 step = @printf '\n==> %s\n' '$(1)'
 # Rewrites the target only when the text changed, so that what depends on it is rebuilt only then.
-keep = mkdir -p $(@D); cat >$@.new; if cmp -s $@.new $@; then rm $@.new; else mv $@.new $@; fi
+keep = mkdir -p $(@D); cat >$@.$$$$; if cmp -s $@.$$$$ $@; then rm $@.$$$$; else mv $@.$$$$ $@; fi
 configure = @cmake -S . -B $(1) -G Ninja --log-level=WARNING -DPEERCORE_PYTHON=OFF $(2)
 with_sanitizer = -DCMAKE_CXX_COMPILER=clang++-$(CLANG) -DCMAKE_BUILD_TYPE=RelWithDebInfo -DPEERCORE_SANITIZE=$(1)
 CTEST = ctest --no-tests=error --output-on-failure -j $(JOBS) --test-dir

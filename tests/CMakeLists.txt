@@ -4,12 +4,14 @@ if(PEERCORE_TESTS)
   require_package(GTest DEBIAN "libgtest-dev libgmock-dev")
   include(GoogleTest)
 
-  # Most of a build is these programs. Their own code is hardly optimised (the libraries under test are), and what
+  # Most of a build is these programs. Their own code is not optimised (the libraries under test are), and what
   # nearly all of them include is parsed once, for the first of them. A few sources at a time are compiled as one, which
-  # halves the time: a name must not mean two things in the tests of a component. With sanitizers the least optimisation
-  # saves more time in the tests than it costs here.
+  # halves the time: a name must not mean two things in the tests of a component.
   add_library(peercore_test_flags INTERFACE)
-  target_compile_options(peercore_test_flags INTERFACE $<IF:$<BOOL:${PEERCORE_SANITIZE}>,-O1,-O0>)
+  target_compile_options(peercore_test_flags INTERFACE -O0)
+  if(PEERCORE_SANITIZE AND CMAKE_CXX_COMPILER_ID MATCHES "Clang")
+    target_compile_options(peercore_test_flags INTERFACE -fno-sanitize=fuzzer-no-link)  # no fuzzer links this code
+  endif()
 
   file(GLOB components RELATIVE "${CMAKE_CURRENT_SOURCE_DIR}/cpp" CONFIGURE_DEPENDS cpp/*)
   if(NOT components)
