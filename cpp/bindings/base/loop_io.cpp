@@ -1,6 +1,7 @@
 #include "base/loop_io.hpp"
 
 #include <algorithm>
+#include <cmath>
 #include <utility>
 
 #include "base/bindings.hpp"
@@ -76,7 +77,7 @@ Ref running_loop() noexcept {
 
 }  // namespace
 
-std::shared_ptr<LoopIo> LoopIo::create(PyObject* loop) {
+std::shared_ptr<LoopIo> LoopIo::create(PyObject* loop, std::shared_ptr<const Clock> clock) {
   std::shared_ptr<LoopIo> made(new LoopIo(loop));
   made->weak_loop_ = Ref::steal(PyWeakref_NewRef(loop, nullptr));
   made->wakeups_ = Ref::steal(new_wakeups(*made));
@@ -86,7 +87,8 @@ std::shared_ptr<LoopIo> LoopIo::create(PyObject* loop) {
   made->thread_ = PyThread_get_thread_ident();
   static std::uint64_t last_serial = 0;  // the GIL
   made->serial_ = ++last_serial;
-  auto driver = net::LoopDriver::create(made->clock_);
+  made->clock_ = clock != nullptr ? std::move(clock) : std::make_shared<SystemClock>();
+  auto driver = net::LoopDriver::create(*made->clock_);
   if (!driver) {
     raise(driver.error());
     return nullptr;
@@ -315,17 +317,26 @@ std::shared_ptr<LoopIo> running_io() {
 void register_loop_io(pybind11::module_& module) {
   module.def("close_io_threads", &net::IoThread::close_shared, pybind11::call_guard<ReleasedGil>(),
              "Stop the DNS threads. The next lookup starts them again.");
+  pybind11::class_<ManualClock, std::shared_ptr<ManualClock>>(module, "ManualClock", "A clock that a simulation sets.")
+      .def(pybind11::init<>())
+      .def(
+          "advance_to", [](ManualClock& self, double when) { self.advance(Seconds{when} - self.monotonic()); },
+          pybind11::arg("when"), "Set the monotonic time.");
   pybind11::class_<LoopIo, std::shared_ptr<LoopIo>>(
       module, "LoopIo", "The native sockets and timers of one event loop. Made and kept by peercore.base.loop_io.")
-      .def(pybind11::init([](const pybind11::object& loop) {
-             std::shared_ptr<LoopIo> made = LoopIo::create(loop.ptr());
+      .def(pybind11::init([](const pybind11::object& loop, std::shared_ptr<ManualClock> clock) {
+             std::shared_ptr<LoopIo> made = LoopIo::create(loop.ptr(), std::move(clock));
              if (made == nullptr) {
                throw pybind11::error_already_set();
              }
              return made;
            }),
-           pybind11::arg("loop"))
+           pybind11::arg("loop"), pybind11::arg("clock") = nullptr)
       .def("fileno", &LoopIo::fd, "Return the descriptor that is readable while there is something to do.")
+      .def(
+          "next_deadline",
+          [](const LoopIo& self) { return self.next_deadline().value_or(Seconds{HUGE_VAL}).count(); },
+          "Return when the earliest timer is due, or infinity.")
       .def(
           "drain",
           [](LoopIo& self) {

@@ -46,14 +46,15 @@ class LoopIo final : public std::enable_shared_from_this<LoopIo>,
                      private WakeupObserver,
                      private net::TimerHeap::Handler {
  public:
-  /// Null with a Python error set.
-  [[nodiscard]] static std::shared_ptr<LoopIo> create(PyObject* loop);
+  /// Null with a Python error set. With a manual `clock`, its owner has to call `drain` at each `next_deadline`.
+  [[nodiscard]] static std::shared_ptr<LoopIo> create(PyObject* loop, std::shared_ptr<const Clock> clock);
   LoopIo(const LoopIo&) = delete;
   LoopIo& operator=(const LoopIo&) = delete;
   ~LoopIo();
 
   [[nodiscard]] int fd() const noexcept { return driver_->fd(); }
   [[nodiscard]] Seconds now() const noexcept { return driver_->now(); }
+  [[nodiscard]] std::optional<Seconds> next_deadline() const noexcept { return driver_->timers().next(); }
   /// Does what is ready; the loop's reader callback. False with a Python error set, KeyboardInterrupt or SystemExit.
   [[nodiscard]] bool drain();
   /// Busy-polls while `pending()`, for at most `max_time`. Trades CPU for the latency of waking an idle core.
@@ -117,7 +118,7 @@ class LoopIo final : public std::enable_shared_from_this<LoopIo>,
   Ref wakeups_;
   unsigned long thread_ = 0;
   std::uint64_t serial_ = 0;
-  SystemClock clock_;
+  std::shared_ptr<const Clock> clock_;
   std::unique_ptr<net::LoopDriver> driver_;
   std::optional<net::LoopDriver::Awake> awake_;  ///< during `drain`; a nested one ends that of the one around it
   std::unique_ptr<net::HttpLoop> http_;

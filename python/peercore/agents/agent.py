@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-import secrets
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Any
@@ -15,6 +14,7 @@ from peercore.agents.records import MAX_FAILURE_CHARS, Details
 from peercore.agents.rpc import Interrupted, Refused, RpcError
 from peercore.agents.session import Session
 from peercore.agents.stream import Stream, StreamClosed
+from peercore.base import randomness
 
 
 class Agent:
@@ -28,7 +28,9 @@ class Agent:
         self.allow: Callable[[str], bool] | None = None
         self.tools: list[str] = []
         self.spread, self.failure = False, ""
-        self._revision = secrets.randbits(30)  # so that it differs from that of a predecessor with this name
+        self._revision = randomness.source.getrandbits(
+            30
+        )  # so that it differs from that of a predecessor with this name
         self.started = asyncio.Event()
         """Set once `tools` is known, or the start has failed."""
         self.on_change: Callable[[], object] = lambda: None

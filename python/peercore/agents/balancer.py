@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import random
 from collections.abc import Awaitable, Callable
-from time import monotonic
 from typing import TypeVar
 
 from peercore.agents.rpc import Refused
+from peercore.base import clock, randomness
 
 _Result = TypeVar("_Result")
 
@@ -51,7 +50,7 @@ class Balancer:
         With `rank`, the nodes of the lowest rank go first, and of those the ones with the least load. Among those,
         the greatest `weight` decides.
         """
-        now, turn = monotonic(), self._next_turn(capability)
+        now, turn = clock.monotonic(), self._next_turn(capability)
         self._suspects = {node_id: until for node_id, until in self._suspects.items() if until > now}
         left, last = list(providers), set(self._suspects)
         refusals: list[Refused] = []
@@ -62,7 +61,7 @@ class Balancer:
             best = [provider for provider, key in zip(left, keys, strict=True) if key == lowest]
             node_id, name = best[turn % len(best)]
             if len(providers) > 1 and node_id not in last and not await self._probe(node_id):
-                self._suspects[node_id] = monotonic() + _SUSPECT_S
+                self._suspects[node_id] = clock.monotonic() + _SUSPECT_S
                 last.add(node_id)
                 continue
             try:
@@ -83,5 +82,5 @@ class Balancer:
         if len(self._turns) > _MAX_CAPABILITIES:
             self._turns.clear()
         # From a random start, or all short-lived callers would choose the same.
-        turn = self._turns[capability] = self._turns.get(capability, random.getrandbits(30)) + 1
+        turn = self._turns[capability] = self._turns.get(capability, randomness.source.getrandbits(30)) + 1
         return turn

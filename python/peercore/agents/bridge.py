@@ -5,13 +5,13 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from time import monotonic
 
 from peercore.agents import rpc
 from peercore.agents.access import logger
 from peercore.agents.host_session import HostSession
 from peercore.agents.rpc import Refused, RpcError, Unreachable
 from peercore.agents.stream import Stream, StreamClosed
+from peercore.base import clock
 from peercore.base.attempts import Attempts
 from peercore.base.waiting import end_task, wait_for
 
@@ -44,7 +44,7 @@ class Bridge:
     async def send(self, line: bytes) -> None:
         """Take a message of the host's, once there is room for it."""
         await self._until(self._host.has_room)
-        self._host.from_host(line, monotonic())
+        self._host.from_host(line, clock.monotonic())
         self._notify()
 
     def end_input(self) -> None:
@@ -69,10 +69,12 @@ class Bridge:
             while not connecting.done() and not (host.is_done() and (self._was_open or self._has_failed)):
                 if (deadline := host.next_deadline()) is None:
                     await self._changed.wait()
-                elif deadline > monotonic():
-                    await self._until(lambda: connecting.done() or host.next_deadline() is None, deadline - monotonic())
+                elif deadline > clock.monotonic():
+                    await self._until(
+                        lambda: connecting.done() or host.next_deadline() is None, deadline - clock.monotonic()
+                    )
                 else:
-                    host.expire(monotonic())
+                    host.expire(clock.monotonic())
                     self._notify()
             if connecting.done():
                 connecting.result()
@@ -92,7 +94,7 @@ class Bridge:
                 stream = await self._open_session()
             except RpcError as error:
                 if not self._was_open and _is_mistake(error):
-                    return host.on_loss(error.message, monotonic())
+                    return host.on_loss(error.message, clock.monotonic())
                 self._on_loss(error.message)
                 delay = attempts.next_delay()
             else:
@@ -108,7 +110,7 @@ class Bridge:
         if not self._has_failed:
             logger.warning("The agent is not available, and is tried again: %s", reason)
         self._has_failed = True
-        self._host.on_loss(reason, monotonic())
+        self._host.on_loss(reason, clock.monotonic())
         self._notify()
 
     async def _use(self, stream: Stream) -> str:

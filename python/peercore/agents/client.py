@@ -4,12 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-import os
 from collections.abc import Awaitable, Callable
 from contextlib import nullcontext
 from dataclasses import dataclass, field
 from functools import partial
-from time import monotonic
 from typing import Any
 
 from peercore.agents import rpc
@@ -18,6 +16,7 @@ from peercore.agents.directory import wait_until
 from peercore.agents.interruption import Interruption
 from peercore.agents.rpc import Interrupted, Refused, RpcError, Unreachable
 from peercore.agents.stream import CANCEL, LEAVE, FrameSender, Stream
+from peercore.base import clock, randomness
 from peercore.identity import check_peer_id
 from peercore.members import Entry, Members
 from peercore.members.twins import HANDOVER_S
@@ -41,7 +40,7 @@ class _Callee:
     is_replaced: bool = False
     """Whether the link still leads to a process that has a successor."""
     handover_until: float = 0.0
-    nonce: bytes = field(default_factory=lambda: os.urandom(8))
+    nonce: bytes = field(default_factory=lambda: randomness.token(8))
     token: str = ""
     fresh_until: float = 0.0
     is_stopping: bool = False
@@ -72,13 +71,13 @@ class Client(Protocol):
         """Returns why a node is out of reach, if the owner knows better than the link."""
         self._members, self._name_of, self._on_fault = Members.of(node), name_of, on_fault
         self._callees: dict[str, _Callee] = {}
-        self._numbers = itertools.count(int.from_bytes(os.urandom(6), "big"))  # not those of a predecessor
+        self._numbers = itertools.count(int.from_bytes(randomness.token(6), "big"))  # not those of a predecessor
         self.claim(rpc.CHECK, self._on_check)
 
     def call(self, node_id: str, name: str, method: str, body: bytes) -> Awaitable[Any]:
         """Return an agent's result. Raises RpcError."""
         callee = self._callees.get(node_id)
-        if callee is None or monotonic() > callee.fresh_until:
+        if callee is None or clock.monotonic() > callee.fresh_until:
             return self._greet_and_call(node_id, name, method, body)
         return self._request(node_id, callee, rpc.CALL, [callee.token, next(self._numbers), name, method, body])
 
@@ -149,7 +148,10 @@ class Client(Protocol):
             callee.wake(self._absence(entry.peer_id) or self._lost(entry.peer_id, callee))
         elif callee.run != entry.run:
             is_elsewhere = bool(entry.addresses) and self.address_in_use(entry.peer_id) not in entry.addresses
-            callee.is_replaced, callee.handover_until = bool(callee.run) and is_elsewhere, monotonic() + HANDOVER_S
+            callee.is_replaced, callee.handover_until = (
+                bool(callee.run) and is_elsewhere,
+                clock.monotonic() + HANDOVER_S,
+            )
             callee.run, callee.fresh_until = entry.run, 0.0
 
     def on_gone(self, node_id: str) -> None:
@@ -173,7 +175,7 @@ class Client(Protocol):
                 callee.fresh_until = 0.0
                 raise Interrupted(f"the node {callee.name} was restarted or lost during the call")
             if callee.fresh_until:
-                callee.fresh_until = monotonic() + _FRESH_S
+                callee.fresh_until = clock.monotonic() + _FRESH_S
             return rpc.unpack(response, callee.name)
         except NodeError as error:
             raise self._failure(node_id, callee.name, error) from None
@@ -236,7 +238,7 @@ class Client(Protocol):
             return not callee.is_replaced
 
         if not try_to_leave():
-            await wait_until(try_to_leave, callee.handover_until - monotonic())
+            await wait_until(try_to_leave, callee.handover_until - clock.monotonic())
 
     def _obstacle(self, node_id: str, callee: _Callee) -> Refused | None:
         """Return why there is no link to a node, if the dials' own error would mislead."""
@@ -278,7 +280,7 @@ class Client(Protocol):
                 _close_streams(callee, f"the node {callee.name} was restarted or lost")
             for stream in callee.streams.values():
                 stream.pause(False)
-            callee.token, callee.fresh_until = str(token), monotonic() + _FRESH_S
+            callee.token, callee.fresh_until = str(token), clock.monotonic() + _FRESH_S
             if callee.is_stopping or callee.is_replaced:
                 callee.fresh_until = 0.0
             return callee.wake(None)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from time import monotonic
 from typing import Any
 
 from peercore.agents import rpc
@@ -13,6 +12,7 @@ from peercore.agents.directory import Directory, wait_until
 from peercore.agents.host import START_WAIT_S, Host
 from peercore.agents.server import Server
 from peercore.agents.stream import MAX_FRAME_BYTES, Stream
+from peercore.base import clock
 from peercore.members import Entry, Members
 from peercore.node.node import Node
 from peercore.node.ordered import OrderedStream
@@ -104,10 +104,10 @@ class Agents(Protocol):
         def is_settled() -> object:
             return condition() or not (self.members.is_joining or self.directory.starting)
 
-        end = monotonic() + START_WAIT_S
+        end = clock.monotonic() + START_WAIT_S
         await wait_until(is_settled, START_WAIT_S)
         await wait_until(condition)
-        await wait_until(is_settled, end - monotonic())  # the news may have been that an agent starts
+        await wait_until(is_settled, end - clock.monotonic())  # the news may have been that an agent starts
 
     def end_work(self, node_id: str) -> None:
         """End the calls and sessions with a node, in both directions."""

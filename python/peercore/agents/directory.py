@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Callable
 from contextlib import suppress
 
 from peercore.agents import rpc
 from peercore.agents.access import logger
 from peercore.agents.records import SECTION, Details, Offers, Peer, read_details, read_section
+from peercore.base import clock
 from peercore.members import Entry, Members
 from peercore.node.errors import NodeError
 from peercore.node.node import Node
@@ -113,6 +113,6 @@ class Directory(Protocol):
 
 async def wait_until(condition: Callable[[], object], timeout: float = PROPAGATION_S) -> None:
     """Wait a moment for news that makes the condition true."""
-    end = time.monotonic() + timeout
-    while time.monotonic() < end and not condition():  # noqa: ASYNC110  # rare and short
+    end = clock.monotonic() + timeout
+    while clock.monotonic() < end and not condition():  # noqa: ASYNC110  # rare and short
         await asyncio.sleep(_POLL_S)

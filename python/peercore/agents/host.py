@@ -7,7 +7,6 @@ import os
 import sys
 from collections.abc import Callable, Iterable
 from functools import partial
-from time import monotonic
 from typing import Any
 
 from peercore.agents.access import logger
@@ -19,6 +18,7 @@ from peercore.agents.records import SECTION, Details, Offers, is_agent_name
 from peercore.agents.roots import Roots
 from peercore.agents.server import Server
 from peercore.agents.stdio import StdioAgent
+from peercore.base import clock
 from peercore.base.options import read_flag
 from peercore.base.paths import user_path
 from peercore.base.task_group import TaskGroup
@@ -116,12 +116,12 @@ class Host(Protocol):
 
     def _is_starting(self) -> bool:
         with_tools = (agent for agent in self._runs if not isinstance(agent, FunctionAgent))
-        return monotonic() < self._starts_until and not all(agent.started.is_set() for agent in with_tools)
+        return clock.monotonic() < self._starts_until and not all(agent.started.is_set() for agent in with_tools)
 
     def _run(self, agent: Agent) -> None:
         agent.started = asyncio.Event()
         self._runs[agent] = self._server.spawn(agent.run())
-        self._starts_until = monotonic() + START_WAIT_S
+        self._starts_until = clock.monotonic() + START_WAIT_S
         self.call_later(START_WAIT_S + 0.1, self._announce_soon)  # so that nobody goes on waiting for one that hangs
         self._announce_soon()
 

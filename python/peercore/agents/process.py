@@ -10,7 +10,6 @@ import subprocess
 from collections import deque
 from collections.abc import AsyncIterator, Callable
 from contextlib import suppress
-from time import monotonic
 from typing import Any
 
 from peercore.agents import rpc
@@ -18,6 +17,7 @@ from peercore.agents.access import logger
 from peercore.agents.launch import Launch, Stderr
 from peercore.agents.lines import LineDecoder, Output, is_response
 from peercore.agents.pending import PendingRequests
+from peercore.base import clock
 from peercore.base.log_throttle import LogThrottle
 
 _EXIT_GRACE_S = 2.0
@@ -91,11 +91,11 @@ class Process(asyncio.SubprocessProtocol):
             if (data := await self._read()) is not None:
                 is_last = not data
                 for decoded in decoder.feed(data):
-                    if output := self.pending.on_output(decoded, monotonic()):
+                    if output := self.pending.on_output(decoded, clock.monotonic()):
                         self.has_responded = self.has_responded or is_response(output.message)
                         yield output
             if self.pending.doubts and not self._chunks:
-                for output in self.pending.overdue(math.inf if is_last else monotonic()):
+                for output in self.pending.overdue(math.inf if is_last else clock.monotonic()):
                     yield output
 
     async def _read(self) -> bytes | None:
@@ -237,8 +237,8 @@ class Process(asyncio.SubprocessProtocol):
 
 async def poll(condition: Callable[[], bool], timeout: float) -> bool:
     """Return whether a condition comes true in time."""
-    deadline = monotonic() + timeout
-    while not condition() and monotonic() < deadline:  # noqa: ASYNC110  # nothing tells of a process group's end
+    deadline = clock.monotonic() + timeout
+    while not condition() and clock.monotonic() < deadline:  # noqa: ASYNC110  # nothing tells of a process group's end
         await asyncio.sleep(_POLL_S)
     return condition()
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import weakref
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -16,6 +15,7 @@ from peercore.agents.agent import Agent
 from peercore.agents.rpc import Interrupted, Refused
 from peercore.agents.session import MAX_SESSIONS, Quota, Session
 from peercore.agents.stream import CANCEL, CLOSE, LEAVE, MESSAGE, FrameSender, Stream, StreamClosed
+from peercore.base import randomness
 from peercore.node.errors import NodeError
 from peercore.node.message import Message
 from peercore.node.node import Node
@@ -38,7 +38,7 @@ class Caller:
     quota: Quota
     nonce: bytes = b""
     sender: FrameSender | None = None
-    token: str = field(default_factory=lambda: os.urandom(8).hex())
+    token: str = field(default_factory=lambda: randomness.token(8).hex())
     calls: dict[int, asyncio.Task[Any]] = field(default_factory=dict)
     streams: dict[int, Stream] = field(default_factory=dict)
     seen: set[int] = field(default_factory=set)

@@ -6,7 +6,6 @@ import asyncio
 import json
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from time import monotonic
 from typing import Any
 
 from peercore.agents import rpc, stdio_session
@@ -19,6 +18,7 @@ from peercore.agents.rpc import Interrupted, Refused, RpcError
 from peercore.agents.session import Session
 from peercore.agents.stdio_client import NotSent, StdioClient
 from peercore.agents.stream import StreamClosed
+from peercore.base import clock
 from peercore.base.attempts import Attempts
 from peercore.base.backoff import backoff_delay
 from peercore.base.waiting import end_task, is_set_within, wait_for
@@ -140,9 +140,9 @@ class StdioAgent(Agent):
         """Return when the process has ended: True if a session has taken its place."""
         async with self._starting:
             await self._take_lock_from_abandoned()
-            began = monotonic()
+            began = clock.monotonic()
             client = self._shared = await self._connect(StdioClient.initialize, self._start_timeout)
-        self._start_took, self._is_used, self._may_be_stateless = monotonic() - began, bool(self._waiters), True
+        self._start_took, self._is_used, self._may_be_stateless = clock.monotonic() - began, bool(self._waiters), True
         following = asyncio.create_task(self._follow_tools(client))
         on_started()
         self.set_failure("")

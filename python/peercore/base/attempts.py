@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from time import monotonic
 
+from peercore.base import clock
 from peercore.base.backoff import backoff_delay
 from peercore.base.waiting import is_set_within
 
@@ -37,13 +37,13 @@ class Attempts:
 
     def succeeded(self) -> None:
         """Note that this round has reached its goal, which lasts until the round ends."""
-        self._succeeded_at = monotonic()
+        self._succeeded_at = clock.monotonic()
         if not self._stable_s:
             self.failures = 0
 
     def next_delay(self) -> float:
         """End a round, and return the seconds until the next. For callers that wait in a way of their own."""
-        if self._succeeded_at is not None and monotonic() - self._succeeded_at >= self._stable_s:
+        if self._succeeded_at is not None and clock.monotonic() - self._succeeded_at >= self._stable_s:
             self.failures = 0
         self._succeeded_at = None
         self.failures += 1

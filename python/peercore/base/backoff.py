@@ -27,7 +27,7 @@ def backoff_delay(
     jitter
         Largest deviation in either direction, as a fraction of the delay.
     random
-        Source of numbers in [0, 1); `random.random` by default.
+        Source of numbers in [0, 1); the operating system by default.
     """
     try:
         delay = float(min(initial * float(multiplier) ** retries, maximum))
@@ -36,7 +36,7 @@ def backoff_delay(
     if not jitter:
         return delay
     if random is None:
-        from random import random as default  # slow to import, and only failures need it
+        from peercore.base import randomness  # slow to import, and only failures need it
 
-        random = default
+        random = randomness.source.random
     return delay * (1.0 + jitter * (2.0 * random() - 1.0))

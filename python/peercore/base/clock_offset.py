@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-import time
-
+from peercore.base import clock
 from peercore.base.log_throttle import LogThrottle
 from peercore.base.logs import get_logger
 
@@ -26,7 +25,7 @@ def check_clock_offset(other: str, offset_s: float) -> None:
 
 def warn_of_clock(other: str, observation: str) -> None:
     """Log a sign of a wrong clock: once an hour for each `other`, and at most ten times a minute in all."""
-    now = time.monotonic()
+    now = clock.monotonic()
     if now < _warned.get(other, -_REPEAT_S) + _REPEAT_S or _throttle.admit() is None:
         return
     if len(_warned) >= _MAX_REMEMBERED:

@@ -3,19 +3,19 @@
 from __future__ import annotations
 
 import threading
-import time
 from collections.abc import Callable
 
+from peercore.base import clock
 from peercore.base.fork import reset_after_fork
 
 
 class LogThrottle:
     """Admits `lines` lines every `period_s` seconds and counts the rest. Thread-safe."""
 
-    def __init__(self, lines: int, period_s: float, clock: Callable[[], float] = time.monotonic) -> None:
+    def __init__(self, lines: int, period_s: float, now: Callable[[], float] = lambda: clock.monotonic()) -> None:
         self._lines = lines
         self._period_s = period_s
-        self._clock = clock
+        self._now = now
         self._period_end = float("-inf")
         self._written = self._suppressed = 0
         self._renew_lock()
@@ -27,7 +27,7 @@ class LogThrottle:
     def admit(self) -> int | None:
         """Return None if the line is to be left out, or else how many were left out since the last admitted one."""
         with self._lock:
-            now = self._clock()
+            now = self._now()
             if now >= self._period_end:
                 self._period_end, self._written = now + self._period_s, 0
             if self._written == self._lines:

@@ -14,6 +14,7 @@ import threading
 import weakref
 
 from peercore import _core
+from peercore.base import clock
 from peercore.base.abandoned_tasks import silence_tasks
 
 _Key = weakref.ref[asyncio.AbstractEventLoop]
@@ -42,7 +43,7 @@ def borrow(loop: asyncio.AbstractEventLoop) -> _core.LoopIo:
     if driver is None:
         with _lock:
             sweep()
-            driver = _borrowed[key] = _core.LoopIo(loop)
+            driver = _borrowed[key] = _core.LoopIo(loop, clock.native)
             # In an empty context: the callback serves all callers and must not keep the first one's.
             contextvars.Context().run(loop.add_reader, driver.fileno(), driver.drain)
             _prepare()

@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import os
-import random
 from collections.abc import Awaitable, Callable, Collection, Iterator
 from typing import Any
 
 from peercore import cbor
+from peercore.base import randomness
 from peercore.base.waiting import wait_for
 from peercore.groups import records
 from peercore.groups.sending import PIECE_BYTES
@@ -64,7 +63,9 @@ class Channel:
         if peer in self.linked or (known not in self.linked and await self._dial(peer, is_urgent)):
             return await self._request_while_reachable(peer, payload)
         others = [member for member in members if member in self.linked]
-        for forwarder in [known] if known in others else random.sample(others, min(len(others), _FORWARDERS_TRIED)):
+        for forwarder in (
+            [known] if known in others else randomness.source.sample(others, min(len(others), _FORWARDERS_TRIED))
+        ):
             try:
                 response = await self._request_through(forwarder, group, peer, payload)
             except (NodeError, ValueError, asyncio.TimeoutError):
@@ -136,7 +137,7 @@ class Channel:
 
     async def _request_through(self, forwarder: str, group: bytes, peer: str, payload: Any) -> Any:
         data = cbor.encode(payload)
-        proof = records.sign(self._node.identity, "request", peer, records.digest(data), os.urandom(16))
+        proof = records.sign(self._node.identity, "request", peer, records.digest(data), randomness.token(16))
         timeout = _FORWARD_TIMEOUT_S + _TIMEOUT_S * len(data) / PIECE_BYTES  # a silent forwarder must not hold it up
         response = await self._node.request(forwarder, _FORWARD, [group, peer, proof, data], timeout=timeout)
         if response is None:

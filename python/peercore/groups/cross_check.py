@@ -7,10 +7,9 @@ be their witness to all others.
 from __future__ import annotations
 
 import asyncio
-import random
-import time
 from typing import TYPE_CHECKING, NamedTuple
 
+from peercore.base import clock, randomness
 from peercore.roles import ADMIN, RANK
 
 if TYPE_CHECKING:
@@ -45,7 +44,7 @@ class CrossCheck:
         if not authors or not self._host._is_open:
             return
         if self._task is None:
-            if not targets and time.monotonic() - self._checked_at < _FRESH_S:
+            if not targets and clock.monotonic() - self._checked_at < _FRESH_S:
                 return
             self._task = self._host.spawn(self._ask(targets))
             self._task.add_done_callback(self._release)
@@ -63,7 +62,7 @@ class CrossCheck:
         """Return the members to compare lists with."""
         peers, roles = self._session.log.recipients, self._session.replica.roles
         chosen = {peer for peer in peers if peer in targets or RANK[roles[peer]] >= RANK[ADMIN]}
-        return chosen.union(random.sample(peers, min(len(peers), _SAMPLE)))
+        return chosen.union(randomness.source.sample(peers, min(len(peers), _SAMPLE)))
 
     async def _ask(self, targets: set[str]) -> None:
         session, contacts = self._session, self._session.contacts
@@ -77,7 +76,7 @@ class CrossCheck:
             return all(each.failures > failures[each] for each in waiting)
 
         await self._host._delivery.until(is_done, _TIMEOUT_S)
-        self._checked_at = time.monotonic()
+        self._checked_at = clock.monotonic()
 
     def _release(self, _: asyncio.Task[None]) -> None:
         held, self._held, self._task = self._held, [], None

@@ -7,11 +7,11 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import time
 from collections import Counter
 from collections.abc import Awaitable, Callable
 from logging import ERROR, WARNING
 
+from peercore.base import clock
 from peercore.base.backoff import backoff_delay
 from peercore.base.log_throttle import LogThrottle
 from peercore.base.logs import get_logger
@@ -43,7 +43,7 @@ class Delivery:
     """Calls `contact.exchange` until it returns False, which means that nothing is left to send."""
 
     def __init__(self) -> None:
-        self._store: MemoryStore[Contact] = MemoryStore(in_order=False, clock=time.monotonic, on_result=self._ended)
+        self._store: MemoryStore[Contact] = MemoryStore(in_order=False, clock=clock.monotonic, on_result=self._ended)
         self._progress = asyncio.Event()
         self._throttle = LogThrottle(5, 60.0)
         settings = Settings("groups", logger, lambda *_: _nothing(), _CONCURRENCY)
@@ -67,10 +67,10 @@ class Delivery:
 
     async def until(self, condition: Callable[[], bool], timeout: float) -> bool:
         """Wait for a condition that exchanges bring about, for at most `timeout` seconds. Returns whether it holds."""
-        end = time.monotonic() + timeout
+        end = clock.monotonic() + timeout
         with contextlib.suppress(asyncio.TimeoutError):
             while not (condition() or self.outbox.is_stopping):
-                await wait_for(self._progress.wait(), end - time.monotonic())
+                await wait_for(self._progress.wait(), end - clock.monotonic())
         return condition()
 
     def notify(self) -> None:

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import itertools
-import random
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
+from peercore.base import randomness
 from peercore.node.errors import NodeError
 
 if TYPE_CHECKING:
@@ -38,7 +38,7 @@ class Gossip:
     def spread(self) -> None:
         """Pass on a change that another member has made."""
         peers = self._peers()
-        for peer in random.sample(peers, min(FANOUT, len(peers))):
+        for peer in randomness.source.sample(peers, min(FANOUT, len(peers))):
             self._session.contact(peer)
 
     def on_reachable(self, peer: str) -> None:

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import time
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
 from peercore import cbor
+from peercore.base import clock
 from peercore.base.options import check_choice, check_seconds
 from peercore.groups.errors import InvalidToken, NotAMember
 from peercore.groups.invitation import read_token, write_token
@@ -120,7 +120,7 @@ class Group:
         NotPermitted
             This node may not add members with that role.
         """
-        role, expires = _role_of(role), time.time() + check_seconds("ttl", ttl)
+        role, expires = _role_of(role), clock.wall() + check_seconds("ttl", ttl)
         self._session.check_member()
         history = self._replica.history
         history.view.check(self._replica.me, "that joins", role)

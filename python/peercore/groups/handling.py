@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING
 
+from peercore.base import clock
 from peercore.groups.receiving import Incoming
 from peercore.groups.records import Offer, OfferResponse, Request
 from peercore.groups.replica import Replica
@@ -31,7 +31,7 @@ class Handling:
     def tick(self) -> None:
         """Free the large messages that have stopped arriving."""
         for author, (_, at) in list(self._sources.items()):
-            if time.monotonic() - at > _PARTS_TIMEOUT_S:
+            if clock.monotonic() - at > _PARTS_TIMEOUT_S:
                 self._replica.inbox_of(author).forget_parts()
                 del self._sources[author]
 
@@ -52,7 +52,7 @@ class Handling:
         newest = replica.check_offer(peer, offer)
         author = newest.author
         source, at = self._sources.get(author, (peer, 0.0))
-        is_wanted = source == peer or time.monotonic() - at > _SOURCE_TIMEOUT_S
+        is_wanted = source == peer or clock.monotonic() - at > _SOURCE_TIMEOUT_S
         is_wanted &= replica.may_speak(author, id_of(offer.newest)) and self._host._has_handler.is_set()
         if is_wanted and offer.pieces and self._is_ready_for(author):
             messages, refusal = replica.receive_copies(peer, offer, newest)
@@ -72,7 +72,7 @@ class Handling:
     def _start(self, source: str, author: str, stream: bytes, messages: list[Incoming]) -> None:
         inbox = self._replica.inbox_of(author)
         if messages or inbox.parts:
-            self._sources[author] = source, time.monotonic()
+            self._sources[author] = source, clock.monotonic()
         if messages:
             self.tasks[author] = self._host.spawn(self._handle(author, stream, messages))
             self.tasks[author].add_done_callback(lambda _: self.tasks.pop(author))

@@ -10,9 +10,9 @@ from __future__ import annotations
 import contextlib
 import copy
 import itertools
-import os
 from collections.abc import Iterable, Sequence
 
+from peercore.base import randomness
 from peercore.groups import records
 from peercore.groups.changes import ID_BYTES, Change, View, merge
 from peercore.groups.checkpoint import EVERYBODY, Checkpoint, write_checkpoint
@@ -67,7 +67,7 @@ class History:
         """Return the history of a new group."""
         if (size := len(name.encode())) > MAX_NAME_BYTES:
             raise ValueError(f"a group's name may have {MAX_NAME_BYTES} bytes, not {size}")
-        notes = [name.encode(), os.urandom(16)]
+        notes = [name.encode(), randomness.token(16)]
         return cls(records.sign(identity, "change", [], identity.peer_id, OWNER, notes, b"", b"", 0, b"", b""))
 
     @classmethod

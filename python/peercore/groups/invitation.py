@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import base64
-import os
 from typing import NamedTuple
 
+from peercore.base import randomness
 from peercore.groups import records
 from peercore.groups.checkpoint import EVERYBODY
 from peercore.groups.errors import InvalidToken
@@ -45,7 +45,7 @@ class Invitation(NamedTuple):
 
 def write_token(identity: Identity, history: History, role: str, expires: float, addresses: list[str]) -> str:
     """Return a token as text that is safe in URLs and shells."""
-    content = history.id, history.heads, role, expires, addresses, os.urandom(8), history.root.depth
+    content = history.id, history.heads, role, expires, addresses, randomness.token(8), history.root.depth
     record = records.sign(identity, "invitation", *content)
     return _PREFIX + base64.urlsafe_b64encode(record).decode().rstrip("=")
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
-import time
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable
 from operator import attrgetter
@@ -13,6 +12,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from peercore import cbor
+from peercore.base import clock
 from peercore.base.logs import get_logger
 from peercore.base.monitored import monitored
 from peercore.base.options import check_int, check_seconds
@@ -174,7 +174,7 @@ class Groups(Protocol):
         GroupError
             This node has already created or joined ``max_groups`` groups.
         """
-        invitation, end = read_token(token), time.monotonic() + check_seconds("timeout", timeout)
+        invitation, end = read_token(token), clock.monotonic() + check_seconds("timeout", timeout)
         self._check_running()
         if invitation.group not in self._groups:
             self._check_room("")
@@ -197,7 +197,7 @@ class Groups(Protocol):
                 refusal = f"the inviter does not run Groups ({error})"
         if refusal != "":
             raise InvalidToken(f"{refusal!s:.300}")
-        await self._delivery.until(lambda: self.get(invitation.group.hex()) is not None, end - time.monotonic())
+        await self._delivery.until(lambda: self.get(invitation.group.hex()) is not None, end - clock.monotonic())
         if (group := self.get(invitation.group.hex())) is None:
             raise asyncio.TimeoutError(f"the inviter has not sent the group within {timeout:g} s")
         await group._session.settle([invitation.inviter])
@@ -497,9 +497,9 @@ class Groups(Protocol):
             session = group._session
 
             def check() -> None:
-                invitation.check(session.replica.history, joiner, time.time())
+                invitation.check(session.replica.history, joiner, clock.wall())
 
-            if joiner not in session.replica.roles or not time.time() < invitation.expires:
+            if joiner not in session.replica.roles or not clock.wall() < invitation.expires:
                 check()  # a member gains nothing by a token, so one that has ended does not stop it
                 await session.catch_up()
             session.check_member()

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import os
 from collections import defaultdict
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
+from peercore.base import randomness
 from peercore.groups import records
 from peercore.groups.copies import Copies, Stream
 from peercore.groups.errors import GroupError, NotAMember
@@ -53,7 +53,7 @@ class Replica:
         self.progress = b""  # of the log, as the members are to be told
         self.roles: dict[str, str] = {}
         self.inboxes: dict[str, Inbox] = {}
-        self._run = os.urandom(16)
+        self._run = randomness.token(16)
         self._peers: dict[str, _Peer] = defaultdict(_Peer)
         self._generation = b""
         self._heads: list[bytes] = []

@@ -11,12 +11,12 @@ import bisect
 import contextlib
 import itertools
 import math
-import os
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from operator import attrgetter
 
 from peercore import _core, cbor
+from peercore.base import randomness
 from peercore.base.options import check_seconds
 from peercore.base.waiting import wait_for
 from peercore.groups import records
@@ -69,7 +69,7 @@ class SendLog:
     """
 
     def __init__(self, identity: Identity, group: bytes, last: int = 0) -> None:
-        self.stream = os.urandom(16)
+        self.stream = randomness.token(16)
         self.last = self.stored = self.released = last
         self.batches: list[Batch] = []
         self.cursors: dict[str, int] = {}
@@ -100,7 +100,7 @@ class SendLog:
     def begin_epoch(self, epoch: bytes, depth: int, recipients: Iterable[str]) -> None:
         """Use a new key from now on. New recipients get only what is later, and former ones nothing more."""
         self.close_batch()
-        self._epoch, self._depth, self._key, self.recipients = epoch, depth, os.urandom(32), tuple(recipients)
+        self._epoch, self._depth, self._key, self.recipients = epoch, depth, randomness.token(32), tuple(recipients)
         for peer in self.cursors.keys() - self.recipients:
             self.drop(peer)
         for peer in self.recipients:

@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-import random
-import time
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager, nullcontext, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from peercore.base import clock, randomness
 from peercore.base.logs import get_logger
 from peercore.base.wait_queue import WaitQueue
 from peercore.groups.copies import Stream
@@ -120,7 +119,7 @@ class Session:
         self.replica.prune_copies()
         if self.replica.copies.streams:
             peers = [peer for peer in self.log.recipients if self._gossip.is_present(peer)]
-            random.shuffle(peers)
+            randomness.source.shuffle(peers)
             for peer in itertools.islice(filter(self._streams_for, peers), FANOUT):
                 self.offer(peer)
         if self.saver.is_dirty or self.saver.has_new_cursors:
@@ -391,14 +390,14 @@ class Session:
             log.close_batch()
             log.stored = log.last
         if log.released < log.stored and self._host._is_open:
-            log.released, self._released_at = log.stored, time.monotonic()
+            log.released, self._released_at = log.stored, clock.monotonic()
             for peer in log.cursors:
                 self.contact(peer, retry=True)
 
     def _release_soon(self) -> None:
         if self._release_timer is None:
             linger = min(_LINGER_S * len(self.log.recipients), _MAX_LINGER_S)
-            delay = max(self._released_at + linger - time.monotonic(), 0.0)
+            delay = max(self._released_at + linger - clock.monotonic(), 0.0)
             self._release_timer = asyncio.get_running_loop().call_later(delay, self.release)
 
     def _on_wait(self) -> None:
@@ -417,7 +416,7 @@ class Session:
 
     async def _wait_for_room(self, size: int) -> None:
         log, waiter = self.log, self._room.add()
-        end = time.monotonic() + _ROOM_TIMEOUT_S
+        end = clock.monotonic() + _ROOM_TIMEOUT_S
         try:
             await waiter.wait()
             await self._catch_up_after_start()  # within the wait queue, which keeps the order of the calls
@@ -427,7 +426,7 @@ class Session:
                 if self._give_up_oldest(has_waited=False):
                     continue
                 has_moved = partial(lambda before: self._oldest_state() != before, self._oldest_state())
-                if not await self._host._delivery.until(has_moved, end - time.monotonic()):
+                if not await self._host._delivery.until(has_moved, end - clock.monotonic()):
                     self._check_sender()
                     if not self._give_up_oldest(has_waited=True):
                         slowest = min(log.cursors, key=log.cursor_of, default="the disk")
@@ -435,7 +434,7 @@ class Session:
                             f"{log.size} bytes wait for {slowest} and all other members, and max_backlog_bytes is "
                             f"{self._host.max_backlog_bytes}: try again when one of them is back"
                         )
-                end = time.monotonic() + _ROOM_TIMEOUT_S
+                end = clock.monotonic() + _ROOM_TIMEOUT_S
         finally:
             self._room.remove(waiter)
         self._check_sender()

@@ -7,11 +7,10 @@ import base64
 import json
 import math
 import sqlite3
-import time
-import uuid
 from collections import Counter
 from typing import TYPE_CHECKING, Any, Literal
 
+from peercore.base import clock, randomness
 from peercore.base.log_throttle import LogThrottle
 from peercore.base.logs import get_logger
 from peercore.mailbox.backlog import Backlog, Mail
@@ -28,11 +27,6 @@ if TYPE_CHECKING:
 logger = get_logger("peercore.mailbox")
 
 End = Literal["delivered", "dead", "expired", "purged"]
-
-
-def uptime() -> float:
-    """Return the seconds on a clock that is never set, and that goes on while the machine is suspended."""
-    return time.clock_gettime(time.CLOCK_BOOTTIME)
 
 
 class Box:
@@ -55,7 +49,7 @@ class Box:
         self, sender: str, sealed: bytes, ttl: float, max_messages: int, max_bytes: int, message_id: str | None = None
     ) -> Mail:
         """Store a message, unless one with its id waits. Raises MailboxFull, MessageTooLarge and sqlite3.Error."""
-        mail = Mail(message_id or str(uuid.uuid4()), sender, len(sealed), uptime() + ttl)
+        mail = Mail(message_id or randomness.uuid4(), sender, len(sealed), clock.uptime() + ttl)
 
         def fits() -> bool:
             count, size = len(self.backlog.mails) + len(self._dead), self.backlog.bytes
@@ -97,7 +91,7 @@ class Box:
 
     async def read(self, mail: Mail) -> bytes | None:
         """Return a message's envelope; None if the message has ended instead. Raises sqlite3.Error."""
-        if mail.expires <= uptime():
+        if mail.expires <= clock.uptime():
             self.end(mail, "expired")
         elif not (rows := await self._queue.records(status="pending", message_ids=[mail.id])):
             self.end(mail, "purged")
@@ -139,7 +133,7 @@ class Box:
             await self._reconcile()
 
     def _expire(self) -> None:
-        for mail in self.backlog.expired(uptime()):
+        for mail in self.backlog.expired(clock.uptime()):
             if mail is not self.sending:
                 self.end(mail, "expired")
 
@@ -184,6 +178,6 @@ class Box:
         return mails
 
     def _mail_of(self, row: Record) -> Mail:
-        expires = uptime() + (to_epoch(row["expires_at"]) or math.inf) - self._queue._time()
+        expires = clock.uptime() + (to_epoch(row["expires_at"]) or math.inf) - self._queue._time()
         size = len(row["payload"]) * 3 // 4
         return Mail(row["message_id"], row["sender_id"], size, expires, is_stuck=row["status"] == "failed")

@@ -6,12 +6,12 @@ import asyncio
 import contextlib
 import itertools
 import os
-import time
 from collections import Counter, defaultdict
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from peercore import cbor
+from peercore.base import clock, randomness
 from peercore.base.attempts import Attempts
 from peercore.base.log_throttle import LogThrottle
 from peercore.base.logs import get_logger
@@ -83,7 +83,7 @@ class MailboxClient(Protocol):
         self._is_mailbox_old = False
         self._missed: dict[int, str] = {}  # by hash of sender and type: the first message that had no handler
         self._throttle = LogThrottle(5, 60.0)
-        self._session, self._numbers = os.urandom(8), itertools.count()
+        self._session, self._numbers = randomness.token(8), itertools.count()
         self._recipients: dict[str, tuple[bytes, float]] = {}  # public key, and the mailbox's TTL
         self._counts = Counter(dict.fromkeys(("sent", "received", "replayed", "invalid", "unhandled"), 0))
         self.claim(delivery_type(mailbox_peer_id), self._on_delivery)
@@ -121,7 +121,7 @@ class MailboxClient(Protocol):
         async with self._sending[peer_id]:  # a link keeps no order between small and large messages
             key, max_ttl = self._recipients.get(peer_id) or await self._look_up(peer_id)
             ttl = min(wanted_ttl, max_ttl)
-            header = self.mailbox_peer_id, peer_id, self._session, next(self._numbers), time.time() + ttl
+            header = self.mailbox_peer_id, peer_id, self._session, next(self._numbers), clock.wall() + ttl
             sealed = seal_letter(self.node.identity, key, Letter(*header, message_type, encoded))
             if len(sealed) > MAX_SEALED_BYTES:
                 raise MessageTooLarge(f"the message takes {len(sealed)} bytes; a mailbox takes {MAX_SEALED_BYTES}")
@@ -238,7 +238,7 @@ class MailboxClient(Protocol):
                 self._counts["replayed"] += 1
                 self._warn("The mailbox delivered %.300r again; it is dropped", message)
                 return ["ok"]
-            if time.time() > letter.expires + _CLOCK_SKEW_S:  # the mailbox applies the TTL, and needs no clock of ours
+            if clock.wall() > letter.expires + _CLOCK_SKEW_S:  # the mailbox applies the TTL, and needs no clock of ours
                 self._warn("%.300r has expired by this node's clock: it or the sender's may be wrong", message)
             response = await self._handle(message)
             for delay in _OLD_RETRY_DELAYS_S:

@@ -14,6 +14,7 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta, timezone
 from typing import TYPE_CHECKING, Any, TypeVar, get_args
 
+from peercore.base import clock
 from peercore.base.log_throttle import LogThrottle
 from peercore.base.logs import get_logger
 from peercore.base.monitored import monitored
@@ -21,7 +22,7 @@ from peercore.base.options import check_int, check_seconds
 from peercore.base.waiting import is_set_within
 from peercore.identity import PUBLIC_KEY_BYTES, check_peer_id, peer_id_of
 from peercore.mailbox.backlog import Mail
-from peercore.mailbox.box import Box, End, uptime
+from peercore.mailbox.box import Box, End
 from peercore.mailbox.envelope import DELIVERY_VERSION, LEAVE_TIMEOUT_S, MAX_SEALED_BYTES, REQUEST_TYPE, delivery_type
 from peercore.mailbox.errors import REFUSALS, MailboxError, MailboxFull, NotAllowed, UnknownRecipient
 from peercore.node.errors import MessageTooLarge, NodeError
@@ -211,7 +212,7 @@ class Mailbox(Protocol):
                 if client := self._clients.get(recipient):
                     client.wakeup.set()
             if stats.failed:  # the queue would keep them, and their share of the quota, for a week
-                oldest = datetime.now(timezone.utc) - timedelta(seconds=self._ttl)
+                oldest = datetime.fromtimestamp(clock.wall(), timezone.utc) - timedelta(seconds=self._ttl)
                 await self._queue.purge(status="failed", older_than=oldest)
         except sqlite3.Error as error:
             self._note_outage(error)
@@ -308,9 +309,9 @@ class Mailbox(Protocol):
             if client.has_returned:
                 client.has_returned = False
                 box.backlog.rewind()
-            if (mail := box.backlog.next(uptime())) is None:
+            if (mail := box.backlog.next(clock.uptime())) is None:
                 client.wakeup.clear()
-                delay = box.backlog.next_round - uptime()
+                delay = box.backlog.next_round - clock.uptime()
                 await is_set_within(client.wakeup, delay if delay < math.inf else None)
                 continue
             box.sending = mail
@@ -337,7 +338,7 @@ class Mailbox(Protocol):
             case ["refused", str(reason)]:
                 box.end(mail, "dead", f"its recipient refused it: {reason[:1000]}")
             case ["later" | "skip" as word]:
-                box.backlog.failed(mail, uptime(), has_handler=word == "later")
+                box.backlog.failed(mail, clock.uptime(), has_handler=word == "later")
             case _:
                 mail.interruptions += 1
                 if client.registration is registration:

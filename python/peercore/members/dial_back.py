@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import itertools
 from contextlib import suppress
-from time import monotonic
 from typing import TYPE_CHECKING
 
+from peercore.base import clock
 from peercore.members.records import Entry
 from peercore.node.errors import NodeError
 
@@ -37,7 +37,7 @@ class DialBack:
         """See `Members.ask_to_dial`."""
         if peer_id in self._unanswered or len(self._requests) >= _MAX_REQUESTS or not self.lacks_link(peer_id):
             return False
-        self._requests[peer_id] = next(self._numbers), monotonic() + _REQUEST_S
+        self._requests[peer_id] = next(self._numbers), clock.monotonic() + _REQUEST_S
         self._unanswered.add(peer_id)
         self._publish()
         return bool(self._members.own.addresses)
@@ -63,7 +63,7 @@ class DialBack:
         """Ask a member that the node has been dialling for a while, with messages waiting all the time."""
         if not (self._members.own.addresses and self._members.node.get_stats()["waiting_bytes"]):
             self._sought.pop(peer_id, None)
-        elif monotonic() >= self._sought.setdefault(peer_id, monotonic()) + ASK_AFTER_S:
+        elif clock.monotonic() >= self._sought.setdefault(peer_id, clock.monotonic()) + ASK_AFTER_S:
             self.ask(peer_id)
 
     def on_link(self, peer_id: str) -> None:
@@ -73,7 +73,7 @@ class DialBack:
 
     def tick(self) -> None:
         """Withdraw old requests, and forget old searches."""
-        now = monotonic()
+        now = clock.monotonic()
         if any(end <= now for _, end in self._requests.values()):
             self._requests = {peer_id: each for peer_id, each in self._requests.items() if each[1] > now}
             self._unanswered.intersection_update(self._requests)

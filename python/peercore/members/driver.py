@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-import os
-import secrets
-import time
 import weakref
 from collections.abc import Callable
 from contextlib import suppress
@@ -12,6 +9,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
 from peercore import _core
+from peercore.base import clock, randomness
 from peercore.members import records
 from peercore.members.dial_back import DialBack
 from peercore.members.joiner import Joiner
@@ -76,10 +74,10 @@ class Driver:
         self.members, self.subscribers, self._stream, self._sections = members, subscribers, stream, sections
         self.entries: dict[str, Entry] = {}
         self.invalid = 0
-        self._rank, self._version, self._run = time.time_ns(), 0, os.urandom(records.RUN_BYTES)
+        self._rank, self._version, self._run = clock.wall_ns(), 0, randomness.token(records.RUN_BYTES)
         self._addresses = records.fitting(members.own_addresses())
         # The collector cannot see a cycle that goes through the decider.
-        self.core = _core.Membership(self.sign(), time.monotonic(), weakref.proxy(self))
+        self.core = _core.Membership(self.sign(), clock.monotonic(), weakref.proxy(self))
         self.links, self.joiner, self._twins = Links(self), Joiner(self), Twins(self)
         self.dial_back = DialBack(self)
         self._is_busy = self._is_flush_due = self._has_left = False
@@ -91,7 +89,7 @@ class Driver:
 
     def decider(self) -> _core.Membership:
         """Return the decider for an event. The effects are performed in the next turn of the loop at the latest."""
-        self.core.advance(time.monotonic())
+        self.core.advance(clock.monotonic())
         if not self._is_flush_due and not self._has_left and not self.members.has_outlived_its_loop:
             self._is_flush_due = True
             self._flush_in(0)
@@ -146,7 +144,7 @@ class Driver:
     def sign(self, rival: int = 0) -> Record:
         """Return this node's next record, with a rank above `rival`."""
         if rival:
-            self._rank = rival + 1 + secrets.randbelow(1 << 20)  # two runs may outbid the same one
+            self._rank = rival + 1 + randomness.source.randrange(1 << 20)  # two runs may outbid the same one
         self._version += 1
         identity = self.members.node.identity
         record = records.sign(identity, self._rank, self._version, self._run, self._addresses, self._sections)
@@ -195,7 +193,7 @@ class Driver:
             return
         self._is_busy, self._is_flush_due = True, False
         try:
-            self.core.advance(time.monotonic())
+            self.core.advance(clock.monotonic())
             self._perform()
         finally:
             self._is_busy = False

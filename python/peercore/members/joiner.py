@@ -6,9 +6,9 @@ import asyncio
 import heapq
 import math
 from dataclasses import dataclass, field
-from time import monotonic
 from typing import TYPE_CHECKING
 
+from peercore.base import clock
 from peercore.base.attempts import Attempts
 from peercore.base.backoff import backoff_delay
 from peercore.base.waiting import wait_for
@@ -57,7 +57,7 @@ class Joiner:
         self._unanswered: dict[str, float] = {}  # greeted on their present link, and when
         self._first: set[str] = set()
         self._retried_at = -math.inf
-        self._started_at = monotonic()
+        self._started_at = clock.monotonic()
         self._callers: set[str] = set()  # they have dialled this node, and have yet to become neighbours
 
     # -- seeds
@@ -144,7 +144,7 @@ class Joiner:
         if entry.is_living or not entry.addresses:
             return
         if entry.is_gone:
-            candidate.attempts, candidate.tried_at = candidate.attempts + 1, monotonic()
+            candidate.attempts, candidate.tried_at = candidate.attempts + 1, clock.monotonic()
         if not entry.is_forgotten:
             self._absent[entry.peer_id] = candidate
         elif entry.status == "dead" and not entry.is_gone:
@@ -163,7 +163,7 @@ class Joiner:
         elif is_back or self._members.address_in_use(peer_id):
             self._linked.add(peer_id)
             if self._driver.core.is_in_contact(peer_id):
-                self._unanswered[peer_id] = monotonic()
+                self._unanswered[peer_id] = clock.monotonic()
             elif not self._driver.core.rival():
                 self._peers.pop(peer_id, None)
                 self._members.call_later(0, self.tick)
@@ -188,7 +188,7 @@ class Joiner:
     def has_first_attempts(self) -> bool:
         """Return whether a way in is being tried for the first time, and may yet succeed."""
         self.tick()
-        now = monotonic()
+        now = clock.monotonic()
         if self._callers and now < self._started_at + _RESPONSE_S:  # their dials may have returned before the start
             return True
         is_awaited = (now < self._unanswered.get(peer_id, now) + _RESPONSE_S for peer_id in self._first)
@@ -199,7 +199,7 @@ class Joiner:
         named = self._members.added_peers() | self._linked
         self._peers = {peer_id: self._peers.get(peer_id) or _Candidate() for peer_id in named}
         candidates = self._lost | self._absent | self._suggested | self._peers
-        now, is_alone = monotonic(), not self._members.neighbours
+        now, is_alone = clock.monotonic(), not self._members.neighbours
         may_retry = now >= self._retried_at + (_FIRST_RETRY_S / 2 if is_alone else _RETRY_SPACING_S)
         due = [key for key, each in candidates.items() if (may_retry or not each.attempts) and self._is_due(key, each)]
         for peer_id in heapq.nsmallest(_MAX_FIRST_GREETINGS, due, key=lambda key: candidates[key].tried_at):
@@ -220,7 +220,7 @@ class Joiner:
                 return False
         max_delay = _MAX_RETRY_S if self._members.neighbours or peer_id in self._lost else _MAX_RETRY_ALONE_S
         due = candidate.tried_at + backoff_delay(candidate.attempts - 1, _FIRST_RETRY_S, max_delay)
-        return candidate.attempts < candidate.max_attempts and monotonic() >= due
+        return candidate.attempts < candidate.max_attempts and clock.monotonic() >= due
 
     def _greet(self, peer_id: str, candidate: _Candidate) -> None:
         self._members.learn_addresses(peer_id, candidate.addresses)
@@ -228,8 +228,8 @@ class Joiner:
         if not candidate.attempts and self._driver.core.is_in_contact(peer_id):
             self._first.add(peer_id)
         if peer_id in self._driver.links.linked:
-            self._unanswered[peer_id] = monotonic()
-        candidate.attempts, candidate.tried_at = candidate.attempts + 1, monotonic()
+            self._unanswered[peer_id] = clock.monotonic()
+        candidate.attempts, candidate.tried_at = candidate.attempts + 1, clock.monotonic()
 
 
 def _put(candidates: dict[str, _Candidate], peer_id: str, candidate: _Candidate) -> None:

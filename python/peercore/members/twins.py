@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
-from time import monotonic
 from typing import TYPE_CHECKING
 
+from peercore.base import clock
 from peercore.base.attempts import Attempts
 from peercore.base.url import scheme_of
 from peercore.members.links import DIRECT_SCHEMES, LINK_FAILURES, logger
@@ -36,7 +36,7 @@ class Twins:
 
     def open_link(self, peer_id: str) -> None:
         """As `Links.open`, but after the handover if there is one."""
-        if monotonic() < self._dial_at:
+        if clock.monotonic() < self._dial_at:
             self._members.call_later(_CHECK_S, lambda: self.open_link(peer_id))
         elif self._driver.core.is_in_contact(peer_id):
             self._driver.links.open(peer_id)
@@ -48,17 +48,17 @@ class Twins:
         if not self._has_looked and (predecessor := self._driver.core.predecessor()):
             self._has_looked = True
             if predecessor.addresses != self._members.own.addresses:  # or no caller can change over by itself
-                self._dial_at = monotonic() + HANDOVER_S
+                self._dial_at = clock.monotonic() + HANDOVER_S
                 self._members.spawn(self._look_for(predecessor))
         if not self._driver.core.rival():
             return
         if self._standing_by is None or self._standing_by.done():
             logger.warning("A newer node runs with the same key (%s), so this one waits. %s", self._peer_id, _ADVICE)
             self._standing_by = self._members.spawn(self._stand_by())
-            self._release_at = monotonic() + _GRACE_S
+            self._release_at = clock.monotonic() + _GRACE_S
         for peer_id in list(self._driver.entries):
             self._driver.links.forget_addresses(peer_id)  # or the node would redial for what is queued
-            if monotonic() >= self._release_at or peer_id not in self._driver.links.linked:
+            if clock.monotonic() >= self._release_at or peer_id not in self._driver.links.linked:
                 self._members.release_link(peer_id)
 
     def _warn_of_older(self) -> None:
@@ -73,11 +73,11 @@ class Twins:
 
     async def _stand_by(self) -> None:
         """Join again when the newer run stops listening. If it cannot be dialled, only an attempt to join tells."""
-        resume_at = monotonic() + self._blind_attempts.next_delay()
+        resume_at = clock.monotonic() + self._blind_attempts.next_delay()
         while rival := self._driver.core.rival():
             if await self._is_listening(rival):
-                resume_at = monotonic()
-            elif monotonic() >= resume_at:
+                resume_at = clock.monotonic()
+            elif clock.monotonic() >= resume_at:
                 self._driver.decider().resume()
                 return
             await asyncio.sleep(_CHECK_S)

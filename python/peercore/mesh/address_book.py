@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-import random
 from contextlib import suppress
 
+from peercore.base import randomness
 from peercore.base.log_throttle import LogThrottle
 from peercore.members import Entry, Members
 from peercore.mesh.folder import Folder
@@ -84,7 +84,7 @@ class AddressBook(Protocol):
         others = [each for each in self._roster.members if self._lasts(each) and each != self.node.peer_id]
         absent = [each for each in others if not ((entry := self._members.get(each)) and entry.is_living)]
         if absent and self._members.neighbours:
-            asked = random.sample(absent, min(len(absent), _MAX_ASKED))
+            asked = randomness.source.sample(absent, min(len(absent), _MAX_ASKED))
             with suppress(NodeError, OSError, ValueError, asyncio.TimeoutError):
                 response = await self.node.request(min(self._members.neighbours), _ABSENT, asked, timeout=_ASK_S)
                 for sighting in fields([response], list)[0][:_MAX_ASKED]:

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import time
 from collections import defaultdict
 from contextlib import suppress
 from dataclasses import dataclass
 
+from peercore.base import clock
 from peercore.members import Members
 from peercore.mesh.folder import Folder
 from peercore.mesh.member_list import MemberList
@@ -72,7 +72,7 @@ class Coupling(Protocol):
     async def __aenter__(self) -> Coupling:
         match (await self._folder.settings()).get("coupling"):
             case [1, float(saved_at), dict(saved)]:
-                as_of = time.monotonic() - max(0.0, time.time() - saved_at)
+                as_of = clock.monotonic() - max(0.0, clock.wall() - saved_at)
                 self._strengths |= {key: Strength(own, reported, as_of) for key, (own, reported) in saved.items()}
         Members.of(self.node).set_section(_SECTION, 1)
         self._timer = None
@@ -89,7 +89,7 @@ class Coupling(Protocol):
             self._report(peer_id)
 
     def _current(self, peer_id: str) -> Strength:
-        return self._strengths[peer_id].decay(time.monotonic(), self._half_life)
+        return self._strengths[peer_id].decay(clock.monotonic(), self._half_life)
 
     async def _settle(self) -> None:
         for peer_id in self._unreported.intersection(self.node.links):
@@ -114,4 +114,4 @@ class Coupling(Protocol):
                 del self._strengths[peer_id]
         values = {peer_id: [each.own, each.reported] for peer_id, each in self._strengths.items()}
         with suppress(OSError):  # it is only a preference, and the next change writes it again
-            await self._folder.set(coupling=[1, time.time(), values])
+            await self._folder.set(coupling=[1, clock.wall(), values])

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from collections import Counter
 from typing import Any
 
 from peercore import cbor
+from peercore.base import clock
 from peercore.members import Members
 from peercore.mesh.access import Access
 from peercore.mesh.errors import InvalidTicket
@@ -116,5 +116,5 @@ class Door(Protocol):
         if application.invitation.name is None:
             # Rights are given by name, so only an admin passes on the name of a removed member or an open ticket.
             taken.update(each.name for each in self._roster.admissions())
-            taken.update(await self._folder.promised_names(time.time() * 1000))
+            taken.update(await self._folder.promised_names(clock.wall() * 1000))
         return first_free(application.name, taken)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Callable
 from contextlib import AsyncExitStack, suppress
 from typing import Any
@@ -12,7 +11,7 @@ from peercore.agents import rpc
 from peercore.agents.access import delegate
 from peercore.agents.core import NODE_DEFAULTS
 from peercore.agents.interruption import Interruption
-from peercore.base import life_cycle
+from peercore.base import clock, life_cycle
 from peercore.base.options import check_int, check_seconds, check_text
 from peercore.base.waiting import is_set_within
 from peercore.identity import Identity
@@ -274,7 +273,7 @@ class Participant:
         own = self._roster.check_admin(self._own_id, "invite an admin" if admin else "invite", concerns_admin=admin)
         name = None if name is None else check_name(name)
         uses = None if uses is None else min(check_int("uses", uses), _ENDLESS)
-        expires_ms = int(min((time.time() + check_seconds("ttl", ttl, allow_infinite=True)) * 1000, _ENDLESS))
+        expires_ms = int(min((clock.wall() + check_seconds("ttl", ttl, allow_infinite=True)) * 1000, _ENDLESS))
         secret, contacts = Identity.create(), self._contacts_for_ticket(is_for_fleet=uses is None)
         terms = secret.public_key, name, admin, uses, expires_ms, check_int("work", work, minimum=0)
         invitation = Invitation.sign(self._folder.identity, self._roster.mesh_id, own.id, *terms)

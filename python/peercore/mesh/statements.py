@@ -6,10 +6,10 @@ Reading one checks all that needs no other statement, and raises ValueError. The
 from __future__ import annotations
 
 import hashlib
-import os
 from collections.abc import Iterable
 from dataclasses import dataclass
 
+from peercore.base import randomness
 from peercore.identity import Identity
 from peercore.mesh.names import check_name, with_peer_id
 from peercore.signed import Format, id_of
@@ -131,7 +131,7 @@ class Admission:
     @classmethod
     def found(cls, identity: Identity, name: str) -> Admission:
         """Return the first admission of a new mesh."""
-        return cls.read(_FOUNDING_TAG + _FOUNDING.sign(identity, os.urandom(16), name))
+        return cls.read(_FOUNDING_TAG + _FOUNDING.sign(identity, randomness.token(16), name))
 
     @classmethod
     def sign(cls, identity: Identity, own: Admission, application: Application, name: str, serial: int) -> Admission:

@@ -11,6 +11,7 @@ import time
 from dataclasses import dataclass
 
 from peercore import cbor
+from peercore.base import clock
 from peercore.identity import Identity
 from peercore.mesh.errors import InvalidTicket
 from peercore.mesh.statements import Application, Invitation
@@ -71,7 +72,7 @@ class Ticket:
 
 def check_unexpired(invitation: Invitation) -> None:
     """Raise InvalidTicket if its time is over by this host's clock."""
-    if time.time() * 1000 > invitation.expires_ms:
+    if clock.wall() * 1000 > invitation.expires_ms:
         moment = time.strftime("%Y-%m-%d %H:%M:%S", time.gmtime(invitation.expires_ms / 1000))
         raise InvalidTicket(f"the ticket expired at {moment} UTC: ask for a new one")
 

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import math
-import time
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, Literal
 
 from peercore import _core
+from peercore.base import clock
 from peercore.base.logs import get_logger
 from peercore.base.options import read_rate
 from peercore.node.handlers import Handlers
@@ -71,7 +71,7 @@ class Limits:
     def set(self, core: _core.Node | None, peer_id: str, given: float | None) -> None:
         """As `Node.set_bandwidth`."""
         rate = self._rates[peer_id] = read_rate("rate", given)
-        self._http_pacers.setdefault(peer_id, _core.Pacer()).set_rate(rate, time.monotonic())
+        self._http_pacers.setdefault(peer_id, _core.Pacer()).set_rate(rate, clock.monotonic())
         if rate == math.inf:
             del self._rates[peer_id], self._http_pacers[peer_id]
         if core is not None:
@@ -88,8 +88,8 @@ class Limits:
             left -= step
             delay = core.charge(step)
             if (pacer := self._http_pacers.get(peer_id)) is not None:
-                pacer.charge(step, time.monotonic())
-                delay = max(delay, pacer.delay(time.monotonic()))
+                pacer.charge(step, clock.monotonic())
+                delay = max(delay, pacer.delay(clock.monotonic()))
             await wait_until(end, asyncio.sleep(delay))
 
     def _rate_to(self, peer_id: str) -> float:

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import base64
-import time
 from dataclasses import dataclass, field
 from typing import Any
 
 from peercore import _core
+from peercore.base import clock
 from peercore.node.message import HttpMessage, InvalidMessage
 
 CHUNK = "chunk"
@@ -41,7 +41,7 @@ class Chunks:
     def add(self, chunk: HttpMessage) -> HttpMessage | None:
         """Keep a chunk; return the whole message once it is complete. Raises InvalidMessage."""
         chunk_id, index, total, data, message_type = _fields(chunk.payload)
-        now = time.monotonic()
+        now = clock.monotonic()
         while self._transfers and self._transfers[oldest := next(iter(self._transfers))].expires_at <= now:
             self._drop(oldest)
         key = (chunk.sender, chunk_id)

@@ -5,12 +5,12 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import inspect
-import time
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from contextvars import copy_context
 from typing import Any
 
 from peercore import _core
+from peercore.base import clock
 from peercore.base.eager_task import start_eagerly
 from peercore.base.logs import get_logger
 from peercore.base.task_group import TaskGroup
@@ -262,11 +262,11 @@ class Handlers:
 
     async def drain(self, timeout: float) -> None:
         """Wait for the handlers, then for responses that wait for room, for at most `timeout` seconds."""
-        end = time.monotonic() + timeout
+        end = clock.monotonic() + timeout
         self.end_grace_period()
         for tasks in (self._running, self._late):
             if others := tasks - {asyncio.current_task()}:  # a handler may stop the node
-                await asyncio.wait(others, timeout=max(end - time.monotonic(), 0.0))
+                await asyncio.wait(others, timeout=max(end - clock.monotonic(), 0.0))
 
     async def cancel(self) -> None:
         """Cancel what still runs and wait for its end."""

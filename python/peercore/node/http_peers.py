@@ -10,12 +10,12 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-import time
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Any
 
 from peercore import _core
+from peercore.base import clock
 from peercore.base.backoff import backoff_delay
 from peercore.base.logs import get_logger
 from peercore.base.url import parse_url, scheme_of
@@ -107,7 +107,7 @@ class HttpPeers:
         async with peer.searching:  # keeps the order of the senders that wait for the link
             if self.has_link(core, peer_id):
                 return True
-            if peer.searches != searches or time.monotonic() < peer.query_at:
+            if peer.searches != searches or clock.monotonic() < peer.query_at:
                 return False
             found = await self._look_for_link(core, peer_id, peer)
             peer.searches += 1
@@ -122,7 +122,7 @@ class HttpPeers:
 
     async def _look_for_link(self, core: _core.Node, peer_id: str, peer: _Peer) -> bool:
         """Whether there is a link now. A peer that had one and is silent may be restarting, so wait for it."""
-        give_up_at = time.monotonic() + self._give_up_after
+        give_up_at = clock.monotonic() + self._give_up_after
         attempts = itertools.count()
         while True:
             known = core.knows(peer_id)
@@ -131,10 +131,10 @@ class HttpPeers:
             addresses = await self._query_addresses(peer_id, peer)
             if addresses is not None or not known:
                 linked = await self._dial(core, peer_id, [_from_here(each, peer.url) for each in addresses or ()])
-                peer.query_at = 0.0 if linked else time.monotonic() + _QUERY_AGAIN_S
+                peer.query_at = 0.0 if linked else clock.monotonic() + _QUERY_AGAIN_S
                 return linked
             pause = backoff_delay(next(attempts), *_POLL_DELAYS_S)
-            if time.monotonic() + pause > give_up_at:
+            if clock.monotonic() + pause > give_up_at:
                 return False  # the HTTP request that follows reports the failure
             await asyncio.sleep(pause)
 
@@ -199,7 +199,7 @@ class HttpPeers:
 
     async def _deliver(self, peer_id: str, message_type: str, payload: Any, retry_for: float) -> Any:
         """As `_post`, with retries after a temporary refusal, as long as they begin within `retry_for` seconds."""
-        peer, give_up_at = self._find(peer_id), time.monotonic() + retry_for
+        peer, give_up_at = self._find(peer_id), clock.monotonic() + retry_for
         try:
             return await self._post(peer_id, peer, message_type, payload)
         except MessageRefused as error:
@@ -208,7 +208,7 @@ class HttpPeers:
             raise refusal
         async with peer.retrying:  # one at a time, or the retries would exceed the peer's rate again
             for delay in _RETRY_DELAYS_S:
-                if not refusal.temporary or time.monotonic() + delay >= give_up_at:
+                if not refusal.temporary or clock.monotonic() + delay >= give_up_at:
                     break
                 await asyncio.sleep(delay)
                 if self._pool is None:

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import json
-import secrets
 from datetime import datetime, timezone
 from typing import Any
 
 from peercore import _core
 from peercore.asgi import PATH
+from peercore.base import clock, randomness
 from peercore.base.logs import printable
 from peercore.node.errors import LinkLost, RequestFailed
 from peercore.node.message import VALUE, WRAPPED
@@ -48,8 +48,8 @@ def envelope(sender_id: str, recipient_id: str, message_type: str, payload: Any,
         "sender_id": sender_id,
         "recipient_id": recipient_id,
         "payload": payload,
-        "timestamp": datetime.now(timezone.utc).isoformat(),
-        "nonce": secrets.token_hex(16),
+        "timestamp": datetime.fromtimestamp(clock.wall(), timezone.utc).isoformat(),
+        "nonce": randomness.token(16).hex(),
     }
     if wrap and not isinstance(payload, dict):
         message |= {"payload": {} if payload is None else {VALUE: payload}, WRAPPED: True}

@@ -5,12 +5,12 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import math
-import time
 from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar, overload
 
 from peercore import _core
+from peercore.base import clock
 from peercore.base.logs import get_logger
 from peercore.base.loop_io import io_of, sweep
 from peercore.base.monitored import monitored
@@ -510,7 +510,7 @@ class Node(_core.NodeCalls):
         if deadline is not None:
             if (seconds := read_timeout(deadline, "deadline")) <= 0:
                 raise ValueError(f"deadline must be seconds above zero, or None for no limit, not {seconds:g}")
-            return await self._send_now(peer_id, message_type, payload, options, time.monotonic() + seconds)
+            return await self._send_now(peer_id, message_type, payload, options, clock.monotonic() + seconds)
         if self._spill is None:
             return await self._send_now(peer_id, message_type, payload, options)
         if not self._spill.behind(peer_id):
@@ -602,11 +602,11 @@ class Node(_core.NodeCalls):
         timeout = read_timeout(timeout)
         if timeout <= 0:
             raise ValueError(f"timeout must be above zero, or None for no limit, not {timeout:g}")
-        end = time.monotonic() + timeout
+        end = clock.monotonic() + timeout
         sent = None
 
         def time_left() -> float:
-            return max(end - time.monotonic(), _MIN_TIMEOUT_S)
+            return max(end - clock.monotonic(), _MIN_TIMEOUT_S)
 
         def attempt(spin: float = 0.0) -> _core.LoopFuture | None:
             nonlocal sent  # the caller may be cancelled between this and the return of `wait_for`
@@ -654,7 +654,7 @@ class Node(_core.NodeCalls):
             return await self._http.send(peer_id, message_type, payload)
 
         def attempt() -> _core.LoopFuture | None:
-            return core.send(peer_id, message_type, payload, *options, end - time.monotonic())
+            return core.send(peer_id, message_type, payload, *options, end - clock.monotonic())
 
         sent = attempt() if key_of(peer_id, options.priority) not in self._waiters else None
         if sent is None:

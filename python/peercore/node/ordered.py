@@ -7,12 +7,12 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import os
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any
 
 from peercore import cbor
+from peercore.base import randomness
 from peercore.node.arguments import DEFAULT_OPTIONS
 from peercore.node.errors import MessageTooLarge, NodeError, SendQueueFull
 from peercore.node.protocol import Protocol, Timer
@@ -200,7 +200,7 @@ class OrderedStream:
 
 
 def _split(data: bytes) -> list[Any]:
-    tag, view = os.urandom(_TAG_BYTES), memoryview(data)
+    tag, view = randomness.token(_TAG_BYTES), memoryview(data)
     return [[tag, start, len(data), view[start : start + PIECE_BYTES]] for start in range(0, len(data), PIECE_BYTES)]
 
 

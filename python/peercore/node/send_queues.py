@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import math
-import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, TypeVar
 
 from peercore import _core
+from peercore.base import clock
 from peercore.base.logs import get_logger
 from peercore.base.wait_queue import Waiter, WaitQueue
 from peercore.base.waiting import wait_for
@@ -28,7 +28,7 @@ def key_of(peer_id: str, priority: int) -> str:
 
 def wait_until(end: float, work: Awaitable[_Result]) -> Awaitable[_Result]:
     """As `wait_for`, with a time on the monotonic clock; infinity for no limit."""
-    return work if end == math.inf else wait_for(work, max(end - time.monotonic(), 0.0))
+    return work if end == math.inf else wait_for(work, max(end - clock.monotonic(), 0.0))
 
 
 class SendQueues:

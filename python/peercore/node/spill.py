@@ -10,12 +10,12 @@ from __future__ import annotations
 import asyncio
 import base64
 import contextlib
-import uuid
 from collections import Counter
 from collections.abc import Awaitable, Callable
 from typing import Any
 
 from peercore import cbor
+from peercore.base import randomness
 from peercore.base.waiting import wait_for
 from peercore.node.arguments import DEFAULT_OPTIONS, SendOptions
 from peercore.node.errors import MessageTooLarge, SendQueueFull
@@ -96,7 +96,7 @@ class Spill:
         stored: dict[str, object] = {_CBOR: base64.b64encode(cbor.encode(payload)).decode()}
         if not options.compress:
             stored[_COMPRESS] = False
-        message_id = str(uuid.uuid4())
+        message_id = randomness.uuid4()
         previous = self._last.get(peer_id, (DEFAULT_OPTIONS.priority, ""))
         if options.priority >= previous[0]:
             self._last[peer_id] = (options.priority, message_id)

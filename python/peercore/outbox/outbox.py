@@ -16,6 +16,7 @@ from dataclasses import dataclass
 from typing import Any, TypeVar
 
 from peercore import _core
+from peercore.base import randomness
 from peercore.base.backoff import backoff_delay
 from peercore.outbox.schedule import Lease, Outcome, Phase, Schedule, by_owner
 from peercore.outbox.sender import GuardedTask, Sender, ends_task
@@ -67,7 +68,7 @@ class Outbox:
         self._settings = settings
         self._counters = counters
         self._context = contextvars.copy_context()
-        self._owner_prefix = f"{settings.name}:{os.getpid()}:{os.urandom(16).hex()}/"
+        self._owner_prefix = f"{settings.name}:{os.getpid()}:{randomness.token(16).hex()}/"
         self._claims = 0
         self._scan_s = 0.0  # how long the last scan took
         self._tasks: set[GuardedTask] = set()  # those that the end waits for

@@ -70,10 +70,11 @@ class ExponentialBackoff:
         The delay is ``initial_delay * multiplier ** retry_count``, limited to `max_delay`, with jitter. It is never
         shorter than 0.1 s. A very large count does not overflow.
         """
+        from random import random  # as in v1.2, a program may seed it; slow to import
+
         exponent = max(-_MAX_EXPONENT, min(_MAX_EXPONENT, retry_count))
-        delay = backoff_delay(
-            exponent, self.initial_delay, self.max_delay, multiplier=self.multiplier, jitter=self.jitter_percent
-        )
+        first, longest, jitter = self.initial_delay, self.max_delay, self.jitter_percent
+        delay = backoff_delay(exponent, first, longest, multiplier=self.multiplier, jitter=jitter, random=random)
         if not self.cap_before_jitter:
             delay = float(min(delay, self.max_delay))
         return delay if delay > MIN_DELAY_S else MIN_DELAY_S

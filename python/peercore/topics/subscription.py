@@ -8,9 +8,9 @@ from collections import Counter, deque
 from collections.abc import Callable, Coroutine, Iterator
 from dataclasses import dataclass, field
 from operator import length_hint
-from time import monotonic
 from typing import Any
 
+from peercore.base import clock
 from peercore.base.log_throttle import LogThrottle
 from peercore.base.logs import get_logger
 from peercore.outbox.sender import ends_task
@@ -59,7 +59,7 @@ class Subscription:
         self.dropped = 0
         self._owner, self._handler = owner, handler
         self._levels = filter.split("/")
-        self._began = monotonic()
+        self._began = clock.monotonic()
         self._queue: deque[tuple[list[TopicMessage], int]] = deque()
         self._batch: Iterator[TopicMessage] = iter(())  # what is left of the messages last taken from the queue
         self._backlog = Backlog(_HIGH_WATER_BYTES)
@@ -102,10 +102,10 @@ class Subscription:
         self._backlog = Backlog(_HIGH_WATER_BYTES)
 
     async def _run(self) -> None:
-        handler, pause_at = self._handler, monotonic() + _TIME_SLICE_S
+        handler, pause_at = self._handler, clock.monotonic() + _TIME_SLICE_S
         while self._queue:
             messages, size = self._queue.popleft()
-            self._backlog.consumed(size, monotonic())
+            self._backlog.consumed(size, clock.monotonic())
             self._batch = iter(messages)
             self._owner.taken += len(messages)
             for message in self._batch:
@@ -116,9 +116,9 @@ class Subscription:
                     if ends_task(error):
                         raise
                     self._owner.on_failure(message, error)
-                if monotonic() > pause_at:  # a slow handler must not keep the node from forwarding
+                if clock.monotonic() > pause_at:  # a slow handler must not keep the node from forwarding
                     await asyncio.sleep(0)
-                    pause_at = monotonic() + _TIME_SLICE_S
+                    pause_at = clock.monotonic() + _TIME_SLICE_S
 
 
 class Subscriptions:

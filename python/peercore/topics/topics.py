@@ -5,15 +5,13 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import math
-import time
 from collections import Counter, deque
 from collections.abc import Callable
 from functools import partial
-from random import SystemRandom
-from time import monotonic
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from peercore import cbor
+from peercore.base import clock, randomness
 from peercore.base.log_throttle import LogThrottle
 from peercore.base.monitored import monitored
 from peercore.base.options import read_flag
@@ -67,7 +65,7 @@ class Topics(Protocol):
         super().__init__(node)
         self._will = None if will is None else _encode_will(will)
         self._counts = Counter(dict.fromkeys(_COUNTERS.split(), 0))
-        self._retained = Retained(time.time, self._counts)
+        self._retained = Retained(clock.wall, self._counts)
         self._subscriptions = Subscriptions(self.spawn, self._counts)
         self._overlay: Overlay | None = None
         self._checked_topic = "checked"
@@ -174,7 +172,7 @@ class Topics(Protocol):
         await self._join()
         overlay = self._running()
         self._step()  # what was published here before is not for this subscription
-        overlay.unpacker.on_subscribe(monotonic())
+        overlay.unpacker.on_subscribe(clock.monotonic())
         subscription, levels, records = (
             self._subscriptions.add(filter, handler),
             filter.split("/"),
@@ -182,7 +180,7 @@ class Topics(Protocol):
         )
         for topic in records if "+" in filter or "#" in filter else records.keys() & {filter}:
             if matches(levels, topic.split("/")) and not records[topic].is_deletion:
-                self._subscriptions.dispatch(retained_delivery(records[topic]), monotonic(), only=subscription)
+                self._subscriptions.dispatch(retained_delivery(records[topic]), clock.monotonic(), only=subscription)
         return subscription
 
     @property
@@ -231,8 +229,8 @@ class Topics(Protocol):
     def on_start(self) -> None:
         """Begin a new stream, and tell the members."""
         self._loop = asyncio.get_running_loop()
-        identity, members, now = self.node.identity, self._members, monotonic()
-        overlay = Overlay(identity, members, self._will, self._retained, self._counts, SystemRandom(), now)
+        identity, members, now = self.node.identity, self._members, clock.monotonic()
+        overlay = Overlay(identity, members, self._will, self._retained, self._counts, randomness.source, now)
         members.set_section(wire.SECTION, [wire.VERSION, overlay.session])
         self._overlay = overlay
         self._watches = [members.watch(self._on_member), members.watch_neighbours(self._on_neighbour)]
@@ -247,14 +245,14 @@ class Topics(Protocol):
         if (overlay := self._overlay) is None:
             return
         self._overlay, self._room = None, -1
-        self._publish_batch(overlay, monotonic())
-        self._farewells = overlay.leave(monotonic())
+        self._publish_batch(overlay, clock.monotonic())
+        self._farewells = overlay.leave(clock.monotonic())
         self._send(overlay)
         while self._watches:
             self._watches.pop()()
         self._members.remove_section(wire.SECTION)
         if not self._loop.is_closed():
-            self._dispatch(overlay, monotonic())
+            self._dispatch(overlay, clock.monotonic())
             for _, admitted in self._waiting:
                 if not admitted.done():
                     admitted.set_exception(NodeClosed("topics were stopped before the message was published"))
@@ -271,7 +269,7 @@ class Topics(Protocol):
             self._stream.discard(peer_id)
             self._on_gone(peer_id)
         if self._overlay is not None:
-            self._overlay.neighbours.on_link(peer_id, up, monotonic())
+            self._overlay.neighbours.on_link(peer_id, up, clock.monotonic())
             self._schedule_step()
 
     def _on_gone(self, peer_id: str) -> None:
@@ -293,7 +291,7 @@ class Topics(Protocol):
         self._running()
         encoded = cbor.encode(payload)
         _check_size(len(topic.encode()) + len(encoded) + 100, wire.MAX_MESSAGE_BYTES)  # with stamp and signature
-        record = self._retained.create(self.node.identity, topic, encoded, monotonic())
+        record = self._retained.create(self.node.identity, topic, encoded, clock.monotonic())
         return encode_message(topic, encoded, record.stamp, record.signature)
 
     def _publish_batch(self, overlay: Overlay, now: float) -> None:
@@ -325,7 +323,7 @@ class Topics(Protocol):
         if self._overlay is None:
             self._conclude(future, False)
         else:
-            self._unconfirmed.append((position, monotonic() + MAX_WAIT_S, future))
+            self._unconfirmed.append((position, clock.monotonic() + MAX_WAIT_S, future))
             self._schedule_step()
         return future
 
@@ -349,7 +347,7 @@ class Topics(Protocol):
         """Wait for a first neighbour, if there may be one."""
         overlay = self._running()
         self._step()
-        if overlay.is_joining(monotonic()):
+        if overlay.is_joining(clock.monotonic()):
             self._joins.append(joined := self._loop.create_future())
             self._schedule_step()
             await joined
@@ -359,7 +357,7 @@ class Topics(Protocol):
     def _on_frame(self, peer_id: str, frame: Any) -> None:
         if self._overlay is not None:
             self._schedule_step()
-            self._overlay.on_frame(peer_id, frame, monotonic())
+            self._overlay.on_frame(peer_id, frame, clock.monotonic())
         elif type(frame) is list and frame[:1] == ["bye"]:
             self._on_gone(peer_id)
 
@@ -371,7 +369,7 @@ class Topics(Protocol):
 
     def _on_member(self, entry: Entry) -> None:
         if self._overlay is not None:
-            self._overlay.neighbours.on_member(entry, monotonic())
+            self._overlay.neighbours.on_member(entry, clock.monotonic())
             self._schedule_step()
 
     def _on_neighbour(self, peer_id: str, up: bool) -> None:
@@ -381,7 +379,7 @@ class Topics(Protocol):
 
     def _on_unreachable(self, peer_id: str) -> None:
         if self._overlay is not None and peer_id not in self._overlay.neighbours.linked:
-            self._overlay.neighbours.on_failure(peer_id, monotonic())
+            self._overlay.neighbours.on_failure(peer_id, clock.monotonic())
             self._schedule_step()
 
     def _probe(self, earlier_links: set[str]) -> None:
@@ -389,7 +387,7 @@ class Topics(Protocol):
 
     def _tick(self) -> None:
         if self._overlay is not None:
-            self._overlay.tick(monotonic())
+            self._overlay.tick(clock.monotonic())
             self._step()
 
     def _on_busy_tick(self) -> None:
@@ -409,7 +407,7 @@ class Topics(Protocol):
         """Publish the batch, carry out what the overlay has decided, and wake those who wait."""
         if (overlay := self._overlay) is None:
             return
-        now = monotonic()
+        now = clock.monotonic()
         self._publish_batch(overlay, now)
         self._dispatch(overlay, now)
         overlay.flush(now, self._subscriptions.backlogs())

@@ -6,12 +6,13 @@ import array
 import fcntl
 import socket
 import struct
-import time
 from contextlib import suppress
 from functools import lru_cache
 from ipaddress import IPv4Interface, IPv6Address, IPv6Interface
 from pathlib import Path
 from typing import NamedTuple
+
+from peercore.base import clock
 
 _SIOCGIFCONF, _SIOCGIFFLAGS, _SIOCGIFNETMASK, _SIOCETHTOOL = 0x8912, 0x8913, 0x891B, 0x8946
 _IFREQ_BYTES = struct.calcsize("16sLLHBBB0L")
@@ -36,7 +37,7 @@ def interfaces() -> tuple[Interface, ...]:
         size = struct.unpack("iP", fcntl.ioctl(probe, _SIOCGIFCONF, struct.pack("iP", 0, 0)))[0]
         table = array.array("B", bytes(size + _IFREQ_BYTES))
         filled = fcntl.ioctl(probe, _SIOCGIFCONF, struct.pack("iP", len(table), table.buffer_info()[0]))
-    return _describe(table.tobytes()[: struct.unpack("iP", filled)[0]], int(time.monotonic()))
+    return _describe(table.tobytes()[: struct.unpack("iP", filled)[0]], int(clock.monotonic()))
 
 
 @lru_cache(maxsize=1)

@@ -5,13 +5,12 @@ import asyncio
 import pytest
 from waiting import SAFETY_S
 
-from peercore.base import attempts
 from peercore.base.attempts import Attempts
 
 
 def test_waits_grow_until_a_success_has_lasted(monkeypatch):
     now, each = 0.0, Attempts(1.0, 8.0, stable_s=10.0)
-    monkeypatch.setattr(attempts, "monotonic", lambda: now)
+    monkeypatch.setattr("peercore.base.clock.monotonic", lambda: now)
     assert [each.next_delay() for _ in range(5)] == pytest.approx([1, 2, 4, 8, 8], rel=0.2)
     for lasts, delay in ((9.0, 8), (10.0, 1)):
         each.succeeded()

@@ -228,7 +228,7 @@ async def test_incomplete_messages_are_bounded_and_expire(node, monkeypatch):
     assert [(await sender.chunk(index, 10**9, "A" * 1000))[0] for index in range(3)] == [200, 200, 413]
     statuses = [(await sender.chunk(0, 2, "", chunk_id=str(number)))[0] for number in range(20)]
     assert statuses == [200] * 14 + [429] * 6
-    later = chunks.time.monotonic() + 301
-    monkeypatch.setattr(chunks, "time", type("Clock", (), {"monotonic": lambda: later}))
+    later = chunks.clock.monotonic() + 301
+    monkeypatch.setattr(chunks, "clock", type("Clock", (), {"monotonic": lambda: later}))
     assert await sender.chunk(0, 1, encoded({})) == RECEIVED
     assert sender.got == [("old", {})]

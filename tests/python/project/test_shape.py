@@ -174,6 +174,17 @@ def test_packages_import_only_downwards() -> None:
     assert upwards == UPWARDS
 
 
+def test_the_mesh_reads_one_clock_and_draws_from_one_source() -> None:
+    packages = ("base", "outbox", "transports", "node", "members", "groups", "mailbox", "topics", "agents", "mesh")
+    other_ways = re.compile(
+        r"\btime\.(time|monotonic|perf_counter|clock_gettime)|\.(utc)?now\(timezone|\burandom\b"
+        r"|^\s*(import (random|secrets|uuid)\b|from (time|secrets|uuid) import|from random import (?!Random$))"
+    )
+    found = matches(other_ways, files(*(f"python/peercore/{name}" for name in packages), suffixes=".py"))
+    # The name of a temporary file decides nothing, and v1.2's services write such files without importing `random`.
+    assert {Path(line.split(":")[0]).name for line in found} == {"clock.py", "randomness.py", "atomic_file.py"}
+
+
 def test_no_folder_is_crowded() -> None:
     sizes = Counter(path.parent for path in files("cpp", "python", "tests", suffixes=".cpp .hpp .py"))
     assert {folder: size for folder, size in sizes.items() if size > MAX_FILES} == {}

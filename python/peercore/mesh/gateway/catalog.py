@@ -7,11 +7,11 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from functools import partial
-from time import monotonic
 
 from peercore.agents import rpc
 from peercore.agents.rpc import Refused, RpcError
 from peercore.agents.stream import Stream
+from peercore.base import clock
 from peercore.base.attempts import Attempts
 from peercore.base.task_group import TaskGroup
 from peercore.base.waiting import is_set_within
@@ -30,7 +30,7 @@ class _Reading:
     """Fills a listing, for one `version` of the agent's record."""
 
     version: object
-    began: float = field(default_factory=monotonic)
+    began: float = field(default_factory=lambda: clock.monotonic())
     tried: dict[str, asyncio.Event] = field(default_factory=lambda: {kind: asyncio.Event() for kind in LISTS})
     tasks: TaskGroup = field(default_factory=TaskGroup)
 
@@ -85,7 +85,7 @@ class Catalog:
             self._update()
         for reading in list(self._readings.values()):
             if not reading.tried[kind].is_set():
-                await is_set_within(reading.tried[kind], max(reading.began + timeout - monotonic(), 0))
+                await is_set_within(reading.tried[kind], max(reading.began + timeout - clock.monotonic(), 0))
 
     async def _follow(self) -> None:
         unwatch = self.agents.watch(self._news.set)

@@ -6,7 +6,6 @@ import hmac
 import ipaddress
 import os
 import re
-import secrets
 from collections.abc import Iterable
 from contextlib import suppress
 from functools import lru_cache
@@ -16,6 +15,7 @@ from starlette.datastructures import Headers
 from starlette.exceptions import HTTPException
 from starlette.types import Scope
 
+from peercore.base import randomness
 from peercore.base.atomic_file import atomic_write
 from peercore.base.variables import unquoted
 
@@ -31,7 +31,7 @@ def find_token(given: str | None, folder: Path | None) -> str:
         return _checked("token", given)
     if token := unquoted(os.environ.get(TOKEN_VARIABLE, "")).strip():
         return _checked(TOKEN_VARIABLE, token)
-    token = secrets.token_hex(24)
+    token = randomness.token(24).hex()
     if folder is None:
         return token
     if not (path := folder / "http_token").exists():

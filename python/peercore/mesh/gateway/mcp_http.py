@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-import secrets
 from collections import Counter
 from collections.abc import Awaitable, Callable
 from functools import partial
@@ -17,6 +16,7 @@ from peercore.agents import rpc
 from peercore.agents.mcp_versions import HANDSHAKE_VERSIONS
 from peercore.agents.rpc import RpcError
 from peercore.agents.stream import Stream
+from peercore.base import randomness
 from peercore.base.task_group import TaskGroup
 from peercore.mesh.gateway.mcp_channel import Channel, Json, SessionChannel
 from peercore.mesh.gateway.mcp_stateless import SharedChannel, check_request
@@ -89,7 +89,7 @@ class McpEndpoint:
             return Response(status_code=202)
         if message["method"] == "initialize":
             self._make_room(target.member)
-            reply, key = self._replies.new(can_stream=accepts_events(request)), (target, secrets.token_hex(16))
+            reply, key = self._replies.new(can_stream=accepts_events(request)), (target, randomness.token(16).hex())
             session = self._new_channel(SessionChannel, target, partial(self._sessions.pop, key))
             self._sessions[key], reply.headers[SESSION_HEADER] = session, key[1]
         else:

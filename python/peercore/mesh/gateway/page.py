@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections import Counter
 from importlib.resources import files
-from time import monotonic
 from typing import TYPE_CHECKING, Any
 
 from starlette.exceptions import HTTPException
@@ -14,6 +13,7 @@ from starlette.routing import Route
 
 from peercore.agents import rpc
 from peercore.agents.rpc import RpcError
+from peercore.base import clock
 from peercore.mesh.gateway.responses import error_json, read_body
 
 if TYPE_CHECKING:
@@ -56,7 +56,7 @@ class Page:
     async def _state(self, request: Request) -> Response:
         state: dict[str, Any] = {"name": self._mesh.name, "members": self._members(), "agents": self._agents()}
         state |= self._mesh._overview.read()
-        return _json(rpc.encode(state | {"time": monotonic(), "counters": self._counters()}))
+        return _json(rpc.encode(state | {"time": clock.monotonic(), "counters": self._counters()}))
 
     def _members(self) -> list[dict[str, Any]]:
         transports, round_trips = self._mesh.node.transports, self._mesh.node.links

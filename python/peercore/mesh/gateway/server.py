@@ -6,12 +6,12 @@ import asyncio
 import socket
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager
-from time import monotonic
 from urllib.parse import quote
 
 import uvicorn
 from uvicorn.protocols.http.h11_impl import H11Protocol
 
+from peercore.base import clock
 from peercore.mesh.gateway.app import Gateway
 from peercore.mesh.gateway.guard import AUTHORITY
 
@@ -40,14 +40,14 @@ class _Connection(H11Protocol):
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
         super().connection_made(transport)
-        self._idle_since = monotonic()
+        self._idle_since = clock.monotonic()
         if len(self.connections) > MAX_CONNECTIONS:
             idle = [each for each in self.connections if isinstance(each, _Connection) and each._is_idle()]
             self.connections.remove(oldest := min(idle, key=lambda each: each._idle_since))
             oldest.transport.abort()
 
     def on_response_complete(self) -> None:
-        self._idle_since = monotonic()
+        self._idle_since = clock.monotonic()
         super().on_response_complete()
 
     def _is_idle(self) -> bool:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-import os
 from collections import Counter
 from collections.abc import Callable
 from contextvars import ContextVar
@@ -14,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 from weakref import WeakValueDictionary
 
 from peercore import cbor
+from peercore.base import randomness
 from peercore.base.log_throttle import LogThrottle
 from peercore.base.logs import get_logger
 from peercore.mailbox.envelope import MailMessage
@@ -45,7 +45,7 @@ class Inbox:
         self._protocol, self._members, self._path, self._counts = protocol, members, path, counts
         self.on_success: Callable[[str], object] = lambda peer_id: None  # gets the other end of each message
         self._handlers: dict[str, Handler] = {}
-        self.epoch = os.urandom(EPOCH_BYTES)
+        self.epoch = randomness.token(EPOCH_BYTES)
         self._senders: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         self._responses: dict[asyncio.Task[Any], asyncio.Future[list[Any]]] = {}  # by the task that makes each
         self._guard = ReplayGuard(None)
@@ -72,7 +72,7 @@ class Inbox:
     def assign(self, message_type: str, handler: Handler) -> None:
         """Set the handler of a type."""
         self._handlers[message_type] = handler
-        self.epoch = os.urandom(EPOCH_BYTES)
+        self.epoch = randomness.token(EPOCH_BYTES)
 
     def is_handled(self, sender: str, serial: Serial) -> bool:
         """Return whether a letter is known to have been handled."""

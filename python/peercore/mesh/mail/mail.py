@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import sqlite3
-import time
 from collections import Counter
 from collections.abc import Callable, Coroutine
 from functools import partial
@@ -14,6 +13,7 @@ from typing import TYPE_CHECKING, Any, TypeVar, overload
 from weakref import WeakValueDictionary
 
 from peercore import cbor
+from peercore.base import clock
 from peercore.base.options import check_text
 from peercore.base.task_group import TaskGroup
 from peercore.base.waiting import is_set_within
@@ -179,12 +179,12 @@ class Mail(Protocol):
 
     async def find(self, name: str) -> Member:
         """Return a member, after a short wait if it may only just have joined. Raises UnknownPeer or NodeClosed."""
-        end = time.monotonic() + _NEWS_TIMEOUT_S
+        end = clock.monotonic() + _NEWS_TIMEOUT_S
         async with self._lookups.setdefault(name, asyncio.Lock()):  # no later send overtakes one that waits here
             while self.running:
                 if (member := self.members.get(name)) is not None:
                     return member
-                if not await is_set_within(self._news, end - time.monotonic()):
+                if not await is_set_within(self._news, end - clock.monotonic()):
                     raise UnknownPeer(f"the mesh has no member {name!r}: mesh.members lists the names")
         raise NodeClosed("the mesh is not running: use `async with Mesh(…)`")
 

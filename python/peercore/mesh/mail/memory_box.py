@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections import Counter
 
+from peercore.base import clock
 from peercore.mailbox.backlog import Backlog, Mail
-from peercore.mailbox.box import uptime
 from peercore.mailbox.errors import MailboxFull
 
 
@@ -20,7 +20,7 @@ class MemoryBox:
         """Keep a letter. Raises MailboxFull."""
         if len(self._sealed) >= max_messages or self.backlog.bytes + len(sealed) > max_bytes:
             raise MailboxFull(f"at most {max_messages} messages of {max_bytes} bytes may wait for one receiver")
-        self.backlog.add(mail := Mail(key, sender, len(sealed), uptime() + ttl))
+        self.backlog.add(mail := Mail(key, sender, len(sealed), clock.uptime() + ttl))
         self._sealed[mail] = sealed
         self._counts["stored"] += 1
         return mail
@@ -40,5 +40,5 @@ class MemoryBox:
 
     async def maintain(self, pending_rows: int) -> None:
         """Forget the letters that have expired."""
-        for mail in self.backlog.expired(uptime()):
+        for mail in self.backlog.expired(clock.uptime()):
             self.end(mail, "expired")

@@ -5,13 +5,12 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import itertools
-import os
 import sqlite3
-import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
+from peercore.base import clock, randomness
 from peercore.base.attempts import Attempts
 from peercore.base.log_throttle import LogThrottle
 from peercore.base.logs import get_logger
@@ -52,8 +51,8 @@ class _Send:
     overdue_at: float = 0.0  # when it stops waiting for the receiver alone
 
     async def wait(self, timeout: float, has_hope: Callable[[], bool]) -> None:
-        end = time.monotonic() + timeout
-        while not self.is_settled and has_hope() and (left := end - time.monotonic()) > 0:
+        end = clock.monotonic() + timeout
+        while not self.is_settled and has_hope() and (left := end - clock.monotonic()) > 0:
             self.changed.clear()
             await is_set_within(self.changed, left)
 
@@ -63,7 +62,7 @@ class Route:
 
     def __init__(self, mail: Mail, receiver: str, box: Box | MemoryBox) -> None:
         self.box = box
-        self.serials = map(Serial, itertools.repeat(os.urandom(SESSION_BYTES)), itertools.count())
+        self.serials = map(Serial, itertools.repeat(randomness.token(SESSION_BYTES)), itertools.count())
         self._mail, self._members, self._receiver, self._own_id = mail, mail.members, receiver, mail.node.peer_id
         self._order = Order(box.backlog, self._own_id)
         self.last_due = self._order.last_due
@@ -89,7 +88,7 @@ class Route:
             held = await self._mail.finish(self._take_turn(call, serial, sealed))
             if held is None or (may_deadlock and self._mail.has_disk and self._is_reachable()):
                 return
-            await call.wait(call.overdue_at - time.monotonic(), lambda: self._is_reachable() and not held.is_stuck)
+            await call.wait(call.overdue_at - clock.monotonic(), lambda: self._is_reachable() and not held.is_stuck)
             if not call.is_settled:
                 self._release()
                 await call.wait(_HUB_TIMEOUT_S, self._has_willing_hub)
@@ -218,7 +217,7 @@ class Route:
     async def _take_turn(self, call: _Send, serial: Serial, sealed: bytes) -> Held | None:
         """Store a letter, unless the receiver handles it at once."""
         async with self._turn:
-            call.overdue_at = time.monotonic() + _RECEIVER_TIMEOUT_S
+            call.overdue_at = clock.monotonic() + _RECEIVER_TIMEOUT_S
             if await self._offer_unstored(call, serial, sealed):
                 return None
             try:

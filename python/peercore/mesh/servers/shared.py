@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import secrets
 from contextlib import suppress
 from functools import partial
 from typing import Any
@@ -18,6 +17,7 @@ from peercore.agents.stdio import StdioAgent
 from peercore.agents.stdio_client import LIST_CHANGES, StdioClient
 from peercore.agents.stdio_session import as_json
 from peercore.agents.stream import StreamClosed
+from peercore.base import randomness
 
 Json = dict[str, Any]
 
@@ -99,7 +99,7 @@ class SharedAgent(StdioAgent):
         return await self.call(method, {} if params is None else params)
 
     async def _call_with_progress(self, client: _Client, method: str, params: Json) -> Any:
-        token = secrets.token_hex(8)
+        token = randomness.token(8).hex()
         self._progress[token] = client, params["_meta"]["progressToken"]
         params["_meta"]["progressToken"] = token
         try:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-import secrets
 from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
@@ -12,6 +11,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
 
+from peercore.base import randomness
 from peercore.base.logs import printable
 from peercore.mesh.spaces.part import MAX_MESSAGE_BYTES
 from peercore.node.errors import NodeError
@@ -53,7 +53,7 @@ class Channel:
         self._stream = OrderedStream(protocol, MESSAGE_TYPE, self._on_message, max_bytes=limit, on_invalid=on_invalid)
         self._peers: defaultdict[str, _Peer] = defaultdict(_Peer)
         self._serving: Counter[str] = Counter()
-        self._numbers = itertools.count(secrets.randbits(31))  # a response may be meant for an earlier run
+        self._numbers = itertools.count(randomness.source.getrandbits(31))  # a response may be meant for an earlier run
 
     def tell(self, peer_id: str, *message: object) -> None:
         """Send a notice, which may be lost."""

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
-from time import monotonic
 from typing import Any
 
+from peercore.base import clock
 from peercore.base.waiting import is_set_within
 from peercore.groups.errors import NotPermitted
 from peercore.mesh.member_list import MemberList
@@ -27,7 +27,7 @@ class _Watch:
     """The keys that one command has yet to hear of. At first these are all."""
 
     def __init__(self, space: Space) -> None:
-        self.space, self.asked_at, self._has_news = space, monotonic(), asyncio.Event()
+        self.space, self.asked_at, self._has_news = space, clock.monotonic(), asyncio.Event()
         keys = ((name, key) for name in space.names() for key in keys_of(space, name))
         self._authors: dict[tuple[str, str], str | None] = dict.fromkeys(keys)
         space.on_change(self.on_change)
@@ -37,7 +37,7 @@ class _Watch:
         self._has_news.set()
 
     async def take(self) -> Json:
-        self.asked_at = monotonic()
+        self.asked_at = clock.monotonic()
         if not self._authors:
             self._has_news.clear()
             await is_set_within(self._has_news, _POLL_S)
@@ -107,7 +107,7 @@ class CommandServer(Protocol):
 
     async def _expire(self, peer_id: str, watch: _Watch) -> None:
         while self._watches.get(peer_id) is watch:
-            if monotonic() > watch.asked_at + _TIMEOUT_S:
+            if clock.monotonic() > watch.asked_at + _TIMEOUT_S:
                 self._end_watch(peer_id)
             await asyncio.sleep(_TIMEOUT_S)
 
@@ -131,11 +131,11 @@ class CommandClient(Protocol):
 
     async def ask(self, name: str, members: list[str] | None, operation: str, /, **arguments: Any) -> Any:
         """Return the result of an operation on a space. Raises OSError, ValueError or NotPermitted."""
-        end = monotonic() + _TIMEOUT_S
+        end = clock.monotonic() + _TIMEOUT_S
         arguments |= {"again": False} if operation == "watch" else {}
         request = name, members, operation, arguments
         async with self._using:
-            while monotonic() < end:
+            while clock.monotonic() < end:
                 if self._members.own.is_removed:
                     raise NotPermitted("this member was removed from the mesh")
                 if await self._acquire():

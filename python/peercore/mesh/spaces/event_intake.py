@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-import os
 from collections import deque
 from contextlib import suppress
 
 from peercore import cbor
+from peercore.base import randomness
 from peercore.mesh.spaces.event_batch import MAX_EVENTS, PIECE_BYTES, Batch, Ref, Writer
 from peercore.mesh.spaces.event_log import EventLog
 from peercore.mesh.spaces.event_reader import Event, events_of
@@ -23,7 +23,7 @@ class Appender:
 
     def __init__(self, log: EventLog) -> None:
         self._log, self._frame = log, log.frame
-        self._writer = Writer(log.frame.space_id, log.frame.identity, os.urandom(8))
+        self._writer = Writer(log.frame.space_id, log.frame.identity, randomness.token(8))
         self._waiting: deque[tuple[bytes, asyncio.Future[Event]]] = deque()
         self._waiting_bytes = 0
 

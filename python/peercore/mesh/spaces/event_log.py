@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import sqlite3
-import time
 from collections.abc import Callable
 from typing import TypeVar
 
+from peercore.base import clock
 from peercore.mesh.spaces.event_batch import Ref, start_of
 from peercore.mesh.spaces.event_store import EventStore, Update
 from peercore.mesh.spaces.part import Frame
@@ -76,7 +76,7 @@ class EventLog:
         """Change the store. A cancelled call still takes effect."""
 
         def run(db: sqlite3.Connection) -> tuple[Update, _Result]:
-            update = Update(db, self.frame.number, time.time())
+            update = Update(db, self.frame.number, clock.wall())
             result = work(update)
             update.finish()
             return update, result

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Iterable
 from functools import partial
 from graphlib import TopologicalSorter
 from typing import Any
 
 from peercore import _core, cbor
+from peercore.base import clock
 from peercore.mesh.spaces import event_pull, event_reader, event_store
 from peercore.mesh.spaces.event_batch import Header, encode_item
 from peercore.mesh.spaces.event_intake import Appender, Receiver
@@ -183,7 +183,7 @@ class Events:
             await asyncio.sleep(min(max(keep / 4, _MIN_PRUNE_INTERVAL_S), _MAX_PRUNE_INTERVAL_S))
 
     async def _prune_piece(self, keep: float) -> bool:
-        piece = await self._log.query(lambda store: store.expired(time.time(), keep))
+        piece = await self._log.query(lambda store: store.expired(clock.wall(), keep))
         events = events_after(self._frame, piece, b"")
 
         def prune(store: Update) -> None:

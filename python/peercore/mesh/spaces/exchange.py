@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
-import os
-import random
 from collections import deque
 from collections.abc import Iterable
 from contextlib import ExitStack, suppress
@@ -13,6 +11,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from peercore import cbor
+from peercore.base import randomness
 from peercore.base.attempts import Attempts
 from peercore.mesh.spaces.channel import Gone
 from peercore.mesh.spaces.part import Behind
@@ -67,7 +66,7 @@ class Exchange:
 
     async def sync(self, wave: bytes = b"", told: Iterable[str] = ()) -> None:
         """Exchange all changes with the partners, and through them with theirs. Raises OSError."""
-        self._waves.append(wave := wave or os.urandom(8))
+        self._waves.append(wave := wave or randomness.token(8))
         with suppress(OSError):  # what is not on disk can still be sent
             await self._replica.flush()
         receivers, told = self._remaining(told)
@@ -161,7 +160,7 @@ class Exchange:
         else:
             count = len(self.partners) if self._must_audit_all else _AUDITED
             self._must_audit_all = False
-        self._compare_soon(random.sample(sorted(self.partners), min(len(self.partners), count)))
+        self._compare_soon(randomness.source.sample(sorted(self.partners), min(len(self.partners), count)))
 
     def _pass_on(self, source: str, news_count: int) -> None:
         """Tell the others that a part has changed during a pull. If news came meanwhile, that may be all it was."""

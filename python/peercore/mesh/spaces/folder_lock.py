@@ -7,8 +7,8 @@ import errno
 import fcntl
 import os
 from pathlib import Path
-from time import monotonic
 
+from peercore.base import clock
 from peercore.base.fork import reset_after_fork
 
 _POLL_S = 0.02
@@ -26,14 +26,14 @@ class FolderLock:
         """Take it, unless it is held here. Raises BlockingIOError after `timeout` seconds, or another OSError."""
         if self.folder is None or self._files:
             return
-        end = monotonic() + timeout
+        end = clock.monotonic() + timeout
         try:
             self.folder.mkdir(0o700, exist_ok=True)
             for name in ("lock", "waiters"):
                 self._files.append(os.open(self.folder / name, os.O_RDWR | os.O_CREAT, 0o600))
             lock, waiters = self._files
             while not _try_lock(lock, fcntl.LOCK_EX):
-                if monotonic() >= end:
+                if clock.monotonic() >= end:
                     raise BlockingIOError(errno.EBUSY, f"another process is using {self.folder}")
                 _try_lock(waiters, fcntl.LOCK_SH)
                 await asyncio.sleep(_POLL_S)

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-import os
 from collections.abc import Collection, Mapping
 from contextlib import suppress
 
+from peercore.base import randomness
 from peercore.base.attempts import Attempts
 from peercore.members import Entry, Members
 from peercore.mesh.member_list import MemberList
@@ -52,7 +52,7 @@ class Partners(Protocol):
     def __init__(self, node: Node, members: MemberList, channel: Channel, replicas: Mapping[bytes, Replica]) -> None:
         super().__init__(node)
         self._membership, self._members, self._channel, self._replicas = Members.of(node), members, channel, replicas
-        self._run = os.urandom(_RUN_BYTES)  # a command's spaces stop and start while its node runs on
+        self._run = randomness.token(_RUN_BYTES)  # a command's spaces stop and start while its node runs on
         self._runs: dict[str, bytes] = {}  # of the living peers that know spaces
         self._hubs: set[str] = set()
         self._linked: set[str] = set()

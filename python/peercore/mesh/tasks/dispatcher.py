@@ -5,10 +5,10 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import math
-import os
 from typing import TYPE_CHECKING, Any
 
 from peercore import cbor
+from peercore.base import randomness
 from peercore.members import Members
 from peercore.mesh.member_list import Member, MemberList, logger
 from peercore.mesh.tasks.backlog import Backlog, Choice, Lane
@@ -137,7 +137,7 @@ class Dispatcher:
             logger.warning("Jobs of the task %s are waiting, because %s", route.rpartition(".")[0], cause)
 
     def _open(self, peer_id: str, run: bytes) -> _Remote:
-        worker = self.workers[peer_id] = _Remote(self._wire, peer_id, TO_WORKER, os.urandom(8))
+        worker = self.workers[peer_id] = _Remote(self._wire, peer_id, TO_WORKER, randomness.token(8))
         worker.run, worker.held, store = run, {}, self._submitter.store
         # With the secret itself, one worker could read and drop the results that the others hold.
         scope = hashlib.sha256((store.scope + peer_id).encode()).hexdigest() if store.is_shared else ""

@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-import os
-import time
 from collections.abc import Callable, Sequence
 from functools import lru_cache
 from typing import Any, NamedTuple
 
 from peercore import cbor
+from peercore.base import clock, randomness
 from peercore.mesh.errors import TaskCancelled, TaskFailed
 from peercore.mesh.member_list import Member
 from peercore.mesh.tasks.room import Demand, read_needs
@@ -75,7 +74,7 @@ class JobState:
 
     def __init__(self, job_id: str, kind: str, spec: Spec) -> None:
         self.id, self.kind, self.spec = job_id, kind, spec
-        self.generation = int.from_bytes(os.urandom(4), "big")  # tells it from an earlier job with its id
+        self.generation = int.from_bytes(randomness.token(4), "big")  # tells it from an earlier job with its id
         self.listeners: list[Callable[[JobState], object]] = []
 
     @classmethod
@@ -121,11 +120,11 @@ class JobState:
 
     def postpone(self, delay: float) -> None:
         """Let it start no sooner than in `delay` seconds."""
-        self.delay, self.due_at = delay, time.time() + delay
+        self.delay, self.due_at = delay, clock.wall() + delay
 
     def remaining_delay(self) -> float:
         """Return the seconds until it may start. A clock that was set back adds no more than the delay itself."""
-        return self.delay and min(self.delay, self.due_at - time.time())
+        return self.delay and min(self.delay, self.due_at - clock.wall())
 
     async def changed(self) -> None:
         """Wait for `notify`."""

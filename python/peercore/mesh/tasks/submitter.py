@@ -5,13 +5,13 @@ from __future__ import annotations
 import asyncio
 import inspect
 import itertools
-import os
 from collections import Counter, deque
 from collections.abc import Callable
 from functools import cache, partial
 from typing import TYPE_CHECKING, Any
 
 from peercore import cbor
+from peercore.base import randomness
 from peercore.base.backoff import backoff_delay
 from peercore.base.log_throttle import LogThrottle
 from peercore.base.waiting import poll_until
@@ -54,7 +54,7 @@ class Submitter:
         self._unsaved: set[JobState] = set()  # changes that may be lost, and are saved in the next round
         self._hooks: set[asyncio.Task[None]] = set()
         self._numbers, self._rounds = itertools.count(1), itertools.count(1)
-        prefix = os.urandom(8).hex()
+        prefix = randomness.token(8).hex()
         self.new_ids = (f"{prefix}{each:08x}" for each in itertools.count())  # ascending ids are cheaper to index
         self._timer: Timer | None = None
         self.is_open = True

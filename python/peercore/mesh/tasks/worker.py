@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import contextvars
-import os
-import random
 from collections import Counter
 from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from peercore import cbor
+from peercore.base import randomness
 from peercore.base.waiting import poll_until
 from peercore.members import Members
 from peercore.mesh.member_list import Member, logger
@@ -31,7 +30,6 @@ _POLL_S = 0.01
 _EXPIRY_ROUND_S = 600.0
 _MAX_KEPT_BYTES = 64 << 20
 _KEPT_OVERHEAD_BYTES = 2048
-_random = random.Random()  # a task may have seeded the shared one
 
 
 class Service(NamedTuple):
@@ -59,7 +57,7 @@ class Worker:
 
     def __init__(self, mesh: Mesh, wire: Wire, services: dict[str, Service]) -> None:
         self._mesh, self._wire, self._services = mesh, wire, services
-        self._run, self._context = os.urandom(8), contextvars.copy_context()
+        self._run, self._context = randomness.token(8), contextvars.copy_context()
         self._clients: dict[str, _Client] = {}
         self._claims: dict[_Client, Claim] = {}  # only the oldest holds, or two would block each other
         self._held: dict[tuple[tuple[str, str], Key], Attempt] = {}
@@ -194,7 +192,8 @@ class Worker:
             return
         claimant = next(iter(self._claims), None)
         waiting = [each for each in self._clients.values() if each.wants and not (each.has_offer or each.has_seen_room)]
-        _random.shuffle(waiting)  # in a rotation, a submitter's turns for one class would use up those for another
+        # In a rotation, a submitter's turns for one class would use up those for another.
+        randomness.source.shuffle(waiting)
         for client in waiting:
             room, client.has_seen_room = self._room_for(client), True
             if claimant and claimant is not client:

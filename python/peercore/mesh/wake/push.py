@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import ssl
-import time
 
+from peercore.base import clock
 from peercore.base.extras import needs_extra
 from peercore.mesh.wake.subscription import Subscription, base64url
 
@@ -50,7 +50,7 @@ async def post(subscription: Subscription, tls: ssl.SSLContext) -> tuple[int, st
     url = URL(subscription.origin + subscription.path, encoded=True)
     keys = {"p256dh": base64url(subscription.p256dh), "auth": base64url(subscription.auth)}
     body = WebPusher({"endpoint": str(url), "keys": keys}).encode(_CONTENT)["body"]
-    claims = {"aud": subscription.origin, "exp": int(time.time()) + _TOKEN_LIFE_S, "sub": _CONTACT}
+    claims = {"aud": subscription.origin, "exp": int(clock.wall()) + _TOKEN_LIFE_S, "sub": _CONTACT}
     token = sign(claims, _load(subscription.signing_key))
     headers = _HEADERS | {"Authorization": f"vapid t={token}, k={public_key_of(subscription.signing_key)}"}
     try:

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
+from peercore.base import clock
 from peercore.base.attempts import Attempts
 from peercore.base.waiting import poll_until, wait_for
 from peercore.mailbox.errors import NotAllowed
@@ -33,7 +33,7 @@ _STOP_TIMEOUT_S = 1.0
 class _Visit:
     """What one `catch_up` has from one hub."""
 
-    heard_at: float = field(default_factory=time.monotonic)
+    heard_at: float = field(default_factory=lambda: clock.monotonic())
     has_responded: bool = False
     is_done: bool = False
     refusal: str | None = None
@@ -83,11 +83,11 @@ class Sleeper(Protocol):
         """As `Mesh.catch_up`."""
         if is_in_handler():
             raise RuntimeError("catch_up waits for the handlers of mail, so none of them can call it")
-        end = time.monotonic() + timeout
+        end = clock.monotonic() + timeout
         refusals = await self._visit_hubs(timeout)
         await self._mail.drain()
         try:
-            await wait_for(sync_spaces(), max(end - time.monotonic(), 0.01))
+            await wait_for(sync_spaces(), max(end - clock.monotonic(), 0.01))
         except asyncio.TimeoutError:
             raise TimeoutError(f"the mail is handled, but the spaces are not in step after {timeout:g} s") from None
         if all(refusals):
@@ -145,7 +145,7 @@ class Sleeper(Protocol):
             for hub in self._hubs.keys() - visits:
                 visits[hub] = _Visit()
                 tasks.append(self.spawn(self._visit(hub, visits[hub])))
-            silent_since = time.monotonic() - min(_SILENCE_S, timeout / 2)
+            silent_since = clock.monotonic() - min(_SILENCE_S, timeout / 2)
             return any(each.is_done for each in visits.values()) and all(
                 each.is_done or hub not in self._hubs or each.heard_at < silent_since for hub, each in visits.items()
             )
@@ -172,6 +172,6 @@ class Sleeper(Protocol):
                     visit.refusal = await self._tell(hub, origins)
                 match await self._request(hub, "due", self._mail.inbox.epoch, through):
                     case ["due", int() | None as through]:
-                        visit.has_responded, visit.heard_at, visit.is_done = True, time.monotonic(), through is None
+                        visit.has_responded, visit.heard_at, visit.is_done = True, clock.monotonic(), through is None
                 if visit.is_done:
                     return

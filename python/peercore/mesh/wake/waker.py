@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import sqlite3
 import ssl
-import time
 from collections import Counter
 from contextlib import suppress
 from dataclasses import dataclass
@@ -13,6 +12,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from peercore import cbor
+from peercore.base import clock
 from peercore.base.database import Database
 from peercore.base.log_throttle import LogThrottle
 from peercore.members import Members
@@ -127,7 +127,7 @@ class Waker(Protocol):
         elif known is not None and known.subscription == subscription:
             await self._save(peer_id)  # the first attempt may have failed
         else:
-            not_before = min(known.not_before, time.monotonic() + pace.INTERVAL_S) if known else 0.0
+            not_before = min(known.not_before, clock.monotonic() + pace.INTERVAL_S) if known else 0.0
             await self._set(peer_id, _Subscriber(self._push.checked(subscription), not_before))
             self._review(peer_id)
         return ["stored"]
@@ -143,7 +143,7 @@ class Waker(Protocol):
         """Write a member's row as it is now. A failure is logged, so the caller need not wait."""
         rows = []
         if each := self._subscribers.get(peer_id):
-            not_before = time.time() + each.not_before - time.monotonic()
+            not_before = clock.wall() + each.not_before - clock.monotonic()
             rows.append((peer_id, cbor.encode(each.subscription.fields()), not_before, each.pushed))
 
         def write(db: sqlite3.Connection) -> None:
@@ -186,11 +186,11 @@ class Waker(Protocol):
     async def _keep_pushing(self, member: Member, subscriber: _Subscriber) -> None:
         peer_id, origin, failures = member.peer_id, subscriber.subscription.origin, 0
         while self._unannounced(peer_id, subscriber):
-            await asyncio.sleep(subscriber.not_before - time.monotonic())
+            await asyncio.sleep(subscriber.not_before - clock.monotonic())
             async with self._posts[origin]:
                 if (letter := self._unannounced(peer_id, subscriber)) is None:
                     return
-                subscriber.not_before = time.monotonic() + pace.INTERVAL_S
+                subscriber.not_before = clock.monotonic() + pace.INTERVAL_S
                 with suppress(OSError):  # the pause is to outlast a crash, but a full disk must not stop the push
                     await self._save(peer_id)
                 try:
@@ -208,9 +208,9 @@ class Waker(Protocol):
                 subscriber.pushed, failures, pause = None if member.is_living else letter, 0, pace.INTERVAL_S
             else:
                 self._counts["failed"] += 1
-                pause, failures = pace.pause_after_failure(failures, retry_after, time.time()), failures + 1
+                pause, failures = pace.pause_after_failure(failures, retry_after, clock.wall()), failures + 1
                 self._warn("A push for %s at %s has failed, and waits %.0f s: %s", member.name, origin, pause, failure)
-            subscriber.not_before = time.monotonic() + pause
+            subscriber.not_before = clock.monotonic() + pause
             self._save(peer_id)
 
     def _warn(self, text: str, *values: object) -> None:
@@ -220,7 +220,7 @@ class Waker(Protocol):
 
 def _load(db: sqlite3.Connection) -> dict[str, _Subscriber]:
     db.execute("PRAGMA secure_delete = ON")
-    now, wall_now = time.monotonic(), time.time()
+    now, wall_now = clock.monotonic(), clock.wall()
     return {
         peer_id: _Subscriber(Subscription.read(cbor.decode(fields)), now + min(at - wall_now, pace.MAX_PAUSE_S), pushed)
         for peer_id, fields, at, pushed in db.execute("SELECT * FROM subscriptions")

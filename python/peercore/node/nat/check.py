@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import socket
 import struct
-import time
 from collections import Counter
 from collections.abc import Sequence
 
-from peercore.base import routes
+from peercore.base import clock, routes
 from peercore.base.url import parse_url
 from peercore.base.waiting import wait_for
 from peercore.identity import Identity
@@ -61,9 +60,9 @@ async def observe_by_stun(servers: Sequence[StunServer]) -> list[Observation]:
     try:
         endpoint.bind((routes.source_toward(str((await stun.resolve(server, "::")).ip)), 0))
         for server in servers:
-            to, begun = await stun.resolve(server, endpoint.address[0]), time.monotonic()
+            to, begun = await stun.resolve(server, endpoint.address[0]), clock.monotonic()
             outside = await stun.ask(endpoint, to)
-            seen[to] = Observation(IpPort.of(endpoint.address), to, outside, time.monotonic() - begun)
+            seen[to] = Observation(IpPort.of(endpoint.address), to, outside, clock.monotonic() - begun)
     except OSError as error:
         raise ConnectionError(f"{server}: {error}") from None
     finally:

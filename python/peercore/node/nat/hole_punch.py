@@ -10,13 +10,13 @@ from __future__ import annotations
 import asyncio
 import math
 import socket
-import time
 from collections import Counter
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractContextManager, nullcontext, suppress
 from itertools import starmap
 from typing import TYPE_CHECKING, Any
 
+from peercore.base import clock
 from peercore.base.backoff import backoff_delay
 from peercore.base.logs import get_logger
 from peercore.base.waiting import wait_for
@@ -101,7 +101,7 @@ class HolePunch(Protocol):
         for peer_id, scheme in self.node.transports.items():
             if scheme == "relay":
                 self._offer_if_due(peer_id)
-            elif peer_id in self._retries and time.monotonic() > self._retries[peer_id][1] + _STABLE_S:
+            elif peer_id in self._retries and clock.monotonic() > self._retries[peer_id][1] + _STABLE_S:
                 self._forget(peer_id)
 
     def _forget(self, peer_id: str) -> None:
@@ -145,8 +145,8 @@ class HolePunch(Protocol):
 
     def _offer_if_due(self, peer_id: str) -> None:
         attempts, due = self._retries.get(peer_id, (0, 0.0))
-        if time.monotonic() >= due and (relay := self._relay_of(peer_id, dialled=False)) and self._begin(peer_id):
-            self._retries[peer_id] = attempts + 1, time.monotonic() + retry_delay(attempts + 1)
+        if clock.monotonic() >= due and (relay := self._relay_of(peer_id, dialled=False)) and self._begin(peer_id):
+            self._retries[peer_id] = attempts + 1, clock.monotonic() + retry_delay(attempts + 1)
             self.spawn(self._offer(peer_id, relay))
 
     async def _offer(self, peer_id: str, address: str) -> None:

@@ -6,13 +6,12 @@ import asyncio
 import ipaddress
 import re
 import socket
-import time
 from collections.abc import Awaitable, Iterator
 from contextlib import contextmanager, nullcontext, suppress
 from typing import Any, NamedTuple
 
 from peercore import _core
-from peercore.base import routes
+from peercore.base import clock, routes
 from peercore.base.url import parse_url, scheme_of, without_credentials
 from peercore.base.waiting import wait_for
 from peercore.identity import Identity
@@ -150,13 +149,13 @@ class RelayClient:
     async def observe(self, address: str, local: IpPort | None = None) -> Observation:
         """Connect, and ask where the relay sees the connection come from."""
         await self.open(address, local)
-        begun = time.monotonic()
+        begun = clock.monotonic()
         await self._send(_request("where", _NO_ARGUMENT))
         word, _, outside = (await self.read_line()).partition(" ")
         with suppress(ValueError):
             if word == "from":
                 ends = IpPort.of(self.connection.getsockname()), IpPort.of(self.connection.getpeername())
-                return Observation(*ends, IpPort.parse(outside), time.monotonic() - begun)
+                return Observation(*ends, IpPort.parse(outside), clock.monotonic() - begun)
         raise ConnectionError("the response names no IP address and port")
 
     async def reserve(self, address: str, identity: Identity, name: str | None = None) -> None:

@@ -6,12 +6,11 @@ import asyncio
 import importlib
 import importlib.util
 import ipaddress
-import time
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING
 
-from peercore.base import routes
+from peercore.base import clock, routes
 from peercore.base.attempts import Attempts
 from peercore.base.logs import get_logger
 from peercore.base.waiting import is_set_within, wait_for
@@ -72,12 +71,12 @@ class _ServerClient(Protocol):
     async def _keep(self, endpoint: Endpoint) -> None:
         logged = ""
         async for attempt in Attempts(_FIRST_RETRY_S, _MAX_RETRY_S, stable_s=_MAX_RETRY_S):
-            begun = time.monotonic()
+            begun = clock.monotonic()
             try:
                 await self._hold(endpoint, attempt)
             except (OSError, asyncio.TimeoutError) as error:
                 reason = "connection refused" if isinstance(error, ConnectionRefusedError) else str(error)
-                if reason != logged or time.monotonic() - begun > _MAX_RETRY_S:  # it had worked in between
+                if reason != logged or clock.monotonic() - begun > _MAX_RETRY_S:  # it had worked in between
                     shown = reason or "it does not respond"
                     logger.warning("No address from %s, which is tried again: %s", self._name, shown)
                 logged = reason

@@ -7,13 +7,12 @@ come from.
 from __future__ import annotations
 
 import asyncio
-import os
-import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
+from peercore.base import clock, randomness
 from peercore.base.waiting import is_set_within, poll_until, wait_for
 from peercore.node.nat.offers import TOKEN_BYTES, UdpOffer, UdpTargets
 from peercore.node.nat.relay_client import IpPort, Observation
@@ -87,7 +86,7 @@ async def own_side(protocol: Protocol, endpoint: Endpoint, seen: Observation, hu
 
         with suppress(ConnectionError, asyncio.TimeoutError):  # ask anew, since the host may just have moved
             outside = await wait_for(stun.ask(endpoint, server), _STUN_TIMEOUT_S + seen.round_trip)
-    token = os.urandom(TOKEN_BYTES)
+    token = randomness.token(TOKEN_BYTES)
     for turn in protocol.attached(TurnAddress):
         if turn.allocation is not None:
             turn.allocation.renew_now()  # so that a forgotten one spoils only this attempt
@@ -128,8 +127,8 @@ class Probing:
 
     async def probe(self, is_needed: Callable[[], bool]) -> None:
         """Probe for a few seconds, while that is needed."""
-        begun = time.monotonic()
-        while self._paths and is_needed() and (elapsed := time.monotonic() - begun) < PROBE_FOR_S:
+        begun = clock.monotonic()
+        while self._paths and is_needed() and (elapsed := clock.monotonic() - begun) < PROBE_FOR_S:
             for path in self._paths:
                 if path.scheme == "quic" or elapsed >= TURN_AFTER_S:
                     path.endpoint.send(self._probe, path.target)

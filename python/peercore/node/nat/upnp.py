@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import ipaddress
-import secrets
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
+from peercore.base import randomness
 from peercore.base.attempts import Attempts
 from peercore.base.extras import needs_extra
 from peercore.base.logs import get_logger
@@ -65,7 +65,10 @@ class Router:
         if ip != self._ip and not ip.is_global:
             logger.warning("The router's outside address %s is not public: behind a second NAT, use a relay too", ip)
         self._ip = ip
-        others = [_FIRST_DYNAMIC_PORT + secrets.randbelow((1 << 16) - _FIRST_DYNAMIC_PORT) for _ in range(_MAX_PORTS)]
+        others = [
+            _FIRST_DYNAMIC_PORT + randomness.source.randrange((1 << 16) - _FIRST_DYNAMIC_PORT)
+            for _ in range(_MAX_PORTS)
+        ]
         outside, lease = self._port or port, LEASE_S
         while True:
             try:

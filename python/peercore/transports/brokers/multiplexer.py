@@ -5,10 +5,10 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import itertools
-import os
 from collections import Counter
 from collections.abc import Callable
 
+from peercore.base import randomness
 from peercore.base.backoff import backoff_delay
 from peercore.transports.brokers.channel import FIRST_WINDOW, Channel
 from peercore.transports.brokers.frames import (
@@ -48,7 +48,7 @@ class Multiplexer:
         self.counts = counts
         self.accept: Callable[[Stream, str], None] | None = None
         self.max_message_bytes = 1 << 20
-        self.inbox = os.urandom(ID_BYTES)
+        self.inbox = randomness.token(ID_BYTES)
         self.channels: dict[tuple[bytes, bytes], Channel] = {}  # by the peer's inbox and the stream's id
         self.waiters: dict[bytes, asyncio.Future[Frame]] = {}  # by the id of an OPEN or an ECHO
         self._peer_id = peer_id
@@ -99,7 +99,7 @@ class Multiplexer:
             channel.abort(error)
 
     async def _ask(self, subject: str, request: Callable[[bytes, int], bytes]) -> Frame:
-        request_id, attempts = os.urandom(ID_BYTES), itertools.count()
+        request_id, attempts = randomness.token(ID_BYTES), itertools.count()
         response: asyncio.Future[Frame] = asyncio.get_running_loop().create_future()
         self.waiters[request_id] = response
         try:

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import hmac
-import os
 from typing import NamedTuple
 
+from peercore.base import randomness
 from peercore.transports.quic.udp import Address
 
 DATAGRAM_BYTES = 1200
@@ -51,11 +51,11 @@ class Tokens:
     """Issues and checks Retry tokens, and remembers none. qh3's own need an RSA key, and never expire."""
 
     def __init__(self) -> None:
-        self._key = os.urandom(32)
+        self._key = randomness.token(32)
 
     def issue(self, source: Address, first_id: bytes, now: float) -> tuple[bytes, bytes]:
         """Return the connection id and the token for the Retry to an Initial whose destination id was `first_id`."""
-        retry_id = os.urandom(ID_BYTES)
+        retry_id = randomness.token(ID_BYTES)
         return retry_id, self._token(source, first_id, retry_id, int(now // _TOKEN_LIFE_S))
 
     def first_id(self, source: Address, initial: Initial, now: float) -> bytes | None:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import errno
 import os
-import time
 from collections.abc import Callable
 from contextlib import suppress
 from itertools import groupby
@@ -15,7 +14,7 @@ from typing import TYPE_CHECKING
 from qh3.quic import events
 from qh3.quic.connection import QuicConnection
 
-from peercore.base import routes
+from peercore.base import clock, routes
 from peercore.transports.quic.admission import destination_id
 from peercore.transports.quic.settings import ALPN, configuration_for
 from peercore.transports.quic.udp import Address
@@ -70,7 +69,7 @@ class Connection:
         self._is_writing, self._is_held = True, False
         self._unread: int | None = None  # a number while the link does not read
         self._has_asked_to_pause = self._is_expecting = False
-        self._heard_at = time.monotonic()
+        self._heard_at = clock.monotonic()
         self._moved_at = self._expecting_since = 0.0
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = 0.0
@@ -98,7 +97,7 @@ class Connection:
         """Take datagrams, and pass their bytes to the stream. `transmit` must follow."""
         if self._has_ended:
             return
-        now = time.monotonic()
+        now = clock.monotonic()
         if source == self.remote:
             self._heard_at = now
         try:
@@ -114,7 +113,7 @@ class Connection:
         """Send what is due, and set the timer."""
         if self._has_ended:
             return
-        now = time.monotonic()
+        now = clock.monotonic()
         try:
             self._send(now)
             is_writing = not self._is_held and self._quic.get_send_buffer_size() <= _MAX_UNSENT_BYTES
@@ -153,7 +152,7 @@ class Connection:
             return
         with suppress(Exception):  # qh3 may be what has failed
             self._quic.close()
-            last = [datagram for datagram, _ in self._quic.datagrams_to_send(time.monotonic())]
+            last = [datagram for datagram, _ in self._quic.datagrams_to_send(clock.monotonic())]
             for address in {self._dialled} if self.is_dialer else {self.remote, self._source}:
                 self._endpoint.send_all(last, address, "" if self.is_dialer else self._local)
         for timer in (self._timer, self._watchdog):
@@ -233,7 +232,7 @@ class Connection:
         """Ping, since qh3 repeats what went to the old address only then. After a loss it may also never move."""
         if self._pings_wanted <= 0:
             return
-        if time.monotonic() > deadline:
+        if clock.monotonic() > deadline:
             self.end(TimeoutError("the peer has moved, and the new path was not confirmed"))
             return
         self._watch_in(_MOVE_PING_S, self._confirm_move, deadline)
@@ -251,7 +250,7 @@ class Connection:
         elif self._is_open and (local != self._local or not had_route):
             self._local = local
             self._paths.add(local)
-            self._moved_at = self._expecting_since = time.monotonic()
+            self._moved_at = self._expecting_since = clock.monotonic()
             self._ping()
             if not (self._is_closing or self._has_ended):
                 self._watch_in(MOVE_TIMEOUT_S)
@@ -318,7 +317,7 @@ class Connection:
     def _on_timer(self) -> None:
         self._timer = None
         try:
-            self._quic.handle_timer(time.monotonic())
+            self._quic.handle_timer(clock.monotonic())
             self._handle_events()
         except Exception as error:
             self.end(ConnectionError(f"QUIC has failed: {error}"))
@@ -336,7 +335,7 @@ class Connection:
 
     def _expect_response(self) -> None:
         if self._expecting_since <= self._heard_at:
-            self._expecting_since = time.monotonic()
+            self._expecting_since = clock.monotonic()
         if not (self._is_expecting or self._is_closing or self._has_ended):
             self._is_expecting = True
             self._watch_in(SILENCE_S)
@@ -349,7 +348,7 @@ class Connection:
 
     def _watch(self) -> None:
         """UDP has no reset, so a dialer finds out by silence that the listener has moved or restarted."""
-        now = time.monotonic()
+        now = clock.monotonic()
         quiet = now - self._heard_at
         self._is_expecting = self._expecting_since > self._heard_at or self._quic.should_wait_for_ack(now)
         if self._is_closing and quiet < SILENCE_S and self._quic.get_send_buffer_size():

@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress
 from itertools import groupby
 from typing import TYPE_CHECKING, Any
 
-from peercore.base import routes
+from peercore.base import clock, routes
 from peercore.base.logs import get_logger
 from peercore.base.loop_io import io_of
 from peercore.transports.addresses import source_of
@@ -244,7 +243,7 @@ class Endpoint(asyncio.DatagramProtocol):
         from peercore.transports.quic.connection import Connection
         from peercore.transports.quic.settings import retry_packet
 
-        now = time.monotonic()
+        now = clock.monotonic()
         if (first_id := self._tokens.first_id(source, initial, now)) is None:
             retry = retry_packet(initial, *self._tokens.issue(source, initial.destination_id, now))
             self.send_all([retry], source, local)

@@ -57,7 +57,7 @@ def small_limits(monkeypatch):
 @pytest.mark.parametrize("seed", [*range(15), *(pytest.param(n, marks=pytest.mark.soak) for n in range(15, 200))])
 async def test_each_copy_shows_what_the_model_does(copies, monkeypatch, seed):
     chance, news = random.Random(seed), []
-    monkeypatch.setattr("os.urandom", chance.randbytes)
+    monkeypatch.setattr("peercore.base.randomness.source", chance)
     members = [await copies.start(name) for name in ("ann", "ben", "cat")]
     known, on_disk = [frozenset()] * 3, [frozenset()] * 3
     monkeypatch.setattr(time, "time", itertools.count(1e9).__next__)

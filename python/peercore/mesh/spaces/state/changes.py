@@ -8,10 +8,10 @@ from collections import deque
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from functools import partial
-from time import monotonic
 from typing import Any
 
 from peercore import cbor
+from peercore.base import clock
 from peercore.base.log_throttle import LogThrottle
 from peercore.base.logs import get_logger
 from peercore.mesh.spaces.part import Frame
@@ -104,14 +104,14 @@ class Subscription:
 
     def _deliver(self) -> None:
         """Use one time slice. Only an async handler costs a task."""
-        self._may_be_early, pause_at = False, monotonic() + _TIME_SLICE_S
+        self._may_be_early, pause_at = False, clock.monotonic() + _TIME_SLICE_S
         if not self._is_awaiting and (call := self._call_until(pause_at)):
             self._is_awaiting = True
             self._frame.spawn(self._await_calls(call, pause_at)).add_done_callback(partial(self._on_awaited, call))
 
     def _call_until(self, pause_at: float) -> Awaitable[object] | None:
         """Pass changes to the handler until a time, or until it returns something to await."""
-        while self._backlog and monotonic() < pause_at:
+        while self._backlog and clock.monotonic() < pause_at:
             collection, key, encoded, author = queued = self._backlog.popleft()
             self._bytes -= _size_of(queued)
             value = None if encoded is None else cbor.decode(encoded)

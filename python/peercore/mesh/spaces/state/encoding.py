@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import time
-
 from peercore import cbor
 from peercore._core import StateBatch
+from peercore.base import clock
 from peercore.mesh.spaces.part import MAX_ITEM_BYTES
 
 MAP, SET, COUNTER = "m", "s", "c"
@@ -19,7 +18,7 @@ MAX_NAME_BYTES, MAX_KEY_BYTES = 1 << 10, 64 << 10
 
 def now_ms() -> int:
     """Return the wall clock, which only orders concurrent writes."""
-    return int(time.time() * 1000)
+    return int(clock.wall() * 1000)
 
 
 def checked_size(what: str, text: object, max_bytes: int) -> int:

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-import os
 from bisect import bisect_left
 from itertools import pairwise
 from typing import Any
 
 from peercore import cbor
 from peercore._core import DotStore, WriterSnapshot, digest_of_numbers
+from peercore.base import randomness
 from peercore.signed import fields
 
 WRITERS, EDGES, BATCHES = range(3)
@@ -98,7 +98,7 @@ class Snapshots:
         snapshot = self._remove(token) if token else Snapshot(self._store)
         if snapshot is None or not queries:
             return None
-        token, results = token or os.urandom(TOKEN_BYTES), snapshot.results_of(queries)
+        token, results = token or randomness.token(TOKEN_BYTES), snapshot.results_of(queries)
         self._open[token] = snapshot, asyncio.get_running_loop().call_later(_IDLE_S, self._remove, token)
         if len(self._open) > _MAX_SNAPSHOTS:
             self._remove(next(iter(self._open)))

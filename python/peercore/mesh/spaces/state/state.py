@@ -3,15 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import sys
-import time
 from collections import deque
 from collections.abc import Callable
 from typing import Any, TypeVar
 
 from peercore import cbor
 from peercore._core import DotStore, StateBatch
+from peercore.base import clock, randomness
 from peercore.mesh.spaces.part import Behind, Frame, Source
 from peercore.mesh.spaces.state import encoding
 from peercore.mesh.spaces.state.changes import Change, EncodedChange, Subscription
@@ -37,7 +36,7 @@ class State:
     """
 
     def __init__(self, frame: Frame) -> None:
-        start = os.urandom(START_BYTES)  # so that a restored folder uses no dot again
+        start = randomness.token(START_BYTES)  # so that a restored folder uses no dot again
         self.counter_key = start.hex()
         self._frame, self._writer = frame, start + frame.identity.public_key
         self._store = DotStore(frame.space_id, self._writer, frame.identity.sign)
@@ -140,7 +139,7 @@ class State:
         growth = (overhead + len(value) if value else 0) - (overhead + len(former) if former else 0)
         self._frame.check_write(growth)
         pending = pending or self._begin(collection)
-        pending[key], self._written_at = value, time.time()
+        pending[key], self._written_at = value, clock.wall()
         self._bytes += growth
         self._frame.set_size(self._bytes)
         if self._subscriptions:

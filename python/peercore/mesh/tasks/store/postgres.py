@@ -5,12 +5,12 @@ from __future__ import annotations
 import asyncio
 import itertools
 import re
-import secrets
 import sqlite3
 import threading
 from collections.abc import Sequence
 from typing import Any
 
+from peercore.base import randomness
 from peercore.base.extras import needs_extra
 from peercore.base.options import check_text
 from peercore.mesh.tasks.store.schema import TABLES, VERSION, Statement
@@ -49,7 +49,7 @@ class _JobSession(Session):
         async with self.transaction():
             await self.connection.execute(f"{_BEGIN}; SELECT pg_advisory_xact_lock({_CREATION_LOCK})")
             if not await self.connection.fetchval(_EXISTS):
-                first_row = f"INSERT INTO peercore_job_store VALUES ({VERSION}, '{secrets.token_hex(16)}')"
+                first_row = f"INSERT INTO peercore_job_store VALUES ({VERSION}, '{randomness.token(16).hex()}')"
                 await self.connection.execute(_translated(";".join([*TABLES, *_SHARED_TABLES, first_row])))
             return await self.connection.fetchval("SELECT max(version) FROM peercore_job_store")
 

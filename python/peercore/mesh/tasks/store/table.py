@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import secrets
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from peercore.base import randomness
 from peercore.mesh.tasks.store.schema import Backend, Statement, marks
 from peercore.mesh.tasks.store.sqlite import Sqlite
 
@@ -81,7 +81,7 @@ class JobTable:
 
     async def insert(self, records: Sequence[Record], inputs: Mapping[str, Sequence[str]]) -> dict[str, Record]:
         """Store waiting jobs with the ids of their inputs. Return the stored jobs that had one of the ids already."""
-        batch, ids = secrets.randbits(62), [each.id for each in records]
+        batch, ids = randomness.source.getrandbits(62), [each.id for each in records]
         rows = [(self.mesh, self.owner, batch, each.id, each.kind, each.spec, each.state) for each in records]
         edges = [(self.mesh, each, job) for job in inputs for each in inputs[job]]
         older = f"SELECT {_COLUMNS} FROM peercore_jobs WHERE id IN ({marks(ids)}) AND mesh = ? AND batch <> ?"

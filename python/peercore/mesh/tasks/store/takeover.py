@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import secrets
 from collections.abc import Callable
 
+from peercore.base import randomness
 from peercore.mesh.tasks.store.schema import marks
 from peercore.mesh.tasks.store.table import JobTable
 
@@ -41,9 +41,9 @@ class Takeover:
     async def beat(self) -> bool:
         """Begin a round with a heartbeat. Return whether this member may have lost jobs since the last one."""
         if self._rounds % _LIST_ROUNDS == 0:
-            await self._run((_LIST_MISSING_OWNERS, (secrets.randbits(62), self._mesh)))
+            await self._run((_LIST_MISSING_OWNERS, (randomness.source.getrandbits(62), self._mesh)))
         self._rounds += 1
-        beat = self._mesh, self._own_id, secrets.randbits(62), secrets.randbits(62)
+        beat = self._mesh, self._own_id, randomness.source.getrandbits(62), randomness.source.getrandbits(62)
         owners = await self._run((_BEAT, beat), (_OWNERS, [self._mesh]))
         self._silent_rounds = {row[:2]: self._silent_rounds.get(row[:2], -1) + 1 for row in owners}
         before, self._epoch = self._epoch, next(int(epoch) for owner, _, epoch in owners if owner == self._own_id)
