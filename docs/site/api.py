@@ -1,6 +1,5 @@
 """Writes a page for each module or class that docs/reference/api.md lists. Sphinx's autodoc fills in the docstrings."""
 
-import asyncio
 import builtins
 import enum
 import inspect
@@ -18,7 +17,6 @@ from sphinx.application import Sphinx
 from sphinx.environment import BuildEnvironment
 from sphinx.util.nodes import make_refnode
 
-from peercore import Mesh
 from peercore.node import Protocol
 
 ENTRY = DOCS / "reference/api.md"
@@ -30,7 +28,6 @@ _HANDED_OUT = re.compile(
 
 def write_api(sources: Sources) -> None:
     """Add the pages, and report each public name that has no docstring."""
-    asyncio.run(_show_bound_methods())
     listed = {title: pkgutil.resolve_name(title) for title, _ in rows(ENTRY.read_text("utf-8"))}
     contents = {title: dict(_public_names(title, each)) for title, each in listed.items()}
     # A class that several modules offer is described once: an exception in peercore.errors, else at its first place.
@@ -64,16 +61,6 @@ def write_api(sources: Sources) -> None:
 
 def _link(name: str, home: str) -> str:
     return f":obj:`{name.rpartition('.')[2]} <{home}>`"
-
-
-async def _show_bound_methods() -> None:
-    """Put the methods that an object takes from its parts, such as `mesh.send`, on its class, where autodoc looks."""
-    async with Mesh(None, create=True, name="manual", listen=None) as mesh:
-        instances = [mesh, await mesh.space("manual")]
-    for instance in instances:
-        for name, value in vars(instance).items():
-            if inspect.ismethod(value) and not name.startswith("_"):
-                setattr(type(instance), name, value.__func__)
 
 
 def _public_names(title: str, listed: Any) -> Iterator[tuple[str, Any]]:

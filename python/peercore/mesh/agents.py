@@ -81,30 +81,7 @@ class MeshAgents:
         allow: Allow = None,
         roots: bool | None = None,
     ) -> None:
-        """Offer an agent to the members of the mesh. You can call this before or after the mesh starts.
-
-        Parameters
-        ----------
-        name
-            The agent's name. It must not contain ":" or "/", and must not be "node".
-        agent
-            One of five things: an ``MCPServer``, the command of a stdio MCP server as a list, an A2A
-            ``DefaultRequestHandler``, a `Space`, or an async function of ``(method, params)``. The function returns the
-            result or raises `RpcError`. A space is offered as an MCP server.
-        capabilities
-            Further names by which callers find the agent. The names of its MCP tools count as capabilities too.
-        allow
-            The names or peer ids of the members that may call the agent, or a function of the caller's name. By default
-            every member may call it. For a private space, the default is the space's members.
-        roots
-            Whether a caller's MCP roots reach the server. A file server serves those roots in place of the folders that
-            it was given. By default the roots do reach the server, and the first time is logged as a warning.
-
-        Raises
-        ------
-        TypeError, ValueError
-            The agent is of another kind, or the name is invalid or taken.
-        """
+        """As `Mesh.register_agent`."""
         if isinstance(agent, Space):
             from peercore.mesh.spaces.mcp_server import server_of
 
@@ -112,11 +89,11 @@ class MeshAgents:
         self._core.host.register(name, agent, capabilities, None if allow is None else self._read_allow(allow), roots)
 
     def unregister_agent(self, name: str) -> bool:
-        """Withdraw an agent, and return whether it was registered. Its running calls get two seconds to finish."""
+        """As `Mesh.unregister_agent`."""
         return self._core.host.unregister(name)
 
     def list_agents(self) -> list[str]:
-        """Return the names of this member's agents, in the order of their registration."""
+        """As `Mesh.list_agents`."""
         return self._core.host.names()
 
     def offers(self) -> dict[str, dict[str, list[str]]]:
@@ -143,10 +120,7 @@ class MeshAgents:
             await self._core.wait_for_news(lambda: not self._core.members.is_joining)
 
     async def find_agents(self, capability: str) -> list[str]:
-        """Return the sorted targets (``"member:agent"``) of all agents with this capability or name.
-
-        This member's own agents are included.
-        """
+        """As `Mesh.find_agents`."""
         await self._core.host.settled()
         await self.until_joined()
         return sorted(f"{self._name_of(peer_id)}:{name}" for peer_id, name in self._providers(capability, None))
@@ -219,28 +193,19 @@ class MeshAgents:
             raise
 
     def mcp_transport(self, target: str) -> AbstractAsyncContextManager[tuple[Any, Any]]:
-        """Return a transport with which ``mcp.Client`` opens one session with an agent.
-
-        The target is chosen as in `call`. Entering the transport raises ``MCPError`` if the session cannot be opened.
-        """
+        """As `Mesh.mcp_transport`."""
         from peercore.agents.mcp_transport import transport
 
         return transport(partial(self.open_session, target))
 
     async def a2a_card(self, target: str) -> AgentCard:
-        """Return an A2A agent's card, whose interface is ``peercore://<member>/<agent>``.
-
-        Raises
-        ------
-        A2AClientError
-            The card could not be fetched.
-        """
+        """As `Mesh.a2a_card`."""
         from peercore.agents.a2a_sdk import card_of
 
         return await card_of(self._response, target)
 
     def a2a_factory(self, config: ClientConfig | None = None) -> ClientFactory:
-        """Return an A2A SDK client factory whose clients reach ``peercore://`` interfaces through this mesh."""
+        """As `Mesh.a2a_factory`."""
         from peercore.agents.a2a_sdk import factory
 
         return factory(self._response, self.open_session, config)

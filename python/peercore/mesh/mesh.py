@@ -8,9 +8,9 @@ import os
 import re
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
-from contextlib import suppress
+from contextlib import AbstractAsyncContextManager, suppress
 from functools import partial
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar, overload
 
 from peercore import cbor
 from peercore.base.monitored import monitored
@@ -20,6 +20,7 @@ from peercore.groups import Groups
 from peercore.mesh.coupling import Coupling
 from peercore.mesh.door import Door
 from peercore.mesh.folder import Folder
+from peercore.mesh.gateway.backend import Backend
 from peercore.mesh.gateway.gateways import Gateways
 from peercore.mesh.gateway.overview import Overview
 from peercore.mesh.groups import MeshGroups
@@ -29,8 +30,9 @@ from peercore.mesh.member_list import PRESENCE, Member, logger
 from peercore.mesh.participant import Participant
 from peercore.mesh.servers.servers import Servers
 from peercore.mesh.spaces.commands import CommandServer
-from peercore.mesh.spaces.space import DEFAULT_QUOTA, Spaces
+from peercore.mesh.spaces.space import DEFAULT_QUOTA, Space, Spaces
 from peercore.mesh.statements import Admission
+from peercore.mesh.tasks.host import Host
 from peercore.mesh.tasks.store import JobStore
 from peercore.mesh.tasks.tasks import Tasks
 from peercore.mesh.ticket import Contacts, Ticket
@@ -38,11 +40,20 @@ from peercore.mesh.wake.sleeper import Sleeper
 from peercore.mesh.wake.subscription import read_origins
 from peercore.mesh.wake.waker import Waker
 from peercore.node.arguments import check_handler, read_addresses
+from peercore.node.connector import Allow
 from peercore.node.errors import UnknownPeer
+from peercore.node.handlers import Handler
 from peercore.topics import Topics
 from peercore.transports.addresses import is_wildcard, public_form
 
+if TYPE_CHECKING:  # these need extras
+    from a2a.client import ClientConfig, ClientFactory
+    from a2a.types import AgentCard
+
+    from peercore.mesh.gateway.app import Gateway
+
 _Callback = TypeVar("_Callback", bound=Callable[[Member], object])
+_Handler = TypeVar("_Handler", bound=Handler)
 
 _MAX_DESCRIPTION_BYTES = 4096
 _PORT = re.compile(r"([\w+.-]+://[^/]*:)(\d+)(/.*|)")
@@ -120,6 +131,13 @@ class Mesh(Participant):
         An argument is invalid, the folder belongs to no mesh, or the folder cannot be created.
     """
 
+    tasks: Tasks
+    topics: Topics
+    groups: Groups
+    hubs: Hubs
+    mail: Mail
+    has_founded: bool = False
+
     def __init__(
         self,
         folder: str | os.PathLike[str] | None,
@@ -157,25 +175,22 @@ class Mesh(Participant):
         self._waker = Waker(self.node, self.mail, home.path and home.path / "wake.db", origins, hub)
         self._sleeper = Sleeper(self.node, self.mail, wake)
         self.topics = Topics(self.node)
-        self.groups: Groups = MeshGroups(self.node, home.part("groups"), self.members, self.mail.find)
+        self.groups = MeshGroups(self.node, home.part("groups"), self.members, self.mail.find)
         self._spaces = Spaces(self.node, self.members, self._roster, home, space_quota)
         self._coupling = Coupling(self.node, self.members, home, half_life)
         self.agents.set_coupling(self._coupling)
         self.mail.inbox.on_success = self._coupling.count
-        self.tasks = Tasks(self, JobStore(home.path, tasks_url))
+        is_running, is_removed = lambda: self.running, lambda: self.is_removed
+        self.tasks = Tasks(Host(self.node, self.members, is_running, is_removed, self), JobStore(home.path, tasks_url))
         self._overview = Overview(self.node, self.members, self.tasks, self._spaces)
-        agents, gateways, servers = self.agents, Gateways(self, home.path), Servers(self.agents, self.members)
+        served = self.node, self.members, self.agents, self.topics, self._overview
+        backend = Backend(*served, self.call, is_running, is_removed, self)
+        self._gateways, self._servers = Gateways(backend, home.path), Servers(self.agents, self.members)
         # Parts stop in reverse order. Agents and handlers may use the spaces, and running tasks all before them.
-        self._parts = [self._spaces, CommandServer(self.node, self.members, self._spaces), self._coupling, agents]
+        self._parts = [self._spaces, CommandServer(self.node, self.members, self._spaces), self._coupling, self.agents]
         self._parts += [self._door, self.hubs, self.topics, self.groups, self.mail, self._waker, self._sleeper]
-        self._parts += [self._overview, self.tasks, gateways, servers]
+        self._parts += [self._overview, self.tasks, self._gateways, self._servers]
         self._presence: dict[str, Any] = {}
-        self.has_founded = False
-        self.register_agent, self.unregister_agent = agents.register_agent, agents.unregister_agent
-        self.list_agents, self.find_agents = agents.list_agents, agents.find_agents
-        self.mcp_transport, self.a2a_card, self.a2a_factory = agents.mcp_transport, agents.a2a_card, agents.a2a_factory
-        self.send, self.on, self.space = self.mail.send, self.mail.on, self._spaces.open
-        self.asgi_app, self.load_config = gateways.asgi_app, servers.load_config
 
     @property
     def addresses(self) -> list[str]:
@@ -191,6 +206,194 @@ class Mesh(Participant):
         A member with a folder has the same key at every start.
         """
         return self._sleeper.public_key()
+
+    # -- agents
+
+    def register_agent(
+        self,
+        name: str,
+        agent: Any,
+        capabilities: Iterable[str] | None = None,
+        *,
+        allow: Allow = None,
+        roots: bool | None = None,
+    ) -> None:
+        """Offer an agent to the members of the mesh. You can call this before or after the mesh starts.
+
+        Parameters
+        ----------
+        name
+            The agent's name. It must not contain ":" or "/", and must not be "node".
+        agent
+            One of five things: an ``MCPServer``, the command of a stdio MCP server as a list, an A2A
+            ``DefaultRequestHandler``, a `Space`, or an async function of ``(method, params)``. The function returns the
+            result or raises `RpcError`. A space is offered as an MCP server.
+        capabilities
+            Further names by which callers find the agent. The names of its MCP tools count as capabilities too.
+        allow
+            The names or peer ids of the members that may call the agent, or a function of the caller's name. By default
+            every member may call it. For a private space, the default is the space's members.
+        roots
+            Whether a caller's MCP roots reach the server. A file server serves those roots in place of the folders that
+            it was given. By default the roots do reach the server, and the first time is logged as a warning.
+
+        Raises
+        ------
+        TypeError, ValueError
+            The agent is of another kind, or the name is invalid or taken.
+        """
+        self.agents.register_agent(name, agent, capabilities, allow=allow, roots=roots)
+
+    def unregister_agent(self, name: str) -> bool:
+        """Withdraw an agent, and return whether it was registered. Its running calls get two seconds to finish."""
+        return self.agents.unregister_agent(name)
+
+    def list_agents(self) -> list[str]:
+        """Return the names of this member's agents, in the order of their registration."""
+        return self.agents.list_agents()
+
+    async def find_agents(self, capability: str) -> list[str]:
+        """Return the sorted targets (``"member:agent"``) of all agents with this capability or name.
+
+        This member's own agents are included.
+        """
+        return await self.agents.find_agents(capability)
+
+    def mcp_transport(self, target: str) -> AbstractAsyncContextManager[tuple[Any, Any]]:
+        """Return a transport with which ``mcp.Client`` opens one session with an agent.
+
+        The target is chosen as in `call`. Entering the transport raises ``MCPError`` if the session cannot be opened.
+        """
+        return self.agents.mcp_transport(target)
+
+    async def a2a_card(self, target: str) -> AgentCard:
+        """Return an A2A agent's card, whose interface is ``peercore://<member>/<agent>``.
+
+        Raises
+        ------
+        A2AClientError
+            The card could not be fetched.
+        """
+        return await self.agents.a2a_card(target)
+
+    def a2a_factory(self, config: ClientConfig | None = None) -> ClientFactory:
+        """Return an A2A SDK client factory whose clients reach ``peercore://`` interfaces through this mesh."""
+        return self.agents.a2a_factory(config)
+
+    async def load_config(self, path: str | os.PathLike[str]) -> list[str]:
+        """Serve the entries of an MCP host's configuration file as agents.
+
+        While the mesh runs, it follows changes to the file.
+
+        Returns
+        -------
+        list[str]
+            The names of the file's agents. Each entry that is left out is logged with the cause.
+
+        Raises
+        ------
+        OSError, ValueError
+            The file cannot be read, or is malformed. No agent changes in that case.
+        """
+        return await self._servers.load_config(path)
+
+    def asgi_app(self, *, token: str | None = None, origins: str | Iterable[str] = ()) -> Gateway:
+        """Return the gateway, an ASGI application that serves MCP, A2A, topics, metrics and the mesh's page.
+
+        The gateway's callers act as this member. The application must run on the mesh's event loop. If the mesh is not
+        running yet, the ASGI lifespan starts and stops it. The gateway needs the extra ``gateway``.
+
+        Parameters
+        ----------
+        token
+            The secret that callers send as ``Authorization: Bearer``. The default is the variable
+            ``PEERCORE_HTTP_TOKEN``. Without that variable, the member generates a token and keeps it in its folder.
+        origins
+            The web applications that may call the gateway, such as ``"https://app.example"``. The gateway also accepts
+            their hosts in the ``Host`` header.
+
+        Raises
+        ------
+        TypeError, ValueError, OSError
+            An argument is invalid, or the token's file cannot be read or created.
+        """
+        return self._gateways.asgi_app(token=token, origins=origins)
+
+    # -- messages and spaces
+
+    async def send(self, name: str, message_type: str, payload: Any = None) -> None:
+        """Send a message to a member. If the member is absent, the message waits for it.
+
+        The call returns when the receiver's handler has run. Failing that, it returns when the message is on a hub's
+        disk, or else on this member's disk. docs/how-to/mesh_messages.md has the details.
+
+        Parameters
+        ----------
+        name
+            The receiver's name or peer id.
+        message_type
+            The type that selects the receiver's handler.
+        payload
+            Any value that `peercore.cbor` encodes in less than 10 MiB.
+
+        Raises
+        ------
+        UnknownPeer
+            The mesh has no member of that name.
+        NotAllowed
+            This member was removed from the mesh.
+        MailboxFull, MailboxError
+            The message could not be stored, or the receiver has refused it.
+        MessageTooLarge, TypeError, ValueError
+            The payload is too large, or cannot be encoded.
+        ConnectionError
+            This member has no folder, and neither the receiver nor a hub has confirmed the message. The message may
+            still arrive.
+        """
+        await self.mail.send(name, message_type, payload)
+
+    @overload
+    def on(self, message_type: str, handler: None = None) -> Callable[[_Handler], _Handler]: ...
+
+    @overload
+    def on(self, message_type: str, handler: _Handler) -> _Handler: ...
+
+    def on(self, message_type: str, handler: Handler | None = None) -> Any:
+        """Set the handler for messages of one type. Without a handler argument, this method returns a decorator.
+
+        The handler may be plain or async, and receives a `MailMessage` whose ``sender`` is a member's name. The handler
+        for the type ``"*"`` receives every type that has no handler of its own.
+        """
+        return self.mail.on(message_type, handler)
+
+    async def space(self, name: str, *, members: Iterable[str] | None = None, keep: float | None = None) -> Space:
+        """Open a space. From then on, this member keeps a copy of the space and serves it to the others.
+
+        A new copy starts empty and fills in the background. `Space.sync` waits until it is filled.
+
+        Parameters
+        ----------
+        name
+            The space's name.
+        members
+            The names of the members of a private space, in any order. This member is always included. The same name
+            with other members is a different space.
+        keep
+            This member prunes each event that it has held for this many seconds. The folder remembers the setting, and
+            `math.inf` turns pruning off.
+
+        Raises
+        ------
+        TypeError, ValueError
+            An argument is invalid, or this member already holds 4,096 spaces.
+        OSError
+            The folder cannot be used.
+        NodeClosed
+            The mesh is not running.
+        """
+        return await self._spaces.open(name, members=members, keep=keep)
+
+    # -- this member and the others
 
     async def catch_up(self, timeout: float = 30.0) -> None:
         """Wait until this member is up to date, so that the program can go to sleep.
@@ -270,6 +473,8 @@ class Mesh(Participant):
         parts["wake"] = self._waker.get_stats()
         parts["tasks"] = self.tasks.get_stats()
         return {f"{part}_{key}": value for part, stats in parts.items() for key, value in stats.items()}
+
+    # -- the start
 
     async def _start_node(self, settings: dict[str, Any]) -> None:
         first, port = _PORT.fullmatch(self._listen[0]) if self._listen else None, settings.get("port")

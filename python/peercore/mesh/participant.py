@@ -42,6 +42,10 @@ _ENDLESS = 2**62
 class Participant:
     """A node that is the folder's member, or with another `identity` its delegate."""
 
+    node: Node
+    members: MemberList
+    agents: MeshAgents
+
     _search_s = 3.0
     """How long a later start waits for any member to respond. The search then goes on in the background."""
 

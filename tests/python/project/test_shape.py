@@ -3,6 +3,8 @@
 import ast
 import re
 from collections import Counter
+from functools import cache
+from graphlib import CycleError, TopologicalSorter
 from pathlib import Path
 
 import pytest
@@ -150,15 +152,22 @@ UPWARDS |= {("base/monitored.py", "metrics")}  # only below `run --metrics`
 UPWARDS |= {("mesh/gateway/app.py", "metrics")}  # only from `mesh.asgi_app`
 
 
-def imported_packages(path: Path) -> set[str]:
-    """Return the packages of peercore that a file imports, also inside functions and for annotations."""
+@cache
+def imported_names(path: Path) -> set[str]:
+    """Return the dotted names of peercore that a file imports, also inside functions and for annotations."""
     names = set()
     for node in ast.walk(ast.parse(path.read_text(encoding="utf-8"))):
         if isinstance(node, ast.ImportFrom):
+            assert not node.level, f"{path} has a relative import, which these tests cannot follow"
             names |= {f"{node.module}.{each.name}" for each in node.names}
         elif isinstance(node, ast.Import):
             names |= {each.name for each in node.names}
-    found = {name.split(".")[1] for name in names if name.startswith("peercore.")}
+    return {name for name in names if name.startswith("peercore.")}
+
+
+def imported_packages(path: Path) -> set[str]:
+    """Return the packages of peercore that a file imports."""
+    found = {name.split(".")[1] for name in imported_names(path)}
     return {EXPORTED.get(name, name) for name in found}
 
 
@@ -172,6 +181,68 @@ def test_packages_import_only_downwards() -> None:
             if layer.get(other, len(LAYERS)) >= layer[own]:
                 upwards.add((str(path.relative_to(package)), other))
     assert upwards == UPWARDS
+
+
+def imports_within(package: str) -> dict[str, set[str]]:
+    """Return each module of a package with those of the package that it imports, all by their names within it."""
+    folder, prefix = ROOT / "python/peercore" / package, f"peercore.{package}."
+    paths = {".".join(path.relative_to(folder).with_suffix("").parts): path for path in folder.rglob("*.py")}
+    paths = {name.removesuffix(".__init__"): path for name, path in paths.items()}
+
+    def module_of(name: str) -> str:
+        return name if name in paths else module_of(name.rpartition(".")[0] or "__init__")
+
+    def imported(path: Path) -> set[str]:
+        names = {"peercore.mesh.mesh" if each == "peercore.Mesh" else each for each in imported_names(path)}
+        return {module_of(each.removeprefix(prefix)) for each in names if f"{each}.".startswith(prefix)}
+
+    return {name: imported(path) for name, path in paths.items()}
+
+
+def circle_in(imports: dict[str, set[str]]) -> list[str]:
+    """Return modules of which each imports the next, and the last is the first again. Without any, return []."""
+    try:
+        TopologicalSorter(imports).prepare()
+    except CycleError as error:
+        return error.args[1][::-1]
+    return []
+
+
+@pytest.mark.parametrize("package", ["mesh", "members", "groups"])
+def test_no_imports_form_a_circle(package: str) -> None:
+    assert circle_in(imports_within(package)) == []
+
+
+def test_a_circle_through_an_annotation_is_found() -> None:
+    imports = imports_within("mesh")
+    assert "mesh" in imports["tasks.task"]  # only for an annotation
+    imports["tasks.worker"].add("tasks.task")
+    assert {"tasks.worker", "tasks.task", "mesh"} <= set(circle_in(imports))
+
+
+# The modules and folders of mesh/, lowest first. `tasks.task` is the class for users, whose tasks get the whole mesh.
+MESH_LAYERS = [
+    {"__init__", "errors", "names"},
+    {"statements"},
+    {"folder", "roster", "ticket"},
+    {"access"},
+    {"member_list"},
+    {"address_book", "coupling", "groups", "guard", "hubs", "knocking", "roster_sync"},
+    {"door", "mail", "spaces", "tasks"},
+    {"agents", "wake"},
+    {"gateway", "participant", "servers"},
+    {"delegated", "mesh"},
+    {"tasks.task"},
+]
+
+
+def test_parts_of_the_mesh_import_only_downwards() -> None:
+    layer = {name: number for number, names in enumerate(MESH_LAYERS) for name in names}
+    imports = imports_within("mesh")
+    part = {module: module if module in layer else module.partition(".")[0] for module in imports}
+    assert set(part.values()) == layer.keys()
+    crossing = [(own, other) for own in imports for other in imports[own] if part[own] != part[other]]
+    assert [(own, other) for own, other in crossing if layer[part[other]] >= layer[part[own]]] == []
 
 
 def test_the_mesh_reads_one_clock_and_draws_from_one_source() -> None:

@@ -6,7 +6,6 @@ import asyncio
 from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import asynccontextmanager, nullcontext
 from functools import partial
-from typing import TYPE_CHECKING
 
 from starlette.exceptions import HTTPException
 from starlette.middleware.cors import CORSMiddleware
@@ -20,6 +19,7 @@ from peercore.agents.rpc import RpcError
 from peercore.agents.stream import Stream
 from peercore.base.task_group import TaskGroup
 from peercore.mesh.gateway.a2a_http import CARD_PATH, A2aEndpoint
+from peercore.mesh.gateway.backend import Backend
 from peercore.mesh.gateway.catalog import Catalog
 from peercore.mesh.gateway.guard import Guard
 from peercore.mesh.gateway.mcp_http import SESSION_HEADER, McpEndpoint, Target
@@ -29,9 +29,6 @@ from peercore.mesh.gateway.topics_http import TopicsEndpoint
 from peercore.metrics import Monitor
 from peercore.metrics.health import UNHEALTHY
 from peercore.node.errors import NodeError
-
-if TYPE_CHECKING:
-    from peercore.mesh.mesh import Mesh
 
 _METHODS = ["GET", "POST", "DELETE"]
 _MAX_REQUESTS = 2 * MAX_REPLIES  # so that open streams leave room for what ends them
@@ -46,13 +43,15 @@ class Gateway:
         The secret that callers must send as ``Authorization: Bearer``.
     """
 
-    def __init__(self, mesh: Mesh, token: str, origins: str | Iterable[str], outage: Callable[[], str | None]) -> None:
+    def __init__(
+        self, mesh: Backend, token: str, origins: str | Iterable[str], outage: Callable[[], str | None]
+    ) -> None:
         self.token, self.guard = token, Guard(token, origins)
-        self._mesh, self._replies, self._tasks = mesh, Replies(), TaskGroup()
+        self._backend, self._replies, self._tasks = mesh, Replies(), TaskGroup()
         self._outage, self._requests = outage, 0
         self._catalog = Catalog(mesh.agents)
         self._mcp = McpEndpoint(self._open_session, self._replies, self._tasks)
-        self._monitor = Monitor(mesh=mesh)
+        self._monitor = Monitor(mesh=mesh.owner)
         self._router = Router(self._routes(), default=_refuse_path, lifespan=self._lifespan)
         self._inner: ASGIApp = partial(_reporting_errors, self._route)  # within CORS, so that a page can read them
         if self.guard.origins:
@@ -66,8 +65,8 @@ class Gateway:
             )
 
     def _routes(self) -> list[Route]:
-        a2a = A2aEndpoint(self._mesh.agents, self._replies, self._tasks)
-        topics = TopicsEndpoint(self._mesh, self._replies)
+        a2a = A2aEndpoint(self._backend.agents, self._replies, self._tasks)
+        topics = TopicsEndpoint(self._backend.topics, self._backend.members, self._replies)
         endings = ("", "/")  # some clients add a slash, and many follow no redirect
         return [
             *(Route("/mcp" + each, self._mcp.handle, methods=_METHODS) for each in endings),
@@ -78,7 +77,7 @@ class Gateway:
             Route("/topics/{name:path}", topics.publish, methods=["POST"]),
             Route("/metrics", self._monitor.asgi_app()),
             Route("/health", self._health),
-            *Page(self._mesh, self._mcp.counts).routes(),
+            *Page(self._backend, self._mcp.counts).routes(),
         ]
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
@@ -99,7 +98,7 @@ class Gateway:
 
     @asynccontextmanager
     async def _lifespan(self, _: object) -> AsyncIterator[None]:
-        async with nullcontext() if self._mesh.running else self._mesh:
+        async with nullcontext() if self._backend.is_running() else self._backend.owner:
             try:
                 yield
             finally:
@@ -134,9 +133,9 @@ class Gateway:
     async def _open_session(self, target: Target, on_agent: Callable[[str], object]) -> Stream:
         if not target.member:
             return await self._catalog.open_session(on_agent)
-        if target.member in self._mesh.members:
-            on_agent(f"{self._mesh.members[target.member].peer_id}:{target.agent}")
-        return await self._mesh.agents.open_session(":".join(target))
+        if target.member in self._backend.members:
+            on_agent(f"{self._backend.members[target.member].peer_id}:{target.agent}")
+        return await self._backend.agents.open_session(":".join(target))
 
 
 async def _refuse_path(scope: Scope, receive: Receive, send: Send) -> None:

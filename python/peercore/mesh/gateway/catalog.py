@@ -43,7 +43,7 @@ class Catalog:
         self._listings: dict[tuple[str, str], Listing] = {}  # by member and agent
         self._readings: dict[tuple[str, str], _Reading] = {}
         self._index: Index | None = None
-        self._watchers: set[Callable[[], object]] = set()
+        self._watchers: dict[Callable[[], object], None] = {}
         self._news, self._following, self._sessions = asyncio.Event(), TaskGroup(), TaskGroup()
 
     async def open_session(self, on_agent: Callable[[str], object] = lambda target: None) -> Stream:
@@ -68,11 +68,11 @@ class Catalog:
             self._news = asyncio.Event()
             self._news.set()
             self._following.spawn(self._follow())
-        self._watchers.add(on_change)
+        self._watchers[on_change] = None
         try:
             yield
         finally:
-            self._watchers.remove(on_change)
+            del self._watchers[on_change]
             if not self._watchers:
                 self._following.cancel()
                 for key in list(self._readings):

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import AbstractContextManager, suppress
 from functools import partial
 from itertools import count
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol
 
 from peercore import __version__
 from peercore.agents import rpc
@@ -21,13 +21,11 @@ from peercore.agents.mcp_versions import (
 from peercore.agents.rpc import Interrupted, Refused, RpcError
 from peercore.agents.stream import Stream, StreamClosed
 from peercore.base.task_group import TaskGroup
+from peercore.mesh.agents import MeshAgents
 from peercore.mesh.gateway.catalog_index import Index, Source
 from peercore.mesh.gateway.listing import CHANGES, LISTS, MAX_LIST_BYTES, MESH_KEY, Json
 from peercore.mesh.gateway.session_lists import SessionLists
 from peercore.mesh.gateway.upstream import Upstream, meta_of
-
-if TYPE_CHECKING:
-    from peercore.mesh.gateway.catalog import Catalog
 
 _FIRST_LIST_WAIT_S, _LIST_WAIT_S = 10.0, 1.0
 _GATHER_S = 0.05  # so that a member with many agents causes one notification
@@ -43,10 +41,22 @@ _ROUTED = {
 }
 
 
+class CommonLists(Protocol):
+    """What a session uses of the `Catalog`, which describes each member."""
+
+    agents: MeshAgents
+
+    @property
+    def index(self) -> Index: ...
+    def watched(self, on_change: Callable[[], object]) -> AbstractContextManager[None]: ...
+    async def settle(self, kind: str, timeout: float) -> None: ...
+    def note_change(self) -> None: ...
+
+
 class CatalogSession:
     """Responds to lists itself, and passes other requests to a session with their agent, opened at the first."""
 
-    def __init__(self, catalog: Catalog, stream: Stream, on_agent: Callable[[str], object]) -> None:
+    def __init__(self, catalog: CommonLists, stream: Stream, on_agent: Callable[[str], object]) -> None:
         self._catalog, self._stream, self._on_agent = catalog, stream, on_agent
         self._handshake: Json | None = None
         self._upstreams: dict[str, Upstream] = {}  # by target

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from importlib.resources import files
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from starlette.exceptions import HTTPException
 from starlette.requests import Request
@@ -14,10 +14,8 @@ from starlette.routing import Route
 from peercore.agents import rpc
 from peercore.agents.rpc import RpcError
 from peercore.base import clock
+from peercore.mesh.gateway.backend import Backend
 from peercore.mesh.gateway.responses import error_json, read_body
-
-if TYPE_CHECKING:
-    from peercore.mesh.mesh import Mesh
 
 _CALL_TIMEOUT_S = 60.0
 _MEMBER_FIELDS = ("name", "peer_id", "status", "region", "is_admin", "is_hub")
@@ -34,8 +32,8 @@ _FILE_HEADERS = {
 class Page:
     """Serves the page of one member. `passed_on` counts the gateway's calls within sessions."""
 
-    def __init__(self, mesh: Mesh, passed_on: Counter[str]) -> None:
-        self._mesh, self._passed_on = mesh, passed_on
+    def __init__(self, backend: Backend, passed_on: Counter[str]) -> None:
+        self._backend, self._passed_on = backend, passed_on
         self._files = {each.name: each.read_bytes() for each in (files("peercore.mesh.gateway") / "static").iterdir()}
 
     def routes(self) -> list[Route]:
@@ -54,31 +52,32 @@ class Page:
         return Response(self._files[name], headers=_FILE_HEADERS, media_type=_MEDIA_TYPES.get(name.rpartition(".")[2]))
 
     async def _state(self, request: Request) -> Response:
-        state: dict[str, Any] = {"name": self._mesh.name, "members": self._members(), "agents": self._agents()}
-        state |= self._mesh._overview.read()
+        name = self._backend.members.own.name
+        state: dict[str, Any] = {"name": name, "members": self._members(), "agents": self._agents()}
+        state |= self._backend.overview.read()
         return _json(rpc.encode(state | {"time": clock.monotonic(), "counters": self._counters()}))
 
     def _members(self) -> list[dict[str, Any]]:
-        transports, round_trips = self._mesh.node.transports, self._mesh.node.links
+        transports, round_trips = self._backend.node.transports, self._backend.node.links
         return [
             {field: getattr(each, field) for field in _MEMBER_FIELDS}
             | {
                 "transport": transports.get(each.peer_id),
                 "rtt": (round_trips.get(each.peer_id) or each.rtt) if each.is_living else None,
             }
-            for each in self._mesh.members.values()
+            for each in self._backend.members.values()
         ]
 
     def _agents(self) -> list[dict[str, Any]]:
-        offers = self._mesh.agents.offers()
+        offers = self._backend.agents.offers()
         return [
             {"member": member, "name": name, "capabilities": offers[member][name], **details._asdict()}
-            for member, agents in sorted(self._mesh.agents.details().items())
+            for member, agents in sorted(self._backend.agents.details().items())
             for name, details in sorted(agents.items())
         ]
 
     def _counters(self) -> dict[str, int]:
-        calls, node = self._mesh.agents.get_stats(), self._mesh.node.get_stats()
+        calls, node = self._backend.agents.get_stats(), self._backend.node.get_stats()
         failed = calls["calls_failed"] + calls["calls_refused"]
         return {
             "made": calls["calls_made"] + self._passed_on["made"],
@@ -93,7 +92,7 @@ class Page:
         match rpc.salvage(await read_body(request)):
             case {"target": str(target), "method": str(method), "params": params}:
                 try:
-                    result = await self._mesh.call(target, method, params, timeout=_CALL_TIMEOUT_S)
+                    result = await self._backend.call(target, method, params, timeout=_CALL_TIMEOUT_S)
                     return _json(rpc.encode(rpc.result_response(0, result)))
                 except RpcError as error:
                     return _json(error_json(0, error))

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-from typing import TYPE_CHECKING
 
 from starlette.exceptions import HTTPException
 from starlette.requests import Request
@@ -13,19 +12,17 @@ from peercore.agents import rpc
 from peercore.base.json_form import as_json
 from peercore.base.task_group import TaskGroup
 from peercore.mesh.gateway.responses import Replies, read_body
+from peercore.mesh.member_list import MemberList
 from peercore.node.errors import MessageTooLarge
-from peercore.topics import TopicMessage
+from peercore.topics import TopicMessage, Topics
 from peercore.topics.names import check_filter
-
-if TYPE_CHECKING:
-    from peercore.mesh.mesh import Mesh
 
 
 class TopicsEndpoint:
     """Serves ``/topics`` and the paths below it."""
 
-    def __init__(self, mesh: Mesh, replies: Replies) -> None:
-        self._mesh, self._replies, self._cancelling = mesh, replies, TaskGroup()
+    def __init__(self, topics: Topics, members: MemberList, replies: Replies) -> None:
+        self._topics, self._members, self._replies, self._cancelling = topics, members, replies, TaskGroup()
 
     async def publish(self, request: Request) -> Response:
         """Publish the JSON body."""
@@ -34,7 +31,7 @@ class TopicsEndpoint:
         except ValueError as error:
             raise HTTPException(400, f"the body is not JSON: {error}") from None
         try:
-            await self._mesh.topics.publish(request.path_params["name"], payload)
+            await self._topics.publish(request.path_params["name"], payload)
         except (MessageTooLarge, ValueError) as error:
             raise HTTPException(413 if isinstance(error, MessageTooLarge) else 400, str(error)) from None
         return Response(status_code=204)
@@ -46,7 +43,7 @@ class TopicsEndpoint:
             return Response(media_type="text/event-stream")
         reply = self._replies.new()
         try:
-            subscription = await self._mesh.topics.subscribe(wanted, lambda message: reply.push(self._event(message)))
+            subscription = await self._topics.subscribe(wanted, lambda message: reply.push(self._event(message)))
         except BaseException:
             reply.close()
             raise
@@ -55,7 +52,7 @@ class TopicsEndpoint:
         return reply
 
     def _event(self, message: TopicMessage) -> bytes:
-        sender = self._mesh.members.acting(message.sender)
+        sender = self._members.acting(message.sender)
         event = {"topic": message.topic, "payload": None, "sender": sender.name if sender else message.sender}
         try:
             return json.dumps(event | {"payload": as_json(message.payload, allow_nan=False)}).encode()

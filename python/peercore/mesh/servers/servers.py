@@ -57,20 +57,7 @@ class Servers:
         await self._following.stop()
 
     async def load_config(self, path: str | os.PathLike[str]) -> list[str]:
-        """Serve the entries of an MCP host's configuration file as agents.
-
-        While the mesh runs, it follows changes to the file.
-
-        Returns
-        -------
-        list[str]
-            The names of the file's agents. Each entry that is left out is logged with the cause.
-
-        Raises
-        ------
-        OSError, ValueError
-            The file cannot be read, or is malformed. No agent changes in that case.
-        """
+        """As `Mesh.load_config`."""
         absolute = _absolute(path)
         if (file := self._files.get(absolute)) is None:
             config = await asyncio.to_thread(read_config, absolute)

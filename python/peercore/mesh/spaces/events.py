@@ -37,7 +37,7 @@ SELECT header, body FROM event_batches WHERE rowid IN (
 
 
 class Events:
-    """The `Part` that holds the events. `Space` offers the methods from `append` to `forks`."""
+    """The `Part` that holds the events."""
 
     def __init__(self, frame: Frame) -> None:
         self._frame, self._log = frame, EventLog(frame)
@@ -45,56 +45,23 @@ class Events:
         self._pruning: asyncio.Task[None] | None = None
 
     async def append(self, kind: str, payload: Any = None, *, to: str | Iterable[str] | None = None) -> Event:
-        """Add an event to the log, and return the event once it is on this member's disk.
-
-        A cancelled call may still add the event.
-
-        Parameters
-        ----------
-        kind
-            A name for this kind of event, by which readers can filter.
-        payload
-            Any value that `peercore.cbor` encodes.
-        to
-            The names of the members in whose `inbox` the event appears. The space's other members can still read it.
-
-        Raises
-        ------
-        ValueError
-            The event is larger than 1 MiB, or this member's quota is used up.
-        OSError
-            The event could not be stored. It has not been sent either.
-        """
+        """As `Space.append`."""
         return await self._appender.append(encode_item(kind, payload, to))
 
     def events(self, *, consumer: str | None = None, kind: str | None = None, author: str | None = None) -> EventReader:
-        """Return an async iterator over the stored events, and then over new events as they arrive.
-
-        Each event comes once, and after its parents.
-
-        Parameters
-        ----------
-        consumer
-            A name under which this member remembers the reader's position. The iterator continues after the last
-            `Event.ack` under that name. If unread events were pruned, it raises `EventsPruned` once.
-        kind, author
-            Yield only the events of this kind, or by this member.
-        """
+        """As `Space.events`."""
         return EventReader(self._log, consumer, Filter(kind, author))
 
     def inbox(self, *, consumer: str | None = None, kind: str | None = None, author: str | None = None) -> EventReader:
-        """Return an iterator like that of `events`, over the events that are addressed to this member."""
+        """As `Space.inbox`."""
         return EventReader(self._log, consumer, Filter(kind, author, self._own_name()))
 
     def outbox(self, *, consumer: str | None = None, kind: str | None = None) -> EventReader:
-        """Return an iterator like that of `events`, over the events that this member has appended."""
+        """As `Space.outbox`."""
         return EventReader(self._log, consumer, Filter(kind, self._own_name()))
 
     def history(self) -> list[Event]:
-        """Return all events, parents first. Members that have the same events get the same order.
-
-        This method blocks the event loop while it reads the whole log into memory. Use `events` for a large log.
-        """
+        """As `Space.history`."""
         batches = {each[0].ref: each for each in self._read("SELECT header, body FROM event_batches WHERE space = ?")}
         graph = TopologicalSorter({ref: batches.keys() & header.needs for ref, (header, _) in batches.items()})
         graph.prepare()
@@ -105,7 +72,7 @@ class Events:
         return history
 
     def forks(self) -> list[list[Event]]:
-        """Return the forks in the log. A fork is a list of different events with the same author and number."""
+        """As `Space.forks`."""
         by_number: dict[tuple[bytes, int], list[Event]] = {}
         for header, events in self._read(_OVERLAPPING):
             for event in events:

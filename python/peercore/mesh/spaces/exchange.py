@@ -5,20 +5,18 @@ from __future__ import annotations
 import asyncio
 import hashlib
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Callable, Coroutine, Iterable
 from contextlib import ExitStack, suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol
 
 from peercore import cbor
 from peercore.base import randomness
 from peercore.base.attempts import Attempts
-from peercore.mesh.spaces.channel import Gone
-from peercore.mesh.spaces.part import Behind
+from peercore.mesh.spaces.authors import Authors
+from peercore.mesh.spaces.channel import Channel, Gone
+from peercore.mesh.spaces.part import Behind, Part
 from peercore.signed import fields
-
-if TYPE_CHECKING:
-    from peercore.mesh.spaces.replica import Replica
 
 _MAX_FORWARDED_BYTES = 16 << 10
 """Several members may forward the same news. Larger news is therefore left to a pull, which fetches it once."""
@@ -30,10 +28,27 @@ _MAX_PROOFS = 32
 _DIGITS = 12  # of a peer id, in the lists of those who need not be told
 
 
+class Copy(Protocol):
+    """What an exchange uses of its `Replica`."""
+
+    tag: bytes
+    parts: list[Part]
+    channel: Channel
+    authors: Authors
+    is_open: bool
+
+    def name_of(self, key: bytes) -> str | None: ...
+    async def flush(self) -> None: ...
+    async def connect(self) -> None: ...
+    def count(self, counter: str) -> None: ...
+    def spawn(self, work: Coroutine[Any, Any, None]) -> object: ...
+    def call_later(self, delay: float, callback: Callable[[], object]) -> object: ...
+
+
 class Exchange:
     """`partners` are the linked peers that hold the space. Its methods raise ValueError for bad input."""
 
-    def __init__(self, replica: Replica, own_id: str) -> None:
+    def __init__(self, replica: Copy, own_id: str) -> None:
         self.partners: set[str] = set()
         self._replica, self._parts, self._tag = replica, replica.parts, replica.tag
         self._channel, self._own_id = replica.channel, own_id
@@ -207,7 +222,7 @@ class Exchange:
             try:
                 if self._parts[part].lacks(summary):
                     self._replica.count("pulls")
-                    await self._parts[part].pull(_Source(self._replica, peer_id, part, turn, is_nested))
+                    await self._parts[part].pull(_Source(self, self._replica, peer_id, part, turn, is_nested))
             except ValueError as error:
                 self._channel.on_invalid(peer_id, error)
             finally:
@@ -222,8 +237,9 @@ class _HasPrunedToo(Exception):
 class _Source:
     """The `Source` of one pull. It gives up its turn when the peer is slow to respond."""
 
-    def __init__(self, replica: Replica, peer_id: str, part: int, turn: ExitStack, is_nested: bool) -> None:
-        self._replica, self._peer_id, self._part, self._turn, self._is_nested = replica, peer_id, part, turn, is_nested
+    def __init__(self, exchange: Exchange, replica: Copy, peer_id: str, part: int, turn: ExitStack, is_nested: bool):
+        self._exchange, self._replica, self._peer_id = exchange, replica, peer_id
+        self._part, self._turn, self._is_nested = part, turn, is_nested
 
     async def request(self, request: Any) -> Any:
         return await self._ask("pull", self._part, request)
@@ -243,9 +259,9 @@ class _Source:
             raise _HasPrunedToo
         self._turn.close()
         await self._replica.connect()
-        for peer_id in self._replica.exchange.partners - {self._peer_id}:
+        for peer_id in self._exchange.partners - {self._peer_id}:
             with suppress(Gone, _HasPrunedToo):
-                await self._replica.exchange.pull(peer_id, self._part, is_nested=True)
+                await self._exchange.pull(peer_id, self._part, is_nested=True)
 
     async def _ask(self, *request: object) -> Any:
         stalled = asyncio.get_running_loop().call_later(_STALLED_S, self._turn.close)

@@ -4,39 +4,66 @@ from __future__ import annotations
 
 import asyncio
 import threading
-from functools import partial
-from typing import TYPE_CHECKING, Any
+from collections import Counter
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, field
+from typing import Any
 
 from peercore.base.fork import reset_after_fork
 from peercore.groups.errors import NotPermitted
+from peercore.identity import Identity
+from peercore.mesh.roster import Roster
 from peercore.mesh.spaces import events, state
+from peercore.mesh.spaces.authors import Authors
+from peercore.mesh.spaces.channel import Channel
 from peercore.mesh.spaces.definition import TAG_BYTES, Definition
 from peercore.mesh.spaces.exchange import Exchange
 from peercore.mesh.spaces.part import Part
+from peercore.mesh.spaces.store import Store
 from peercore.node.errors import NodeClosed
-
-if TYPE_CHECKING:
-    from peercore.mesh.spaces.replicas import Replicas
+from peercore.node.protocol import Protocol
 
 TABLES = (*state.TABLES, *events.TABLES)
 COUNTERS = ("invalid", "pulls", "pulls_failed", *state.COUNTERS, *events.COUNTERS)
 
 
+@dataclass
+class Shared:
+    """What all replicas of a member share during one run."""
+
+    protocol: Protocol  # it owns their tasks and timers
+    roster: Roster
+    identity: Identity
+    store: Store
+    authors: Authors
+    channel: Channel
+    connect: Callable[[Replica], Awaitable[None]]
+    quota: int
+    size: int = 0
+    sizes: dict[object, int] = field(default_factory=dict)  # of each part; `size` is their sum
+    counters: Counter[str] = field(default_factory=lambda: Counter(dict.fromkeys(COUNTERS, 0)))
+    is_stopping: bool = False
+
+    def count(self, counter: str, amount: int = 1) -> None:
+        """As `Frame.count`."""
+        self.counters[counter] += amount
+
+
 class Replica:
     """`holders` are the living peers that are known to have a copy too, and may have one."""
 
-    def __init__(self, owner: Replicas, number: int, definition: Definition) -> None:
-        self.number, self.definition, self.id = number, definition, definition.id_in(owner.roster.mesh_id)
+    def __init__(self, shared: Shared, number: int, definition: Definition) -> None:
+        self.number, self.definition, self.id = number, definition, definition.id_in(shared.roster.mesh_id)
         self.tag = self.id[:TAG_BYTES]
-        self.authors, self.channel = owner.authors, owner.channel
-        self.count, self.spawn, self.call_later = owner.count, owner.spawn, owner.call_later
-        self.connect = partial(owner.partners.connect, self)
+        self.authors, self.channel = shared.authors, shared.channel
+        self.count, self.spawn, self.call_later = shared.count, shared.protocol.spawn, shared.protocol.call_later
+        self._connect = shared.connect
         self.holders: set[str] = set()
         self.is_open = True
         self._thread = threading.get_ident()
-        self.state, self.events = state.State(_Frame(owner, self, 0)), events.Events(_Frame(owner, self, 1))
+        self.state, self.events = state.State(_Frame(shared, self, 0)), events.Events(_Frame(shared, self, 1))
         self.parts: list[Part] = [self.state, self.events]
-        self.exchange = Exchange(self, owner.node.peer_id)
+        self.exchange = Exchange(self, shared.protocol.node.peer_id)
         reset_after_fork(self, lambda replica: setattr(replica, "_thread", 0))
 
     async def load(self) -> None:
@@ -47,6 +74,10 @@ class Replica:
         except BaseException:
             self.close()
             raise
+
+    async def connect(self) -> None:
+        """As `Partners.connect`."""
+        await self._connect(self)
 
     async def flush(self) -> None:
         """Flush each part, also if another fails. Raises OSError."""
@@ -72,32 +103,32 @@ class Replica:
 
 
 class _Frame:
-    def __init__(self, owner: Replicas, replica: Replica, part: int) -> None:
-        self.space_id, self.number, self.identity = replica.id, replica.number, owner.identity
+    def __init__(self, shared: Shared, replica: Replica, part: int) -> None:
+        self.space_id, self.number, self.identity = replica.id, replica.number, shared.identity
         self.name_of, self.check_open = replica.name_of, replica.check_open
-        self.transact, self.spawn, self.count = owner.store.transact, owner.spawn, owner.count
-        self._owner, self._replica, self._part, self._own_id = owner, replica, part, owner.identity.peer_id
+        self.transact, self.spawn, self.count = shared.store.transact, shared.protocol.spawn, shared.count
+        self._shared, self._replica, self._part, self._own_id = shared, replica, part, shared.identity.peer_id
 
     def check_write(self, growth: int) -> None:
         self.check_open()
-        owner = self._owner
-        if owner.is_stopping:
+        shared = self._shared
+        if shared.is_stopping:
             raise NodeClosed("this space takes no more changes, because its mesh is stopping")
-        if self._own_id not in owner.roster.members:
+        if self._own_id not in shared.roster.members:
             raise NotPermitted("this member was removed from the mesh, and may only read its spaces")
-        if growth > 0 and owner.size + growth > owner.quota:
+        if growth > 0 and shared.size + growth > shared.quota:
             raise ValueError(
-                f"this member's spaces hold {owner.size} bytes, and {growth} more would pass its space_quota of "
-                f"{owner.quota}: delete keys, prune events with keep=, or raise the quota"
+                f"this member's spaces hold {shared.size} bytes, and {growth} more would pass its space_quota of "
+                f"{shared.quota}: delete keys, prune events with keep=, or raise the quota"
             )
 
     def set_size(self, size: int) -> None:
-        owner, key = self._owner, (self.number, self._part)
-        owner.size += size - owner.sizes.get(key, 0)
-        owner.sizes[key] = size
+        shared, key = self._shared, (self.number, self._part)
+        shared.size += size - shared.sizes.get(key, 0)
+        shared.sizes[key] = size
 
     def publish(self, news: bytes) -> None:
-        if self._replica.is_open and self._owner.running:
+        if self._replica.is_open and self._shared.protocol.running:
             self._replica.exchange.publish(self._part, news)
 
     def fall_behind(self) -> None:
@@ -105,7 +136,7 @@ class _Frame:
             self._replica.exchange.pull_soon(peer_id, self._part)
 
     def read_now(self, query: str, *values: object) -> list[Any]:
-        return self._owner.store.database.read_now(query, *values)
+        return self._shared.store.database.read_now(query, *values)
 
     async def read(self, query: str, *values: object) -> list[Any]:
-        return await self._owner.store.database.read(query, *values)
+        return await self._shared.store.database.read(query, *values)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from collections import Counter
 from contextlib import ExitStack, suppress
 from typing import Any
 
@@ -18,7 +17,7 @@ from peercore.mesh.spaces.channel import Channel, Gone
 from peercore.mesh.spaces.definition import TAG_BYTES, Definition
 from peercore.mesh.spaces.folder_lock import FolderLock
 from peercore.mesh.spaces.partners import Partners
-from peercore.mesh.spaces.replica import COUNTERS, TABLES, Replica
+from peercore.mesh.spaces.replica import TABLES, Replica, Shared
 from peercore.mesh.spaces.store import Store
 from peercore.node.errors import NodeClosed
 from peercore.node.node import Node
@@ -34,17 +33,23 @@ class Replicas(Protocol):
 
     def __init__(self, node: Node, members: MemberList, roster: Roster, folder: Folder, lock: FolderLock, quota: int):
         super().__init__(node)
-        self.roster, self.identity, self.quota, self.size, self.is_stopping = roster, folder.identity, quota, 0, False
-        self.sizes: dict[object, int] = {}  # of each part; `size` is their sum
+        self.roster, self.identity = roster, folder.identity
         self._members, self._lock = members, lock
         self._by_tag: dict[bytes, Replica] = {}
-        self._counters = Counter(dict.fromkeys(COUNTERS, 0))
         self._changing, self._is_loaded = asyncio.Lock(), False
         self._warnings = LogThrottle(3, 60.0)
         self.store = Store(lock.folder, TABLES)
         self.authors = Authors(roster, self.store)
         self.channel = Channel(self, self._on_notice, self._on_request, self._on_invalid)
         self.partners = Partners(node, members, self.channel, self._by_tag)
+        self._shared = Shared(
+            self, roster, self.identity, self.store, self.authors, self.channel, self.partners.connect, quota
+        )
+
+    @property
+    def is_stopping(self) -> bool:
+        """Whether `stop` has been called."""
+        return self._shared.is_stopping
 
     async def start(self) -> None:
         """Serve the spaces in the folder. If it cannot be used now, the rest of the member runs all the same."""
@@ -61,7 +66,7 @@ class Replicas(Protocol):
 
     async def stop(self) -> None:
         """Write and send the last changes, and release the folder."""
-        self.is_stopping = True
+        self._shared.is_stopping = True
         with ExitStack() as stack:
             for end in (self._lock.release, self.store.database.close, self.detach, self.channel.close):
                 stack.callback(end)
@@ -84,7 +89,7 @@ class Replicas(Protocol):
                 return replica
             if len(self._by_tag) >= MAX_SPACES:
                 raise ValueError(f"this member holds {MAX_SPACES} spaces, which is the limit")
-            replica = Replica(self, len(self._by_tag) + 1, definition)
+            replica = Replica(self._shared, len(self._by_tag) + 1, definition)
             await replica.load()
             self._serve([replica])
             await self.set_keep(replica, None)
@@ -116,19 +121,16 @@ class Replicas(Protocol):
         for failure in filter(None, await asyncio.gather(*map(sync, self._by_tag.values()), return_exceptions=True)):
             raise failure
 
-    def count(self, counter: str, amount: int = 1) -> None:
-        """As `Frame.count`."""
-        self._counters[counter] += amount
-
     def get_stats(self) -> dict[str, int]:
         """Return the counters and gauges. Safe from any thread."""
-        return {**self._counters, "held": len(self._by_tag), "bytes": self.size, "quota": self.quota}
+        shared = self._shared
+        return {**shared.counters, "held": len(self._by_tag), "bytes": shared.size, "quota": shared.quota}
 
     def overview(self, peer_id: str) -> list[list[Any]]:
         """Return the spaces that are open to a peer: name, whether private, living copies, and each part's bytes."""
         return [
             [each.definition.name, each.definition.members is not None, len(each.holders) + 1]
-            + [self.sizes.get((each.number, part), 0) for part in range(len(each.parts))]
+            + [self._shared.sizes.get((each.number, part), 0) for part in range(len(each.parts))]
             for each in self._by_tag.values()
             if self.partners.may_hold(peer_id, each)
         ]
@@ -156,7 +158,7 @@ class Replicas(Protocol):
                 await self.authors.load()
                 self.authors.learn(self.identity.public_key, cbor.encode(self._members.proof))
                 for number, definition, keep in await database.read("SELECT * FROM spaces ORDER BY number"):
-                    replicas.append(replica := Replica(self, number, _read_definition(cbor.decode(definition))))
+                    replicas.append(replica := Replica(self._shared, number, _read_definition(cbor.decode(definition))))
                     await replica.load()
                     undo.callback(replica.close)
                     replica.events.set_keep(keep)
@@ -211,7 +213,7 @@ class Replicas(Protocol):
         self.partners.add_holder(peer_id, replica)
 
     def _on_invalid(self, peer_id: str, error: ValueError) -> None:
-        self.count("invalid")
+        self._shared.count("invalid")
         self._members.lower_score(peer_id)
         self._warn("The peer %s has sent damaged or forged data for a space: %.200r", peer_id, str(error))
 

@@ -3,19 +3,24 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from functools import partial
+from typing import Any, TypeVar
 
 from peercore.base.options import check_int, check_seconds
 from peercore.mesh.folder import Folder
 from peercore.mesh.member_list import MemberList, logger
 from peercore.mesh.roster import Roster
 from peercore.mesh.spaces.definition import Definition
+from peercore.mesh.spaces.events import Event, EventReader
 from peercore.mesh.spaces.folder_lock import FolderLock
 from peercore.mesh.spaces.replica import Replica
 from peercore.mesh.spaces.replicas import Replicas
+from peercore.mesh.spaces.state import Change, SharedCounter, SharedMap, SharedSet
 from peercore.node.errors import NodeClosed
 from peercore.node.node import Node
+
+_Handler = TypeVar("_Handler", bound=Callable[[Change], object])
 
 DEFAULT_QUOTA = 1 << 30
 
@@ -33,14 +38,103 @@ class Space:
         The sorted names of a private space's members. It is None for a space that is open to all members.
     """
 
+    name: str
+    members: tuple[str, ...] | None
+
     def __init__(self, replica: Replica, spaces: Spaces) -> None:
         self._replica, self._spaces = replica, spaces
         self.name, self.members = replica.definition
-        state, events = replica.state, replica.events
-        self.map, self.set, self.counter, self.names = state.map, state.set, state.counter, state.names
-        self.on_change, self.off_change = state.on_change, state.off_change
-        self.append, self.events, self.inbox, self.outbox = events.append, events.events, events.inbox, events.outbox
-        self.history, self.forks = events.history, events.forks
+        self._state, self._events = replica.state, replica.events
+
+    # -- maps, sets and counters
+
+    def map(self, name: str) -> SharedMap:
+        """Return the map of this name. Raises ValueError if a set or a counter has the name."""
+        return self._state.map(name)
+
+    def set(self, name: str) -> SharedSet:
+        """Return the set of this name. Raises ValueError if a map or a counter has the name."""
+        return self._state.set(name)
+
+    def counter(self, name: str) -> SharedCounter:
+        """Return the counter of this name. Raises ValueError if a map or a set has the name."""
+        return self._state.counter(name)
+
+    def names(self) -> dict[str, str]:
+        """Return the names that have content, each with its type: ``"map"``, ``"set"`` or ``"counter"``."""
+        return self._state.names()
+
+    def on_change(self, handler: _Handler) -> _Handler:
+        """Add a handler that receives each later `Change`, whether this member or another made it.
+
+        The handler may be plain or async. This method also works as a decorator.
+        """
+        return self._state.on_change(handler)
+
+    def off_change(self, handler: Callable[[Change], object]) -> None:
+        """Remove a handler that `on_change` has added. An unknown handler is ignored."""
+        self._state.off_change(handler)
+
+    # -- events
+
+    async def append(self, kind: str, payload: Any = None, *, to: str | Iterable[str] | None = None) -> Event:
+        """Add an event to the log, and return the event once it is on this member's disk.
+
+        A cancelled call may still add the event.
+
+        Parameters
+        ----------
+        kind
+            A name for this kind of event, by which readers can filter.
+        payload
+            Any value that `peercore.cbor` encodes.
+        to
+            The names of the members in whose `inbox` the event appears. The space's other members can still read it.
+
+        Raises
+        ------
+        ValueError
+            The event is larger than 1 MiB, or this member's quota is used up.
+        OSError
+            The event could not be stored. It has not been sent either.
+        """
+        return await self._events.append(kind, payload, to=to)
+
+    def events(self, *, consumer: str | None = None, kind: str | None = None, author: str | None = None) -> EventReader:
+        """Return an async iterator over the stored events, and then over new events as they arrive.
+
+        Each event comes once, and after its parents.
+
+        Parameters
+        ----------
+        consumer
+            A name under which this member remembers the reader's position. The iterator continues after the last
+            `Event.ack` under that name. If unread events were pruned, it raises `EventsPruned` once.
+        kind, author
+            Yield only the events of this kind, or by this member.
+        """
+        return self._events.events(consumer=consumer, kind=kind, author=author)
+
+    def inbox(self, *, consumer: str | None = None, kind: str | None = None, author: str | None = None) -> EventReader:
+        """Return an iterator like that of `events`, over the events that are addressed to this member."""
+        return self._events.inbox(consumer=consumer, kind=kind, author=author)
+
+    def outbox(self, *, consumer: str | None = None, kind: str | None = None) -> EventReader:
+        """Return an iterator like that of `events`, over the events that this member has appended."""
+        return self._events.outbox(consumer=consumer, kind=kind)
+
+    def history(self) -> list[Event]:
+        """Return all events, parents first. Members that have the same events get the same order.
+
+        This method blocks the event loop while it reads the whole log into memory. Use `events` for a large log.
+        """
+        return self._events.history()
+
+    def forks(self) -> list[list[Event]]:
+        """Return the forks in the log. A fork is a list of different events with the same author and number."""
+        return self._events.forks()
+
+    # -- the disk and the other copies
 
     async def flush(self) -> None:
         """Wait until all earlier changes are on this member's disk. Raises OSError if they cannot be written."""
@@ -103,30 +197,7 @@ class Spaces:
         return self._run.overview(peer_id)
 
     async def open(self, name: str, *, members: Iterable[str] | None = None, keep: float | None = None) -> Space:
-        """Open a space. From then on, this member keeps a copy of the space and serves it to the others.
-
-        A new copy starts empty and fills in the background. `Space.sync` waits until it is filled.
-
-        Parameters
-        ----------
-        name
-            The space's name.
-        members
-            The names of the members of a private space, in any order. This member is always included. The same name
-            with other members is a different space.
-        keep
-            This member prunes each event that it has held for this many seconds. The folder remembers the setting, and
-            `math.inf` turns pruning off.
-
-        Raises
-        ------
-        TypeError, ValueError
-            An argument is invalid, or this member already holds 4,096 spaces.
-        OSError
-            The folder cannot be used.
-        NodeClosed
-            The mesh is not running.
-        """
+        """As `Mesh.space`."""
         run, opened, definition = self._run, self._opened, self._define(name, members)
         keep = None if keep is None else check_seconds("keep", keep, allow_infinite=True)
         replica = await run.hold(definition)

@@ -11,8 +11,8 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
+from peercore.mesh.tasks.base_task import BaseTask
 from peercore.mesh.tasks.room import Demand
-from peercore.mesh.tasks.task import Task
 from peercore.mesh.tasks.wire import MAX_RESULT_BYTES, Key, Session, encode_error, encode_exception, encode_within
 
 _PROGRESS_S = 0.05
@@ -32,12 +32,12 @@ class Attempt:
         self.status, self.outcome = "running", b""
         self._loop = asyncio.get_running_loop()
         self.ended_at = float("inf")
-        self._task: Task | None = None
+        self._task: BaseTask | None = None
         self._interruptible: asyncio.Task[Any] | None = None
         self._progress: float | None = None
         self._is_reporting = self._has_thread_failed = False
 
-    async def run(self, build: Callable[[], Task], timeout: float | None) -> None:
+    async def run(self, build: Callable[[], BaseTask], timeout: float | None) -> None:
         """Return when the task's code has ended, whatever it raises."""
         runner = asyncio.current_task()
         timer = None if timeout is None else self._loop.call_later(timeout, self._time_out, timeout)
@@ -78,7 +78,7 @@ class Attempt:
         for session in sessions:
             session.send("report", self.key, self.status, self._progress, self.outcome, size=len(self.outcome))
 
-    async def _process(self, task: Task) -> Any:
+    async def _process(self, task: BaseTask) -> Any:
         self._task, task._on_progress = task, self._set_progress
         if inspect.iscoroutinefunction(task.process):
             result = task.process()

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import math
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol
 
 from peercore import cbor
 from peercore.base import randomness
@@ -14,6 +14,7 @@ from peercore.mesh.member_list import Member, MemberList, logger
 from peercore.mesh.tasks.backlog import Backlog, Choice, Lane
 from peercore.mesh.tasks.job_state import JobState, Placement
 from peercore.mesh.tasks.room import Room, amounts_in
+from peercore.mesh.tasks.store import JobStore
 from peercore.mesh.tasks.wire import (
     MAX_RESULT_BYTES,
     RESET,
@@ -29,11 +30,23 @@ from peercore.mesh.tasks.wire import (
     read_key,
 )
 
-if TYPE_CHECKING:
-    from peercore.mesh.tasks.submitter import Submitter
-
 _UNSERVED_S = 30.0
 """How long jobs wait without a suitable worker before the log says so. A worker that restarts is back sooner."""
+
+
+class Jobs(Protocol):
+    """What the dispatcher uses of the `Submitter`, which describes each member."""
+
+    store: JobStore
+    placed: dict[str, dict[JobState, None]]
+
+    def running_at(self, peer_id: str) -> list[JobState]: ...
+    def reconsider(self, member: Member) -> None: ...
+    def place(self, job: JobState, name: str, placement: Placement) -> None: ...
+    def save(self, job: JobState) -> asyncio.Future[bool]: ...
+    def on_held(self, worker: Member, run: bytes, held: dict[Key, bool]) -> None: ...
+    def on_report(self, peer_id: str, key: Key, progress: float | None, status: str, outcome: bytes) -> None: ...
+    def on_lost(self, job: JobState, has_died: bool) -> None: ...
 
 
 class _Remote(Session):
@@ -50,7 +63,7 @@ class _Remote(Session):
 class Dispatcher:
     """Has a session with each living worker, from the first job on."""
 
-    def __init__(self, submitter: Submitter, wire: Wire, members: MemberList) -> None:
+    def __init__(self, submitter: Jobs, wire: Wire, members: MemberList) -> None:
         self._submitter, self._wire, self._members = submitter, wire, members
         self._membership = Members.of(wire.node)
         self.backlog = Backlog()

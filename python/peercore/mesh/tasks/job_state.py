@@ -11,9 +11,9 @@ from peercore import cbor
 from peercore.base import clock, randomness
 from peercore.mesh.errors import TaskCancelled, TaskFailed
 from peercore.mesh.member_list import Member
+from peercore.mesh.tasks.base_task import BaseTask, route_of
 from peercore.mesh.tasks.room import Demand, read_needs
 from peercore.mesh.tasks.store import Record
-from peercore.mesh.tasks.task import Task, route_of
 from peercore.mesh.tasks.wire import Key, read_error
 
 FINAL = ("done", "failed", "cancelled")
@@ -64,7 +64,7 @@ class JobState:
     # These last for one run of the submitter.
     number = 0  # in order of submission
     is_final = False  # the outcome is on disk
-    task: Task | None = None
+    task: BaseTask | None = None
     where: Callable[[Member], object] | None = None
     inputs: Sequence[JobState] = ()
     missing_inputs = 0

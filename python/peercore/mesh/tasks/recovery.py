@@ -3,23 +3,19 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING
-from weakref import WeakValueDictionary
 
 from peercore.base.waiting import poll_until
 from peercore.members import Members
-from peercore.mesh.member_list import logger
+from peercore.mesh.member_list import Member, logger
+from peercore.mesh.tasks.base_task import CLASSES
+from peercore.mesh.tasks.host import Host
 from peercore.mesh.tasks.job_state import FINAL, JobState
 from peercore.mesh.tasks.store import Record
-from peercore.mesh.tasks.task import CLASSES
-from peercore.mesh.tasks.wire import SECTION, Key, Wire, encode_error
+from peercore.mesh.tasks.submitter import Submitter
+from peercore.mesh.tasks.wire import SECTION, Wire, encode_error
 from peercore.node.errors import NodeClosed
-
-if TYPE_CHECKING:
-    from peercore.mesh.mesh import Mesh
-    from peercore.mesh.tasks.submitter import Submitter
 
 _POLL_S = 0.2
 _ROLL_CALL_S = 8.0
@@ -27,18 +23,12 @@ _ROLL_CALL_S = 8.0
 
 
 class Recovery:
-    """The store's `Owner`.
+    """The store's `Owner`."""
 
-    Attributes
-    ----------
-    foreign
-        Other members' unfinished jobs, which are polled for as long as somebody here refers to them.
-    """
-
-    def __init__(self, submitter: Submitter, mesh: Mesh, wire: Wire) -> None:
-        self._submitter, self._mesh, self._wire = submitter, mesh, wire
+    def __init__(self, submitter: Submitter, host: Host, wire: Wire) -> None:
+        self._submitter, self._host, self._wire = submitter, host, wire
         self._store, self._dispatcher = submitter.store, submitter.dispatcher
-        self.foreign: WeakValueDictionary[str, JobState] = WeakValueDictionary()
+        self._foreign = submitter.foreign
         self._adopted: list[JobState] = []
         self._polling: asyncio.Task[None] | None = None
 
@@ -48,9 +38,9 @@ class Recovery:
 
     def is_living(self, peer_id: str) -> bool:
         """Return whether a peer is a living member."""
-        if peer_id == self._mesh.node.peer_id:
-            return not self._mesh.is_removed
-        return peer_id in self._mesh.members and self._mesh.members[peer_id].is_living
+        if peer_id == self._host.node.peer_id:
+            return not self._host.is_removed()
+        return peer_id in self._host.members and self._host.members[peer_id].is_living
 
     def adopt(self, records: list[Record]) -> None:
         """Go on with stored jobs, and do what is requested of them."""
@@ -59,7 +49,7 @@ class Recovery:
                 if record.request == "repeat" and record.status in FINAL:
                     self._repeat(JobState.read(record))
                 elif record.id not in self._submitter.jobs and not record.is_settled:
-                    job = self.foreign.pop(record.id, None) or JobState.read(record)
+                    job = self._foreign.pop(record.id, None) or JobState.read(record)
                     job.load(record)
                     self._take(job)
             except ValueError as error:
@@ -82,20 +72,15 @@ class Recovery:
 
     def state_of(self, record: Record) -> JobState:
         """Return the object that follows a stored job."""
-        return self._submitter.jobs.get(record.id) or self.foreign.get(record.id) or self._follow(JobState.read(record))
+        known = self._submitter.jobs.get(record.id) or self._foreign.get(record.id)
+        return known or self._follow(JobState.read(record))
 
-    def drop_unknown(self, peer_id: str, keys: list[Key]) -> None:
-        """Have a worker drop attempts of jobs that are not this member's, unless another member needs them."""
-
-        async def drop() -> None:
-            with suppress(OSError, NodeClosed):
-                records = await self._store.get([key[0] for key in keys])
-                for key in keys:
-                    if key[0] not in records or records[key[0]].status in FINAL:
-                        self._dispatcher.send(peer_id, "drop", key)
-
-        if keys:
-            self._wire.spawn(drop())
+    def resubmitted(self, record: Record, where: Callable[[Member], object] | None) -> JobState:
+        """Return the stored job whose id was submitted again, with this `where`."""
+        job = self.state_of(record)
+        if where and not job.where and job.allowed is not None:
+            self._submitter.select(job, where)  # a restart has lost the function
+        return job
 
     def _repeat(self, old: JobState) -> None:
         if self._submitter.jobs.get(old.id, old).is_final:
@@ -117,7 +102,7 @@ class Recovery:
 
     async def _resume(self) -> None:
         """Queue adopted jobs once the workers have listed what they hold, since the store may not know of that."""
-        await poll_until(lambda: self._mesh.running)
+        await poll_until(self._host.is_running)
         jobs, self._adopted = self._adopted, []
         workers, clock = self._dispatcher.workers, self._wire.loop.time
         self._dispatcher.reopen(*workers)
@@ -134,13 +119,13 @@ class Recovery:
             await asyncio.sleep(_POLL_S)
 
     def _have_workers_reported(self) -> bool:
-        silent = (each for each in Members.of(self._mesh.node).all() if each.status == "dead" and not each.is_gone)
+        silent = (each for each in Members.of(self._host.node).all() if each.status == "dead" and not each.is_gone)
         may_yet_dial = any(SECTION in each.sections and not each.addresses for each in silent)
         return not may_yet_dial and all(each.is_ready for each in self._dispatcher.workers.values())
 
     def _check_absent_worker(self, job: JobState, is_late: bool) -> None:
         if job.placement and self._submitter.is_open:
-            entry = Members.of(self._mesh.node).get(job.placement.peer_id)
+            entry = Members.of(self._host.node).get(job.placement.peer_id)
             if is_late or (entry and entry.is_gone):
                 self._submitter.on_lost(job, has_died=entry is None or entry.status != "left")
 
@@ -161,21 +146,21 @@ class Recovery:
 
     def _follow(self, job: JobState) -> JobState:
         if not job.is_final and self._submitter.is_open:
-            self.foreign[job.id] = job
+            self._foreign[job.id] = job
             if self._polling is None or self._polling.done():
                 self._polling = self._wire.spawn(self._poll())
         return job
 
     async def _poll(self) -> None:
-        while self.foreign:
+        while self._foreign:
             await asyncio.sleep(_POLL_S)
             with suppress(OSError, NodeClosed):
-                for record in (await self._store.get(list(self.foreign))).values():
+                for record in (await self._store.get(list(self._foreign))).values():
                     self._update(record)
 
     def _update(self, record: Record) -> None:
-        if job := self.foreign.get(record.id):
+        if job := self._foreign.get(record.id):
             job.load(record)
             job.placement = None  # only the owner follows attempts
             if job.is_final:
-                self.foreign.pop(job.id).notify()
+                self._foreign.pop(job.id).notify()

@@ -7,8 +7,10 @@ import inspect
 import itertools
 from collections import Counter, deque
 from collections.abc import Callable
+from contextlib import suppress
 from functools import cache, partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
+from weakref import WeakValueDictionary
 
 from peercore import cbor
 from peercore.base import randomness
@@ -16,16 +18,14 @@ from peercore.base.backoff import backoff_delay
 from peercore.base.log_throttle import LogThrottle
 from peercore.base.waiting import poll_until
 from peercore.mesh.member_list import Member, logger
+from peercore.mesh.tasks.base_task import CLASSES
 from peercore.mesh.tasks.dispatcher import Dispatcher
+from peercore.mesh.tasks.host import Host
 from peercore.mesh.tasks.job_state import DEATHS_UNTIL_ALONE, FINAL, JobState, Placement
-from peercore.mesh.tasks.recovery import Recovery
 from peercore.mesh.tasks.store import JobStore, Record
-from peercore.mesh.tasks.task import CLASSES
 from peercore.mesh.tasks.wire import MAX_INPUTS_BYTES, Key, Wire, encode_error
+from peercore.node.errors import NodeClosed
 from peercore.node.protocol import Timer
-
-if TYPE_CHECKING:
-    from peercore.mesh.mesh import Mesh
 
 _ROUND_S = 0.25
 _ROUNDS_PER_CHECK = 4
@@ -42,24 +42,31 @@ class Submitter:
     ----------
     jobs
         Its own jobs that are not settled.
+    unfinished
+        Those of them that have no outcome.
+    placed
+        Those that are running, by the peer id of their worker.
+    foreign
+        Other members' unfinished jobs. `Recovery` polls them for as long as somebody here refers to them.
     """
 
-    def __init__(self, mesh: Mesh, wire: Wire, store: JobStore, counters: Counter[str]) -> None:
-        self._mesh, self._wire, self.store, self._counters = mesh, wire, store, counters
+    def __init__(self, host: Host, wire: Wire, store: JobStore, counters: Counter[str]) -> None:
+        self._host, self._wire, self.store, self._counters = host, wire, store, counters
         self.jobs: dict[str, JobState] = {}
         self.unfinished: set[JobState] = set()
-        self.placed: dict[str, set[JobState]] = {}
+        # Jobs hash by address. Wherever they are iterated, a dict stands for the set, so that a run can be replayed.
+        self.placed: dict[str, dict[JobState, None]] = {}
+        self.foreign: WeakValueDictionary[str, JobState] = WeakValueDictionary()
         self.last_ended: deque[list[Any]] = deque(maxlen=_SUMMARIES_KEPT)
-        self._selective: set[JobState] = set()  # those with a function as `where`
-        self._unsaved: set[JobState] = set()  # changes that may be lost, and are saved in the next round
+        self._selective: dict[JobState, None] = {}  # those with a function as `where`
+        self._unsaved: dict[JobState, None] = {}  # changes that may be lost, and are saved in the next round
         self._hooks: set[asyncio.Task[None]] = set()
         self._numbers, self._rounds = itertools.count(1), itertools.count(1)
         prefix = randomness.token(8).hex()
         self.new_ids = (f"{prefix}{each:08x}" for each in itertools.count())  # ascending ids are cheaper to index
         self._timer: Timer | None = None
         self.is_open = True
-        self.dispatcher = Dispatcher(self, wire, mesh.members)
-        self.recovery = Recovery(self, mesh, wire)
+        self.dispatcher = Dispatcher(self, wire, host.members)
 
     async def stop(self) -> None:
         """Store what is known, and wake all who wait for a job."""
@@ -75,22 +82,17 @@ class Submitter:
             try:
                 await self.store.close()
             finally:
-                for job in [*self.jobs.values(), *self.recovery.foreign.values()]:
+                for job in [*self.jobs.values(), *self.foreign.values()]:
                     self._unqueue(job)
                     job.notify()
 
     # -- taking jobs on
 
-    async def add(self, job: JobState) -> JobState:
-        """Store and run a job. Return it, or the one that has its id already."""
+    async def add(self, job: JobState) -> Record | None:
+        """Store and run a job. If a stored job has its id already, return that one's record instead."""
         stored = self.store.add(job.record(spec=job.spec.encode()), job.spec.after)
         stored.add_done_callback(partial(self._on_added, job))  # also if the caller is cancelled at the last moment
-        if (record := await stored) is None:
-            return self.jobs.get(job.id, job)
-        existing = self.recovery.state_of(record)
-        if job.where and not existing.where and existing.allowed is not None:
-            self.select(existing, job.where)  # a restart has lost the function
-        return existing
+        return await stored
 
     def _on_added(self, job: JobState, stored: asyncio.Future[Record | None]) -> None:
         if self.is_open and not stored.cancelled() and not stored.exception() and stored.result() is None:
@@ -107,7 +109,7 @@ class Submitter:
         if not job.is_final:
             self.unfinished.add(job)
         if job.placement:
-            self.placed.setdefault(job.placement.peer_id, set()).add(job)
+            self.placed.setdefault(job.placement.peer_id, {})[job] = None
         self.dispatcher.activate()
         self._timer = self._timer or self._wire.every(_ROUND_S, self._round)
 
@@ -115,15 +117,16 @@ class Submitter:
         """Stop working on a job that has ended, or is another member's now."""
         self._unqueue(job)
         self._unplace(job)
-        for jobs in (self.unfinished, self._selective, self._unsaved):
-            jobs.discard(job)
+        self.unfinished.discard(job)
+        self._selective.pop(job, None)
+        self._unsaved.pop(job, None)
 
     def select(self, job: JobState, where: Callable[[Member], object]) -> None:
         """Let a function decide from now on who may work on a job."""
         if job in self.unfinished:
             job.where = where
-            self._selective.add(job)
-            self._allow(job, accepted_by(where, *self._mesh.members.values()))
+            self._selective[job] = None
+            self._allow(job, accepted_by(where, *self._host.members.values()))
 
     def reconsider(self, member: Member) -> None:
         """Ask each `where` about a worker that is new or has changed."""
@@ -137,7 +140,7 @@ class Submitter:
     def _allow(self, job: JobState, allowed: frozenset[str]) -> None:
         if allowed != job.allowed:
             was_queued, job.allowed = self.dispatcher.backlog.discard(job), allowed
-            self._unsaved.add(job)
+            self._unsaved[job] = None
             if was_queued:
                 self.dispatcher.enqueue(job)
 
@@ -192,18 +195,31 @@ class Submitter:
         self._counters["attempts"] += placement.attempt > job.attempt
         job.status, job.worker, job.placement, job.delay = "running", name, placement, 0.0
         job.attempt = max(job.attempt, placement.attempt)
-        self.placed.setdefault(placement.peer_id, set()).add(job)
-        self._unsaved.add(job)
+        self.placed.setdefault(placement.peer_id, {})[job] = None
+        self._unsaved[job] = None
 
     def on_held(self, worker: Member, run: bytes, held: dict[Key, bool]) -> None:
         """Adopt those of a worker's attempts that are still of use, and have it drop the others."""
-        self.recovery.drop_unknown(worker.peer_id, [key for key in held if key[0] not in self.jobs])
+        self._drop_unknown(worker.peer_id, [key for key in held if key[0] not in self.jobs])
         for key, is_done in held.items():
             if job := self.jobs.get(key[0]):
                 if self._adopt_attempt(job, worker, run, key, is_done):
                     self.dispatcher.send(worker.peer_id, "watch", key)
                 else:
                     self._drop_when_saved(job, worker.peer_id, key)
+
+    def _drop_unknown(self, peer_id: str, keys: list[Key]) -> None:
+        """Have a worker drop attempts of jobs that are not this member's, unless another member needs them."""
+
+        async def drop() -> None:
+            with suppress(OSError, NodeClosed):
+                records = await self.store.get([key[0] for key in keys])
+                for key in keys:
+                    if key[0] not in records or records[key[0]].status in FINAL:
+                        self.dispatcher.send(peer_id, "drop", key)
+
+        if keys:
+            self._wire.spawn(drop())
 
     def _adopt_attempt(self, job: JobState, worker: Member, run: bytes, key: Key, is_done: bool) -> bool:
         _, generation, attempt = key
@@ -231,7 +247,7 @@ class Submitter:
             return
         job.progress = progress
         if status == "running":
-            self._unsaved.add(job)
+            self._unsaved[job] = None
         elif status == "done" or (status == "failed" and job.failures >= job.spec.retries):
             self.finish(job, status, outcome)
         elif status == "refused":
@@ -254,13 +270,13 @@ class Submitter:
         else:
             self._unplace(job)
             job.status, job.progress = "waiting", None
-            self._unsaved.add(job)
+            self._unsaved[job] = None
             self._schedule(job)
 
     def _unplace(self, job: JobState) -> None:
         if job.placement:
             self._count_time(job, "run_ms")
-            (jobs := self.placed[job.placement.peer_id]).discard(job)
+            (jobs := self.placed[job.placement.peer_id]).pop(job, None)
             if not jobs:
                 del self.placed[job.placement.peer_id]
             job.placement = None
@@ -312,10 +328,11 @@ class Submitter:
 
     async def _run_hook(self, job: JobState) -> None:
         # After a restart, the application may import the class later.
-        await poll_until(lambda: self._mesh.running and job.kind in CLASSES, interval=_ROUND_S)
+        await poll_until(lambda: self._host.is_running() and job.kind in CLASSES, interval=_ROUND_S)
         try:
             task = CLASSES[job.kind](**cbor.decode(job.spec.fields)) if job.task is None else job.task
-            task.id, task.attempt, task.submitter, task.mesh = job.id, job.attempt, self._mesh.name, self._mesh
+            task.id, task.attempt = job.id, job.attempt
+            task.submitter, task.mesh = self._host.members.own.name, self._host.task_mesh
             called = task.success(job.result()) if job.status == "done" else task.failure(job.error())
             if inspect.isawaitable(called):
                 await called
@@ -329,7 +346,7 @@ class Submitter:
 
     def save(self, job: JobState) -> asyncio.Future[bool]:
         """As `JobStore.save`."""
-        self._unsaved.discard(job)
+        self._unsaved.pop(job, None)
         return self.store.save(job.record(is_settled=job.status in FINAL and not job.spec.has_hooks))
 
     def _save_changes(self) -> None:

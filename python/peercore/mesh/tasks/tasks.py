@@ -9,23 +9,22 @@ from collections import Counter, deque
 from collections.abc import AsyncGenerator, Callable, Iterable, Iterator, Mapping
 from contextlib import AsyncExitStack
 from itertools import chain, islice
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from peercore.base.eager_task import start_eagerly
 from peercore.base.options import check_int, check_seconds, check_text
 from peercore.groups.errors import NotPermitted
 from peercore.mesh.member_list import Member
+from peercore.mesh.tasks.base_task import BaseTask, fields_of, has_hooks, route_of
+from peercore.mesh.tasks.host import Host
 from peercore.mesh.tasks.job_state import FINAL, JobState, Spec
+from peercore.mesh.tasks.recovery import Recovery
 from peercore.mesh.tasks.room import read_names, read_needs
 from peercore.mesh.tasks.store import JobStore
 from peercore.mesh.tasks.submitter import Submitter, accepted_by
-from peercore.mesh.tasks.task import Task, fields_of, has_hooks, route_of
 from peercore.mesh.tasks.wire import MAX_FIELDS_BYTES, Wire, encode_within
 from peercore.mesh.tasks.worker import Service, Worker
 from peercore.node.errors import NodeClosed
-
-if TYPE_CHECKING:
-    from peercore.mesh.mesh import Mesh
 
 _COUNTERS = ("submitted", "done", "failed", "cancelled", "attempts", "wait_ms", "run_ms")
 _MAX_CONCURRENCY = 100_000
@@ -103,8 +102,10 @@ class Tasks:
     Use it as ``mesh.tasks``, on the mesh's event loop. docs/how-to/tasks.md shows how.
     """
 
-    def __init__(self, mesh: Mesh, store: JobStore) -> None:
-        self._mesh, self._store = mesh, store
+    _recovery: Recovery  # that of `_submitter`
+
+    def __init__(self, mesh: Host, store: JobStore) -> None:
+        self._host, self._store = mesh, store
         self._wire = Wire(mesh.node, mesh.members)
         self._services: dict[str, Service] = {}
         self._counters = Counter(dict.fromkeys(_COUNTERS, 0))
@@ -119,11 +120,12 @@ class Tasks:
         """
         async with AsyncExitStack() as stack:
             await stack.enter_async_context(self._wire)
-            submitter = Submitter(self._mesh, self._wire, self._store, self._counters)
+            submitter = Submitter(self._host, self._wire, self._store, self._counters)
+            recovery = Recovery(submitter, self._host, self._wire)
             stack.push_async_callback(submitter.stop)
-            await self._store.open(self._mesh.members.mesh_id, self._mesh.node.peer_id, submitter.recovery)
+            await self._store.open(self._host.members.mesh_id, self._host.node.peer_id, recovery)
             submitter.dispatcher.start()
-            self._submitter, self._worker, self._exit = submitter, None, stack.pop_all()
+            self._submitter, self._recovery, self._worker, self._exit = submitter, recovery, None, stack.pop_all()
         if self._services:
             self._announce()
 
@@ -136,7 +138,7 @@ class Tasks:
 
     def serve(
         self,
-        cls: type[Task],
+        cls: type[BaseTask],
         *,
         concurrency: int = 1,
         allow: Iterable[str] | Callable[[str], object] | None = None,
@@ -158,7 +160,7 @@ class Tasks:
         grace
             The seconds that running tasks get to finish when the mesh stops.
         """
-        if not isinstance(cls, type) or not issubclass(cls, Task) or cls.process is Task.process:
+        if not isinstance(cls, type) or not issubclass(cls, BaseTask) or cls.process is BaseTask.process:
             raise TypeError(f"serve takes a subclass of Task with a process method, not {cls!r:.100}")
         concurrency = min(check_int("concurrency", concurrency), _MAX_CONCURRENCY)
         grace = check_seconds("grace", grace, allow_zero=True, allow_infinite=True)
@@ -168,7 +170,7 @@ class Tasks:
 
     async def submit(
         self,
-        task: Task,
+        task: BaseTask,
         *,
         id: str | None = None,
         priority: int = 5,
@@ -214,10 +216,10 @@ class Tasks:
         NotPermitted
             This member was removed from the mesh.
         """
-        submitter = self._running()
-        if self._mesh.is_removed:
+        submitter, recovery = self._running(), self._recovery
+        if self._host.is_removed():
             raise NotPermitted("this member was removed from the mesh")
-        if not isinstance(task, Task):
+        if not isinstance(task, BaseTask):
             raise TypeError(f"submit takes an instance of a Task, not {task!r:.100}")
         fields = encode_within("the task's fields", fields_of(task), MAX_FIELDS_BYTES)
         if isinstance(after, Job):
@@ -237,10 +239,12 @@ class Tasks:
         if check_seconds("delay", delay, allow_zero=True):
             job.postpone(delay)
         if callable(where) and not inspect.iscoroutinefunction(where):
-            job.where, job.allowed = where, accepted_by(where, *self._mesh.members.values())
+            job.where, job.allowed = where, accepted_by(where, *self._host.members.values())
         elif where is not None:
             job.allowed = read_names("where", where)
-        return Job(self, submitter, await submitter.add(job))
+        if (existing := await submitter.add(job)) is not None:
+            return Job(self, submitter, recovery.resubmitted(existing, job.where))
+        return Job(self, submitter, submitter.jobs.get(job.id, job))
 
     async def get(self, id: str) -> Job:
         """Return the job with this id. A job can be found until a day after its end.
@@ -253,11 +257,11 @@ class Tasks:
             The stored jobs cannot be read.
         """
         submitter = self._running()
-        if not (found := await submitter.recovery.find([_check_id(id)])):
+        if not (found := await self._recovery.find([_check_id(id)])):
             raise KeyError(f"there is no job {id!r}")
         return Job(self, submitter, found[id])
 
-    async def map(self, tasks: Iterable[Task], *, window: int = 256, **options: Any) -> AsyncGenerator[Any, None]:
+    async def map(self, tasks: Iterable[BaseTask], *, window: int = 256, **options: Any) -> AsyncGenerator[Any, None]:
         """Submit many tasks, and yield their results in the order of the tasks.
 
         The iterator raises the first failure. A failure, or closing the iterator, cancels the remaining submitted jobs.
@@ -317,13 +321,13 @@ class Tasks:
     def _announce(self) -> None:
         submitter = self._running()
         if self._worker is None:
-            self._worker = Worker(self._mesh, self._wire, self._services)
+            self._worker = Worker(self._host, self._wire, self._services)
             self._exit.push_async_callback(self._worker.stop)
         self._worker.announce()
-        submitter.dispatcher.refresh(self._mesh.node.peer_id)
+        submitter.dispatcher.refresh(self._host.node.peer_id)
 
     def _read_allow(self, allow: Any) -> Callable[[Member], object]:
-        own_id = self._mesh.node.peer_id
+        own_id = self._host.node.peer_id
         if allow is None:
             return lambda member: True
         if callable(allow) and not inspect.iscoroutinefunction(allow):

@@ -7,7 +7,7 @@ import contextvars
 from collections import Counter
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 from peercore import cbor
 from peercore.base import randomness
@@ -15,13 +15,11 @@ from peercore.base.waiting import poll_until
 from peercore.members import Members
 from peercore.mesh.member_list import Member, logger
 from peercore.mesh.tasks.attempt import Attempt
+from peercore.mesh.tasks.base_task import BaseTask
+from peercore.mesh.tasks.host import Host
 from peercore.mesh.tasks.room import Claim, Demand, Room, amounts_in, read_needs
 from peercore.mesh.tasks.store.table import KEEP_S
-from peercore.mesh.tasks.task import Task
 from peercore.mesh.tasks.wire import RESET, SECTION, TO_SUBMITTER, TO_WORKER, Key, Session, Wire, read_key
-
-if TYPE_CHECKING:
-    from peercore.mesh.mesh import Mesh
 
 _OFFER_S = 0.25
 """How long, beyond two round trips, the others wait for a submitter that does not respond to an offer."""
@@ -35,7 +33,7 @@ _KEPT_OVERHEAD_BYTES = 2048
 class Service(NamedTuple):
     """The arguments of `Tasks.serve`."""
 
-    cls: type[Task]
+    cls: type[BaseTask]
     concurrency: int
     allows: Callable[[Member], object]
     grace: float
@@ -55,8 +53,8 @@ class _Client(Session):
 class Worker:
     """One run of a member as a worker."""
 
-    def __init__(self, mesh: Mesh, wire: Wire, services: dict[str, Service]) -> None:
-        self._mesh, self._wire, self._services = mesh, wire, services
+    def __init__(self, host: Host, wire: Wire, services: dict[str, Service]) -> None:
+        self._host, self._wire, self._services = host, wire, services
         self._run, self._context = randomness.token(8), contextvars.copy_context()
         self._clients: dict[str, _Client] = {}
         self._claims: dict[_Client, Claim] = {}  # only the oldest holds, or two would block each other
@@ -67,13 +65,13 @@ class Worker:
         self._demands: Counter[Demand] = Counter()
         self._turn: tuple[_Client, asyncio.TimerHandle] | None = None
         self._is_stopping = self._has_new_room = False
-        self._unwatch = mesh.members.watch(self._on_member)
+        self._unwatch = host.members.watch(self._on_member)
         wire.receivers[TO_WORKER] = self._on_frame
         wire.spawn(self._expire_outcomes())
 
     def announce(self) -> None:
         """Tell the mesh what is served."""
-        membership = Members.of(self._mesh.node)
+        membership = Members.of(self._host.node)
         membership.set_section(SECTION, [self._run, sorted(self._services)])
         membership.announce()
         self._on_new_room()
@@ -128,7 +126,7 @@ class Worker:
     def _greet(self, peer_id: str, token: bytes, hello: Any) -> bool:
         match hello:
             case ["hello", bytes(run), str(shared)] if len(shared) <= 200:
-                if run != self._run or (member := self._mesh.members.acting(peer_id)) is None:
+                if run != self._run or (member := self._host.members.acting(peer_id)) is None:
                     return False
             case _:
                 raise ValueError("a session must begin with a hello")
@@ -173,7 +171,7 @@ class Worker:
     def _room_for(self, client: _Client) -> Room:
         if self._is_stopping or self._kept_bytes[client.member.peer_id] > _MAX_KEPT_BYTES:
             return Room({}, {})
-        room = Room({}, amounts_in(self._mesh.members.own.labels))
+        room = Room({}, amounts_in(self._host.members.own.labels))
         for route, service in self._services.items():
             try:
                 if service.allows(client.member):
@@ -187,7 +185,7 @@ class Worker:
     def _offer(self) -> None:
         if self._turn:
             return
-        if not self._mesh.running and not self._is_stopping:  # a task may use the mesh at once
+        if not self._host.is_running() and not self._is_stopping:  # a task may use the mesh at once
             self._wire.call_later(_POLL_S, self._offer)
             return
         claimant = next(iter(self._claims), None)
@@ -252,13 +250,16 @@ class Worker:
             work = self._work(client, attempt, build, timeout)
             self.working[attempt] = self._context.run(self._wire.loop.create_task, work)
 
-    def _build(self, attempt: Attempt, submitter: str, fields: bytes, inputs: list[bytes]) -> Task:
+    def _build(self, attempt: Attempt, submitter: str, fields: bytes, inputs: list[bytes]) -> BaseTask:
         task = self._services[attempt.demand.route].cls(**cbor.decode(fields))
         task.id, _, task.attempt = attempt.key
-        task.submitter, task.mesh, task.inputs = submitter, self._mesh, [cbor.decode(each) for each in inputs]
+        task.submitter, task.mesh = submitter, self._host.task_mesh
+        task.inputs = [cbor.decode(each) for each in inputs]
         return task
 
-    async def _work(self, client: _Client, attempt: Attempt, build: Callable[[], Task], timeout: float | None) -> None:
+    async def _work(
+        self, client: _Client, attempt: Attempt, build: Callable[[], BaseTask], timeout: float | None
+    ) -> None:
         await attempt.run(build, timeout)
         del self.working[attempt]
         self._demands[attempt.demand] -= 1

@@ -4,19 +4,28 @@ from __future__ import annotations
 
 import operator
 from collections.abc import ItemsView, Iterable, Iterator, MutableMapping, MutableSet, ValuesView
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol
 
 from peercore import cbor
 from peercore.mesh.spaces.state.encoding import encode_value
 
-if TYPE_CHECKING:
-    from peercore.mesh.spaces.state.state import State
-
 _PRESENT = cbor.encode(True)
 
 
+class Entries(Protocol):
+    """What the views use of the `State`, which describes each member."""
+
+    counter_key: str
+
+    def read(self, collection: str, key: object) -> bytes | None: ...
+    def keys(self, collection: str, limit: int = ...) -> list[str]: ...
+    def size(self, collection: str) -> int: ...
+    def total(self, collection: str) -> int: ...
+    def write(self, collection: str, key: str, value: bytes | None) -> None: ...
+
+
 class _View:
-    def __init__(self, state: State, collection: str) -> None:
+    def __init__(self, state: Entries, collection: str) -> None:
         self._state, self._collection = state, collection
 
     def __repr__(self) -> str:

@@ -52,28 +52,25 @@ class State:
     # -- for users
 
     def map(self, name: str) -> SharedMap:
-        """Return the map of this name. Raises ValueError if a set or a counter has the name."""
+        """As `Space.map`."""
         return SharedMap(self, self._collection(encoding.MAP, name))
 
     def set(self, name: str) -> SharedSet:
-        """Return the set of this name. Raises ValueError if a map or a counter has the name."""
+        """As `Space.set`."""
         return SharedSet(self, self._collection(encoding.SET, name))
 
     def counter(self, name: str) -> SharedCounter:
-        """Return the counter of this name. Raises ValueError if a map or a set has the name."""
+        """As `Space.counter`."""
         return SharedCounter(self, self._collection(COUNTER, name))
 
     def names(self) -> dict[str, str]:
-        """Return the names that have content, each with its type: ``"map"``, ``"set"`` or ``"counter"``."""
+        """As `Space.names`."""
         self._frame.check_open()
         self._commit()
         return dict(sorted((each[1:], TYPE_NAMES[each[0]]) for each in self._store.collections()))
 
     def on_change(self, handler: _Handler) -> _Handler:
-        """Add a handler that receives each later `Change`, whether this member or another made it.
-
-        The handler may be plain or async. This method also works as a decorator.
-        """
+        """As `Space.on_change`."""
         self._frame.check_open()
         if not callable(handler):
             raise TypeError(f"a handler must be callable, not {type(handler).__name__}")
@@ -82,7 +79,7 @@ class State:
         return handler
 
     def off_change(self, handler: Callable[[Change], object]) -> None:
-        """Remove a handler that `on_change` has added. An unknown handler is ignored."""
+        """As `Space.off_change`."""
         for subscription in [each for each in self._subscriptions if each.handler == handler]:
             self._subscriptions.remove(subscription)
             subscription.cancel()

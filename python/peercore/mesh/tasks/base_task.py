@@ -1,0 +1,66 @@
+"""What submitters and workers use of a task."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Awaitable, Callable, Generator, Sequence
+from typing import Any
+
+from peercore.base.options import read_number
+
+CLASSES: dict[str, type[BaseTask]] = {}
+"""The latest class of each name. Only the hooks of stored jobs are found here, never what a worker runs."""
+
+
+class _Pause:
+    """Lets other tasks run if it is awaited. Unlike a coroutine, it need not be."""
+
+    def __await__(self) -> Generator[None, None, None]:
+        yield
+
+
+class BaseTask:
+    """The methods and attributes of `Task`, which describes them. Derive your classes from `Task`."""
+
+    id: str
+    attempt: int
+    submitter: str
+    mesh: object
+    inputs: Sequence[Any] = ()
+    cancelled: bool = False
+    _on_progress: Callable[[float], None] | None = None
+
+    def process(self) -> Any:
+        """Do the work on a worker, and return the result. The override may be async; a plain one runs in a thread."""
+        raise NotImplementedError(f"{type(self).__name__} has no process method")
+
+    def success(self, result: Any) -> Any:
+        """Receive the result on the submitter. The mesh calls this method at least once for a job that is done.
+
+        The override may be async or plain. A plain one runs on the event loop.
+        """
+
+    def failure(self, error: Any) -> Any:
+        """Receive the `TaskFailed` of a job that has failed for good or was cancelled. It runs like `success`."""
+
+    def progress(self, fraction: float) -> Awaitable[None]:
+        """Report how much is done, from 0 to 1. A plain `process` calls it without `await`."""
+        fraction = read_number("progress", fraction, 0, 1)
+        if self._on_progress is not None:
+            self._on_progress(fraction)
+        return _Pause()
+
+
+def route_of(kind: str) -> str:
+    """Return the name under which the tasks of a class travel."""
+    return f"{kind}.process"
+
+
+def fields_of(task: Any) -> dict[str, Any]:
+    """Return the arguments from which a worker builds the task again."""
+    return {each.name: getattr(task, each.name) for each in dataclasses.fields(task) if each.init}
+
+
+def has_hooks(cls: type[BaseTask]) -> bool:
+    """Return whether a class has its own `success` or `failure`."""
+    return cls.success is not BaseTask.success or cls.failure is not BaseTask.failure
