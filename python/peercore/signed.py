@@ -11,6 +11,10 @@ from peercore.identity import Identity, peer_id_of
 _SIGNATURE_BYTES = 64
 
 
+class Forged(ValueError):
+    """Data that does not match its signature. Other invalid input can be an honest peer's that is out of date."""
+
+
 def fields(value: Any, *shapes: Any) -> list[Any]:
     """Return `value` if it is a list with one item of each shape: a type, a tuple of types, or `[type]` for a list."""
     if type(value) is not list or len(value) != len(shapes):
@@ -40,11 +44,21 @@ class Opened(NamedTuple):
 
 @dataclass(frozen=True)
 class Format:
-    """One kind of record, such as ``Format("mesh removal", 1, (bytes, [str]))``. `shapes` are as in `fields`."""
+    """One kind of record, such as ``Format("mesh removal", 1, (bytes, [str]))``. `shapes` are as in `fields`.
+
+    Attributes
+    ----------
+    previous_fields
+        If records of the previous version are still read, how many of the fields they have. The others read as None.
+    is_strict
+        Refuse the fields that a later release has appended. By default they are left out.
+    """
 
     kind: str
     version: int
     shapes: tuple[Any, ...]
+    previous_fields: int | None = None
+    is_strict: bool = False
 
     def sign(self, identity: Identity, *content: Any) -> bytes:
         """Return a record, whose signature is valid for no other kind."""
@@ -52,14 +66,33 @@ class Format:
         return body + identity.sign(self._signed_text(body))
 
     def open(self, record: bytes) -> Opened:
-        """Check a record, and return what it says. Fields that a later release has appended are left out."""
-        body, signature = record[:-_SIGNATURE_BYTES], record[-_SIGNATURE_BYTES:]
-        version, public_key, content = fields(cbor.decode(body), int, bytes, list)
-        if not Identity.verify(public_key, self._signed_text(body), signature):
-            raise ValueError(f"the signature of the {self.kind} is wrong")
-        if version != self.version:
-            raise ValueError(f"the {self.kind} has version {version}, and this release reads version {self.version}")
-        return Opened(peer_id_of(public_key), public_key, fields(content[: len(self.shapes)], *self.shapes))
+        """Check a record, and return what it says. Raises `Forged` only if nothing but its signature is wrong."""
+        opened = self.read_unchecked(record)
+        if not self._is_signed_by(opened.public_key, record):
+            raise Forged(f"the signature of the {self.kind} is wrong")
+        return opened
+
+    def read_unchecked(self, record: bytes) -> Opened:
+        """As `open`, for a record whose signature was checked before."""
+        version, public_key, content = _body_of(record)
+        count = {self.version: len(self.shapes), self.version - 1: self.previous_fields}.get(version)
+        if count is None:
+            text = f"the {self.kind} has version {version}, and this release reads version {self.version}"
+            raise ValueError(f"{text}: upgrade peercore" if version > self.version else text)
+        known = fields(content if self.is_strict else content[:count], *self.shapes[:count])
+        return Opened(peer_id_of(public_key), public_key, known + [None] * (len(self.shapes) - count))
+
+    def is_kind_of(self, record: bytes) -> bool:
+        """Return whether a record was signed as this kind, whatever its version and its content."""
+        _, public_key, _ = _body_of(record)
+        return self._is_signed_by(public_key, record)
+
+    def _is_signed_by(self, public_key: bytes, record: bytes) -> bool:
+        return Identity.verify(public_key, self._signed_text(record[:-_SIGNATURE_BYTES]), record[-_SIGNATURE_BYTES:])
 
     def _signed_text(self, body: bytes) -> bytes:
         return b"peercore %b\0%b" % (self.kind.encode(), body)
+
+
+def _body_of(record: bytes) -> list[Any]:
+    return fields(cbor.decode(record[:-_SIGNATURE_BYTES]), int, bytes, list)

@@ -39,29 +39,38 @@ class Database:
         Use a write-ahead log, with which a commit needs only one sync.
     """
 
-    def __init__(self, path: Path | None, version: int, tables: Sequence[str], *, has_log: bool = True) -> None:
+    def __init__(
+        self, path: Path | None, version: int = 1, tables: Sequence[str] = (), *, has_log: bool = True
+    ) -> None:
         self.path, self._version, self._tables, self._has_log = path, version, tables, has_log
         self._waiting: deque[tuple[_Work, asyncio.Future[Any]]] = deque()
         self._thread: ThreadPoolExecutor | None = None
 
     async def open(self, *, is_exclusive: bool = False) -> None:
         """Open the file, or make it. `is_exclusive` keeps other processes out. Raises OSError."""
-        if self.path is not None:
-            with suppress(FileExistsError):  # closing a descriptor of a database in use would drop SQLite's locks
-                self.path.touch(0o600, exist_ok=False)
-            self.path.chmod(0o600)
-        try:
-            self._db = sqlite3.connect(self.path or ":memory:", timeout=_BUSY_TIMEOUT_S, check_same_thread=False)
-            if is_exclusive:
-                self._db.execute("PRAGMA locking_mode = EXCLUSIVE")
-        except sqlite3.Error as error:
-            raise self.unusable(error) from error
+        self._connect(is_exclusive, _BUSY_TIMEOUT_S)
         self._thread = ThreadPoolExecutor(1, "peercore-database")
         try:
             await self.transact(self._prepare)
         except BaseException:
             self.close()
             raise
+
+    def open_now(self, prepare: Callable[[sqlite3.Connection], None]) -> None:
+        """Open the file for this process alone, for a caller that cannot await. Raises OSError, or as `prepare` does.
+
+        `prepare` takes the place of `version`, `tables` and `has_log`. It chooses the settings, and makes or upgrades
+        the tables. A file that is in use is refused at once.
+        """
+        self._connect(is_exclusive=True, timeout=0.0)
+        try:
+            prepare(self._db)
+        except BaseException as error:
+            self._db.close()
+            if isinstance(error, sqlite3.Error):
+                raise self.unusable(error) from error
+            raise
+        self._thread = ThreadPoolExecutor(1, "peercore-database")
 
     def close(self) -> None:
         """Finish all work, and close the file. Safe to call at any time."""
@@ -99,9 +108,24 @@ class Database:
             raise self.unusable(error) from error
 
     def unusable(self, cause: object) -> OSError:
-        """Return the error for a database that cannot be read or written."""
+        """Return the error for a database that cannot be read or written. An exception becomes its ``__cause__``."""
         what = "the database in memory" if self.path is None else f"the file {self.path.name} in {self.path.parent}"
-        return OSError(f"{what} cannot be used: {cause}")
+        error = OSError(f"{what} cannot be used: {cause}")
+        if isinstance(cause, BaseException):
+            error.__cause__ = cause
+        return error
+
+    def _connect(self, is_exclusive: bool, timeout: float) -> None:
+        if self.path is not None:
+            with suppress(FileExistsError):  # closing a descriptor of a database in use would drop SQLite's locks
+                self.path.touch(0o600, exist_ok=False)
+            self.path.chmod(0o600)
+        try:
+            self._db = sqlite3.connect(self.path or ":memory:", timeout=timeout, check_same_thread=False)
+            if is_exclusive:
+                self._db.execute("PRAGMA locking_mode = EXCLUSIVE")
+        except sqlite3.Error as error:
+            raise self.unusable(error) from error
 
     def _drain(self) -> None:
         while self._waiting:

@@ -57,8 +57,7 @@ class Change:
     @classmethod
     def read(cls, record: bytes) -> Change:
         """Return what a record says. Raises ValueError."""
-        shapes = [bytes], str, (str, type(None)), [bytes]
-        author, content = records.verify(record, "change", *shapes, added=(bytes, bytes, int, bytes, bytes))
+        author, _, content = records.CHANGE.open(record)
         change = cls(id_of(record), record, author, *content)
         change.depth = change.depth or 0
         check_peer_id(change.target)

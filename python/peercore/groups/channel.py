@@ -137,14 +137,14 @@ class Channel:
 
     async def _request_through(self, forwarder: str, group: bytes, peer: str, payload: Any) -> Any:
         data = cbor.encode(payload)
-        proof = records.sign(self._node.identity, "request", peer, records.digest(data), randomness.token(16))
+        proof = records.REQUEST.sign(self._node.identity, peer, records.digest(data), randomness.token(16))
         timeout = _FORWARD_TIMEOUT_S + _TIMEOUT_S * len(data) / PIECE_BYTES  # a silent forwarder must not hold it up
         response = await self._node.request(forwarder, _FORWARD, [group, peer, proof, data], timeout=timeout)
         if response is None:
             raise LinkLost(f"{forwarder} has no link to {peer}")
         response_proof, data = fields(response, bytes, bytes)
-        expected = peer, [id_of(proof), records.digest(data)]
-        if records.verify(response_proof, "response", bytes, bytes) != expected:
+        author, _, content = records.RESPONSE.open(response_proof)
+        if author != peer or content != [id_of(proof), records.digest(data)]:
             raise ValueError("the response is not the member's")
         return cbor.decode(data)
 
@@ -160,10 +160,10 @@ class Channel:
     async def _on_forwarded(self, message: Any) -> Any:
         try:
             proof, data = fields(message.payload, bytes, bytes)
-            sender, (target, digest, _) = records.verify(proof, "request", str, bytes, bytes)
+            sender, _, (target, digest, _) = records.REQUEST.open(proof)
             if (target, digest) != (self._node.peer_id, records.digest(data)):
                 return None
             data = cbor.encode(await self._respond(sender, cbor.decode(data)))
         except ValueError:
             return None
-        return [records.sign(self._node.identity, "response", id_of(proof), records.digest(data)), data]
+        return [records.RESPONSE.sign(self._node.identity, id_of(proof), records.digest(data)), data]

@@ -34,7 +34,7 @@ class Checkpoint(NamedTuple):
     @classmethod
     def read(cls, record: bytes, group: bytes) -> Checkpoint:
         """Return the checkpoint in a record, whoever has signed it. Raises ValueError."""
-        author, content = records.verify(record, "checkpoint", bytes, int, [list], [list], [list], [bytes])
+        author, _, content = records.CHECKPOINT.open(record)
         signed_group, depth, entries, seen, barred, promotions = content
         view = View({change.target: change for change in map(_read_entry, entries)})
         if signed_group != group or view.roles.get(author) != OWNER:
@@ -67,9 +67,9 @@ def write_checkpoint(
     if len(newest) > _MAX_BARRED:
         barred[EVERYBODY] = max(barred.get(EVERYBODY, 0), newest[_MAX_BARRED][1])
     entries = [[each.record, each.old_role, each.depth, each.since, each.invitations] for each in kept]
-    depths = [each for each in seen.items() if each[0] in view.roles]
+    depths = [list(each) for each in seen.items() if each[0] in view.roles]
     owners = [change.record for change in promotions][-_MAX_PROMOTIONS:]
-    return records.sign(identity, "checkpoint", group, depth, entries, depths, list(barred.items()), owners)
+    return records.CHECKPOINT.sign(identity, group, depth, entries, depths, list(map(list, barred.items())), owners)
 
 
 def _read_entry(entry: Any) -> Change:

@@ -68,7 +68,7 @@ class History:
         if (size := len(name.encode())) > MAX_NAME_BYTES:
             raise ValueError(f"a group's name may have {MAX_NAME_BYTES} bytes, not {size}")
         notes = [name.encode(), randomness.token(16)]
-        return cls(records.sign(identity, "change", [], identity.peer_id, OWNER, notes, b"", b"", 0, b"", b""))
+        return cls(records.CHANGE.sign(identity, [], identity.peer_id, OWNER, notes, b"", b"", 0, b"", b""))
 
     @classmethod
     def of(cls, all_records: Sequence[bytes]) -> History:
@@ -116,7 +116,7 @@ class History:
             self.change(identity, author, OWNER)  # or an heir would lose the role by making a second owner
         replaces = view.latest[target].id if target in view.latest else b""
         place = self.id, self.root.id, self.depth + 1, replaces, self.view.latest[author].id
-        self.add(records.sign(identity, "change", self.heads, target, role, list(notes), *place))
+        self.add(records.CHANGE.sign(identity, self.heads, str(target), role, list(notes), *place))
 
     def add(self, record: bytes) -> None:
         """Take in a change whose parents are known. Raises ValueError or GroupError if it is not valid."""
@@ -406,6 +406,6 @@ def _with_bases(changes: Iterable[Change | None]) -> set[Change]:
 
 def _split(group: bytes, all_records: Sequence[bytes]) -> tuple[Checkpoint | None, Sequence[bytes]]:
     """Return the checkpoint in what `History.records` has returned, and the changes."""
-    if len(all_records) > 1 and records.is_of_kind(all_records[1], "checkpoint"):
+    if len(all_records) > 1 and records.CHECKPOINT.is_kind_of(all_records[1]):
         return Checkpoint.read(all_records[1], group), all_records[2:]
     return None, all_records[1:]

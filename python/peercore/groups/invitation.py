@@ -45,8 +45,8 @@ class Invitation(NamedTuple):
 
 def write_token(identity: Identity, history: History, role: str, expires: float, addresses: list[str]) -> str:
     """Return a token as text that is safe in URLs and shells."""
-    content = history.id, history.heads, role, expires, addresses, randomness.token(8), history.root.depth
-    record = records.sign(identity, "invitation", *content)
+    content = history.id, history.heads, role, float(expires), list(addresses), randomness.token(8), history.root.depth
+    record = records.INVITATION.sign(identity, *content)
     return _PREFIX + base64.urlsafe_b64encode(record).decode().rstrip("=")
 
 
@@ -59,7 +59,7 @@ def read_token(token: str) -> Invitation:
         record = base64.b64decode(text + "=" * (-len(text) % 4), b"-_", validate=True)
         if base64.urlsafe_b64encode(record).decode().rstrip("=") != text:
             raise ValueError("it is not base64url")
-        inviter, content = records.verify(record, "invitation", bytes, [bytes], str, float, [str], bytes, added=[int])
+        inviter, _, content = records.INVITATION.open(record)
     except ValueError as error:
         raise InvalidToken(f"the token is damaged ({error}): copy all of what invite() returned") from None
     del content[-2]  # the nonce

@@ -24,18 +24,18 @@ from peercore.groups.group import Group, GroupMessage
 from peercore.groups.history import MAX_MEMBERS, History
 from peercore.groups.invitation import Invitation, read_token
 from peercore.groups.presence import Presence
-from peercore.groups.records import Forged, Offer, Request
+from peercore.groups.records import Offer, Request
 from peercore.groups.replica import Replica, history_for, unknown_group
 from peercore.groups.sending import BATCH_OVERHEAD, SendLog
 from peercore.groups.session import SETTLE_S, Session
-from peercore.groups.store import Saved, Store
+from peercore.groups.store import Restored, Store
 from peercore.identity import check_peer_id
 from peercore.node import Protocol
 from peercore.node.arguments import check_handler
 from peercore.node.errors import LinkLost, NodeClosed, RequestFailed, UnknownPeer
 from peercore.outbox.sender import call_hook
 from peercore.roles import ADMIN, MEMBER, RANK
-from peercore.signed import fields
+from peercore.signed import Forged, fields
 
 if TYPE_CHECKING:
     from peercore.node.node import Node
@@ -242,7 +242,7 @@ class Groups(Protocol):
         if self.directory is not None and self._store is None:
             self._store = Store(self.directory, self.node.peer_id)
             try:
-                self._groups = {saved.id: self._restore(self._store, saved) for saved in self._store.load()}
+                self._groups = {each.saved.id: self._restore(each) for each in self._store.load()}
                 self._presence.last_seen = self._store.load_last_seen()
             except (ValueError, TypeError, NotPermitted) as error:
                 self.detach()
@@ -257,7 +257,6 @@ class Groups(Protocol):
         """Stop at once, and close the directory."""
         super().detach()
         if self._store is not None:
-            self._store.flush_positions()
             self._store.close()
             self._store = None
 
@@ -363,19 +362,18 @@ class Groups(Protocol):
     def _session_of(self, group_id: bytes) -> Session | None:
         return self._groups[group_id]._session if group_id in self._groups else None
 
-    def _restore(self, store: Store, saved: Saved) -> Group:
+    def _restore(self, restored: Restored) -> Group:
+        saved = restored.saved
         identity, cursors = self.node.identity, saved.cursors or {}
         history = History.of([record for _, record in saved.changes])
         log = SendLog(identity, saved.id, max([saved.last, *cursors.values(), *(each.last for each in saved.batches)]))
         log.restore(saved.batches, cursors)
         replica = Replica(identity, history, log)
-        for sender, stream, number in store.positions[saved.id]:
+        for sender, stream, number in restored.positions:
             replica.inbox_of(sender).handled(stream, number)
-        copies = replica.copies
-        for name in store.load_copy_ids(saved.id):
-            for header, batch in store.load_batches(name):
-                if not copies.add(header, batch):
-                    copies.dropped.append((name, batch.last))
+        for name, header, batch in restored.copies:
+            if not replica.copies.add(header, batch):
+                replica.copies.dropped.append((name, batch.last))
         if (added_by := saved.added_by) is None:
             own = history.view.latest.get(identity.peer_id)
             added_by = "" if own is None or own.invitations or history.root.author == own.target else own.author

@@ -11,7 +11,7 @@ from peercore.groups.records import Header, Piece
 from peercore.groups.sending import BATCH_OVERHEAD, MAX_MESSAGE_BYTES, PIECE_BYTES, Batch
 from peercore.identity import Identity
 from peercore.sealing import unseal
-from peercore.signed import fields, id_of
+from peercore.signed import Forged, fields, id_of
 
 MAX_STREAMS = 10_000
 """For each sender; the oldest is forgotten. A member that has missed more of its runs may get messages twice."""
@@ -79,7 +79,7 @@ class Inbox:
         if piece.sealed_key != self._sealed_key:
             self._key, self._sealed_key = unseal(self._identity, piece.sealed_key), piece.sealed_key
         if records.digest(self._key) != header.key_digest or records.digest(data) != header.data_digest:
-            raise records.Forged("the key or the data of a batch is not what was signed")
+            raise Forged("the key or the data of a batch is not what was signed")
         data = _core.aead_decrypt(self._key, cbor.encode(header[:7]), data)
         (messages,) = fields([cbor.decode(data)], [bytes])
         if len(messages) != last - first + 1:

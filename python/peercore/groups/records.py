@@ -3,61 +3,33 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Sequence
 from typing import Any, NamedTuple
 
-from peercore import cbor
-from peercore.identity import Identity, peer_id_of
-from peercore.signed import fields
+from peercore.signed import Format, fields
 
 VERSION = 2
-_SIGNATURE_BYTES = 64
 
 
-class Forged(ValueError):
-    """Data that does not match its signature. Other invalid input can be an honest member's that is out of date."""
+def _format(kind: str, *shapes: Any, added: tuple[Any, ...] = ()) -> Format:
+    """Return a format. `added` has the fields that version 2 has appended, which are None in a record of version 1."""
+    # Members of all releases must agree on which changes are valid, so none may accept a field that another refuses.
+    return Format(f"group {kind}", VERSION, (*shapes, *added), previous_fields=len(shapes), is_strict=True)
+
+
+# docs/formats/groups.md names the fields.
+CHANGE = _format("change", [bytes], str, (str, type(None)), [bytes], added=(bytes, bytes, int, bytes, bytes))
+CHECKPOINT = _format("checkpoint", bytes, int, [list], [list], [list], [bytes])
+INVITATION = _format("invitation", bytes, [bytes], str, float, [str], bytes, added=(int,))
+BATCH = _format("batch", bytes, bytes, bytes, int, int, bytes, int, bytes, added=(int, int, bytes, int, [str]))
+PROGRESS = _format("progress", bytes, bytes, int, [list])
+REQUEST = _format("request", str, bytes, bytes)
+RESPONSE = _format("response", bytes, bytes)
+CARD = _format("card", int, [str])  # only in older directories
 
 
 def digest(data: bytes) -> bytes:
     """Return the SHA-256 of `data`."""
     return hashlib.sha256(data).digest()
-
-
-def sign(identity: Identity, kind: str, *content: Any) -> bytes:
-    """Return a signed record. Its signature is valid for no other `kind`, and for nothing outside groups."""
-    body = cbor.encode([VERSION, identity.public_key, list(content)])
-    return body + identity.sign(_signed_text(kind, body))
-
-
-def verify(record: bytes, kind: str, *shapes: Any, added: Sequence[Any] = ()) -> tuple[str, list[Any]]:
-    """Return the peer id of a record's author, and its content.
-
-    added: the shapes of the fields that version 2 has appended. They are None for a record of version 1.
-    """
-    author, content = _parse(record, kind, shapes, added)
-    if not is_of_kind(record, kind):
-        raise Forged(f"the signature of the {kind} is wrong")
-    return author, content
-
-
-def _parse(record: bytes, kind: str, shapes: Sequence[Any], added: Sequence[Any]) -> tuple[str, list[Any]]:
-    version, public_key, content = fields(cbor.decode(record[:-_SIGNATURE_BYTES]), int, bytes, list)
-    if version not in (1, VERSION):
-        raise ValueError(f"the {kind} has version {version}, and this release reads {VERSION}: upgrade peercore")
-    if version == 1:
-        return peer_id_of(public_key), [*fields(content, *shapes), *(None for _ in added)]
-    return peer_id_of(public_key), fields(content, *shapes, *added)
-
-
-def is_of_kind(record: bytes, kind: str) -> bool:
-    """Whether a record was signed as this kind."""
-    body = record[:-_SIGNATURE_BYTES]
-    _, public_key, _ = fields(cbor.decode(body), int, bytes, list)
-    return Identity.verify(public_key, _signed_text(kind, body), record[-_SIGNATURE_BYTES:])
-
-
-def _signed_text(kind: str, body: bytes) -> bytes:
-    return b"peercore group %b\0%b" % (kind.encode(), body)
 
 
 class Header(NamedTuple):
@@ -81,11 +53,7 @@ class Header(NamedTuple):
     @classmethod
     def read(cls, record: bytes, *, is_stored: bool = False) -> Header:
         """Return the header in a record. is_stored: its signature was checked before."""
-        shapes, added = (bytes, bytes, bytes, int, int, bytes, int, bytes), (int, int, bytes, int, [str])
-        if is_stored:
-            author, content = _parse(record, "batch", shapes, added)
-        else:
-            author, content = verify(record, "batch", *shapes, added=added)
+        author, _, content = BATCH.read_unchecked(record) if is_stored else BATCH.open(record)
         return cls(author, *content)
 
 
@@ -101,7 +69,7 @@ class Progress(NamedTuple):
     @classmethod
     def read(cls, record: bytes) -> Progress:
         """Return the report in a record."""
-        author, (group, stream, last, behind) = verify(record, "progress", bytes, bytes, int, [list])
+        author, _, (group, stream, last, behind) = PROGRESS.open(record)
         return cls(author, group, stream, last, dict(fields(each, str, int) for each in behind))
 
     def cursor_of(self, peer: str) -> int:

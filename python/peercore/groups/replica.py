@@ -18,7 +18,7 @@ from peercore.groups.sending import Batch, SendLog, first_pieces
 from peercore.identity import Identity, peer_id_of
 from peercore.roles import MEMBER, RANK
 from peercore.sealing import seal
-from peercore.signed import id_of
+from peercore.signed import Forged, id_of
 
 
 @dataclass(slots=True)
@@ -239,7 +239,7 @@ class Replica:
             try:
                 messages += inbox.receive(stream, piece, after, oldest)
             except ValueError as error:
-                if isinstance(error, records.Forged):
+                if isinstance(error, Forged):
                     self.on_forged(peer)
                 if oldest is None:  # a third member must not spoil what the author is sending
                     inbox.forget_parts()

@@ -155,7 +155,7 @@ class SendLog:
             previous = self.batches[-2]
             newcomers = [peer for peer, cursor in self._admitted.items() if cursor >= previous.last]
             order[2:] = previous.stream, previous.last, newcomers
-        batch.header = records.sign(self._identity, "batch", *context, len(data), records.digest(data), *order)
+        batch.header = records.BATCH.sign(self._identity, *context, len(data), records.digest(data), *order)
         batch.pieces = [data[at : at + PIECE_BYTES] for at in range(0, len(data), PIECE_BYTES)]
         batch.piece_count = len(batch.pieces)
         self._prune()
@@ -186,7 +186,7 @@ class SendLog:
         """Return the record of a `Progress`, or nothing if this run has sent nothing."""
         report = [self.released, [[peer, cursor] for peer, cursor in self.cursors.items() if cursor < self.released]]
         if self.sent and report != self._progress[0]:
-            self._progress = report, records.sign(self._identity, "progress", self._group, self.stream, *report)
+            self._progress = report, records.PROGRESS.sign(self._identity, self._group, self.stream, *report)
         return self._progress[1]
 
     def advance(self, peer: str, number: int, *, failed: bool = False) -> None:

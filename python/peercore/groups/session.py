@@ -18,13 +18,13 @@ from peercore.groups.delivery import Contact
 from peercore.groups.errors import BacklogFull, GroupError, NotAMember, NotPermitted
 from peercore.groups.gossip import FANOUT, Gossip
 from peercore.groups.handling import Handling
-from peercore.groups.records import Forged, OfferResponse, Request, Response
+from peercore.groups.records import OfferResponse, Request, Response
 from peercore.groups.replica import Replica
 from peercore.groups.saving import Saver
 from peercore.groups.sending import Batch, Receipt
 from peercore.node.errors import LinkLost, NodeClosed
 from peercore.roles import VIEWER
-from peercore.signed import fields
+from peercore.signed import Forged, fields
 
 if TYPE_CHECKING:
     from peercore.groups.protocol import Groups

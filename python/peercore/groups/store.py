@@ -2,21 +2,20 @@
 
 from __future__ import annotations
 
-import asyncio
 import os
 import sqlite3
 import struct
 from collections import defaultdict
 from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
 from peercore import cbor
+from peercore.base.database import Database
 from peercore.groups.errors import GroupError
 from peercore.groups.receiving import MAX_STREAMS
-from peercore.groups.records import Header, verify
+from peercore.groups.records import CARD, Header
 from peercore.groups.sending import Batch
 from peercore.signed import fields
 
@@ -30,6 +29,12 @@ _TABLES = (  # of version 1
     "batches (id BLOB, last INTEGER, first INTEGER, key BLOB, size INTEGER, header BLOB, pieces INTEGER,"
     " PRIMARY KEY (id, last))",
     "pieces (id BLOB, last INTEGER, number INTEGER, data BLOB NOT NULL, PRIMARY KEY (id, last, number))",
+)
+_SETTINGS = (  # a backlog is large and short-lived, so the log is longer than `Database` makes it, and nothing shrinks
+    "journal_mode = WAL",
+    "synchronous = FULL",
+    f"journal_size_limit = {16 << 20}",
+    "secure_delete = FAST",  # to overwrite whole pages of ciphertext would need room in the log
 )
 _POSITION = struct.Struct(">32s32s16sQ40x")  # group, sender, stream, number; no record crosses a disk sector
 
@@ -45,6 +50,14 @@ class Saved(NamedTuple):
     batches: list[Batch]
 
 
+class Restored(NamedTuple):
+    """A group as the directory had it at the start. The pieces of its batches stay on disk."""
+
+    saved: Saved
+    copies: list[tuple[bytes, Header, Batch]]  # each with the id of its stream; the oldest stream comes first
+    positions: list[tuple[str, bytes, int]]  # sender, stream, and the last message that was handled
+
+
 class LastSeen(NamedTuple):
     """Where a member was, whether it has a directory, and the membership's record that says so, which may be empty."""
 
@@ -58,57 +71,51 @@ class Store:
 
     def __init__(self, directory: Path, peer_id: str) -> None:
         self._path = directory / "groups.db"
-        self.positions: dict[bytes, list[tuple[str, bytes, int]]] = defaultdict(list)  # as they were at the start
+        self._database = Database(self._path)
+        self._first_positions: dict[bytes, list[tuple[str, bytes, int]]] = defaultdict(list)  # by group
         self._slots: dict[tuple[bytes, str], dict[bytes, int]] = defaultdict(dict)  # by group and sender, then stream
         self._slot_count = 0
         self._unwritten: dict[int, bytes] = {}  # by slot
         with ExitStack() as stack:
             try:
                 directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-                # Closing a descriptor of the database would drop the lock of another Store in this process.
-                if not self._path.exists():
-                    self._path.touch(0o600)
-                _make_private(directory)  # SQLite's log gets the mode of the database
-                descriptors = stack.enter_context(ExitStack())  # so these are closed after it
-                self._db = sqlite3.connect(self._path, timeout=0, check_same_thread=False)
-                stack.callback(self._db.close)
-                self._prepare(peer_id)
+                _make_private(directory)
+                # Closing a descriptor of the database drops SQLite's lock, so these are closed after it.
+                descriptors = stack.enter_context(ExitStack())
+                self._database.open_now(lambda db: self._prepare(db, peer_id))
+                stack.callback(self._database.close)
                 self._file = os.open(self._path, os.O_RDWR)
                 descriptors.callback(os.close, self._file)
                 self._positions = os.open(directory / "positions", os.O_RDWR | os.O_CREAT, 0o600)
                 descriptors.callback(os.close, self._positions)
                 self._read_positions()
-            except (OSError, sqlite3.Error) as error:
+            except OSError as error:
                 raise self._unusable(error) from error
-            self._thread = stack.enter_context(ThreadPoolExecutor(1, "peercore-groups"))
-            self.close = stack.pop_all().close
+            self._resources = stack.pop_all()
+        self.is_closed = False
 
-    def load(self) -> Iterator[Saved]:
-        """Yield every group. The pieces of its batches stay on disk. Raises ValueError too."""
+    def close(self) -> None:
+        """Finish what is being written, and release the directory."""
+        self.flush_positions()
+        self.is_closed = True
+        self._resources.close()
+
+    def load(self) -> Iterator[Restored]:
+        """Yield every group. Raises ValueError too."""
+        changes = self._read_by_id("SELECT id, number, record FROM changes ORDER BY 1, 2")
+        streams = self._read_by_id("SELECT id, stream FROM copies ORDER BY rowid")
+        batches = self._read_by_id("SELECT id, first, last, key, size, header, pieces FROM batches ORDER BY 1, 3")
         for group, added_by, last, encoded in self._read("SELECT id, added_by, last, cursors FROM groups"):
-            changes = self._read("SELECT number, record FROM changes WHERE id = ? ORDER BY 1", group)
             (cursors,) = fields([cbor.decode(encoded)], dict)
-            batches = [batch for _, batch in self.load_batches(group)]
-            yield Saved(group, added_by, last, cursors, changes, batches)
+            own = [batch for _, batch in map(_batch_of, batches[group])]
+            copies = [(name, *_batch_of(row)) for (name,) in streams[group] for row in batches[name]]
+            saved = Saved(group, added_by, last, cursors, changes[group], own)
+            yield Restored(saved, copies, self._first_positions.pop(group, []))
 
     def load_last_seen(self) -> dict[str, LastSeen]:
         """Return what is known of the members of all groups. Raises ValueError too."""
         rows = self._read("SELECT peer_id, last_seen FROM peers")
         return {peer: LastSeen(*fields(cbor.decode(encoded), [str], bool, bytes)) for peer, encoded in rows}
-
-    def load_copy_ids(self, group: bytes) -> list[bytes]:
-        """Return the ids of the streams of which a group has copies, oldest first."""
-        return [name for (name,) in self._read("SELECT stream FROM copies WHERE id = ? ORDER BY rowid", group)]
-
-    def load_batches(self, name: bytes) -> Iterator[tuple[Header, Batch]]:
-        """Yield the batches of a group's own log, or of a stream of copies."""
-        for row in self._read(
-            "SELECT first, last, key, size, header, pieces FROM batches WHERE id = ? ORDER BY 2", name
-        ):
-            batch = Batch(*fields(list(row), int, int, bytes, int, bytes, int))
-            header = Header.read(batch.header, is_stored=True)
-            batch.stream, batch.depth = header.stream, header.depth or 0
-            yield header, batch
 
     async def write(self, saved: Saved) -> None:
         """Write all or nothing, and return when it is on disk. Deletes the batches that every cursor has passed."""
@@ -153,17 +160,17 @@ class Store:
     async def read_pieces(self, name: bytes, wanted: list[tuple[int, int]]) -> list[bytes]:
         """Return pieces, each named by its batch's `last` and its number; b"" for one that has been deleted."""
 
-        def read() -> list[bytes]:
+        def read(db: sqlite3.Connection) -> list[bytes]:
             query = "SELECT data FROM pieces WHERE id = ? AND last = ? AND number = ?"
-            return [(self._db.execute(query, (name, *each)).fetchone() or [b""])[0] for each in wanted]
+            return [(db.execute(query, (name, *each)).fetchone() or [b""])[0] for each in wanted]
 
-        return await asyncio.wrap_future(self._thread.submit(read))
+        return await self._database.transact(read)
 
     async def delete(self, group: bytes) -> None:
         """Forget a group."""
 
         def delete(db: sqlite3.Connection) -> None:
-            for name in [group, *self.load_copy_ids(group)]:
+            for (name,) in [(group,), *db.execute("SELECT stream FROM copies WHERE id = ?", (group,))]:
                 _delete_batches(db, name)
             for table in ("groups", "changes", "copies"):
                 db.execute(f"DELETE FROM {table} WHERE id = ?", (group,))
@@ -183,7 +190,7 @@ class Store:
 
     def flush_positions(self) -> None:
         """Write the positions for which a full disk had no room."""
-        while self._unwritten:
+        while self._unwritten and not self.is_closed:  # a handler may return after it has stopped `Groups`
             slot, record = self._unwritten.popitem()
             try:
                 os.pwrite(self._positions, record, slot * _POSITION.size)
@@ -191,50 +198,45 @@ class Store:
                 self._unwritten[slot] = record
                 return
 
-    def _read(self, query: str, *arguments: object) -> list[Any]:
+    def _read(self, query: str) -> list[Any]:
         try:
-            return self._db.execute(query, arguments).fetchall()
-        except sqlite3.Error as error:
+            return self._database.read_now(query)
+        except OSError as error:
             raise self._unusable(error) from error
 
-    async def _transact(self, work: Callable[[sqlite3.Connection], None]) -> None:
-        def attempt() -> None:
-            with self._db:
-                work(self._db)
-                self._reserve()
+    def _read_by_id(self, query: str) -> dict[bytes, list[Any]]:
+        """Return the rows of a query by their first column, without it."""
+        rows: dict[bytes, list[Any]] = defaultdict(list)
+        for row in self._read(query):
+            rows[row[0]].append(row[1:])
+        return rows
 
-        def run() -> None:
-            try:
-                attempt()
-            except sqlite3.OperationalError:
-                # On a full disk SQLite's log cannot grow. Once it is copied to the database, its room is used again.
-                self._db.execute("PRAGMA wal_checkpoint(RESTART)")
-                attempt()
+    async def _transact(self, work: Callable[[sqlite3.Connection], None]) -> None:
+        def write(db: sqlite3.Connection) -> None:
+            work(db)
+            self._reserve(db)
 
         try:
-            await asyncio.wrap_future(self._thread.submit(run))
-        except (sqlite3.Error, OSError) as error:
-            raise GroupError(f"{self._path} cannot be written: {error}") from error
+            await self._database.transact(write)
+        except OSError as error:
+            raise GroupError(f"{self._path} cannot be written: {error.__cause__ or error}") from error
 
-    def _reserve(self) -> None:
+    def _reserve(self, db: sqlite3.Connection) -> None:
         """Give the database the room that its log will need there. Without it, a full disk would stay full for good."""
-        size = self._db.execute("PRAGMA page_count").fetchone()[0] * self._page_size
+        size = db.execute("PRAGMA page_count").fetchone()[0] * self._page_size
         if size > (present := os.fstat(self._file).st_size) and hasattr(os, "posix_fallocate"):
             os.posix_fallocate(self._file, present, size - present)
 
-    def _prepare(self, peer_id: str) -> None:
-        db = self._db
-        db.execute("PRAGMA locking_mode = EXCLUSIVE")
+    def _prepare(self, db: sqlite3.Connection, peer_id: str) -> None:
         (version,) = db.execute("PRAGMA user_version").fetchone()
         (self._page_size,) = db.execute("PRAGMA page_size").fetchone()
         if version > _VERSION:
             raise GroupError(f"{self._path} has version {version}, and this release reads {_VERSION}: upgrade peercore")
         if not version and db.execute("SELECT 1 FROM sqlite_master").fetchone():
             raise GroupError(f"{self._path} is another program's database: choose another directory")
-        for setting in ("journal_mode = WAL", "synchronous = FULL", f"journal_size_limit = {16 << 20}"):
+        for setting in _SETTINGS:
             db.execute(f"PRAGMA {setting}")
-        db.execute("PRAGMA secure_delete = FAST")  # to overwrite whole pages of ciphertext would need room in the log
-        with db:
+        with db:  # one transaction, so a process that is killed leaves the old version or the new one
             db.execute("BEGIN EXCLUSIVE")
             if not version:
                 for table in _TABLES:
@@ -254,14 +256,22 @@ class Store:
         oldest_first = sorted(enumerate(_POSITION.iter_unpack(data)), key=lambda each: each[1][3])  # slots are reused
         for slot, (group, sender, stream, number) in oldest_first:
             self._slots[group, sender.hex()][stream] = slot
-            self.positions[group].append((sender.hex(), stream, number))
+            self._first_positions[group].append((sender.hex(), stream, number))
 
-    def _unusable(self, error: Exception) -> GroupError:
-        if "locked" in str(error):
+    def _unusable(self, error: OSError) -> GroupError:
+        cause = str(error.__cause__ or error)
+        if "locked" in cause:
             return GroupError(f"{self._path} is in use by another Groups: give each node its own directory")
-        if "full" in str(error) or "No space" in str(error):
-            return GroupError(f"{self._path} cannot be opened ({error}): make room on its disk")
-        return GroupError(f"{self._path} cannot be used ({error}): restore it from a copy, or choose another directory")
+        if "full" in cause or "No space" in cause:
+            return GroupError(f"{self._path} cannot be opened ({cause}): make room on its disk")
+        return GroupError(f"{self._path} cannot be used ({cause}): restore it from a copy, or choose another directory")
+
+
+def _batch_of(row: tuple[Any, ...]) -> tuple[Header, Batch]:
+    batch = Batch(*fields(list(row), int, int, bytes, int, bytes, int))
+    header = Header.read(batch.header, is_stored=True)
+    batch.stream, batch.depth = header.stream, header.depth or 0
+    return header, batch
 
 
 def _upgrade(db: sqlite3.Connection, version: int) -> None:
@@ -272,7 +282,7 @@ def _upgrade(db: sqlite3.Connection, version: int) -> None:
     for (encoded,) in db.execute("SELECT records FROM cards").fetchall():
         with suppress(ValueError, TypeError):  # the groups work without them
             for card in cbor.decode(encoded):
-                peer, (_, on_card) = verify(card, "card", int, [str])
+                peer, _, (_, on_card) = CARD.open(card)
                 addresses[peer] |= dict.fromkeys(on_card)
     db.execute("DROP TABLE cards")
     db.execute("CREATE TABLE peers (peer_id TEXT PRIMARY KEY, last_seen BLOB NOT NULL)")

@@ -5,7 +5,7 @@ import contextlib
 from node_pairs import identity
 from waiting import SAFETY_S, until
 
-from peercore import Node
+from peercore import Node, cbor
 from peercore.groups import Groups
 
 
@@ -38,6 +38,12 @@ class Member:
         team = await self.groups.create("team", members=[other.id for other in others])
         await until(lambda: all(other.groups.get(team.id) for other in others))
         return team
+
+
+def sign(author, kind, *content, version=2):
+    """Return a record as docs/formats/groups.md describes it, with any content."""
+    body = cbor.encode([version, author.public_key, list(content)])
+    return body + author.sign(b"peercore group %b\0%b" % (kind.encode(), body))
 
 
 async def delivered(receipt):

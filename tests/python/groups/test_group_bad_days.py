@@ -96,7 +96,7 @@ async def test_a_sender_deletes_from_its_disk_what_another_member_has_delivered(
     cat = await start(3, tmp_path / "cat", address)
     await until(lambda: cat.got == ["hello"] and not ben.groups.get_stats()["copies_bytes"])
     ann = await start(1, tmp_path / "ann")
-    await until(lambda: not list(ann.groups._store.load_batches(bytes.fromhex(team.id))))
+    await until(lambda: [each.saved.batches for each in ann.groups._store.load()] == [[]])
 
 
 async def test_copies_beyond_the_limit_do_not_spoil_the_others(start, tmp_path):

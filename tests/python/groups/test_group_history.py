@@ -6,8 +6,9 @@ import random
 import pytest
 from node_pairs import identity
 
-from peercore.groups import GroupError, NotPermitted, history, records
+from peercore.groups import GroupError, NotPermitted, history
 from peercore.groups.history import BackDated, History
+from tests.python.groups.members import sign
 
 OWNER, ANN, BEN, CAT, DAN, EVE = PEOPLE = [identity(number) for number in range(1, 7)]
 
@@ -32,9 +33,7 @@ def merged(left: History, right: History) -> dict:
 
 @pytest.fixture
 def team() -> History:
-    first = records.sign(
-        OWNER, "change", [], OWNER.peer_id, "owner", [b"no nonce: seeds repeat"], b"", b"", 0, b"", b""
-    )
+    first = sign(OWNER, "change", [], OWNER.peer_id, "owner", [b"no nonce: seeds repeat"], b"", b"", 0, b"", b"")
     return fork(History(first), (OWNER, ANN, "admin"), (OWNER, BEN, "admin"), (OWNER, CAT, "member"))
 
 
@@ -58,7 +57,7 @@ def test_a_change_against_the_rules_is_neither_made_nor_accepted(team, author, t
         team.change(author, target.peer_id, role)
     place = team.id, team.id, team.depth + 1, b"", b""
     with pytest.raises(NotPermitted, match=reason):
-        team.add(records.sign(author, "change", team.heads, target.peer_id, role, [], *place))
+        team.add(sign(author, "change", team.heads, target.peer_id, role, [], *place))
 
 
 def test_concurrent_changes_of_two_admins_both_count(team):

@@ -11,11 +11,11 @@ from node_pairs import identity
 from waiting import until
 
 from peercore import cbor
-from peercore.groups import gossip, protocol, records
+from peercore.groups import gossip, protocol
 from peercore.groups.channel import Channel
 from peercore.members import Members
 from peercore.node.errors import LinkLost
-from tests.python.groups.members import Member, delivered
+from tests.python.groups.members import Member, delivered, sign
 
 DATA = Path(__file__).parents[2] / "data"
 
@@ -107,11 +107,10 @@ async def test_a_member_that_cannot_be_dialled_is_asked_to_dial(start):
 @pytest.mark.parametrize(
     ("sample", "version"), [("groups/version_1", 1), ("groups/version_2", 2), ("release_0_6_0/groups_ann", 1)]
 )
-async def test_the_addresses_in_an_older_directory_are_still_used(start, tmp_path, monkeypatch, sample, version):
+async def test_the_addresses_in_an_older_directory_are_still_used(start, tmp_path, sample, version):
     folder, ben = shutil.copytree(DATA / sample, tmp_path / "ann"), await start(2)
-    with monkeypatch.context() as patch, contextlib.closing(sqlite3.connect(folder / "groups.db")) as db, db:
-        patch.setattr(records, "VERSION", version)
-        card = records.sign(identity(2), "card", 0, ben.node.addresses)  # the sample's port may be in use
+    with contextlib.closing(sqlite3.connect(folder / "groups.db")) as db, db:
+        card = sign(identity(2), "card", 0, ben.node.addresses, version=version)  # the sample's port may be in use
         db.execute("UPDATE cards SET records = ?", (cbor.encode([card]),))
     await start(1, folder)
     await until(lambda: ben.got)

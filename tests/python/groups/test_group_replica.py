@@ -18,6 +18,7 @@ from peercore.groups.records import Offer, OfferResponse, Request, Response
 from peercore.groups.replica import Replica, history_for, unknown_group
 from peercore.groups.sending import PIECE_BYTES, SendLog
 from peercore.sealing import unseal
+from tests.python.groups.members import sign
 
 
 class Member:
@@ -99,7 +100,7 @@ class Member:
 def group_of(count, role="member"):
     first, *others = members = [Member(number) for number in range(1, count + 1)]
     content = [], first.id, "owner", [b"no nonce: seeds repeat"], b"", b"", 0, b"", b""
-    first.adopt(History(records.sign(first.identity, "change", *content)))
+    first.adopt(History(sign(first.identity, "change", *content)))
     for other in others:
         first.change(other.id, role)
     for member in members:
@@ -275,7 +276,7 @@ def test_every_decoder_refuses_damage_that_has_a_good_signature(seed):
 
     def resigned(record, kind):
         content = mutated(cbor.decode(record[:-64])[2], chance)
-        return records.sign(ann.identity, kind, *(content if isinstance(content, list) else [content]))
+        return sign(ann.identity, kind, *(content if isinstance(content, list) else [content]))
 
     def as_token(record):
         return base64.urlsafe_b64encode(record).decode().rstrip("=")
@@ -328,12 +329,16 @@ def test_damaged_requests_and_responses_are_refused_and_deliver_nothing_else():
     assert ann.replica.roles == ben.replica.roles
 
 
-def test_a_record_of_a_later_version_is_named(monkeypatch):
-    with monkeypatch.context() as patch:
-        patch.setattr(records, "VERSION", 3)
-        record = records.sign(identity(1), "change")
-    with pytest.raises(ValueError, match="version 3, and this release reads 2"):
-        records.verify(record, "change")
+def test_a_record_of_a_later_version_is_named():
+    with pytest.raises(ValueError, match="version 3, and this release reads version 2: upgrade peercore"):
+        records.CHANGE.open(sign(identity(1), "change", version=3))
+
+
+def test_records_have_the_documented_envelope_and_no_unknown_field():
+    ann, content = identity(1), [b"request", b"data"]
+    assert records.RESPONSE.sign(ann, *content) == sign(ann, "response", *content)
+    with pytest.raises(ValueError, match="expected an array of 2 fields"):
+        records.RESPONSE.open(sign(ann, "response", *content, b"more"))
 
 
 @pytest.mark.parametrize("seed", [*range(6), *(pytest.param(n, marks=pytest.mark.slow) for n in range(6, 150))])

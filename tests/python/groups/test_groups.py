@@ -18,7 +18,7 @@ from peercore.groups import GroupError, Groups, InvalidToken, NotAMember, NotPer
 from peercore.groups.sending import Batch
 from peercore.node.errors import NodeClosed
 from peercore.signed import id_of
-from tests.python.groups.members import delivered
+from tests.python.groups.members import delivered, sign
 
 
 async def test_members_who_know_only_the_creator_reach_each_other(start):
@@ -183,7 +183,7 @@ async def test_a_message_that_cannot_be_stored_is_not_sent(start, tmp_path):
     ann, ben = await start(1, tmp_path), await start(2)
     team = await ann.create(ben)
     await team._session.saver.save()
-    ann.groups._store._db.execute("PRAGMA max_page_count = 100")
+    ann.groups._store._database._db.execute("PRAGMA max_page_count = 100")
     with pytest.raises(GroupError, match="cannot be written: database or disk is full"):
         await team.send(bytes(2_000_000))
     assert await delivered(await team.send("small")) == {ben.id}
@@ -286,7 +286,7 @@ async def test_a_forwarder_can_neither_read_nor_change_nor_confirm(start, monkey
         carried.append(payload[1])
         if changes == "request":
             return await request(peer, kind, [payload[0], payload[1][:-1] + bytes([payload[1][-1] ^ 1])], **options)
-        return [records.sign(ann.node.identity, "response", id_of(payload[0]), records.digest(b"\0")), b"\0"]
+        return [sign(ann.node.identity, "response", id_of(payload[0]), records.digest(b"\0")), b"\0"]
 
     with monkeypatch.context() as patch:
         patch.setattr(ann.node, "request", forward)
