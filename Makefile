@@ -278,11 +278,13 @@ $(STAMPS)/native-files: FORCE
 	@printf '%s\n' $(sort $(NATIVE_SOURCES)) | { $(keep); }
 
 $(STAMPS)/package: $(if $(wildcard python/peercore/_core.*.so),,FORCE) | $(STAMPS)/extra-test
-$(STAMPS)/package: $(NATIVE_SOURCES) $(STAMPS)/native-files $(STAMPS)/venv
+# The stamp has the time of the beginning, so that a source which is edited meanwhile counts as newer.
+$(STAMPS)/package: $(NATIVE_SOURCES) .ci/install-package .ci/use-sources $(STAMPS)/native-files $(STAMPS)/venv
 	$(call step,Building the extension (the first time several minutes))
+	@touch $@.begun
 	@.ci/install-package $(VENV) build/wheel
 	@.ci/use-sources
-	@touch $@
+	@mv $@.begun $@
 
 package: $(STAMPS)/package
 	@$(VENV_PYTHON) -m compileall -q python/peercore
@@ -293,7 +295,7 @@ cpp-tests: | deps-build
 	@cmake --build build/unit
 
 released: $(RELEASES:%=build/released/%/peercore)
-build/released/%/peercore: | $(STAMPS)/venv
+build/released/%/peercore: Makefile $(STAMPS)/venv
 	@.ci/build-release $* $(COMMIT_$*)
 
 build/outside/installed: tests/outside/package.json

@@ -17,11 +17,12 @@ from typing import NamedTuple
 ROOT = Path(__file__).resolve().parents[1]
 PACKAGE = "python/peercore"
 _IMPORT_ROOTS = ("python", ".", "tests/support", "tests/parity/support")
-_NATIVE = re.compile(r"cpp/|tests/(cpp|sim|fuzz)/|(tests/)?CMakeLists\.txt")
+_NATIVE = re.compile(r"(?!.*\.py$)(cpp/|tests/(cpp|sim|fuzz|data/(link|noise|onion))/|(tests/)?CMakeLists\.txt)")
 _NATIVE_COMPONENT = re.compile(r"cpp/(?:src|bindings|include/peercore)/(\w+)/")
 _USED_BY_ALL = re.compile(r"pyproject\.toml|CMakeLists\.txt|cpp/(cmake/|[\w.]+$|bindings/[\w.]+$)|tests/conftest\.py")
 # Components of the core that have no package of their name, with the packages through which Python uses them.
 _PACKAGES_OF = {
+    "bandwidth": ["node/bandwidth.py"],
     "crdt": ["registry"],
     "crypto": ["identity.py", "node"],
     "link": ["node"],
@@ -50,7 +51,10 @@ class Choice(NamedTuple):
 def changed_files(base: str | None) -> list[str]:
     """Return the files that differ from where this branch left `base`, with those that are not committed."""
     base = base or ("origin/main" if _git("branch", "--remotes", "--list", "origin/main") else "main")
-    (fork,) = _git("merge-base", base, "HEAD")
+    try:
+        (fork,) = _git("merge-base", base, "HEAD")
+    except subprocess.CalledProcessError:
+        sys.exit(f"This clone has no history in common with {base}. Fetch it, or name another commit as BASE.")
     return [*_git("diff", "--name-only", "--no-renames", fork), *_git("ls-files", "--others", "--exclude-standard")]
 
 
@@ -71,16 +75,23 @@ def _tests_for(path: str) -> set[str]:
         return set(_tests())
     if native := _NATIVE_COMPONENT.match(path):
         packages = tuple(f"{PACKAGE}/{name}" for name in _PACKAGES_OF.get(native[1], [native[1]]))
-        return {test for module in _sources(PACKAGE) if module.startswith(packages) for test in _tests_for(module)}
+        modules = (module for module in _sources(PACKAGE) if module.startswith(packages))
+        return _tests_in(f"tests/python/{native[1]}").union(*map(_tests_for, modules))
+    if path == f"{PACKAGE}/__main__.py":
+        return _tests_in("tests/python/cli")
     if path.startswith(f"{PACKAGE}/"):
         return _tests_of_module(path) | {"tests/python/project/test_shape.py"}
     name = PurePosixPath(path)
     if name.name == "conftest.py":
         return _tests_in(str(name.parent))
     if path.startswith(("tests/", "benchmarks/")) and name.suffix == ".py" and not path.startswith("tests/data/"):
-        return {test for test in _tests() if path in _with_helpers(test)} or _tests_that_mention(re.escape(name.stem))
+        users = {test for test in _tests() if any(path in {each, *_imports(each)} for each in _with_helpers(test))}
+        if path in _imports("tests/conftest.py"):  # whose fixtures are named after their modules
+            users |= _tests_that_mention(re.escape(name.stem))
+        return users or _tests_that_mention(re.escape(name.stem))
     if path.startswith("tests/data/"):
-        return _tests_that_mention(re.escape(name.parts[2]))
+        own = _tests_in("tests/python/release") if name.parts[2].startswith("release_") else set()
+        return own | _tests_that_mention(re.escape(name.parts[2]))
     return set() if _NATIVE.match(path) else _tests_in("tests/python/project")
 
 
@@ -136,13 +147,16 @@ def _with_helpers(test: str) -> set[str]:
     """Return a test's file and all that it imports, directly or not, from outside the package."""
     found = [test]
     for path in found:
-        found += [each for each in _imports(path) if each not in found and not each.startswith(PACKAGE)]
+        found += [each for each in _imports(path) if each not in found and each in _helpers()]
     return set(found)
 
 
 @cache
 def _imports(path: str) -> set[str]:
-    """Return the files of this tree that a file imports, also inside functions and in code that it has as text."""
+    """Return the files that a file's imports may mean, also those inside functions and in code that it has as text.
+
+    Most of them do not exist. They count all the same, so that a deleted module still has its users.
+    """
     text, names = _text(path), set()
     for module, imported in re.findall(r"^[ \t]*from ([\w.]+) import (\([^)]*\)|.*)", text, re.M):
         for name in re.findall(r"\w+", imported):
@@ -150,12 +164,12 @@ def _imports(path: str) -> set[str]:
     names.update(re.findall(r"^[ \t]*import ([\w.]+)", text, re.M))
     roots = (*_IMPORT_ROOTS, str(PurePosixPath(path).parent))
     places = (PurePosixPath(root, name.replace(".", "/")) for name in names for root in roots)
-    return {file for place in places for file in (f"{place}.py", f"{place}/__init__.py") if file in _all_sources()}
+    return {file for place in places for file in (f"{place}.py", f"{place}/__init__.py")}
 
 
 @cache
-def _all_sources() -> set[str]:
-    return {*_sources(PACKAGE), *_sources("tests"), *_sources("benchmarks")}
+def _helpers() -> set[str]:
+    return {*_sources("tests"), *_sources("benchmarks")}
 
 
 @cache
@@ -174,6 +188,7 @@ def main(arguments: list[str]) -> int:
     if choice.cpp and (code := subprocess.call(["make", "test-cpp"], cwd=ROOT)):
         return code
     if not choice.files:
+        print("No Python test has run. To test commits that are on the base already, name an earlier one as BASE.")
         return 0
     code = subprocess.call([sys.executable, "-m", "pytest", *arguments[dashes + 1 :], *choice.files], cwd=ROOT)
     return 0 if code == 5 else code  # pytest's code for files that have only slow tests

@@ -1,5 +1,6 @@
 # What the scripts of this folder share. They expect the Makefile's variables, so run them through `make`.
 set -euo pipefail
+shopt -s inherit_errexit
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
 # What outlives a clone: released versions by commit, and the records of checks that have passed.
@@ -18,6 +19,9 @@ watched() {
   echo "failed; the whole output: $log"
   return 1
 }
+
+# A cache that cannot be written only costs time later.
+not_kept() { echo "warning: $1 cannot be written, so this result is not kept" >&2; }
 
 site_packages() { "$1" -c 'import sysconfig; print(sysconfig.get_path("purelib"))'; }
 

@@ -1,6 +1,7 @@
 """CI skips a check or a link only if exactly the same inputs have been through it before."""
 
 import os
+import select
 import shutil
 import subprocess
 from pathlib import Path
@@ -78,6 +79,7 @@ CHANGES = {
     "cmake": lambda clone: clone.tool("cmake", "another"),
     "library": lambda clone: clone.tool("dpkg-query", "echo libssl3 3.0.2"),
     "no list of libraries": lambda clone: clone.tool("dpkg-query", "exit 1"),
+    "no repository": lambda clone: shutil.rmtree(clone.root / ".git"),
     "no records": lambda clone: clone.environment.update(PEERCORE_CI_RECORDS=str(clone.folder / "empty")),
 }
 
@@ -87,6 +89,32 @@ def test_each_kind_of_change_runs_a_check_again(clone, change):
     clone.check()
     CHANGES[change](clone)
     assert (clone.check().returncode, clone.runs()) == (0, 2)
+
+
+@pytest.mark.parametrize(
+    "spoil", ["rm -rf .git", "echo >.git/index", "rm -rf .git; git init -q ..; echo '*' >.gitignore"]
+)
+def test_nothing_is_skipped_where_git_lists_no_sources(clone, spoil):
+    clone.run("sh", "-c", spoil)
+    assert [clone.check().returncode for _ in range(2)] == [0, 0]
+    assert clone.runs() == 2
+
+
+def test_a_cache_that_cannot_be_written_fails_nothing(clone):
+    (clone.folder / "cache").touch()
+    done = clone.check()
+    assert (done.returncode, "is not kept" in done.stderr) == (0, True)
+
+
+def test_a_signal_to_the_run_ends_its_stage(clone):
+    clone.tool("make", "echo $$; exec sleep 200")
+    with subprocess.Popen([".ci/run"], cwd=clone.root, env=clone.environment, stdout=subprocess.PIPE, text=True) as run:
+        stage = os.pidfd_open(int(next(line for line in run.stdout if line.strip().isdigit())))
+        run.terminate()
+        assert select.select([stage], [], [], 60)[0]
+        os.close(stage)
+        run.stdout.read()
+    assert run.returncode == 130
 
 
 def test_another_command_is_another_check(clone):
@@ -125,3 +153,6 @@ def test_the_extension_is_linked_again_only_for_other_inputs(clone):
     assert link() == ("first and second", 3)
     clone.tool("dpkg-query", "echo gcc 13")
     assert link() == ("first and second", 4)
+    for entry in (clone.folder / "cache/links").iterdir():
+        entry.write_bytes(b"")
+    assert link() == link() == ("first and second", 5)
