@@ -30,10 +30,11 @@ from benchmarks.node.nat import (
     relay_in,
 )
 from benchmarks.node.quic import change_address
-from peercore import Mesh, Node
+from peercore import Identity, Mesh, Node
 from peercore.bench.certificates import Authority
 from peercore.node.nat import check, hole_punch, udp_addresses, udp_punch
 from peercore.node.nat.servers import StunServer
+from peercore.node.protocol import Protocol
 
 aioice = pytest.importorskip("aioice", reason="it needs Python 3.11")
 
@@ -150,6 +151,13 @@ def test_a_new_port_gets_past_the_entry_that_an_early_dial_has_left_in_a_nat(
     pair.settle()
     pair.left.run(pair.alice.stop())
     wait(lambda: len(net.hosts[1].run("ss --udp --all --no-header").splitlines()) == 1)
+
+
+async def test_an_attempt_goes_on_without_a_new_port_that_cannot_be_bound(monkeypatch: pytest.MonkeyPatch) -> None:
+    async with Node(Identity.create(), "quic://127.0.0.1:0") as node:
+        monkeypatch.setattr(node.transport_host.quic_endpoints[0], "address", ("192.0.2.1", 7400))  # no longer ours
+        with udp_punch.at_new_port(Protocol(node)) as endpoint:
+            assert endpoint is None
 
 
 def test_a_host_that_moves_turns_to_its_relay_and_servers_at_once(

@@ -52,7 +52,7 @@ class Path(NamedTuple):
 
 @contextmanager
 def at_new_port(protocol: Protocol) -> Iterator[Endpoint | None]:
-    """Give a further endpoint, which lasts as long as the context and then as its connections. None without QUIC.
+    """Give a further endpoint, which lasts as long as the context and then as its connections, or else None.
 
     A dial that came too early, or a host's last address, can leave an entry in a NAT that blocks the way between two
     ports. The NAT may then map the port anew for all later peers, while STUN still sees the old mapping. Both would
@@ -62,7 +62,11 @@ def at_new_port(protocol: Protocol) -> Iterator[Endpoint | None]:
         yield None
         return
     endpoint = usual.sibling("quic")
-    endpoint.bind((usual.address[0], 0))
+    try:
+        endpoint.bind((usual.address[0], 0))
+    except OSError:  # the attempt goes on from the usual port, and over TCP
+        yield None
+        return
     try:
         yield endpoint
     finally:
