@@ -6,6 +6,7 @@ docs/how-to/groups.md shows how to use them.
 # `changes`, `checkpoint` and `history` (the member list), `sending`, `receiving`, `copies` and `replica` (one member's
 # state of a group) know no socket, clock or file. `saving` and `store` keep replicas, `presence` knows where members
 # are, `channel` and `delivery` reach them, `session` and `handling` drive one group, and `protocol` runs them all.
+# Imports point one way. A part gets the objects and functions that it uses, and never the part that has made it.
 
 from peercore.groups.errors import BacklogFull, GroupError, InvalidToken, NotAMember, NotPermitted
 from peercore.groups.group import Group, GroupMessage

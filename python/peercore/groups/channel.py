@@ -86,6 +86,13 @@ class Channel:
             raise RequestFailed(f"the peer has no handler of its own for {message_type!r}")
         return response
 
+    def dial_nowait(self, peer: str, on_failure: Callable[[], None] = lambda: None) -> None:
+        """Make one attempt to link to a peer that has no link."""
+        try:
+            self._protocol.if_unreachable(peer, on_failure)
+        except NodeError:
+            on_failure()
+
     async def _check_version(self, peer: str, timeout: float) -> None:
         with contextlib.suppress(RequestFailed):
             if await self._node.request(peer, _OLD_TYPES[0], None, timeout=timeout) == _OLD_ANSWER:

@@ -97,5 +97,6 @@ class Copies:
         for batch in dropped:
             self.size -= batch.size
             self.free(stream.id, batch)
+        assert 0 <= self.size_in_memory <= self.size, "each batch is counted once, and freed once"
         if dropped and not stream.batches:
             del self.streams[stream.author, dropped[0].stream]

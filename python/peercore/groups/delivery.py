@@ -16,7 +16,7 @@ from peercore.base.backoff import backoff_delay
 from peercore.base.log_throttle import LogThrottle
 from peercore.base.logs import get_logger
 from peercore.base.waiting import wait_for
-from peercore.node.errors import LinkLost, VersionMismatch
+from peercore.node.errors import LinkLost, NodeClosed, VersionMismatch
 from peercore.outbox.memory import Entry, MemoryStore
 from peercore.outbox.outbox import Outbox, Settings
 from peercore.outbox.sender import Sender
@@ -28,7 +28,17 @@ _CONCURRENCY = 5000  # a member that does not respond occupies one attempt
 
 
 class Contact(Entry):
-    """The need to talk to one peer about one group."""
+    """The need to talk to one peer about one group.
+
+    ===========  =========================================  =====================================================
+    State        Begins when                                Ends when
+    ===========  =========================================  =====================================================
+    queued       it is added, or its back-off ends          the outbox has room for an attempt
+    exchanging   an attempt begins                          `again` stays False after an exchange, or one fails
+    backing off  an exchange fails, and `retry` is set      the time is up, or there is a reason to `hurry`
+    ended        nothing is left, or it fails without that  never: it leaves `owner`, and a new need is a new one
+    ===========  =========================================  =====================================================
+    """
 
     def __init__(self, peer: str, exchange: Callable[[Contact], Awaitable[bool]], owner: dict[str, Contact]) -> None:
         self.peer, self.exchange, self.owner = peer, exchange, owner
@@ -40,14 +50,35 @@ class Contact(Entry):
 
 
 class Delivery:
-    """Calls `contact.exchange` until it returns False, which means that nothing is left to send."""
+    """Calls `contact.exchange` until it returns False, which means that nothing is left to send.
+
+    It serves all groups of a node, and is open while their protocol runs.
+    """
 
     def __init__(self) -> None:
+        self.is_open = False
+        self._throttle = LogThrottle(5, 60.0)
+
+    def start(self) -> None:
+        """Begin a run, with no contacts."""
         self._store: MemoryStore[Contact] = MemoryStore(in_order=False, clock=clock.monotonic, on_result=self._ended)
         self._progress = asyncio.Event()
-        self._throttle = LogThrottle(5, 60.0)
         settings = Settings("groups", logger, lambda *_: _nothing(), _CONCURRENCY)
         self.outbox = Outbox(self._store, Sender(self._attempt), settings, Counter())
+        self.is_open = True
+
+    def stop(self) -> None:
+        """Cancel the attempts, and end the waits."""
+        self.is_open = False
+        self.outbox.abort()
+        self.notify()
+
+    def check_open(self) -> None:
+        """Raise NodeClosed unless it is open."""
+        if not self.is_open:
+            raise NodeClosed(
+                "Groups is not running: start the mesh, or use `async with Groups(node)` on a started node"
+            )
 
     def add(self, contact: Contact) -> None:
         """Contact a peer now, unless its back-off is running."""
@@ -67,9 +98,9 @@ class Delivery:
 
     async def until(self, condition: Callable[[], bool], timeout: float) -> bool:
         """Wait for a condition that exchanges bring about, for at most `timeout` seconds. Returns whether it holds."""
-        end = clock.monotonic() + timeout
+        end, outbox = clock.monotonic() + timeout, self.outbox  # the wait ends with this run, even if another follows
         with contextlib.suppress(asyncio.TimeoutError):
-            while not (condition() or self.outbox.is_stopping):
+            while not (condition() or outbox.is_stopping):
                 await wait_for(self._progress.wait(), end - clock.monotonic())
         return condition()
 
@@ -80,7 +111,7 @@ class Delivery:
 
     async def _attempt(self, contact: Contact) -> bool:
         while contact.again:
-            contact.again = False
+            contact.again = False  # before the exchange, so that news during it cause another
             contact.again = await contact.exchange(contact) or contact.again
             contact.failures, contact.absent = 0, False
             self.notify()
@@ -101,6 +132,27 @@ class Delivery:
                 ERROR if is_final else WARNING, text, contact.peer, result.error, extra={"peer_id": contact.peer}
             )
         return backoff_delay(contact.failures - 1, 0.1, 3.0, jitter=0.2)
+
+
+class Contacts(dict[str, Contact]):
+    """The contacts of one group that have not ended, by peer. They all make the same kind of `exchange`."""
+
+    def __init__(self, delivery: Delivery, exchange: Callable[[Contact], Awaitable[bool]]) -> None:
+        super().__init__()
+        self._delivery, self._exchange = delivery, exchange
+
+    def add(self, peer: str, *, retry: bool = False, news: bool = False) -> None:
+        """Send a peer what it lacks. news: there is something that does not wait for a back-off."""
+        contact = self.get(peer) or Contact(peer, self._exchange, self)
+        contact.retry |= retry
+        self._delivery.add(contact)
+        if news:
+            contact.informed = False
+            self._delivery.hurry(contact)
+
+    def failures_of(self, peer: str) -> int:
+        """Return how many attempts in a row have failed for a peer."""
+        return self[peer].failures if peer in self else 0
 
 
 async def _nothing() -> None:

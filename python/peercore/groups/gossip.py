@@ -3,15 +3,12 @@
 from __future__ import annotations
 
 import itertools
-from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 from peercore.base import randomness
-from peercore.node.errors import NodeError
-
-if TYPE_CHECKING:
-    from peercore.groups.protocol import Groups
-    from peercore.groups.session import Session
+from peercore.groups.channel import Channel
+from peercore.groups.delivery import Contacts
+from peercore.groups.presence import Presence
+from peercore.groups.replica import Replica
 
 FANOUT = 3
 
@@ -19,8 +16,9 @@ FANOUT = 3
 class Gossip:
     """Spreads one group's member list: quickly to a few random members, and surely round the ring of peer ids."""
 
-    def __init__(self, host: Groups, session: Session) -> None:
-        self._host, self._session, self._presence, self._linked = host, session, host._presence, host._channel.linked
+    def __init__(self, replica: Replica, contacts: Contacts, presence: Presence, channel: Channel) -> None:
+        self._replica, self._contacts, self._presence = replica, contacts, presence
+        self._linked, self._dial = channel.linked, channel.dial_nowait
         self._turns = itertools.count()
         self._told: dict[str, object] = {}  # successor -> the member list that it was last given, and in which run
 
@@ -30,22 +28,21 @@ class Gossip:
 
     def on_failure(self, peer: str) -> bool:
         """Return whether to repeat a failed exchange. The ring brings the member list to one that comes back."""
-        session = self._session
         self._told.pop(peer, None)
-        can_wait = session.is_member and peer in self._presence.last_seen and not self.is_present(peer)
-        return not can_wait or any(session.log.due(peer))
+        can_wait = self._replica.is_member and peer in self._presence.archive.seen and not self.is_present(peer)
+        return not can_wait or any(self._replica.log.due(peer))
 
     def spread(self) -> None:
         """Pass on a change that another member has made."""
         peers = self._peers()
         for peer in randomness.source.sample(peers, min(FANOUT, len(peers))):
-            self._session.contact(peer)
+            self._contacts.add(peer)
 
     def on_reachable(self, peer: str) -> None:
         """Act on a peer's new link or record."""
-        if self._session.is_member and peer in self._session.log.cursors:
+        if self._replica.is_member and peer in self._replica.log.cursors:
             if not self._presence.runs_groups(peer):
-                self._session.contact(peer)  # it may have lost the group
+                self._contacts.add(peer)  # it may have lost the group
             self._follow_dial_back(peer)
 
     def tick(self) -> None:
@@ -58,16 +55,16 @@ class Gossip:
             self._dial(lost[next(self._turns) % len(lost)])
 
     def _peers(self) -> tuple[str, ...]:
-        return self._session.log.recipients if self._session.is_member else ()
+        return self._replica.log.recipients if self._replica.is_member else ()
 
     def _tell_successors(self) -> None:
         """Bring the next members up to date, as far as the first that will do the same."""
-        replica, told, self._told = self._session.replica, self._told, {}
+        replica, told, self._told = self._replica, self._told, {}
         for peer in filter(self.is_present, sorted(self._peers(), key=lambda peer: (peer < replica.me, peer))):
             runs_groups, entry = self._presence.runs_groups(peer), self._presence.members.get(peer)
             self._told[peer] = replica.history.generation, replica.history.heads, runs_groups, entry and entry.run
             if told.get(peer) != self._told[peer]:
-                self._session.contact(peer, retry=True)
+                self._contacts.add(peer, retry=True)
             if runs_groups:
                 break
 
@@ -80,9 +77,3 @@ class Gossip:
         for peer in self._peers():
             if peer not in self._linked and self._presence.is_living(peer):
                 self._dial(peer)
-
-    def _dial(self, peer: str, on_failure: Callable[[], None] = lambda: None) -> None:
-        try:
-            self._host.if_unreachable(peer, on_failure)
-        except NodeError:
-            on_failure()

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable, Collection
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from peercore import cbor
 from peercore.base import clock
@@ -12,12 +13,17 @@ from peercore.groups.errors import InvalidToken, NotAMember
 from peercore.groups.invitation import read_token, write_token
 from peercore.groups.sending import MAX_MESSAGE_BYTES, Receipt
 from peercore.groups.session import Session
+from peercore.identity import check_peer_id
 from peercore.members import Members
+from peercore.node import Protocol
 from peercore.node.errors import MessageTooLarge
 from peercore.roles import MEMBER, ROLES
 
-if TYPE_CHECKING:
-    from peercore.groups.protocol import Groups
+
+async def plain_peer_id(member: str, listed: Collection[str] = ()) -> str:
+    """Return the peer id that a program means where members have no names. Raises TypeError or ValueError."""
+    check_peer_id(member)
+    return member
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,8 +45,13 @@ class Group:
     running.
     """
 
-    def __init__(self, protocol: Groups, session: Session) -> None:
-        self._peer_id_of = protocol._peer_id_of
+    def __init__(
+        self,
+        protocol: Protocol,
+        session: Session,
+        peer_id_of: Callable[[str, Collection[str]], Awaitable[str]] = plain_peer_id,
+    ) -> None:
+        self._peer_id_of = peer_id_of
         self._members, self._session, self._replica = Members.of(protocol.node), session, session.replica
 
     @property
@@ -76,7 +87,7 @@ class Group:
         UnknownPeer
             The mesh has no member of that name.
         """
-        await self._session.change(await self._peer_id_of(peer_id), _role_of(role))
+        await self._session.change(await self._peer_id_of(peer_id, ()), _role_of(role))
 
     async def remove(self, peer_id: str) -> None:
         """Remove a member and change the group's keys. Messages that are pending for that member fail.

@@ -3,29 +3,52 @@
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING
+from dataclasses import dataclass, field
 
 from peercore.base import clock
 from peercore.groups.receiving import Incoming
 from peercore.groups.records import Offer, OfferResponse, Request
 from peercore.groups.replica import Replica
+from peercore.groups.saving import Spawn
+from peercore.groups.store import Store
 from peercore.signed import id_of
-
-if TYPE_CHECKING:
-    from peercore.groups.protocol import Groups
 
 _POLL_S = 1.0  # a response waits so long for the handler; a removal can then reach a member whose handler is stuck
 _PARTS_TIMEOUT_S = 150.0
 _SOURCE_TIMEOUT_S = 5.0  # while one member brings an author's messages, the others' copies are declined
 
 
-class Handling:
-    """The receiving side of one group. A message's position is confirmed only after its handler has run."""
+@dataclass
+class Intake:
+    """What the receiving sides of all groups share: the program's handler, the limits on memory, and the counters."""
 
-    def __init__(self, host: Groups, replica: Replica, catch_up: Callable[[], Awaitable[None]]) -> None:
+    call_handler: Callable[[bytes, str, bytes], Awaitable[None]]  # with the group, the sender and the encoded payload
+    on_copies_added: Callable[[int], None]  # with their bytes
+    has_room_for_parts: Callable[[], bool]
+    counts: Counter[str]
+    has_handler: asyncio.Event = field(default_factory=asyncio.Event)
+    is_accepting: bool = False  # it ends before the protocol stops, so that running handlers can finish
+
+
+class Handling:
+    """The receiving side of one group. A message's position is confirmed only after its handler has run.
+
+    An author has at most one task, and its pieces are declined meanwhile. That keeps its messages in order, and leaves
+    the backlog of a slow handler with the author.
+    """
+
+    def __init__(
+        self,
+        replica: Replica,
+        intake: Intake,
+        store: Store | None,
+        spawn: Spawn,
+        catch_up: Callable[[], Awaitable[None]],
+    ) -> None:
         self.tasks: dict[str, asyncio.Task[None]] = {}  # by author
-        self._host, self._replica, self._catch_up = host, replica, catch_up
+        self._replica, self._intake, self._store, self._spawn, self._catch_up = replica, intake, store, spawn, catch_up
         self._sources: dict[str, tuple[str, float]] = {}  # author -> who has brought its last piece, and when
 
     def tick(self) -> None:
@@ -41,7 +64,7 @@ class Handling:
         if request.pieces and self._is_ready_for(peer):
             messages, refusal = self._replica.receive(peer, request)
             self._start(peer, peer, request.stream, messages)
-            self._host._counts["refused"] += bool(refusal)
+            self._intake.counts["refused"] += bool(refusal)
         if request.waiting:
             await self._poll(peer)
         return refusal
@@ -53,7 +76,7 @@ class Handling:
         author = newest.author
         source, at = self._sources.get(author, (peer, 0.0))
         is_wanted = source == peer or clock.monotonic() - at > _SOURCE_TIMEOUT_S
-        is_wanted &= replica.may_speak(author, id_of(offer.newest)) and self._host._has_handler.is_set()
+        is_wanted &= replica.may_speak(author, id_of(offer.newest)) and self._intake.has_handler.is_set()
         if is_wanted and offer.pieces and self._is_ready_for(author):
             messages, refusal = replica.receive_copies(peer, offer, newest)
             self._start(peer, author, newest.stream, messages)
@@ -63,10 +86,10 @@ class Handling:
         return replica.offer_response(newest, busy=author in self.tasks, is_wanted=is_wanted)
 
     def _is_ready_for(self, author: str) -> bool:
-        return author not in self.tasks and self._host._is_accepting
+        return author not in self.tasks and self._intake.is_accepting
 
     async def _poll(self, author: str) -> None:
-        if author in self.tasks and self._host._has_handler.is_set():
+        if author in self.tasks and self._intake.has_handler.is_set():
             await asyncio.wait([self.tasks[author]], timeout=_POLL_S)
 
     def _start(self, source: str, author: str, stream: bytes, messages: list[Incoming]) -> None:
@@ -74,22 +97,24 @@ class Handling:
         if messages or inbox.parts:
             self._sources[author] = source, clock.monotonic()
         if messages:
-            self.tasks[author] = self._host.spawn(self._handle(author, stream, messages))
+            assert author not in self.tasks, "two tasks would mix up the order of its messages"
+            self.tasks[author] = self._spawn(self._handle(author, stream, messages))
             self.tasks[author].add_done_callback(lambda _: self.tasks.pop(author))
-            self._host._on_copies_added(sum(len(message.data) for message in messages))
-        if len(inbox.parts) == 1 and not self._host._has_room_for_parts():
+            self._intake.on_copies_added(sum(len(message.data) for message in messages))
+        if len(inbox.parts) == 1 and not self._intake.has_room_for_parts():
             inbox.forget_parts()
 
     async def _handle(self, author: str, stream: bytes, messages: list[Incoming]) -> None:
-        host, replica = self._host, self._replica
+        intake, replica = self._intake, self._replica
         group, inbox = replica.history.id, replica.inbox_of(author)
-        if not host._has_handler.is_set():
-            await host._wait_for_handler(len(messages))
-        await self._catch_up()
+        if not intake.has_handler.is_set():
+            intake.counts["unhandled"] += len(messages)
+            await intake.has_handler.wait()
+        await self._catch_up()  # the author may have been removed while this node was not running
         for message in messages:
-            if not (host._is_accepting and replica.may_speak(author, message.batch)):
+            if not (intake.is_accepting and replica.may_speak(author, message.batch)):
                 break
-            await host._call_handler(group, author, message.data)
+            await intake.call_handler(group, author, message.data)
             inbox.handled(stream, message.number)
-            if host._store is not None:
-                host._store.write_position(group, author, stream, message.number)
+            if self._store is not None:
+                self._store.write_position(group, author, stream, message.number)

@@ -316,7 +316,8 @@ class History:
 
     def _carry_over(self, view: View) -> None:
         """Add what counted in an earlier history and the checkpoint has missed."""
-        for change in sorted(_with_bases(view.latest.values()), key=lambda change: change.depth):
+        # The id settles ties, which the order of a set would leave to the objects' addresses.
+        for change in sorted(_with_bases(view.latest.values()), key=lambda change: (change.depth, change.id)):
             if change.depth > self.root.seen.get(change.author, 0):
                 with contextlib.suppress(ValueError, GroupError):
                     self.add(change.record)

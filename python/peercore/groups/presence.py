@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 
 from peercore.groups.errors import GroupError
-from peercore.groups.store import LastSeen, Store
+from peercore.groups.store import Store
 from peercore.members import Entry, Members
+from peercore.members.archive import Archive, Sighting
 from peercore.node import Protocol
-from peercore.node.errors import NodeError
 
 _SECTION = "groups"
 _MAX_RECORD_BYTES = 16 << 10  # of a larger record only the addresses are kept
@@ -24,47 +23,39 @@ class Presence:
 
     def __init__(self, protocol: Protocol, on_living: Callable[[str], None]) -> None:
         self.members = Members.of(protocol.node)
-        self.last_seen: dict[str, LastSeen] = {}
+        self.archive = Archive(self.members, self._describe, self.is_lasting, self._save_soon)
         self._protocol, self._on_living = protocol, on_living
         self._peers: set[str] = set()
         self._section: list[bool] | None = None
-        self._cancels: list[Callable[[], object]] = []
+        self._stop_watching: Callable[[], object] = lambda: None
         self._store: Store | None = None
-        self._unsaved: set[str] = set()
 
     def start(self, store: Store | None, peers: set[str]) -> None:
         """Follow these peers, and look for them where they were last seen."""
-        self._store, self._lock = store, asyncio.Lock()
-        self._cancels = [self.members.watch(self._on_entry), self.members.keep(self.is_lasting)]
-        self.keep_only(peers)
-        self.add(peers)
-        for peer, seen in list(self.last_seen.items()):
-            self._protocol.learn_addresses(peer, seen.addresses)
-            if seen.is_lasting:
-                self.remember(seen.record)
+        self._store, self._peers = store, peers
+        self.keep_only(peers)  # the section starts the membership, which the archive needs
+        self.archive.start()
+        self._stop_watching = self.members.watch(self._on_entry)
 
     def stop(self) -> None:
         """Take the section out of the node's record."""
-        while self._cancels:
-            self._cancels.pop()()
+        self.archive.stop()
+        self._stop_watching()
         self._peers = set()
         self._publish()
 
     def add(self, peers: Iterable[str]) -> None:
         """Follow further peers."""
-        added = set(peers) - self._peers
-        self._peers |= added
+        added = [peer for peer in peers if peer not in self._peers]
+        self._peers.update(added)
         self._publish()
-        for peer in added - {self._protocol.node.peer_id}:
-            if (entry := self.members.get(peer)) is not None:
-                self._note(entry)
+        for entry in filter(None, map(self.members.get, added)):
+            self.archive.note(entry)
 
     def keep_only(self, peers: set[str]) -> None:
         """Forget all other peers."""
         self._peers &= peers
-        for peer in self.last_seen.keys() - peers:
-            del self.last_seen[peer]
-            self._unsaved.add(peer)
+        self.archive.forget(self.archive.seen.keys() - peers)
         self._publish()
         self._save_soon()
 
@@ -74,7 +65,7 @@ class Presence:
 
     def is_lasting(self, peer: str) -> bool:
         """Whether the peer has a directory, and so finds its groups by itself after a restart."""
-        return peer in self.last_seen and self.last_seen[peer].is_lasting
+        return (seen := self.archive.seen.get(peer)) is not None and seen.is_lasting
 
     def runs_groups(self, peer: str) -> bool:
         """Whether the peer is living, and is in some group."""
@@ -82,25 +73,23 @@ class Presence:
 
     def records_of(self, peers: Iterable[str]) -> list[bytes]:
         """Return the records that are kept of these peers."""
-        return [record for peer in peers if peer in self.last_seen and (record := self.last_seen[peer].record)]
+        return [seen.record for seen in map(self.archive.seen.get, peers) if seen and seen.record]
 
-    def remember(self, record: bytes) -> None:
-        """Take a record from the disk or a third member, unless it is damaged or the node does not accept its peer."""
-        with suppress(ValueError, NodeError):
-            self._note(self.members.remember(record))
+    def on_forged(self, peer: str) -> None:
+        """Tell the membership that a peer has sent forged data."""
+        self.members.on_invalid(peer)
 
     async def save(self) -> None:
         """Write what has changed. After a failure, the next call tries again."""
-        async with self._lock:
-            peers, self._unsaved = self._unsaved, set()
-            try:
-                if peers and self._store is not None:
-                    await self._store.write_last_seen({peer: self.last_seen.get(peer) for peer in peers})
-            except GroupError:
-                self._unsaved |= peers
+        with suppress(GroupError):
+            await self.archive.save(self._write)
+
+    async def _write(self, changed: dict[str, Sighting | None]) -> None:
+        if self._store is not None:
+            await self._store.write_last_seen(changed)
 
     def _save_soon(self) -> None:
-        if self._unsaved:
+        if self.archive.has_unsaved:
             self._protocol.spawn(self.save())
 
     def _publish(self) -> None:
@@ -114,21 +103,19 @@ class Presence:
                 self._section = section
 
     def _on_entry(self, entry: Entry) -> None:
-        if entry.peer_id in self._peers and entry.is_living:
-            self._note(entry)
-            if _SECTION in entry.sections:
-                self._on_living(entry.peer_id)
+        if entry.peer_id in self._peers and entry.is_living and _SECTION in entry.sections:
+            self._on_living(entry.peer_id)
 
-    def _note(self, entry: Entry) -> None:
-        peer, record = entry.peer_id, entry.signed if len(entry.signed) <= _MAX_RECORD_BYTES else b""
+    def _describe(self, entry: Entry) -> Sighting | None:
+        peer, old = entry.peer_id, self.archive.seen.get(entry.peer_id)
+        if peer not in self._peers or peer == self.members.own.peer_id:
+            return old  # only `keep_only` deletes, since no peer is followed while `Groups` is stopped
+        record = entry.signed if len(entry.signed) <= _MAX_RECORD_BYTES else b""
         match entry.sections.get(_SECTION):
             case [bool(has_directory), *_]:
                 is_lasting = has_directory and bool(record)
             case _:  # its Groups may stop before its other protocols
                 is_lasting = self.is_lasting(peer) and bool(record)
-        old = self.last_seen.get(peer)
-        if peer in self._peers and (old is None or (old.addresses, old.is_lasting) != (entry.addresses, is_lasting)):
-            self.last_seen[peer] = LastSeen(list(entry.addresses), is_lasting, record)
-            self._protocol.learn_addresses(peer, entry.addresses)
-            self._unsaved.add(peer)
-            self._save_soon()
+        if old is not None and (old.addresses, old.is_lasting) == (entry.addresses, is_lasting):
+            return old  # a record changes with each section of any protocol, which is not worth a write
+        return Sighting(record, list(entry.addresses), is_lasting)

@@ -20,16 +20,16 @@ from peercore.base.paths import user_path
 from peercore.groups.channel import Channel
 from peercore.groups.delivery import Delivery
 from peercore.groups.errors import GroupError, InvalidToken, NotPermitted
-from peercore.groups.group import Group, GroupMessage
+from peercore.groups.group import Group, GroupMessage, plain_peer_id
+from peercore.groups.handling import Intake
 from peercore.groups.history import MAX_MEMBERS, History
 from peercore.groups.invitation import Invitation, read_token
 from peercore.groups.presence import Presence
 from peercore.groups.records import Offer, Request
 from peercore.groups.replica import Replica, history_for, unknown_group
 from peercore.groups.sending import BATCH_OVERHEAD, SendLog
-from peercore.groups.session import SETTLE_S, Session
+from peercore.groups.session import SETTLE_S, Session, Shared
 from peercore.groups.store import Restored, Store
-from peercore.identity import check_peer_id
 from peercore.node import Protocol
 from peercore.node.arguments import check_handler
 from peercore.node.errors import LinkLost, NodeClosed, RequestFailed, UnknownPeer
@@ -93,13 +93,15 @@ class Groups(Protocol):
         self._presence = Presence(self, self._on_living)
         self._channel = Channel(self, self._respond, self._may_forward)
         self._is_ticking = False
-        self._delivery: Delivery
+        self._delivery = Delivery()
         self._handler: Callable[[GroupMessage], object] | None = None
-        self._has_handler = asyncio.Event()
         self._joining: list[Invitation] = []
         self._unchecked_bytes = 0  # received since the copies were measured
-        self._is_open = self._is_accepting = False
         self._counts: Counter[str] = Counter()
+        self._intake = Intake(self._call_handler, self._on_copies_added, self._has_room_for_parts, self._counts)
+        self._shared = Shared(
+            self._channel, self._delivery, self._presence, self._intake, self.spawn, lambda: self.max_backlog_bytes
+        )
         self.claim(_JOIN, self._on_join)
 
     # -- for programs
@@ -112,7 +114,7 @@ class Groups(Protocol):
         """
         check_handler(handler)
         self._handler = handler
-        self._has_handler.set()
+        self._intake.has_handler.set()
         return handler
 
     async def create(self, name: str, members: Iterable[str] = ()) -> Group:
@@ -135,7 +137,7 @@ class Groups(Protocol):
         peers = [await self._peer_id_of(each) for each in list(members)]
         if (count := len({*peers, self.node.peer_id})) > MAX_MEMBERS:
             raise GroupError(f"a group may have {MAX_MEMBERS} members, not {count}")
-        self._check_running()
+        self._delivery.check_open()
         self._check_room("")
         history = History.create(self.node.identity, name)
         for peer in dict.fromkeys(peers):
@@ -155,8 +157,7 @@ class Groups(Protocol):
 
     async def _peer_id_of(self, member: str, listed: Collection[str] = ()) -> str:
         """Return the peer id that a program means. A mesh also takes names, and prefers the peers in `listed`."""
-        check_peer_id(member)
-        return member
+        return await plain_peer_id(member)
 
     async def join(self, token: str, *, timeout: float = 30.0) -> Group:
         """Join a group with a token from `Group.invite`, and return the group.
@@ -175,7 +176,7 @@ class Groups(Protocol):
             This node has already created or joined ``max_groups`` groups.
         """
         invitation, end = read_token(token), clock.monotonic() + check_seconds("timeout", timeout)
-        self._check_running()
+        self._delivery.check_open()
         if invitation.group not in self._groups:
             self._check_room("")
         self._joining.append(invitation)
@@ -243,7 +244,7 @@ class Groups(Protocol):
             self._store = Store(self.directory, self.node.peer_id)
             try:
                 self._groups = {each.saved.id: self._restore(each) for each in self._store.load()}
-                self._presence.last_seen = self._store.load_last_seen()
+                self._presence.archive.load(self._store.load_last_seen())
             except (ValueError, TypeError, NotPermitted) as error:
                 self.detach()
                 text = f"a group in {self.directory} is damaged ({error}): restore it from a copy"
@@ -262,20 +263,20 @@ class Groups(Protocol):
 
     async def __aexit__(self, *exception: object) -> None:
         try:
-            if self._is_open:
+            if self._delivery.is_open:
                 await self._drain()
         finally:
-            was_open = self._is_open
+            was_open = self._delivery.is_open
             await super().__aexit__(*exception)
             if was_open:
                 await self._delivery.outbox.wait()
 
     def on_start(self) -> None:
-        self._delivery = Delivery()
+        self._delivery.start()
         self._channel.linked.clear()
-        self._is_open = self._is_accepting = True
+        self._intake.is_accepting = True
         if self._handler is None:
-            self._has_handler = asyncio.Event()  # the loop may be another
+            self._intake.has_handler = asyncio.Event()  # the loop may be another
         self._is_ticking = False
         self._presence.start(self._store, self._peers())
         for session in self._sessions():
@@ -283,9 +284,8 @@ class Groups(Protocol):
             self._start_ticking()
 
     def on_stop(self) -> None:
-        self._is_open = self._is_accepting = False
-        self._delivery.outbox.abort()
-        self._delivery.notify()
+        self._intake.is_accepting = False
+        self._delivery.stop()
         for session in self._sessions():
             session.stop()
         self._presence.stop()
@@ -301,8 +301,8 @@ class Groups(Protocol):
         self._delivery.notify()
 
     async def find_addresses(self, peer_id: str) -> list[str]:
-        seen = self._presence.last_seen.get(peer_id)
-        return seen.addresses if seen and not self._presence.members.is_standing_by else []
+        seen = self._presence.archive.seen.get(peer_id)
+        return list(seen.addresses) if seen and not self._presence.members.is_standing_by else []
 
     async def _drain(self) -> None:
         """Give the last messages, in both directions, a moment."""
@@ -320,9 +320,9 @@ class Groups(Protocol):
             for session in sessions:
                 session.report_progress()
             await self._delivery.until(is_reported, SETTLE_S / 4)
-        self._is_accepting = False
+        self._intake.is_accepting = False
         handlers = {task for each in sessions for task in each.handling.tasks.values()} - {asyncio.current_task()}
-        if handlers and self._has_handler.is_set():
+        if handlers and self._intake.has_handler.is_set():
             await asyncio.wait(handlers, timeout=SETTLE_S)
         for session in sessions:
             session.replica.prune_copies()
@@ -343,12 +343,6 @@ class Groups(Protocol):
         self._limit_copies()
         if self._store is not None:
             self._store.flush_positions()
-
-    def _check_running(self) -> None:
-        if not self._is_open:
-            raise NodeClosed(
-                "Groups is not running: start the mesh, or use `async with Groups(node)` on a started node"
-            )
 
     # -- the set of groups
 
@@ -377,16 +371,18 @@ class Groups(Protocol):
         if (added_by := saved.added_by) is None:
             own = history.view.latest.get(identity.peer_id)
             added_by = "" if own is None or own.invitations or history.root.author == own.target else own.author
-        session = Session(self, replica, added_by)
+        session = Session(replica, added_by, self._store, self._shared)
         session.saver.on_restored()
-        return Group(self, session)
+        return Group(self, session, self._peer_id_of)
 
     def _new_session(self, history: History, added_by: str) -> Session:
         identity = self.node.identity
-        return Session(self, Replica(identity, history, SendLog(identity, history.id)), added_by)
+        replica = Replica(identity, history, SendLog(identity, history.id))
+        return Session(replica, added_by, self._store, self._shared)
 
     def _adopt(self, session: Session) -> Group:
-        group = self._groups[session.replica.history.id] = Group(self, session)
+        assert session.replica.history.id not in self._groups, "two sessions would write the same rows"
+        group = self._groups[session.replica.history.id] = Group(self, session, self._peer_id_of)
         self._presence.add(session.replica.roles)
         self._start_ticking()
         self._delivery.notify()
@@ -423,7 +419,7 @@ class Groups(Protocol):
 
     def _forget(self, session: Session) -> None:
         del self._groups[session.replica.history.id]
-        session.saver.is_forgotten = True
+        session.replica.is_forgotten = True
         self._counts.update({name: getattr(session.log, name) for name in _LOG_COUNTERS})
         self._delete_soon(session.replica.history.id)
 
@@ -457,7 +453,7 @@ class Groups(Protocol):
 
     async def _respond(self, peer: str, payload: Any) -> Any:
         try:
-            self._check_running()
+            self._delivery.check_open()
             kind, content = fields(payload, str, list)
             if kind == "offer":
                 offer = Offer.read(content)
@@ -483,7 +479,7 @@ class Groups(Protocol):
             return await session.respond(peer, request, is_trusted=peer in inviters and not session.is_member)
         except (ValueError, GroupError, NodeClosed) as error:
             if isinstance(error, Forged):
-                self._on_forged(peer)
+                self._presence.on_forged(peer)
             self._counts["refused"] += 1
             return str(error)
 
@@ -502,7 +498,7 @@ class Groups(Protocol):
                 await session.catch_up()
             session.check_member()
             if joiner in session.replica.roles:  # it may have lost its state
-                session.contact(joiner, retry=True, news=True)
+                session.contacts.add(joiner, retry=True, news=True)
             else:
                 await session.change(joiner, invitation.role, [invitation.id], check=check)
         except (ValueError, GroupError, NodeClosed) as error:
@@ -510,13 +506,10 @@ class Groups(Protocol):
             return str(error)
         return ""
 
-    def _on_forged(self, peer: str) -> None:
-        self._presence.members.on_invalid(peer)
-
     def _may_forward(self, group_id: bytes, sender: str, target: str) -> bool:
         if (group := self.get(group_id.hex())) is None:
             return False
-        latest = group._replica.history.view.latest
+        latest = group._session.replica.history.view.latest
         if target not in latest or sender not in latest:
             return False
         return latest[sender].role is not None or latest[sender].is_leave  # one that left may still owe some
@@ -524,10 +517,6 @@ class Groups(Protocol):
     def _has_room_for_parts(self) -> bool:
         inboxes = [inbox for session in self._sessions() for inbox in session.replica.inboxes.values()]
         return sum(inbox.announced for inbox in inboxes) <= _MAX_PARTS_BYTES
-
-    async def _wait_for_handler(self, count: int) -> None:
-        self._counts["unhandled"] += count
-        await self._has_handler.wait()
 
     async def _call_handler(self, group: bytes, sender: str, data: bytes) -> None:
         try:

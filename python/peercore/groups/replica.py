@@ -49,6 +49,7 @@ class Replica:
         self.identity, self.history, self.log = identity, history, log
         self.me = identity.peer_id
         self.on_forged: Callable[[str], object] = lambda peer: None  # it has sent a forged piece
+        self.is_forgotten = False  # its node has deleted it
         self.copies = Copies()
         self.progress = b""  # of the log, as the members are to be told
         self.roles: dict[str, str] = {}
@@ -60,6 +61,11 @@ class Replica:
         self._update()
 
     # -- the member list
+
+    @property
+    def is_member(self) -> bool:
+        """Whether this node is in the group."""
+        return self.me in self.roles and not self.is_forgotten
 
     def draft(self, target: str, role: str | None, notes: Sequence[bytes] = ()) -> History:
         """Return the history with a change, for `commit`. Nothing changes here. Raises as `History.change`."""

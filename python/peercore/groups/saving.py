@@ -4,29 +4,42 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Callable
-from typing import TYPE_CHECKING
+from collections.abc import Callable, Coroutine
+from typing import Any
 
 from peercore.groups.errors import GroupError
 from peercore.groups.history import History
 from peercore.groups.replica import Replica
 from peercore.groups.sending import Batch
-from peercore.groups.store import Saved
+from peercore.groups.store import Saved, Store
 
-if TYPE_CHECKING:
-    from peercore.groups.protocol import Groups
+Spawn = Callable[[Coroutine[Any, Any, Any]], "asyncio.Task[Any]"]
+"""Runs a task until the protocol stops, as `Protocol.spawn` does."""
 
 _CACHED_BYTES = 16 << 20  # of the newest stored batches
 
 
 class Saver:
-    """Saves one group; without a store it does nothing. on_stored: new batches are on disk."""
+    """Saves one group; without a store it does nothing. on_stored: new batches are on disk.
 
-    def __init__(self, host: Groups, replica: Replica, added_by: str, on_stored: Callable[[], None]) -> None:
+    ==============  ==========================  ==========================================================
+    State           Holds when                  A call of `save`
+    ==============  ==========================  ==========================================================
+    idle            there is no task            starts the task
+    due             `_next_save` is set         shares that write
+    writing         the task holds `lock`       makes another write due, since this one may lack its data
+    ==============  ==========================  ==========================================================
+
+    A write that fails takes back every message that is not stored, and fails the write that is due too.
+    """
+
+    def __init__(
+        self, replica: Replica, added_by: str, store: Store | None, spawn: Spawn, on_stored: Callable[[], None]
+    ) -> None:
         self.lock = asyncio.Lock()  # held for a write, and to change the history
         self.is_dirty = False
-        self.is_forgotten = False  # a write after the deletion would leave a part of the group on disk
-        self._host, self._replica, self._added_by, self._on_stored = host, replica, added_by, on_stored
+        self._replica, self._added_by, self._store = replica, added_by, store
+        self._spawn, self._on_stored = spawn, on_stored
         self._lineage: object = None  # these describe what is on disk
         self._record_count = 0
         self._heads: list[bytes] = []
@@ -64,17 +77,18 @@ class Saver:
 
     def save_soon(self) -> asyncio.Future[GroupError | None] | None:
         """As `save`, without waiting."""
-        if self._next_save is None and self._host._store is not None:
+        if self._next_save is None and self._store is not None:
             if self._task is None:
-                self._task = self._host.spawn(self._keep_saving())
+                self._task = self._spawn(self._keep_saving())
                 self._task.add_done_callback(self._task_ended)
             self._next_save = asyncio.get_running_loop().create_future()
         return self._next_save
 
     async def write(self, history: History, batches: list[Batch]) -> None:
         """Write the replica with this history in one transaction. The caller holds `lock`. Raises GroupError."""
-        log, store = self._replica.log, self._host._store
-        if store is None or self.is_forgotten:
+        assert self.lock.locked(), "or the history could change between what is written and what is noted below"
+        log, store = self._replica.log, self._store
+        if store is None or self._replica.is_forgotten:  # a write after the deletion would leave a part on disk
             return
         start = self._record_count if history.lineage is self._lineage else 0
         changes = [] if start and history.heads == self._heads else list(enumerate(history.records()))[start:]
@@ -86,7 +100,7 @@ class Saver:
 
     async def save_copies(self) -> None:
         """Write the copies that are new, and delete those that were dropped. Raises GroupError."""
-        copies, store = self._replica.copies, self._host._store
+        copies, store = self._replica.copies, self._store
         async with self.lock:
             if store is None:
                 return
@@ -133,6 +147,7 @@ class Saver:
         log.close_batch()
         last, batches = log.last, list(log.between(log.stored, log.last))
         await self.write(self._replica.history, batches)
+        assert log.stored <= last <= log.last, "only this task stores or discards messages"
         log.stored = last
         self._cached += batches
         self._cached_bytes += sum(batch.size for batch in batches)

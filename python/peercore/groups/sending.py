@@ -65,7 +65,16 @@ def first_pieces(batches: Iterable[Batch], next_piece: int) -> list[tuple[Batch,
 class SendLog:
     """The undelivered batches of one sender in one group.
 
-    A batch is open, then closed, then `stored`, then `released` to the recipients; those two are message numbers.
+    ========  =================================  ==========================================================
+    Batch     Holds when                         Meaning
+    ========  =================================  ==========================================================
+    open      it has no header                   more messages can join; only the newest batch can be open
+    closed    its last number is above `stored`  it is encrypted and signed, and `discard` can take it back
+    stored    that is above `released`           it is on disk, and waits for more to share its requests
+    released  some cursor is below that          it goes to the recipients, and is freed when all have it
+    ========  =================================  ==========================================================
+
+    Nothing leaves before it is stored, so no recipient has a message whose `send` has failed.
     """
 
     def __init__(self, identity: Identity, group: bytes, last: int = 0) -> None:
@@ -106,6 +115,7 @@ class SendLog:
         for peer in self.recipients:
             if peer not in self.cursors:
                 self.cursors[peer] = self._admitted[peer] = self.last
+        assert len(self.cursors) == len(self.recipients), "a batch waits for as many cursors as there are recipients"
 
     def drop(self, peer: str) -> None:
         """Give up what a recipient is owed, and forget it."""
@@ -148,6 +158,7 @@ class SendLog:
         if not self._open:
             return
         batch, messages, self._open = self.batches[-1], self._open, []
+        assert len(messages) == batch.last - batch.first + 1, "the open batch is the newest"
         context = [self._group, self._epoch, self.stream, batch.first, batch.last, records.digest(batch.key)]
         data = _core.aead_encrypt(batch.key, cbor.encode([self._identity.peer_id, *context]), cbor.encode(messages))
         order: list[object] = [self._depth, self.batches[0].first, b"", 0, []]
@@ -180,6 +191,7 @@ class SendLog:
 
     def confirm(self, peer: str, stream: bytes, position: int) -> None:
         """Record that a recipient has handled a stream up to a number."""
+        # The peer is not believed beyond what it can have got.
         self.advance(peer, min(position, self._stream_ends.get(stream, self.released)))
 
     def progress(self) -> bytes:
@@ -202,6 +214,7 @@ class SendLog:
                 count -= batch.last - number
             else:
                 batch.waiting -= 1
+                assert batch.waiting >= 0, "each cursor passes a batch once"
                 if not batch.waiting and batch.done is not None:
                     batch.done.set()
         if failed:
@@ -219,7 +232,7 @@ class SendLog:
             self.size -= batch.size
             self.failed -= len(batch.failed) * (batch.last - batch.first + 1)
         self.sent -= self.last - self.stored
-        self.stored = self.last
+        self.stored = self.last  # the numbers are not used again, because receipts and cursors may hold them
 
     def end_waits(self) -> None:
         """Wake all who wait for a receipt."""
@@ -234,6 +247,7 @@ class SendLog:
         for batch in ended:
             self.size -= batch.size
             batch.pieces = None  # a receipt may keep the batch for long
+        assert bool(self.size) == bool(self.batches), "the size is that of the batches"
 
 
 class Receipt:

@@ -7,27 +7,27 @@ import itertools
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager, nullcontext, suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any, NamedTuple
 
 from peercore.base import clock, randomness
 from peercore.base.logs import get_logger
 from peercore.base.wait_queue import WaitQueue
+from peercore.groups.channel import Channel
 from peercore.groups.copies import Stream
 from peercore.groups.cross_check import CrossCheck
-from peercore.groups.delivery import Contact
+from peercore.groups.delivery import Contact, Contacts, Delivery
 from peercore.groups.errors import BacklogFull, GroupError, NotAMember, NotPermitted
 from peercore.groups.gossip import FANOUT, Gossip
-from peercore.groups.handling import Handling
+from peercore.groups.handling import Handling, Intake
+from peercore.groups.presence import Presence
 from peercore.groups.records import OfferResponse, Request, Response
 from peercore.groups.replica import Replica
-from peercore.groups.saving import Saver
+from peercore.groups.saving import Saver, Spawn
 from peercore.groups.sending import Batch, Receipt
+from peercore.groups.store import Store
 from peercore.node.errors import LinkLost, NodeClosed
 from peercore.roles import VIEWER
 from peercore.signed import Forged, fields
-
-if TYPE_CHECKING:
-    from peercore.groups.protocol import Groups
 
 logger = get_logger("peercore.groups")
 
@@ -42,35 +42,61 @@ _OFFER_ATTEMPTS = 4
 _BLIND_ATTEMPTS = 3  # to reach a peer through others although it is not known to be living
 
 
-class Session:
-    """One group of a `Groups`. added_by: the peer that has brought it, or "" if this node has created or joined it."""
+class Shared(NamedTuple):
+    """What the groups of one node have in common."""
 
-    def __init__(self, host: Groups, replica: Replica, added_by: str) -> None:
-        self.replica, self.log, self.added_by = replica, replica.log, added_by
-        self.contacts: dict[str, Contact] = {}
+    channel: Channel
+    delivery: Delivery
+    presence: Presence
+    intake: Intake
+    spawn: Spawn
+    max_backlog_bytes: Callable[[], int]
+
+
+class Session:
+    """One group of a `Groups`. added_by: the peer that has brought it, or "" if this node has created or joined it.
+
+    =========  ======================================  ======================================================
+    State      Begins when                             The group
+    =========  ======================================  ======================================================
+    stale      the protocol starts                     asks other members before it sends or handles anything
+    current    they were asked, or it is new here      sends, receives, and passes on changes and copies
+    left       this node leaves                        still delivers what this node has sent
+    removed    it hears of this node's removal         only responds, so old changes cannot bring it back
+    forgotten  another group needs its place           is deleted; this state is final
+    stopped    the protocol stops                      raises NodeClosed; for good once its store is closed
+    =========  ======================================  ======================================================
+
+    A node that is added again returns from left or removed. The member list changes only under ``saver.lock``, so that
+    a draft that is being written still follows from the present list when it is committed.
+    """
+
+    def __init__(self, replica: Replica, added_by: str, store: Store | None, shared: Shared) -> None:
+        self.replica, self.log, self.added_by, self._store = replica, replica.log, added_by, store
+        self._channel, self._delivery, self._presence = shared.channel, shared.delivery, shared.presence
+        self._intake, self._spawn, self._max_backlog_bytes = shared.intake, shared.spawn, shared.max_backlog_bytes
+        self.contacts = Contacts(self._delivery, self._exchange)
         self.was_asked_for = False  # by the program, in this run
-        self.saver = Saver(host, replica, added_by, self._release_soon)
-        self.handling = Handling(host, replica, self._catch_up_after_start)
-        self._presence = host._presence
-        self._host = host
-        self._gossip = Gossip(host, self)
+        self.saver = Saver(replica, added_by, store, self._spawn, self._release_soon)
+        self.handling = Handling(replica, self._intake, store, self._spawn, self._catch_up_after_start)
+        self._gossip = Gossip(replica, self.contacts, self._presence, self._channel)
         self._unlocated: set[str] = set()  # members for whose records the next one to respond is asked
-        self._cross_check = CrossCheck(host, self)
+        self._cross_check = CrossCheck(replica, self.contacts, self._delivery, self._spawn)
         self._id = replica.history.id
         self._is_stale = False  # the member list may have changed while this node was not running
-        self._offers: dict[str, Contact] = {}
+        self._offers = Contacts(self._delivery, self._offer_all)
         self._given_up: dict[str, int] = {}  # recipient -> its cursor after that, until it takes something
         self._positions: dict[str, tuple[bytes, int, int]] = {}  # recipient -> run, position and piece, as last told
         self._release_timer: asyncio.Handle | None = None
         self._released_at = float("-inf")
         self._room = WaitQueue()
         self.log.on_wait = self._on_wait
-        replica.on_forged = host._on_forged
+        replica.on_forged = self._presence.on_forged
 
     @property
     def is_member(self) -> bool:
         """Whether this node is in the group."""
-        return self.replica.me in self.replica.roles and not self.saver.is_forgotten
+        return self.replica.is_member
 
     @property
     def is_unused(self) -> bool:
@@ -78,12 +104,12 @@ class Session:
         replica = self.replica
         has_messages = self.log.last or self.handling.tasks or any(each.positions for each in replica.inboxes.values())
         is_in_use = self.was_asked_for or has_messages or replica.history.has_changes_by(replica.me)
-        return not is_in_use and self._host._channel.linked.isdisjoint(replica.roles)
+        return not is_in_use and self._channel.linked.isdisjoint(replica.roles)
 
     def check_member(self) -> str:
         """Return this node's role. Raises NodeClosed or NotAMember."""
-        self._host._check_running()
-        if self.is_member and self._host._session_of(self._id) is not self:
+        self._delivery.check_open()
+        if self.is_member and self._store is not None and self._store.is_closed:
             raise NodeClosed("this Group is from before Groups was closed: get it again with groups.get(id)")
         if not self.is_member:
             raise NotAMember(f"this node has left the group {self.replica.history.name!r}, or was removed from it")
@@ -133,70 +159,61 @@ class Session:
             with suppress(GroupError):
                 await self.saver.save_copies()
 
-        if self._host._store is not None and self.saver.has_new_copies:
-            self._host.spawn(save())
+        if self._store is not None and self.saver.has_new_copies:
+            self._spawn(save())
 
     # -- whom to contact
 
     def on_adopted(self, source: str) -> None:
         """Ask the peer that has brought the group where the others are."""
         self._unlocated = set(self.log.recipients)
-        self.contact(source)
+        self.contacts.add(source)
 
     def on_reachable(self, peer: str) -> None:
         """Go on with a peer that has a new link or a new record."""
         if (contact := self.contacts.get(peer)) is not None:
-            self._host._delivery.hurry(contact)
+            self._delivery.hurry(contact)
         self.offer(peer)
         self._gossip.on_reachable(peer)
 
     def announce(self) -> None:
         """Bring every member up to date."""
         for peer in list(self.log.cursors):
-            self.contact(peer, retry=True, news=True)
-
-    def contact(self, peer: str, *, retry: bool = False, news: bool = False) -> None:
-        """Send a peer what it lacks. news: of the member list, which does not wait for a back-off."""
-        contact = self.contacts.get(peer) or Contact(peer, self._exchange, self.contacts)
-        contact.retry |= retry
-        self._host._delivery.add(contact)
-        if news:
-            contact.informed = False
-            self._host._delivery.hurry(contact)
+            self.contacts.add(peer, retry=True, news=True)
 
     def report_progress(self) -> None:
         """Tell the members who still lacks this node's messages, so that they keep copies for no other."""
         if len(self.log.recipients) > 1 and (progress := self.log.progress()) != self.replica.progress:
             self.replica.progress = progress
             for peer in self.log.cursors:
-                self.contact(peer)
+                self.contacts.add(peer)
 
     async def settle(self, newcomers: Collection[str] = ()) -> None:
         """Wait until the members that can be reached know what this node does, and it knows where the new ones are."""
 
         def is_located(peer: str) -> bool:
-            is_absent = peer not in self._host._channel.linked or self._failures_of(peer)
+            is_absent = peer not in self._channel.linked or self.contacts.failures_of(peer)
             return bool(is_absent) or self._presence.runs_groups(peer)
 
         def is_settled() -> bool:
             are_informed = all(each.informed or each.absent for each in self.contacts.values())
             return are_informed and all(map(is_located, newcomers))
 
-        await self._host._delivery.until(is_settled, SETTLE_S)
-        if self._host._is_open:
+        await self._delivery.until(is_settled, SETTLE_S)
+        if self._delivery.is_open:
             await self._presence.save()
 
     async def catch_up(self) -> None:
         """Hear from other members that can be reached. They may know that a right was taken away."""
         peers = self._cross_check.choose_peers(set())
         for peer in peers:
-            self.contact(peer, news=True)
+            self.contacts.add(peer, news=True)
         contacts = [self.contacts[peer] for peer in peers if peer in self.contacts]
 
         def is_done() -> bool:
             return all(each.informed or each.absent or self.contacts.get(each.peer) is not each for each in contacts)
 
-        await self._host._delivery.until(is_done, SETTLE_S / 2)
+        await self._delivery.until(is_done, SETTLE_S / 2)
         await self._cross_check.wait()
 
     async def _catch_up_after_start(self) -> None:
@@ -213,17 +230,17 @@ class Session:
         try:
             yield
         finally:
-            if self._host._is_open and replica.roles is not roles:
+            if self._delivery.is_open and replica.roles is not roles:
                 self.saver.is_dirty = True
                 self._presence.add(replica.roles)
                 self._unlocated |= replica.roles.keys() - roles.keys() - {replica.me}
                 for peer in roles.keys() - replica.roles.keys() - {replica.me}:
-                    self.contact(peer, news=True)
+                    self.contacts.add(peer, news=True)
                 if source == replica.me:
                     self.announce()
                 else:
                     self._gossip.spread()
-                self._host._delivery.notify()
+                self._delivery.notify()
 
     async def change(
         self, target: str, role: str | None, notes: Sequence[bytes] = (), *, check: Callable[[], None] = lambda: None
@@ -247,7 +264,7 @@ class Session:
             return None
 
         self.check_member()
-        committing = self._host.spawn(commit())  # a cancelled caller must not part the disk from the replica
+        committing = self._spawn(commit())  # a cancelled caller must not part the disk from the replica
         await asyncio.wait([committing])
         if committing.cancelled():
             raise NodeClosed("Groups has stopped during the change: its next start shows whether that was stored")
@@ -258,12 +275,13 @@ class Session:
 
     async def _exchange(self, contact: Contact) -> bool:
         replica, peer, unheard = self.replica, contact.peer, self._cross_check.unheard
-        if self.saver.is_forgotten:
+        if replica.is_forgotten:
             return False
         try:
             wanted = replica.next_pieces(peer)
             request = replica.request(peer, wanted, await self._read(self._id, wanted))
             response = Response.read(await self._ask(peer, "sync", request))
+            # `unheard` is that of the check which ran when the request was made: an older response proves nothing.
             if response.changes:
                 await self._cross_check.hold(peer, response.changes)
             if response.in_sync:
@@ -280,24 +298,24 @@ class Session:
                 raise GroupError("it has no handler: its program has to call on_message()")
         except BaseException as error:
             if isinstance(error, Forged):
-                self._host._on_forged(peer)
+                self._presence.on_forged(peer)
             replica.on_failure(peer)
             contact.retry &= peer in self.log.cursors and self._gossip.on_failure(peer)
             raise
-        self.saver.is_dirty |= not self.is_member
+        self.saver.is_dirty |= not self.is_member  # one that has left drops the cursors of those who know
         contact.informed = response.in_sync and not contact.again
         return more
 
     async def _locate(self, peer: str) -> None:
         """Ask for the records of absent members, since the membership passes on only those of the living."""
-        wanted, self._unlocated = [each for each in self._unlocated if not self._presence.is_living(each)], set()
+        wanted, self._unlocated = self._presence.archive.absent(self._unlocated), set()
         try:
             (found,) = fields([await self._ask(peer, "records", [self._id, wanted]) if wanted else []], [bytes])
         except BaseException:
             self._unlocated.update(wanted)
             raise
         for record in found[: len(wanted)]:
-            self._presence.remember(record)
+            self._presence.archive.remember(record)
 
     async def respond(self, peer: str, request: Request, *, is_trusted: bool) -> Response:
         """Take in a request. Raises ValueError or GroupError."""
@@ -307,27 +325,27 @@ class Session:
         async with self.saver.lock if request.changes else nullcontext():
             with self._acting_on_news(peer):
                 back_dated = replica.on_request(peer, request, is_trusted=is_trusted)
-        if self._host._store is not None and self.saver.has_new_history and request.changes:
+        if self._store is not None and self.saver.has_new_history and request.changes:
             with suppress(GroupError):  # another member's change has happened, so it holds here on a full disk too
                 await self.saver.save()
         refusal = await self.handling.take_request(peer, request)
-        busy, has_handler = peer in self.handling.tasks, self._host._has_handler.is_set()
+        busy, has_handler = peer in self.handling.tasks, self._intake.has_handler.is_set()
         return replica.response(peer, request, back_dated, refusal, busy=busy, has_handler=has_handler)
 
     async def _ask(self, peer: str, kind: str, payload: Any) -> Any:
-        is_hopeless = self._failures_of(peer) >= _BLIND_ATTEMPTS and not self._presence.is_living(peer)
+        is_hopeless = self.contacts.failures_of(peer) >= _BLIND_ATTEMPTS and not self._presence.is_living(peer)
         forwarders, is_urgent = () if is_hopeless else self.replica.roles, any(self.log.due(peer))
-        response = await self._host._channel.request(self._id, peer, [kind, payload], forwarders, is_urgent)
+        response = await self._channel.request(self._id, peer, [kind, payload], forwarders, is_urgent)
         if type(response) is str:
             raise GroupError(response)
         return response
 
     async def _read(self, name: bytes, wanted: list[tuple[Batch, int]]) -> list[bytes]:
         data = [batch.pieces[number] for batch, number in wanted if batch.pieces is not None]
-        if len(data) == len(wanted) or self._host._store is None:
+        if len(data) == len(wanted) or self._store is None:
             return data
         in_memory = [batch.pieces[number] if batch.pieces else b"" for batch, number in wanted]
-        stored = await self._host._store.read_pieces(name, [(batch.last, number) for batch, number in wanted])
+        stored = await self._store.read_pieces(name, [(batch.last, number) for batch, number in wanted])
         return [each or other for each, other in zip(in_memory, stored, strict=True)]
 
     # -- passing on copies
@@ -335,12 +353,10 @@ class Session:
     def offer(self, peer: str) -> None:
         """Give a member what it lacks of the messages whose authors are gone or silent."""
         if self._streams_for(peer):
-            contact = self._offers.get(peer) or Contact(peer, self._offer_all, self._offers)
-            self._host._delivery.add(contact)
-            self._host._delivery.hurry(contact)
+            self._offers.add(peer, news=True)
 
     def _streams_for(self, peer: str) -> list[Stream]:
-        copies, linked = self.replica.copies, self._host._channel.linked
+        copies, linked = self.replica.copies, self._channel.linked
         idle = (s for s in copies.streams.values() if s.author not in linked or s.quiet_ticks >= _QUIET_TICKS)
         return [stream for stream in idle if any(copies.due(stream, peer))]
 
@@ -348,7 +364,7 @@ class Session:
         contact.retry = contact.failures < _OFFER_ATTEMPTS - 1  # after those, a tick starts again
         taken = [await self._offer_stream(contact.peer, stream) for stream in self._streams_for(contact.peer)]
         if not all(taken):
-            self.contact(contact.peer)
+            self.contacts.add(contact.peer)
             raise LinkLost("it takes no copies now")  # its member list may be old, or it gets them from another
         return False
 
@@ -369,10 +385,11 @@ class Session:
     async def send(self, message: bytes) -> Receipt:
         """Queue an encoded payload, and return when it is stored."""
         self._check_sender()
+        # A send that would fit still queues behind those that wait, which keeps the order of the calls.
         if self._is_stale or self._room or not self._has_room(len(message)):
             await self._wait_for_room(len(message))
         receipt = self.log.append(message)
-        if self._host._store is not None:
+        if self._store is not None:
             await self.saver.save()
         else:
             self._release_soon()
@@ -386,13 +403,14 @@ class Session:
             self._release_timer.cancel()
             self._release_timer = None
         log = self.log
-        if self._host._store is None:
+        if self._store is None:
             log.close_batch()
             log.stored = log.last
-        if log.released < log.stored and self._host._is_open:
+        assert log.released <= log.stored <= log.last, "nothing leaves before it is stored"
+        if log.released < log.stored and self._delivery.is_open:
             log.released, self._released_at = log.stored, clock.monotonic()
             for peer in log.cursors:
-                self.contact(peer, retry=True)
+                self.contacts.add(peer, retry=True)
 
     def _release_soon(self) -> None:
         if self._release_timer is None:
@@ -401,7 +419,7 @@ class Session:
             self._release_timer = asyncio.get_running_loop().call_later(delay, self.release)
 
     def _on_wait(self) -> None:
-        if not self._host._is_open:
+        if not self._delivery.is_open:
             self.log.end_waits()
         elif self._release_timer is not None:
             self._release_timer.cancel()
@@ -412,7 +430,8 @@ class Session:
             raise NotPermitted(f"a viewer may not send to {self.replica.history.name!r}: ask for the role member")
 
     def _has_room(self, size: int) -> bool:
-        return not self.log.size or self.log.size + size <= self._host.max_backlog_bytes
+        # An empty backlog takes any message, or one above the limit could never be sent.
+        return not self.log.size or self.log.size + size <= self._max_backlog_bytes()
 
     async def _wait_for_room(self, size: int) -> None:
         log, waiter = self.log, self._room.add()
@@ -426,13 +445,13 @@ class Session:
                 if self._give_up_oldest(has_waited=False):
                     continue
                 has_moved = partial(lambda before: self._oldest_state() != before, self._oldest_state())
-                if not await self._host._delivery.until(has_moved, end - clock.monotonic()):
+                if not await self._delivery.until(has_moved, end - clock.monotonic()):
                     self._check_sender()
                     if not self._give_up_oldest(has_waited=True):
                         slowest = min(log.cursors, key=log.cursor_of, default="the disk")
                         raise BacklogFull(
                             f"{log.size} bytes wait for {slowest} and all other members, and max_backlog_bytes is "
-                            f"{self._host.max_backlog_bytes}: try again when one of them is back"
+                            f"{self._max_backlog_bytes()}: try again when one of them is back"
                         )
                 end = clock.monotonic() + _ROOM_TIMEOUT_S
         finally:
@@ -469,8 +488,6 @@ class Session:
             self._given_up[peer] = last
         return True
 
-    def _failures_of(self, peer: str) -> int:
-        return self.contacts[peer].failures if peer in self.contacts else 0
-
     def _is_away(self, peer: str) -> bool:
-        return self._failures_of(peer) >= _AWAY_AFTER_FAILURES or self._given_up.get(peer) == self.log.cursor_of(peer)
+        has_taken_nothing_since = self._given_up.get(peer) == self.log.cursor_of(peer)
+        return self.contacts.failures_of(peer) >= _AWAY_AFTER_FAILURES or has_taken_nothing_since

@@ -17,6 +17,7 @@ from peercore.groups.errors import GroupError
 from peercore.groups.receiving import MAX_STREAMS
 from peercore.groups.records import CARD, Header
 from peercore.groups.sending import Batch
+from peercore.members.archive import Sighting
 from peercore.signed import fields
 
 _VERSION = 3
@@ -56,14 +57,6 @@ class Restored(NamedTuple):
     saved: Saved
     copies: list[tuple[bytes, Header, Batch]]  # each with the id of its stream; the oldest stream comes first
     positions: list[tuple[str, bytes, int]]  # sender, stream, and the last message that was handled
-
-
-class LastSeen(NamedTuple):
-    """Where a member was, whether it has a directory, and the membership's record that says so, which may be empty."""
-
-    addresses: list[str]
-    is_lasting: bool
-    record: bytes
 
 
 class Store:
@@ -112,10 +105,11 @@ class Store:
             saved = Saved(group, added_by, last, cursors, changes[group], own)
             yield Restored(saved, copies, self._first_positions.pop(group, []))
 
-    def load_last_seen(self) -> dict[str, LastSeen]:
+    def load_last_seen(self) -> dict[str, Sighting]:
         """Return what is known of the members of all groups. Raises ValueError too."""
         rows = self._read("SELECT peer_id, last_seen FROM peers")
-        return {peer: LastSeen(*fields(cbor.decode(encoded), [str], bool, bytes)) for peer, encoded in rows}
+        decoded = {peer: fields(cbor.decode(encoded), [str], bool, bytes) for peer, encoded in rows}
+        return {peer: Sighting(record, addresses, lasts) for peer, (addresses, lasts, record) in decoded.items()}
 
     async def write(self, saved: Saved) -> None:
         """Write all or nothing, and return when it is on disk. Deletes the batches that every cursor has passed."""
@@ -133,7 +127,7 @@ class Store:
 
         await self._transact(write)
 
-    async def write_last_seen(self, peers: dict[str, LastSeen | None]) -> None:
+    async def write_last_seen(self, peers: dict[str, Sighting | None]) -> None:
         """Replace what is known of these members. None forgets one."""
         await self._transact(lambda db: _write_last_seen(db, peers))
 
@@ -286,16 +280,17 @@ def _upgrade(db: sqlite3.Connection, version: int) -> None:
                 addresses[peer] |= dict.fromkeys(on_card)
     db.execute("DROP TABLE cards")
     db.execute("CREATE TABLE peers (peer_id TEXT PRIMARY KEY, last_seen BLOB NOT NULL)")
-    _write_last_seen(db, {peer: LastSeen(list(each), False, b"") for peer, each in addresses.items()})
+    _write_last_seen(db, {peer: Sighting(b"", list(each), is_lasting=False) for peer, each in addresses.items()})
     db.execute(f"PRAGMA user_version = {_VERSION}")
 
 
-def _write_last_seen(db: sqlite3.Connection, peers: dict[str, LastSeen | None]) -> None:
+def _write_last_seen(db: sqlite3.Connection, peers: dict[str, Sighting | None]) -> None:
     for peer, seen in peers.items():
         if seen is None:
             db.execute("DELETE FROM peers WHERE peer_id = ?", (peer,))
         else:
-            db.execute("REPLACE INTO peers VALUES (?, ?)", (peer, cbor.encode(seen)))
+            encoded = cbor.encode([seen.addresses, seen.is_lasting, seen.record])
+            db.execute("REPLACE INTO peers VALUES (?, ?)", (peer, encoded))
 
 
 def _make_private(directory: Path) -> None:

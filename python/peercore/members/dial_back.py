@@ -3,15 +3,14 @@
 from __future__ import annotations
 
 import itertools
+from collections.abc import Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING
 
 from peercore.base import clock
 from peercore.members.records import Entry
+from peercore.members.view import View
 from peercore.node.errors import NodeError
-
-if TYPE_CHECKING:
-    from peercore.members.driver import Driver
+from peercore.node.protocol import Protocol
 
 SECTION = "dial"
 ASK_AFTER_S = 1.5
@@ -24,10 +23,15 @@ _MAX_REQUESTS = 1000
 
 
 class DialBack:
-    """Part of a `Driver`. Every member gets each request, so the dials of an idle node cause none."""
+    """The requests of one run. Every member gets each request, so the dials of an idle node cause none.
 
-    def __init__(self, driver: Driver) -> None:
-        self._members, self._linked = driver.members, driver.links.linked
+    `linked` has the peers with a link. ``publish(section)`` sets the section, or removes it if it is empty.
+    """
+
+    def __init__(
+        self, protocol: Protocol, view: View, linked: set[str], publish: Callable[[dict[str, int]], None]
+    ) -> None:
+        self._protocol, self._view, self._linked, self._set_section = protocol, view, linked, publish
         self._sought: dict[str, float] = {}  # since when
         self._requests: dict[str, tuple[int, float]] = {}  # number and end
         self._unanswered: set[str] = set()
@@ -40,28 +44,28 @@ class DialBack:
         self._requests[peer_id] = next(self._numbers), clock.monotonic() + _REQUEST_S
         self._unanswered.add(peer_id)
         self._publish()
-        return bool(self._members.own.addresses)
+        return bool(self._view.own.addresses)
 
     def lacks_link(self, peer_id: str) -> bool:
         """Return whether a peer is a living member with which this node could have a link, but has none."""
-        entry = self._members.get(peer_id)
-        return bool(entry and entry.is_living and peer_id not in self._linked and not self._members.is_standing_by)
+        entry = self._view.entries.get(peer_id)
+        return bool(entry and entry.is_living and peer_id not in self._linked and not self._view.core.rival())
 
     def is_asked_by(self, peer_id: str) -> bool:
         """See `Members.is_asked_to_dial`."""
-        requests = entry.sections.get(SECTION) if (entry := self._members.get(peer_id)) else None
-        return type(requests) is dict and self._members.own.peer_id[:_DIGITS] in requests and self.lacks_link(peer_id)
+        requests = entry.sections.get(SECTION) if (entry := self._view.entries.get(peer_id)) else None
+        return type(requests) is dict and self._view.own.peer_id[:_DIGITS] in requests and self.lacks_link(peer_id)
 
     def on_entry(self, entry: Entry) -> None:
         """Dial a member that asks for it."""
         if entry.status == "alive" and entry.addresses and self.is_asked_by(entry.peer_id):
-            self._members.learn_addresses(entry.peer_id, entry.addresses)
+            self._protocol.learn_addresses(entry.peer_id, entry.addresses)
             with suppress(NodeError):
-                self._members.if_unreachable(entry.peer_id, lambda: None)
+                self._protocol.if_unreachable(entry.peer_id, lambda: None)
 
     def on_search(self, peer_id: str) -> None:
         """Ask a member that the node has been dialling for a while, with messages waiting all the time."""
-        if not (self._members.own.addresses and self._members.node.get_stats()["waiting_bytes"]):
+        if not (self._view.own.addresses and self._protocol.node.get_stats()["waiting_bytes"]):
             self._sought.pop(peer_id, None)
         elif clock.monotonic() >= self._sought.setdefault(peer_id, clock.monotonic()) + ASK_AFTER_S:
             self.ask(peer_id)
@@ -81,8 +85,8 @@ class DialBack:
         self._sought = {peer_id: since for peer_id, since in self._sought.items() if now < since + _SEARCH_S}
 
     def _publish(self) -> None:
-        if section := {peer_id[:_DIGITS]: number for peer_id, (number, _) in self._requests.items()}:
-            with suppress(ValueError):  # other sections fill the record
-                self._members.set_section(SECTION, section)
-        else:
-            self._members.remove_section(SECTION)
+        assert len(self._requests) <= _MAX_REQUESTS
+        assert self._unanswered <= self._requests.keys(), "or a peer could never be asked again"
+        # The number makes a repeated request a new record, on which the peer acts again.
+        with suppress(ValueError):  # other sections fill the record
+            self._set_section({peer_id[:_DIGITS]: number for peer_id, (number, _) in self._requests.items()})

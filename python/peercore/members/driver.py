@@ -6,7 +6,7 @@ import weakref
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from peercore import _core
 from peercore.base import clock, randomness
@@ -16,11 +16,10 @@ from peercore.members.joiner import Joiner
 from peercore.members.links import LINK_FAILURES, Links, logger
 from peercore.members.records import Entry, Record
 from peercore.members.twins import Twins
+from peercore.members.view import View
 from peercore.node.errors import NodeError
 from peercore.node.ordered import OrderedStream
-
-if TYPE_CHECKING:
-    from peercore.members.members import Members
+from peercore.node.protocol import Protocol
 
 FRAMES, PROBE = "members.1", "members.probe"
 
@@ -67,38 +66,58 @@ class Subscribers:
     keepers: Callbacks = field(default_factory=Callbacks)
 
 
-class Driver:
-    """Lives from the start of `Members` to its stop."""
+@dataclass(frozen=True)
+class Shared:
+    """What a run has in common with its `Members`. The first four are as the attributes of that class."""
 
-    def __init__(self, members: Members, stream: OrderedStream, subscribers: Subscribers, sections: dict[str, Any]):
-        self.members, self.subscribers, self._stream, self._sections = members, subscribers, stream, sections
+    own: Entry
+    neighbours: set[str]
+    own_addresses: Callable[[], list[str]]
+    accepts: Callable[[str, dict[str, Any]], bool]
+    set_dial_requests: Callable[[dict[str, int]], None]
+    subscribers: Subscribers
+
+
+class Driver:
+    """Lives from the start of `Members` to its stop. `protocol` dials, and owns the timers and tasks.
+
+    ==========  ======================================  ====================================================
+    State       Begins when                             A call of `flush`
+    ==========  ======================================  ====================================================
+    idle        a flush has ended                       comes at the decider's next deadline
+    flush due   the decider gets an event               comes in the next turn of the loop
+    busy        a frame is read, or effects are done    only signs, since callbacks must not reorder effects
+    left        `leave` is called; this state is final  does nothing
+    ==========  ======================================  ====================================================
+    """
+
+    def __init__(self, protocol: Protocol, shared: Shared, stream: OrderedStream, sections: dict[str, Any]) -> None:
+        self._protocol, self._shared, self._stream, self._sections = protocol, shared, stream, sections
+        self._own, self._subscribers = shared.own, shared.subscribers
         self.entries: dict[str, Entry] = {}
         self.invalid = 0
         self._rank, self._version, self._run = clock.wall_ns(), 0, randomness.token(records.RUN_BYTES)
-        self._addresses = records.fitting(members.own_addresses())
+        self._addresses = records.fitting(shared.own_addresses())
         # The collector cannot see a cycle that goes through the decider.
         self.core = _core.Membership(self.sign(), clock.monotonic(), weakref.proxy(self))
-        self.links, self.joiner, self._twins = Links(self), Joiner(self), Twins(self)
-        self.dial_back = DialBack(self)
+        view = View(self.core, shared.own, self.entries, shared.neighbours, self._flush_soon)
+        self.decider = view.decider
+        self.links = Links(protocol, view)
+        self.joiner = Joiner(protocol, view, self.links, self.keeps)
+        self.dial_back = DialBack(protocol, view, self.links.linked, shared.set_dial_requests)
+        self._twins = Twins(protocol, view, self.links)
         self._is_busy = self._is_flush_due = self._has_left = False
-        self._timer = members.call_later(0, self.flush)
-        members.own.status = "alive"
-        members.call_later(0, self._tick)
-        members.every(_TICK_S, self._tick)
-        members.every(_REFRESH_S, self._refresh)
-
-    def decider(self) -> _core.Membership:
-        """Return the decider for an event. The effects are performed in the next turn of the loop at the latest."""
-        self.core.advance(clock.monotonic())
-        if not self._is_flush_due and not self._has_left and not self.members.has_outlived_its_loop:
-            self._is_flush_due = True
-            self._flush_in(0)
-        return self.core
+        self._timer = protocol.call_later(0, self.flush)
+        self._own.status = "alive"
+        protocol.call_later(0, self._tick)
+        protocol.every(_TICK_S, self._tick)
+        protocol.every(_REFRESH_S, self._refresh)
 
     def leave(self) -> None:
         """Tell the neighbours."""
+        assert not self._has_left, "each run has a driver of its own"
         self._has_left = True
-        if not self.members.has_outlived_its_loop:
+        if not self._protocol.has_outlived_its_loop:
             self.core.leave()
             self._send(self.core.poll()[0])
 
@@ -111,16 +130,16 @@ class Driver:
 
     def announce(self) -> None:
         """Sign and send the record, if it has changed."""
-        self._addresses = records.fitting(self.members.own_addresses())
+        self._addresses = records.fitting(self._shared.own_addresses())
         self.decider()
         self.flush()
 
     def remember(self, record: Record, has_left: bool) -> Entry:
         """See `Members.remember`."""
         peer_id = record.peer_id
-        if peer_id == self.members.own.peer_id:
-            return self.members.own
-        if self.members.accepts(peer_id, record.sections):
+        if peer_id == self._own.peer_id:
+            return self._own
+        if self._shared.accepts(peer_id, record.sections):
             self.decider().remember(record)
             self._update(peer_id, has_left)
         if peer_id not in self.entries:
@@ -139,23 +158,23 @@ class Driver:
 
     def keeps(self, peer_id: str) -> bool:
         """Return whether a protocol wants a member listed although it does not live."""
-        return self.subscribers.keepers(peer_id)
+        return self._subscribers.keepers(peer_id)
 
     def sign(self, rival: int = 0) -> Record:
         """Return this node's next record, with a rank above `rival`."""
         if rival:
             self._rank = rival + 1 + randomness.source.randrange(1 << 20)  # two runs may outbid the same one
         self._version += 1
-        identity = self.members.node.identity
+        identity = self._protocol.node.identity
         record = records.sign(identity, self._rank, self._version, self._run, self._addresses, self._sections)
-        self.members.own.show(record)
+        self._own.show(record)
         return record
 
     def open(self, signed: bytes) -> Record | None:
         """Return a record, or None if it is not accepted. Raises ValueError."""
         record = records.verify(signed)
-        is_own = record.peer_id == self.members.own.peer_id
-        return record if is_own or self.members.accepts(record.peer_id, record.sections) else None
+        is_own = record.peer_id == self._own.peer_id
+        return record if is_own or self._shared.accepts(record.peer_id, record.sections) else None
 
     # -- events
 
@@ -170,6 +189,13 @@ class Driver:
             self._is_busy = False
         self.flush()
 
+    def on_link(self, peer_id: str, up: bool) -> None:
+        """As `Protocol.on_link`."""
+        self.dial_back.on_link(peer_id)
+        self.links.on_link(peer_id, up)
+        self.joiner.on_link(peer_id, up)  # it asks the decider, which knows of the link by now
+        self.flush()
+
     def _tick(self) -> None:
         self.joiner.tick()
         self.links.tick()
@@ -177,7 +203,7 @@ class Driver:
 
     def _refresh(self) -> None:
         self.announce()
-        for peer_id, measured in self.members.node.links.items():
+        for peer_id, measured in self._protocol.node.links.items():
             if entry := self.entries.get(peer_id):
                 entry.rtt = self.core.round_trip(peer_id) or measured or entry.rtt
 
@@ -187,7 +213,7 @@ class Driver:
         """Perform the decider's effects. Within a callback this only signs, so that the effects keep their order."""
         if self._has_left:
             return
-        if (self._addresses, self._sections) != (self.members.own.addresses, self.members.own.sections):
+        if (self._addresses, self._sections) != (self._own.addresses, self._own.sections):
             self.core.set_record(self.sign())
         if self._is_busy:
             return
@@ -198,17 +224,24 @@ class Driver:
         finally:
             self._is_busy = False
 
+    def _flush_soon(self) -> None:
+        if not self._is_flush_due and not self._has_left and not self._protocol.has_outlived_its_loop:
+            self._is_flush_due = True
+            self._flush_in(0)
+
     def _flush_in(self, delay: float) -> None:
         self._timer.cancel()
-        self._timer = self.members.call_later(delay, self.flush)
+        self._timer = self._protocol.call_later(delay, self.flush)
 
     def _perform(self) -> None:
+        assert self._is_busy, "or a callback could perform later effects before these"
         frames, changed, neighbours, dials, overdue, delay = self.core.poll()
         self._flush_in(delay)
         self._send(frames)
         self._twins.check()
         for peer_id in overdue:
-            self.members.spawn(self._probe_urgently(peer_id))
+            self._protocol.spawn(self._probe_urgently(peer_id))
+        # Entries come first, so that whoever hears of a new neighbour finds its record.
         for peer_id in changed:
             self._update(peer_id)
         for peer_id, up in neighbours:
@@ -225,16 +258,18 @@ class Driver:
     async def _probe_urgently(self, peer_id: str) -> None:
         """Probe past the normal messages, which a slow line or the receiver's backpressure may hold up."""
         with suppress(*LINK_FAILURES):
-            if await self.members.node.send(peer_id, PROBE, priority="critical", deadline=_PROBE_DEADLINE_S):
+            if await self._protocol.node.send(peer_id, PROBE, priority="critical", deadline=_PROBE_DEADLINE_S):
                 self.decider().on_heard(peer_id)
 
     def _update(self, peer_id: str, has_left: bool = False) -> None:
         """Bring an entry up to date, and tell the watchers if they can see a change."""
-        if self._has_left or peer_id == self.members.own.peer_id:
+        if self._has_left or peer_id == self._own.peer_id:
             return
         entry = self.entries.get(peer_id)
         if found := self.core.find(peer_id):
             record, code = found
+            assert record.peer_id == peer_id
+            # The decider does not know how a remembered member has ended, so the entry keeps that for its run.
             has_left |= entry is not None and (entry.status, entry.run) == ("left", record.run)
             status = "left" if code == _REMEMBERED and has_left else _STATUSES[code]
             entry = self.entries[peer_id] = entry or Entry(peer_id, record.public_key)
@@ -249,15 +284,18 @@ class Driver:
             entry.status, entry.is_forgotten = "left" if entry.is_living else entry.status, True
         else:
             return
+        assert entry.is_forgotten == (peer_id not in self.entries)
+        assert not (entry.is_living and (entry.is_gone or entry.is_forgotten))
         self.joiner.on_entry(entry)
         self.links.on_entry(entry)
         self.dial_back.on_entry(entry)
-        self.subscribers.entries(entry)
+        self._subscribers.entries(entry)
 
     def _set_neighbour(self, peer_id: str, up: bool) -> None:
         self.joiner.on_outcome(peer_id, up)
         if up and (entry := self.entries.get(peer_id)):
             entry.rtt = self.core.round_trip(peer_id)
-        if up != (peer_id in self.members.neighbours) and not self._has_left:
-            self.members.neighbours ^= {peer_id}
-            self.subscribers.neighbours(peer_id, up)
+        neighbours = self._shared.neighbours
+        if up != (peer_id in neighbours) and not self._has_left:
+            (neighbours.add if up else neighbours.remove)(peer_id)
+            self._subscribers.neighbours(peer_id, up)

@@ -5,20 +5,19 @@ from __future__ import annotations
 import asyncio
 import heapq
 import math
+from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
 
 from peercore.base import clock
 from peercore.base.attempts import Attempts
 from peercore.base.backoff import backoff_delay
 from peercore.base.waiting import wait_for
-from peercore.members.links import LINK_FAILURES, logger
+from peercore.members.links import LINK_FAILURES, Links, logger
 from peercore.members.records import Entry
+from peercore.members.view import View
+from peercore.node.protocol import Protocol
 from peercore.pool.error_import import import_errors
 from peercore.transports.addresses import public_form
-
-if TYPE_CHECKING:
-    from peercore.members.driver import Driver
 
 _JOIN_TIMEOUT_S = 10.0
 _RESPONSE_S = 2.0
@@ -43,17 +42,31 @@ class _Candidate:
 
 
 class Joiner:
-    """Part of a `Driver`."""
+    """Greets the peers through which one run may join. ``keeps(peer_id)`` is as `Driver.keeps`.
 
-    def __init__(self, driver: Driver) -> None:
-        self._driver, self._members = driver, driver.members
+    A seed has a task of its own. Any other peer is a candidate in one or more of these states:
+
+    =========  ==========================================  ===================================================
+    State      Begins when                                 Ends when
+    =========  ==========================================  ===================================================
+    named      the application adds it, or the node dials  it is neither added nor linked
+    suggested  `suggest` names it                          its entry changes, or 16 newer ones displace it
+    absent     it is listed as dead or left                it lives again, or is forgotten
+    lost       it is forgotten after falling silent        it is listed again, or 16 newer ones displace it
+    =========  ==========================================  ===================================================
+
+    A greeting is `_unanswered` until the peer's first frame or the end of its link, and is not repeated meanwhile.
+    """
+
+    def __init__(self, protocol: Protocol, view: View, links: Links, keeps: Callable[[str], bool]) -> None:
+        self._protocol, self._view, self._links, self._keeps = protocol, view, links, keeps
         self._seeds: dict[str, tuple[asyncio.Task[None], asyncio.Future[bool]]] = {}
         self._outcomes: dict[str, asyncio.Future[bool]] = {}
         self._peers: dict[str, _Candidate] = {}  # added or linked
         self._absent: dict[str, _Candidate] = {}  # listed, but not living
         self._lost: dict[str, _Candidate] = {}  # the last that were forgotten after falling silent
         self._suggested: dict[str, _Candidate] = {}
-        self._linked = set(self._members.node.links)  # without those that have dialled since: they greet by themselves
+        self._linked = set(self._protocol.node.links)  # without those that have dialled since: they greet by themselves
         self._unanswered: dict[str, float] = {}  # greeted on their present link, and when
         self._first: set[str] = set()
         self._retried_at = -math.inf
@@ -66,7 +79,7 @@ class Joiner:
         """See `Members.add_seed`."""
         first: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
         self.remove_seed(peer_id or address)
-        task = self._members.spawn(self._keep_seed(address, peer_id, first))
+        task = self._protocol.spawn(self._keep_seed(address, peer_id, first))
         task.add_done_callback(lambda _: None if first.done() else first.set_result(False))
         self._seeds[peer_id or address] = task, first
         return first
@@ -85,7 +98,7 @@ class Joiner:
                 attempt.succeeded()
                 has_failed = False
             except LINK_FAILURES as error:
-                core = self._driver.core
+                core = self._view.core
                 if (core.predecessor() or core.rival()) and attempt.failures < _TAKEOVER_ATTEMPTS:
                     continue  # two runs with one key take the link from each other until the older knows
                 if not has_failed:
@@ -99,24 +112,24 @@ class Joiner:
                 first.set_result(not has_failed)
 
     def _needs_seed(self, found: str) -> bool:
-        core, own = self._driver.core, self._members.own
+        core, own = self._view.core, self._view.own
         if core.rival() or not own.is_living or (found and core.is_disconnected(found)):
             return False
-        if (entry := self._members.get(found)) and entry.status == "suspect":
+        if (entry := self._view.entries.get(found)) and entry.status == "suspect":
             return False  # `Links` is redialling it
         # A node that does not listen stays linked, so that its seed can call it.
-        return not found or core.is_worth_greeting(found) or not (own.addresses or found in self._driver.links.linked)
+        return not found or core.is_worth_greeting(found) or not (own.addresses or found in self._links.linked)
 
     async def _join(self, address: str, peer_id: str | None, found: str) -> str:
-        links, insists = self._driver.links, not found
-        if found and not ((entry := self._members.get(found)) and entry.is_living):
+        links, insists = self._links, not found
+        if found and not ((entry := self._view.entries.get(found)) and entry.is_living):
             await import_errors()  # or the failing dial would import them on the loop
         if found not in (linked := set(links.linked)):
-            found = await self._members.node.dial(address, peer_id)
-            if self._members.own.addresses and found not in linked:
+            found = await self._protocol.node.dial(address, peer_id)
+            if self._view.own.addresses and found not in linked:
                 links.opened.add(found)
-        self._driver.decider().greet(found, insists)
-        if found not in self._members.neighbours and self._driver.core.is_in_contact(found):
+        self._view.decider().greet(found, insists)
+        if found not in self._view.neighbours and self._view.core.is_in_contact(found):
             outcome = self._outcomes.setdefault(found, asyncio.get_running_loop().create_future())
             if not await wait_for(asyncio.shield(outcome), _JOIN_TIMEOUT_S):
                 raise ConnectionRefusedError(f"the node {found} has disconnected from this one")
@@ -126,8 +139,8 @@ class Joiner:
 
     def suggest(self, peer_id: str, addresses: list[str]) -> None:
         """See `Members.suggest`."""
-        entry = self._members.get(peer_id)
-        if self._driver.core.is_worth_greeting(peer_id) or not (entry and entry.is_living):
+        entry = self._view.entries.get(peer_id)
+        if self._view.core.is_worth_greeting(peer_id) or not (entry and entry.is_living):
             candidate = _Candidate(max_attempts=_SUGGESTION_ATTEMPTS, addresses=addresses)
             _put(self._suggested, peer_id, candidate)
             self._greet(peer_id, candidate)
@@ -143,7 +156,7 @@ class Joiner:
         self.forget(entry.peer_id)
         if entry.is_living or not entry.addresses:
             return
-        if entry.is_gone:
+        if entry.is_gone:  # its process has only just ended, so an attempt now would be wasted
             candidate.attempts, candidate.tried_at = candidate.attempts + 1, clock.monotonic()
         if not entry.is_forgotten:
             self._absent[entry.peer_id] = candidate
@@ -154,19 +167,19 @@ class Joiner:
     def on_link(self, peer_id: str, up: bool) -> None:
         """As `Protocol.on_link`."""
         self._unanswered.pop(peer_id, None)
-        entry = self._members.get(peer_id)
+        entry = self._view.entries.get(peer_id)
         # Both sides redial a broken link, and then each may see the other's connection first.
         is_back = entry is not None and entry.status in ("suspect", "dead")
         if not up:
             self._linked.discard(peer_id)
             self._callers.discard(peer_id)
-        elif is_back or self._members.address_in_use(peer_id):
+        elif is_back or self._protocol.address_in_use(peer_id):
             self._linked.add(peer_id)
-            if self._driver.core.is_in_contact(peer_id):
+            if self._view.core.is_in_contact(peer_id):
                 self._unanswered[peer_id] = clock.monotonic()
-            elif not self._driver.core.rival():
+            elif not self._view.core.rival():
                 self._peers.pop(peer_id, None)
-                self._members.call_later(0, self.tick)
+                self._protocol.call_later(0, self.tick)
         else:
             self._callers.add(peer_id)
 
@@ -181,6 +194,7 @@ class Joiner:
         if is_neighbour and peer_id in self._peers:
             self._peers[peer_id].attempts = 1
         if outcome := self._outcomes.pop(peer_id, None):
+            assert not outcome.done(), "a seed that stops waiting must not cancel what other seeds wait for"
             outcome.set_result(is_neighbour)
 
     # -- greeting
@@ -196,10 +210,11 @@ class Joiner:
 
     def tick(self) -> None:
         """Greet some new candidates, and one of those that have failed."""
-        named = self._members.added_peers() | self._linked
+        named = self._protocol.added_peers() | self._linked
         self._peers = {peer_id: self._peers.get(peer_id) or _Candidate() for peer_id in named}
+        # A peer in several states gets the schedule of the last, which has the strongest reason to try it.
         candidates = self._lost | self._absent | self._suggested | self._peers
-        now, is_alone = clock.monotonic(), not self._members.neighbours
+        now, is_alone = clock.monotonic(), not self._view.neighbours
         may_retry = now >= self._retried_at + (_FIRST_RETRY_S / 2 if is_alone else _RETRY_SPACING_S)
         due = [key for key, each in candidates.items() if (may_retry or not each.attempts) and self._is_due(key, each)]
         for peer_id in heapq.nsmallest(_MAX_FIRST_GREETINGS, due, key=lambda key: candidates[key].tried_at):
@@ -211,23 +226,23 @@ class Joiner:
                 self._greet(peer_id, candidate)
 
     def _is_due(self, peer_id: str, candidate: _Candidate) -> bool:
-        if peer_id in self._unanswered or not self._driver.core.is_worth_greeting(peer_id):
+        if peer_id in self._unanswered or not self._view.core.is_worth_greeting(peer_id):
             return False
-        entry = self._members.get(peer_id)
+        entry = self._view.entries.get(peer_id)
         if entry and entry.status == "left" and peer_id not in self._suggested:
-            is_wanted = peer_id in self._peers or self._driver.keeps(peer_id)
-            if not is_wanted or (peer_id in self._driver.links.linked and candidate.attempts):
+            is_wanted = peer_id in self._peers or self._keeps(peer_id)
+            if not is_wanted or (peer_id in self._links.linked and candidate.attempts):
                 return False
-        max_delay = _MAX_RETRY_S if self._members.neighbours or peer_id in self._lost else _MAX_RETRY_ALONE_S
+        max_delay = _MAX_RETRY_S if self._view.neighbours or peer_id in self._lost else _MAX_RETRY_ALONE_S
         due = candidate.tried_at + backoff_delay(candidate.attempts - 1, _FIRST_RETRY_S, max_delay)
         return candidate.attempts < candidate.max_attempts and clock.monotonic() >= due
 
     def _greet(self, peer_id: str, candidate: _Candidate) -> None:
-        self._members.learn_addresses(peer_id, candidate.addresses)
-        self._driver.decider().greet(peer_id, False)
-        if not candidate.attempts and self._driver.core.is_in_contact(peer_id):
+        self._protocol.learn_addresses(peer_id, candidate.addresses)
+        self._view.decider().greet(peer_id, False)
+        if not candidate.attempts and self._view.core.is_in_contact(peer_id):
             self._first.add(peer_id)
-        if peer_id in self._driver.links.linked:
+        if peer_id in self._links.linked:
             self._unanswered[peer_id] = clock.monotonic()
         candidate.attempts, candidate.tried_at = candidate.attempts + 1, clock.monotonic()
 
@@ -236,3 +251,4 @@ def _put(candidates: dict[str, _Candidate], peer_id: str, candidate: _Candidate)
     candidates[peer_id] = candidate
     if len(candidates) > _MAX_HINTS:
         del candidates[next(iter(candidates))]
+    assert len(candidates) <= _MAX_HINTS

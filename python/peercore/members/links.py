@@ -5,15 +5,13 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterable
 from contextlib import suppress
-from typing import TYPE_CHECKING
 
 from peercore.base.logs import get_logger
 from peercore.base.url import scheme_of
 from peercore.members.records import Entry, Record
+from peercore.members.view import View
 from peercore.node.errors import NodeError
-
-if TYPE_CHECKING:
-    from peercore.members.driver import Driver
+from peercore.node.protocol import Protocol
 
 logger = get_logger("peercore.members")
 
@@ -26,7 +24,7 @@ _MAX_CHECKED_ADDRESSES = 8
 
 
 class Links:
-    """Part of a `Driver`.
+    """The links of one run. `protocol` dials, and owns the tasks.
 
     Attributes
     ----------
@@ -34,8 +32,8 @@ class Links:
         The peers that were dialled only to be neighbours. Other links belong to somebody else, and stay.
     """
 
-    def __init__(self, driver: Driver) -> None:
-        self._driver, self._members, self._node = driver, driver.members, driver.members.node
+    def __init__(self, protocol: Protocol, view: View) -> None:
+        self._protocol, self._view, self._node = protocol, view, protocol.node
         self.linked = set(self._node.links)
         self.opened: set[str] = set()
         self._unrefused: dict[str, set[str]] = {}  # the addresses at which a lost neighbour may still listen
@@ -44,44 +42,43 @@ class Links:
         """Tell the decider when there is a link, or that the attempt has failed."""
 
         def report() -> None:
-            self._driver.decider().on_link(peer_id, peer_id in self.linked)
+            self._view.decider().on_link(peer_id, peer_id in self.linked)
 
         if peer_id in self.linked:
             return report()
         self.opened.add(peer_id)
-        if entry := self._members.get(peer_id):
-            self._members.learn_addresses(peer_id, entry.addresses)
+        if entry := self._view.entries.get(peer_id):
+            self._protocol.learn_addresses(peer_id, entry.addresses)
         try:
-            self._members.if_unreachable(peer_id, report)
+            self._protocol.if_unreachable(peer_id, report)
         except NodeError:
             report()
 
     def on_link(self, peer_id: str, up: bool) -> None:
         """As `Protocol.on_link`."""
         (self.linked.add if up else self.linked.discard)(peer_id)
-        self._driver.decider().on_link(peer_id, up)
-        self._driver.joiner.on_link(peer_id, up)
+        self._view.decider().on_link(peer_id, up)
         self._unrefused.pop(peer_id, None)
-        if not up and (entry := self._members.get(peer_id)):
+        if not up and (entry := self._view.entries.get(peer_id)):
             self.on_entry(entry)
-            if peer_id in self._members.neighbours:
+            if peer_id in self._view.neighbours:
+                # A broken link proves nothing. Only a refusal at each address shows that the process has ended.
                 addresses = self._unrefused[peer_id] = self._telling_addresses(entry)
-                self._members.spawn(self._redial(entry, addresses))
-        self._driver.flush()
+                self._protocol.spawn(self._redial(entry, addresses))
 
     def on_nobody_at(self, peer_id: str, address: str) -> None:
         """A dial has shown that the peer does not listen at an address."""
         if address in (addresses := self._unrefused.get(peer_id, set())):
             addresses.remove(address)
             if not addresses:
-                self._driver.decider().on_refused(peer_id)
+                self._view.decider().on_refused(peer_id)
 
     def on_entry(self, entry: Entry) -> None:
         """Keep the node from redialling a member that is known to have ended."""
         if not entry.is_living:
             self._unrefused.pop(entry.peer_id, None)
         if entry.is_gone and entry.peer_id not in self.linked:
-            self._members.release_link(entry.peer_id)
+            self._protocol.release_link(entry.peer_id)
 
     def on_moved(self, record: Record, before: Entry) -> None:
         """Give the node a member's new addresses. It would prefer the old ones while an older run listens there."""
@@ -89,31 +86,31 @@ class Links:
         may_still_run = before.status == "alive" or (before.is_living and record.peer_id in self.linked)
         if before.run != record.run and may_still_run:
             self.forget_addresses(record.peer_id)
-        self._members.learn_addresses(record.peer_id, record.addresses)
+        self._protocol.learn_addresses(record.peer_id, record.addresses)
 
     def forget_addresses(self, peer_id: str) -> None:
         """Make the node forget where a peer is, unless the application has said so. A link is not disturbed."""
-        if peer_id not in self._members.added_peers():
+        if peer_id not in self._protocol.added_peers():
             self._node.remove_peer(peer_id)
 
     def tick(self) -> None:
         """Release the links of former neighbours. That of a silent one stays, since it may wake up."""
-        for peer_id in self.opened - self._members.neighbours:
-            entry = self._members.get(peer_id)
+        for peer_id in self.opened - self._view.neighbours:
+            entry = self._view.entries.get(peer_id)
             is_silent = entry and entry.status in ("suspect", "dead") and peer_id in self.linked
-            if is_silent or self._driver.core.is_in_contact(peer_id):
+            if is_silent or self._view.core.is_in_contact(peer_id):
                 continue
             # The application may count on a link to a peer that it has named, if that cannot dial back.
-            stays = not (entry and self._members.own.addresses) and peer_id in self._members.added_peers()
-            if stays or self._members.release_link(peer_id):
+            stays = not (entry and self._view.own.addresses) and peer_id in self._protocol.added_peers()
+            if stays or self._protocol.release_link(peer_id):
                 self.opened.remove(peer_id)
 
     def _telling_addresses(self, entry: Entry) -> set[str]:
         """Return the addresses that all have to refuse before a lost neighbour counts as gone."""
-        if address := self._members.address_in_use(entry.peer_id):
+        if address := self._protocol.address_in_use(entry.peer_id):
             return {address}
         # It had dialled. On another host, its loopback addresses would refuse while it runs.
-        if _are_local(entry.addresses) and not _are_local(self._members.advertised_addresses()):
+        if _are_local(entry.addresses) and not _are_local(self._protocol.advertised_addresses()):
             return set()
         # QUIC belongs to the same process as the others, and firewalls often drop its refusals.
         addresses = {each for each in entry.addresses if scheme_of(each) != "quic"}
@@ -123,10 +120,10 @@ class Links:
     async def _redial(self, entry: Entry, addresses: set[str]) -> None:
         for delay in _REDIAL_DELAYS_S:
             await asyncio.sleep(delay)
-            if entry.peer_id not in self.linked and entry.status == "suspect" and not self._driver.core.rival():
+            if entry.peer_id not in self.linked and entry.status == "suspect" and not self._view.core.rival():
                 for address in list(addresses):
                     with suppress(ValueError, NodeError):
-                        self._members.dial_nowait(address, entry.peer_id)
+                        self._protocol.dial_nowait(address, entry.peer_id)
 
 
 def _are_local(addresses: Iterable[str]) -> bool:

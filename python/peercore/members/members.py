@@ -11,7 +11,7 @@ from typing import Any
 
 from peercore.base.waiting import poll_until
 from peercore.members import dial_back, records
-from peercore.members.driver import FRAMES, PROBE, Driver, Subscribers
+from peercore.members.driver import FRAMES, PROBE, Driver, Shared, Subscribers
 from peercore.members.records import Entry
 from peercore.node.errors import NodeClosed
 from peercore.node.message import Message
@@ -284,8 +284,17 @@ class Members(Protocol):
 
     def on_start(self) -> None:
         """Begin a new run."""
+        assert self._driver is None, "the last run has stopped"
         self._stream.clear()
-        self._driver = Driver(self, self._stream, self._subscribers, self._sections)
+        shared = Shared(
+            self.own,
+            self.neighbours,
+            lambda: self.own_addresses(),  # a program may replace these two at any time
+            lambda peer_id, sections: self.accepts(peer_id, sections),
+            self._set_dial_requests,
+            self._subscribers,
+        )
+        self._driver = Driver(self, shared, self._stream, self._sections)
 
     def on_stop(self) -> None:
         """Leave, and forget the others."""
@@ -299,8 +308,7 @@ class Members(Protocol):
     def on_link(self, peer_id: str, up: bool) -> None:
         """A new link may lead to members, and a broken one is a reason for suspicion."""
         if self._driver:
-            self._driver.dial_back.on_link(peer_id)
-            self._driver.links.on_link(peer_id, up)
+            self._driver.on_link(peer_id, up)
 
     def on_dial_failed(self, peer_id: str, address: str, cause: str) -> None:
         """A refused connection may show that a member's process has ended."""
@@ -317,7 +325,8 @@ class Members(Protocol):
         if self.own.addresses and not entry.addresses:
             self.ask_to_dial(peer_id)
             timeout = min(_DIAL_BACK_S, self.node.transport_host.connection_timeout / 2)
-            await poll_until(lambda: entry.addresses or not driver.dial_back.lacks_link(peer_id), timeout)
+            lacks_link = driver.dial_back.lacks_link
+            await poll_until(lambda: entry.addresses or self._driver is not driver or not lacks_link(peer_id), timeout)
         return entry.addresses
 
     def _on_frame(self, peer_id: str, frame: object) -> None:
@@ -336,6 +345,12 @@ class Members(Protocol):
     def _announce_soon(self) -> None:
         if self._driver:
             self._driver.set_sections(self._sections)
+
+    def _set_dial_requests(self, requests: dict[str, int]) -> None:
+        if requests:
+            self.set_section(dial_back.SECTION, requests)
+        else:
+            self.remove_section(dial_back.SECTION)
 
     def _set_disconnected(self, peer_id: str, is_disconnected: bool) -> None:
         if self._driver:

@@ -4,17 +4,15 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
-from typing import TYPE_CHECKING
 
 from peercore.base import clock
 from peercore.base.attempts import Attempts
 from peercore.base.url import scheme_of
-from peercore.members.links import DIRECT_SCHEMES, LINK_FAILURES, logger
+from peercore.members.links import DIRECT_SCHEMES, LINK_FAILURES, Links, logger
 from peercore.members.records import Record
+from peercore.members.view import View
 from peercore.node.errors import HandshakeError, WrongPeerError
-
-if TYPE_CHECKING:
-    from peercore.members.driver import Driver
+from peercore.node.protocol import Protocol
 
 HANDOVER_S = 1.0
 """The newer run holds back its dials for so long, so that short requests to the older one can finish."""
@@ -25,10 +23,19 @@ _ADVICE = "Unless this is a rolling restart, give each node an identity of its o
 
 
 class Twins:
-    """Part of a `Driver`."""
+    """What one run does about other runs with its key.
 
-    def __init__(self, driver: Driver) -> None:
-        self._driver, self._members, self._peer_id = driver, driver.members, driver.members.own.peer_id
+    ============  ===================================  =================================================
+    State         Begins when                          The run
+    ============  ===================================  =================================================
+    only run      it starts, or its rival has ended    dials as the decider asks
+    taking over   it first hears of an older run       holds back its dials for `HANDOVER_S`
+    standing by   it hears of a newer run, its rival   releases its links, and waits for the rival's end
+    ============  ===================================  =================================================
+    """
+
+    def __init__(self, protocol: Protocol, view: View, links: Links) -> None:
+        self._protocol, self._view, self._links, self._peer_id = protocol, view, links, view.own.peer_id
         self._standing_by: asyncio.Task[None] | None = None
         self._blind_attempts = Attempts(10.0, 60.0)
         self._has_warned = self._has_looked = False
@@ -37,29 +44,29 @@ class Twins:
     def open_link(self, peer_id: str) -> None:
         """As `Links.open`, but after the handover if there is one."""
         if clock.monotonic() < self._dial_at:
-            self._members.call_later(_CHECK_S, lambda: self.open_link(peer_id))
-        elif self._driver.core.is_in_contact(peer_id):
-            self._driver.links.open(peer_id)
+            self._protocol.call_later(_CHECK_S, lambda: self.open_link(peer_id))
+        elif self._view.core.is_in_contact(peer_id):
+            self._links.open(peer_id)
 
     def check(self) -> None:
         """Act on what the decider knows of other runs."""
-        if self._driver.core.has_twin():
+        if self._view.core.has_twin():
             self._warn_of_older()
-        if not self._has_looked and (predecessor := self._driver.core.predecessor()):
+        if not self._has_looked and (predecessor := self._view.core.predecessor()):
             self._has_looked = True
-            if predecessor.addresses != self._members.own.addresses:  # or no caller can change over by itself
+            if predecessor.addresses != self._view.own.addresses:  # or no caller can change over by itself
                 self._dial_at = clock.monotonic() + HANDOVER_S
-                self._members.spawn(self._look_for(predecessor))
-        if not self._driver.core.rival():
+                self._protocol.spawn(self._look_for(predecessor))
+        if not self._view.core.rival():
             return
         if self._standing_by is None or self._standing_by.done():
             logger.warning("A newer node runs with the same key (%s), so this one waits. %s", self._peer_id, _ADVICE)
-            self._standing_by = self._members.spawn(self._stand_by())
+            self._standing_by = self._protocol.spawn(self._stand_by())
             self._release_at = clock.monotonic() + _GRACE_S
-        for peer_id in list(self._driver.entries):
-            self._driver.links.forget_addresses(peer_id)  # or the node would redial for what is queued
-            if clock.monotonic() >= self._release_at or peer_id not in self._driver.links.linked:
-                self._members.release_link(peer_id)
+        for peer_id in list(self._view.entries):
+            self._links.forget_addresses(peer_id)  # or the node would redial for what is queued
+            if clock.monotonic() >= self._release_at or peer_id not in self._links.linked:
+                self._protocol.release_link(peer_id)
 
     def _warn_of_older(self) -> None:
         if not self._has_warned:
@@ -74,23 +81,23 @@ class Twins:
     async def _stand_by(self) -> None:
         """Join again when the newer run stops listening. If it cannot be dialled, only an attempt to join tells."""
         resume_at = clock.monotonic() + self._blind_attempts.next_delay()
-        while rival := self._driver.core.rival():
+        while rival := self._view.core.rival():
             if await self._is_listening(rival):
                 resume_at = clock.monotonic()
             elif clock.monotonic() >= resume_at:
-                self._driver.decider().resume()
+                self._view.decider().resume()
                 return
             await asyncio.sleep(_CHECK_S)
             self.check()
 
     async def _is_listening(self, twin: Record) -> bool:
         for address in twin.addresses:
-            if scheme_of(address) in DIRECT_SCHEMES and address not in self._members.own.addresses:
+            if scheme_of(address) in DIRECT_SCHEMES and address not in self._view.own.addresses:
                 try:
                     # Where nothing listens the knock fails first. A dial's error would import aiohttp on the loop.
                     with suppress(HandshakeError):
-                        await self._members.knock(address, self._peer_id, b"")
-                    await self._members.node.dial(address)
+                        await self._protocol.knock(address, self._peer_id, b"")
+                    await self._protocol.node.dial(address)
                 except (ValueError, *LINK_FAILURES) as error:
                     if isinstance(error, WrongPeerError) and error.answered == self._peer_id:
                         return True

@@ -9,6 +9,7 @@ from contextlib import suppress
 from peercore.base import randomness
 from peercore.base.log_throttle import LogThrottle
 from peercore.members import Entry, Members
+from peercore.members.archive import Archive, Sighting
 from peercore.mesh.folder import Folder
 from peercore.mesh.member_list import logger
 from peercore.mesh.roster import Roster
@@ -18,9 +19,6 @@ from peercore.node.message import Message
 from peercore.node.node import Node
 from peercore.node.protocol import Protocol
 from peercore.signed import fields
-
-_Sighting = tuple[bytes, bool]
-"""A member's last record, and whether it has left in good order."""
 
 _ABSENT = "peercore.mesh.1.absent"
 _MAX_ASKED, _MAX_RESPONSE_BYTES = 256, 4 << 20
@@ -34,25 +32,21 @@ class AddressBook(Protocol):
     def __init__(self, node: Node, roster: Roster, folder: Folder) -> None:
         super().__init__(node)
         self._roster, self._folder, self._members = roster, folder, Members.of(node)
-        self._saved: dict[str, _Sighting | None] = {}
-        self._unsaved: dict[str, _Sighting | None] = {}
+        self._archive = Archive(self._members, self._describe, self._lasts)
         self._throttle = LogThrottle(1, 60.0)
-        self._members.keep(self._lasts)
-        self._members.watch(self._note)
         self.claim(_ABSENT, self._on_absent)
 
     async def __aenter__(self) -> AddressBook:
-        for peer_id, record, has_left in await self._folder.records():
-            self._saved[peer_id] = record, has_left
-            if peer_id != self.node.peer_id and self._lasts(peer_id):
-                with suppress(TypeError, ValueError):  # a damaged one comes again from its member
-                    self._members.remember(record, bool(has_left))
+        rows = await self._folder.records()
+        self._archive.load({peer_id: Sighting(record, has_left=bool(has_left)) for peer_id, record, has_left in rows})
+        self._archive.start()
         self.attach()
         self.every(_SAVE_S, self.save)
         return self
 
     async def __aexit__(self, *exception: object) -> None:
         await super().__aexit__(*exception)
+        self._archive.stop()
         await self.save()
 
     def contacts(self, first: str, hints: Contacts) -> Contacts:
@@ -64,45 +58,37 @@ class AddressBook(Protocol):
 
     async def save(self) -> None:
         """Write the records that have changed. A failure is logged, and the next call tries again."""
-        self._note(self._members.own)
-        if not (unsaved := dict(self._unsaved)):
-            return
+        self._archive.note(self._members.own)
         try:
-            await self._folder.set_records(unsaved)
+            await self._archive.save(self._write)
         except OSError as error:
             if self._throttle.admit() is not None:
                 logger.error("The members' addresses are not saved, because %s", error)
-        else:
-            self._saved |= unsaved
-            self._unsaved = dict(self._unsaved.items() - unsaved.items())
 
     async def ask_for_absent(self) -> None:
         """Get the last records of the absent members from a neighbour, since only those of the living travel.
 
         Without them, a newcomer and a member that was away could not find each other.
         """
-        others = [each for each in self._roster.members if self._lasts(each) and each != self.node.peer_id]
-        absent = [each for each in others if not ((entry := self._members.get(each)) and entry.is_living)]
+        absent = self._archive.absent(filter(self._lasts, self._roster.members))
         if absent and self._members.neighbours:
             asked = randomness.source.sample(absent, min(len(absent), _MAX_ASKED))
             with suppress(NodeError, OSError, ValueError, asyncio.TimeoutError):
                 response = await self.node.request(min(self._members.neighbours), _ABSENT, asked, timeout=_ASK_S)
                 for sighting in fields([response], list)[0][:_MAX_ASKED]:
-                    self._members.remember(*fields(sighting, bytes, bool))
+                    self._archive.remember(*fields(sighting, bytes, bool))
 
-    def _on_absent(self, message: Message) -> list[_Sighting]:
+    def _on_absent(self, message: Message) -> list[tuple[bytes, bool]]:
         entries = list(filter(None, map(self._members.get, fields([message.payload], [str])[0][:_MAX_ASKED])))
         sizes = itertools.accumulate(len(each.signed) for each in entries)
-        return [_sighting_of(each) for each, size in zip(entries, sizes, strict=True) if size <= _MAX_RESPONSE_BYTES]
+        fitting = (each for each, size in zip(entries, sizes, strict=True) if size <= _MAX_RESPONSE_BYTES)
+        return [(each.signed, each.status == "left") for each in fitting]
 
     def _lasts(self, peer_id: str) -> bool:
         return peer_id in self._roster.members and self._roster.members[peer_id].is_lasting
 
-    def _note(self, entry: Entry) -> None:
-        sighting = _sighting_of(entry) if self._lasts(entry.peer_id) else None
-        if sighting != self._unsaved.get(entry.peer_id, self._saved.get(entry.peer_id)):
-            self._unsaved[entry.peer_id] = sighting
+    def _describe(self, entry: Entry) -> Sighting | None:
+        return Sighting(entry.signed, has_left=entry.status == "left") if self._lasts(entry.peer_id) else None
 
-
-def _sighting_of(entry: Entry) -> _Sighting:
-    return entry.signed, entry.status == "left"
+    async def _write(self, changed: dict[str, Sighting | None]) -> None:
+        await self._folder.set_records({key: seen and (seen.record, seen.has_left) for key, seen in changed.items()})

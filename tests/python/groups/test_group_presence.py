@@ -128,7 +128,7 @@ async def test_only_members_are_given_records_and_only_those_of_members(start):
     ann, ben, cat = await start(1), await start(2), await start(3)
     group = bytes.fromhex((await ann.create(ben)).id)
     await ann.create(cat)
-    await until(lambda: len(ann.groups._presence.last_seen) == 2)
+    await until(lambda: len(ann.groups._presence.archive.seen) == 2)
     question = ["records", [group, [ben.id, ben.id, cat.id]]]
     assert len(await ann.groups._respond(ben.id, question)) == 1
     assert "only members" in await ann.groups._respond(cat.id, question)

@@ -1,0 +1,128 @@
+"""The way back after an outage: the last records of members, which outlast the node's run.
+
+The membership passes on only the records of the living. A member that is absent can be found again only through a
+record from this node's disk, or from the archive of another member.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
+from typing import NamedTuple
+
+from peercore.members.members import Members
+from peercore.members.records import Entry
+from peercore.node.errors import NodeError
+
+
+class Sighting(NamedTuple):
+    """What is stored of one member."""
+
+    record: bytes  # empty if only the addresses are stored
+    addresses: Sequence[str] = ()  # hints for dialling it, even while the membership does not list it
+    is_lasting: bool = True  # it keeps its state on disk, so it is expected back
+    has_left: bool = False  # in good order
+
+
+Write = Callable[[dict[str, Sighting | None]], Awaitable[None]]
+"""Stores sightings by peer id, all or none. None deletes one."""
+
+
+class Archive:
+    """Follows the membership for one file. The protocol that owns the file says what goes into it, and when.
+
+    Parameters
+    ----------
+    describe
+        Returns what is to be stored of an entry, or None for nothing.
+    lasts
+        Returns whether a peer is to be listed and dialled however long it is absent.
+    on_change
+        Is called when there is something new for `save`.
+    """
+
+    def __init__(
+        self,
+        members: Members,
+        describe: Callable[[Entry], Sighting | None],
+        lasts: Callable[[str], bool],
+        on_change: Callable[[], object] = lambda: None,
+    ) -> None:
+        self.seen: dict[str, Sighting] = {}
+        self._members, self._describe, self._lasts, self._on_change = members, describe, lasts, on_change
+        self._unsaved: dict[str, Sighting | None] = {}
+        self._cancels: list[Callable[[], None]] = []
+        self._lock = asyncio.Lock()
+
+    @property
+    def has_unsaved(self) -> bool:
+        """Whether `save` has something to write."""
+        return bool(self._unsaved)
+
+    def load(self, saved: Mapping[str, Sighting]) -> None:
+        """Take what the file has. What an earlier run could not write is newer, and stays."""
+        self.seen = {peer_id: each for peer_id, each in {**saved, **self._unsaved}.items() if each is not None}
+
+    def start(self) -> None:
+        """List the lasting members, look for all where they were last seen, and follow their changes."""
+        self.stop()
+        self._lock = asyncio.Lock()  # the loop may be another
+        self._cancels = [self._members.keep(self._lasts), self._members.watch(self.note)]
+        for peer_id, seen in list(self.seen.items()):
+            self._learn_addresses(peer_id, seen)
+            if self._lasts(peer_id) and peer_id != self._members.own.peer_id:
+                self.remember(seen.record, seen.has_left)
+        # This comes last, or an older record that another archive has restored would replace a newer one here.
+        for entry in self._members.all():
+            self.note(entry)
+
+    def stop(self) -> None:
+        """Stop following the membership."""
+        while self._cancels:
+            self._cancels.pop()()
+
+    def note(self, entry: Entry) -> None:
+        """Bring a member's sighting up to date."""
+        if (seen := self._describe(entry)) != self.seen.get(entry.peer_id):
+            self._put(entry.peer_id, seen)
+
+    def forget(self, peer_ids: Iterable[str]) -> None:
+        """Delete the sightings of these peers."""
+        for peer_id in peer_ids:
+            self._put(peer_id, None)
+
+    def absent(self, peer_ids: Iterable[str]) -> list[str]:
+        """Return those of the peers whose records only an archive can supply."""
+        others = (each for each in peer_ids if each != self._members.own.peer_id)
+        return [each for each in others if not ((entry := self._members.get(each)) and entry.is_living)]
+
+    def remember(self, record: bytes, has_left: bool = False) -> None:
+        """List a member from a record in a file or from a third member.
+
+        A record that is damaged or not accepted is skipped. Its member brings a new one when it is back.
+        """
+        with suppress(TypeError, ValueError, NodeError):
+            self.note(self._members.remember(record, has_left))
+
+    async def save(self, write: Write) -> None:
+        """Write what has changed. Raises as `write` does, and then the next call tries again."""
+        async with self._lock:  # the calls that wait share the next write
+            if not (written := dict(self._unsaved)):
+                return
+            await write(written)
+            # What has changed again meanwhile stays for the next call.
+            self._unsaved = {k: seen for k, seen in self._unsaved.items() if k not in written or written[k] is not seen}
+
+    def _put(self, peer_id: str, seen: Sighting | None) -> None:
+        self._unsaved[peer_id] = seen
+        if seen is None:
+            self.seen.pop(peer_id, None)
+        else:
+            self.seen[peer_id] = seen
+            self._learn_addresses(peer_id, seen)
+        self._on_change()
+
+    def _learn_addresses(self, peer_id: str, seen: Sighting) -> None:
+        if seen.addresses:
+            self._members.learn_addresses(peer_id, seen.addresses)
