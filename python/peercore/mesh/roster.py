@@ -157,10 +157,13 @@ class Roster:
     def add(self, statements: Iterable[Statement]) -> None:
         """Take in those that hold. An admission must come after its basis."""
         new = [each for each in statements if each.id not in self.statements]
+        # These may void earlier statements, and the result must not depend on which came first.
         if any(isinstance(each, Removal) or each.is_admin for each in new):
             self._rebuild([*self.statements.values(), *new])
         elif taken := [each for each in new if self._take(each) and isinstance(each, Admission)]:
-            self._tell(self._name(taken), is_removal=False)
+            changed = self._name(taken)
+            self._check_names()
+            self._tell(changed, is_removal=False)
 
     def forget(self, peer_ids: Collection[str]) -> None:
         """Drop the admissions of members without a folder that have gone, unless another one rests on them."""
@@ -183,6 +186,10 @@ class Roster:
         for each in ordered:
             self._take(each)
         self._name_all()
+        self._check_names()
+        assert all(one in self.statements for one, each in before.items() if authority(each) == 1), (
+            "nothing voids a removal by the founder"
+        )
         if self.statements.keys() != before.keys():
             changed = {peer_id for peer_id, _ in names.items() ^ self.names.items()}
             changed |= {peer_id for peer_id, each in self.members.items() if members.get(peer_id) is not each}
@@ -195,6 +202,8 @@ class Roster:
             return False
         self.statements[statement.id] = statement
         if isinstance(statement, Removal):
+            # `_rebuild` takes a removal before the admissions that it may end, so nobody has to be taken out here.
+            assert statement.peer_id not in self.members, "a removed peer is no member"
             for ended in filter(None, (statement.peer_id, *statement.tickets)):
                 self._removals.setdefault(ended, []).append(statement)
         elif not self.is_removed(peer_id := statement.peer_id):
@@ -225,6 +234,9 @@ class Roster:
             choices = each.name, with_peer_id(each.name, each.peer_id), each.peer_id
             name = self.names[each.peer_id] = next(choice for choice in choices if choice not in self._taken)
             self._taken.add(name)
+
+    def _check_names(self) -> None:
+        assert len(self.members) == len(self.names) == len(self._taken), "each member has a name of its own"
 
     def _claim(self, admission: Admission) -> tuple[object, ...]:
         """Return a key by which the strongest claim to a name sorts first."""

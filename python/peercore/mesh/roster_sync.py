@@ -1,4 +1,15 @@
-"""Keeps a roster equal to those of the linked members, and to the folder."""
+"""Keeps a roster equal to those of the linked members, and to the folder.
+
+Peer      In `_told`          It leaves when
+--------  ------------------  --------------
+unlinked  absent              a link opens
+unknown   empty               a comparison begins: at once, and at each tick after a failure
+telling   also in `_telling`  it has all of the present roster, or a request fails
+in step   the present digest  the roster changes, or `compare_again` makes it unknown
+stale     an earlier digest   a comparison begins: at once after a removal, and else within two ticks
+
+A link that closes makes the peer unlinked from any state, because it may return with a restored folder.
+"""
 
 from __future__ import annotations
 
@@ -98,6 +109,7 @@ class RosterSync(Protocol):
             self._told.pop(peer_id, None)
 
     def _on_change(self, changed: set[str], is_removal: bool) -> None:
+        # A removal waits for no tick, since the removed member keeps its access wherever it is not known yet.
         if is_removal and self.running:
             self._tell(self._told)
             self.spawn(self._follow_folder())
@@ -128,6 +140,7 @@ class RosterSync(Protocol):
                     await self._reconcile(peer_id, digest)
                     self.has_compared.set()
                     if peer_id in self._told:
+                        # This digest is from before the exchange, so any change meanwhile causes another.
                         self._told[peer_id] = digest
         except ValueError:
             self._member_list.lower_score(peer_id)
@@ -138,6 +151,7 @@ class RosterSync(Protocol):
         if (theirs := await self.node.request(peer_id, _COMPARE, digest, priority="critical")) is None:
             return
         known, own = set(fields([theirs], [bytes])[0]), self._roster.shared
+        # Both lists keep their rosters' order, so that no batch comes before the one with its basis.
         offered = [each.record for each in own.values() if each.id not in known]
         wanted = [each for each in theirs if each not in own]
         for start in range(0, max(len(offered), len(wanted)), _BATCH):

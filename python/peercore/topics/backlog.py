@@ -40,6 +40,7 @@ class Backlog:
     def discarded(self, size: int) -> None:
         """Count bytes that it will not get."""
         self.size -= size
+        assert self.size >= 0, "bytes leave once, or the limit on the queue would not hold"
         if self.size <= self._high_water - _STEP_BYTES:
             self._streams.clear()
 

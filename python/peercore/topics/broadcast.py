@@ -2,6 +2,18 @@
 
 Each stream has a tree of its own. Its first batch is flooded, and duplicates prune all but one way to each node. Other
 neighbours only hear how far a node has got; one that stays behind grafts itself onto them and is served from their log.
+
+Stream     Shown by         It leaves when
+---------  ---------------  --------------
+hearsay    not `has_begun`  its first batch is taken; until then `position` may still move back
+following  a `parent`       another neighbour offers more, or the parent goes
+behind     in `_behind`     no offer is ahead of it; at each stall, the best offerer becomes the parent
+orphaned   no `parent`      a neighbour pushes a batch, or offers more and is grafted
+missing    in `_missing`    it has been still for `_GIVE_UP_S` with no offer of its next message: the gap is lost
+forgotten  in `_forgotten`  it is heard of again, and goes on from the remembered position
+
+A stream can be behind or missing in addition to another state. It is forgotten after `_STREAM_IDLE_S` without a batch,
+or to make room. The node's own stream never has a parent.
 """
 
 from __future__ import annotations
@@ -191,6 +203,7 @@ class Broadcast:
             if batch.first <= stream.position or self._gives_up_on_gap(stream, peer_id, entry):
                 self._accept(stream, entry, peer_id)
         if stream.parent != peer_id:
+            # A second way has brought this batch, or tried to. One way is enough.
             self._channels[peer_id].send(["prune", stream.id])
 
     def on_have(self, peer_id: str, offers: list[Any], now: float) -> None:
@@ -263,7 +276,9 @@ class Broadcast:
 
     def _accept(self, stream: _Stream, entry: Entry, sender: str | None) -> None:
         batch, _, published, now, _ = entry
+        assert not stream.log or stream.log[-1].batch.end <= batch.first, "a batch is delivered once, and in order"
         if not stream.has_begun:
+            # The first batch is flooded, except to those who are known to have the stream.
             stream.children |= self._channels.keys() - stream.offers.keys() - {stream.parent, stream.publisher}
         stream.origin = stream.origin or (batch.end if batch.is_empty else batch.first, published)
         stream.losses.on_arrival(stream.position, batch.first, batch.end)
@@ -309,6 +324,7 @@ class Broadcast:
     def _extend_back(self, stream: _Stream, first: int, first_published: float, last_published: float) -> None:
         """Count missed messages from before those of which this node has heard, for example from a newcomer."""
         if stream.losses.since is None:
+            assert not stream.has_begun, "the position never moves back over a delivered batch"
             stream.position = min(stream.position, first)
         elif stream.losses.add_earlier(first):
             stream.origin = first, first_published
@@ -387,6 +403,7 @@ class Broadcast:
         stream = self._log.popleft()
         entry = stream.log.popleft()
         self._log_bytes -= entry.size
+        assert bool(self._log) == (self._log_bytes > 0), "the limit on the log counts what the log holds"
         stream.gone_published = max(stream.gone_published, entry.published)
 
 

@@ -1,4 +1,13 @@
-"""Chooses the overlay's neighbours among the members, and greets them. Two are neighbours while either wants it."""
+"""Chooses the overlay's neighbours among the members, and greets them. Two are neighbours while either wants it.
+
+Wanted peer  Shown by           It leaves when
+-----------  -----------------  --------------
+due          `due` has passed   `update` greets it, or has it dialled first
+greeted      `greeted`          it sends "welcome" or "hello", or it says "bye", or the link or the dial fails
+neighbour    a channel          either side says "bye", the link closes, or it counts as dead
+backing off  `due` lies ahead   that time comes, or a link opens
+stopped      `due` is infinite  its record shows a new run, or a link opens
+"""
 
 from __future__ import annotations
 

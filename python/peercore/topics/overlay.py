@@ -118,6 +118,7 @@ class Overlay:
 
     def publish(self, messages: list[bytes], now: float) -> None:
         """Sign encoded messages as one batch, and send it."""
+        assert self.broadcast.confirmed <= self.position, "no message counts as confirmed before it is published"
         batch = Batch.sign(self._identity, self.session, self.position, messages)
         self.position, size = batch.end, len(batch.body) + ENTRY_BYTES
         self._has_published_alone |= not self.channels
@@ -202,6 +203,7 @@ class Overlay:
 
     def neighbour_up(self, peer_id: str, started: float, now: float) -> None:
         """Compare streams and retained messages with a new neighbour."""
+        assert peer_id not in self.channels, "the trees through an earlier channel have been mended"
         self.channels[peer_id] = Channel(partial(self.send, peer_id), started)
         self.broadcast.neighbour_up(peer_id, now)
         self.unpacker.send_digest(peer_id, now)

@@ -122,6 +122,7 @@ class Retained:
         return record.stamp <= int(self._wall_clock() * 1e6) + _MAX_LEAD_US
 
     def _store(self, record: Record) -> bool:
+        assert self.is_newer(record), "a retained message is replaced only by a later one"
         while True:
             last = self.records.get(record.topic)
             size = self._bytes + record.size - (last.size if last else 0)

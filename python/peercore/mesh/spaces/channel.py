@@ -121,6 +121,7 @@ class Channel:
         with suppress(ConnectionError):
             await self.request(peer_id)
             peer.unconfirmed_bytes -= size
+            assert peer.unconfirmed_bytes >= 0, "news is confirmed once, or the window would grow"
         peer.is_confirming = False
 
     def _on_message(self, peer_id: str, message: Any) -> None:

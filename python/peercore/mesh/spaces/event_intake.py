@@ -66,6 +66,7 @@ class Appender:
         except Exception as error:
             self._settle([error] * len(items))
         else:
+            assert self._log.tips.reach(header.ref.chain) >= header.ref.seq, "an event is stored before it is sent"
             self._frame.publish(cbor.encode([header.record, body]))
             self._frame.count("events_appended", len(items))
             self._settle([*events_of(self._frame, header, body)])
@@ -114,6 +115,7 @@ class Receiver:
         header = batch.header
         has_room = self._unstored_bytes < _MAX_UNSTORED_BYTES
         if has_room and all(map(self._has, header.needs)) and self._frame.name_of(header.key) is not None:
+            assert header.ref.seq > self._unstored.get(header.ref.chain, 0), "news goes to the disk once, in order"
             self._unstored[header.ref.chain] = header.ref.seq
             self._unstored_bytes += batch.size
             self._frame.spawn(self._store(batch))

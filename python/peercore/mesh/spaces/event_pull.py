@@ -1,4 +1,16 @@
-"""How a member fetches the events that it lacks, and how another responds (docs/formats/space_events.md)."""
+"""How a member fetches the events that it lacks, and how another responds (docs/formats/space_events.md).
+
+A `Pull` goes through these steps. The source keeps nothing between requests, so a pull can end anywhere.
+
+Step      Requests                 Purpose
+--------  -----------------------  -------
+tips      "tips"                   Learn where the source's chains end, if they differ.
+fetch     "locate", "list", "get"  Store what is lacking, until a batch lacks a parent.
+holes     "locate", "holes"        Find out whether the source has pruned what is lacking. If not, go to "branches".
+others    those of other pulls     Let the other partners supply it, and fetch again.
+skip      "holes", and a fetch     Record what is still lacking as gaps, and fetch what follows, until no hole is left.
+branches  those of a fetch         Go through the chains whose tips are still unknown.
+"""
 
 from __future__ import annotations
 
@@ -49,6 +61,7 @@ class Pull:
         await self._compare_tips()
         await self._fetch_lacking()
         if await self._holes():
+            # After a skip, readers go on without those events. So it is the last resort.
             await self._source.let_others_go_first()
             await self._fetch_lacking()
             while holes := await self._holes():
@@ -92,6 +105,7 @@ class Pull:
         first, last = min(ends), max(ends)
         while first <= last and (rows := await self._ask(["list", first, last], list, MAX_BATCHES)):
             places = await self._wanted(rows)
+            # Without this check, a source could keep the pull going for ever with the same page.
             if rows[-1][0] < first:
                 raise ValueError("the list of events does not advance")
             while places and (piece := await self._ask(["get", places], list, len(places))):
@@ -109,6 +123,7 @@ class Pull:
 
     async def _store(self, piece: list[Any], by_number: bool) -> bool:
         batches = [Batch.open(self._log.frame.space_id, row[1:]) for row in piece]
+        # A signature proves only a key. Nothing is stored until that key is known to have the right to write.
         await self._check_authors(batch.header for batch in batches)
         return await self._log.update(lambda store: all(store.add(each, by_number=by_number) for each in batches))
 

@@ -1,4 +1,18 @@
-"""How one copy of a space keeps up with its partners' copies: news, digests, pulls and `sync`. It knows no socket."""
+"""How one copy of a space keeps up with its partners' copies: news, digests, pulls and `sync`. It knows no socket.
+
+News is only a shortcut. The copies agree because digests are compared when a partner comes, when news is withheld, and
+a while after any news or a partner's leaving. A part whose digest differs is pulled.
+
+Peer and part  In `_followed`  It leaves when
+-------------  --------------  --------------
+idle           absent          the digests differ, or news cannot be taken
+due            True            the pull begins
+pulling        False           it ends: idle, or due if a new cause has come meanwhile
+backing off    either          the pause after a failure is over: due, or idle if the partner has gone
+
+A pull first asks for the summary, and then waits for the part's turn. It gives the turn up early if a request takes
+`_STALLED_S`, or to let others go first. So two pulls of one part may run at once.
+"""
 
 from __future__ import annotations
 
@@ -81,6 +95,7 @@ class Exchange:
 
     async def sync(self, wave: bytes = b"", told: Iterable[str] = ()) -> None:
         """Exchange all changes with the partners, and through them with theirs. Raises OSError."""
+        # A wave is passed on once. Otherwise a sync would go round each circle of partners for ever.
         self._waves.append(wave := wave or randomness.token(8))
         with suppress(OSError):  # what is not on disk can still be sent
             await self._replica.flush()
@@ -104,6 +119,7 @@ class Exchange:
                 for part, (own, other) in enumerate(zip(ours, theirs, strict=True)):
                     if own != other:
                         self.pull_soon(peer_id, part)
+                # A digest does not say who is ahead, so both sides pull.
                 if ours != theirs and not is_reply:
                     self._channel.tell(peer_id, self._tag, "digests", ours, True)
             case _:
@@ -220,12 +236,14 @@ class Exchange:
             turn.callback(self._turns[part].release)
             before, news_count = self._digests()[part], self._news_count
             try:
+                # This is asked only with the turn, since the pull before may have brought everything.
                 if self._parts[part].lacks(summary):
                     self._replica.count("pulls")
                     await self._parts[part].pull(_Source(self, self._replica, peer_id, part, turn, is_nested))
             except ValueError as error:
                 self._channel.on_invalid(peer_id, error)
             finally:
+                # What is pulled is not forwarded as news, and a pull that failed may have brought some of it.
                 if self._replica.is_open and self._digests()[part] != before:
                     self._pass_on(peer_id, news_count)
 

@@ -22,6 +22,11 @@ class FolderLock:
         self._files: list[int] = []  # the lock itself, and one that the waiters share
         reset_after_fork(self, FolderLock.release)  # or a child that outlives this process would keep it
 
+    @property
+    def is_taken(self) -> bool:
+        """Whether `acquire` has been called, and neither a failure nor `release` has followed."""
+        return self.folder is None or bool(self._files)
+
     async def acquire(self, timeout: float) -> None:
         """Take it, unless it is held here. Raises BlockingIOError after `timeout` seconds, or another OSError."""
         if self.folder is None or self._files:

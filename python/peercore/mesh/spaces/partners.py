@@ -1,4 +1,17 @@
-"""Who holds which space, and to which of them a member keeps a link."""
+"""Who holds which space, and to which of them a member keeps a link.
+
+Peer         It is in                 It leaves when
+-----------  -----------------------  --------------
+unknown      nothing                  it lives and its record has the section, or it greets
+running      `_runs`                  its record lists the space, or a greeting succeeds in either direction
+holder       `holders`                it is linked, which makes it a partner, or `choose` picks it
+missing      `_missing`, `_dialling`  it becomes a partner, or is no longer wanted
+unreachable  `_unreachable` as well   a link opens; meanwhile the next holder in the ring stands in for it
+partner      `holders`, `partners`    the link closes
+
+A hub is missing even before it is a holder, because the greeting makes it take a copy. A peer is unknown again when it
+dies, stops its spaces or begins a new run. It is no holder of a space that is not open to its present name.
+"""
 
 from __future__ import annotations
 
@@ -126,10 +139,12 @@ class Partners(Protocol):
     def _refresh(self, peer_id: str, replicas: list[Replica] | None = None) -> None:
         entry = self._membership.get(peer_id)
         if entry is None or not entry.is_living or type(section := entry.sections.get(SECTION)) is not bytes:
+            # A linked peer that has greeted ahead of its first record stays a holder.
             if peer_id in self._runs or peer_id not in self._linked:
                 self._forget(peer_id)
             return
         run = section[:_RUN_BYTES]
+        # The new run will not respond to the requests that the old one has taken.
         if self._runs.get(peer_id, run) != run:
             self._forget(peer_id)
         self._runs[peer_id] = run
@@ -167,6 +182,7 @@ class Partners(Protocol):
     def _review(self) -> None:
         self._is_review_due, self._missing = False, {}
         for replica in self._replicas.values():
+            assert replica.exchange.partners <= replica.holders, "only those who may hold a space get its news"
             for peer_id in self._wanted(replica) - replica.exchange.partners:
                 self._missing.setdefault(peer_id, []).append(replica)
         for peer_id in self._dialling.keys() - self._missing:

@@ -170,6 +170,7 @@ class Replicas(Protocol):
 
     def _serve(self, replicas: list[Replica]) -> None:
         self._check_running()
+        assert self._lock.is_taken, "one process at a time serves a folder's spaces"
         self._by_tag.update({each.tag: each for each in replicas})
         self.partners.announce(replicas)
 

@@ -1,4 +1,15 @@
-"""A submitter's sessions with the workers: it responds to offers, and finds out what became of each attempt."""
+"""A submitter's sessions with the workers: it responds to offers, and finds out what became of each attempt.
+
+State    Shown by          It leaves when
+-------  ----------------  --------------
+none     not in `workers`  a living member's record names a run as a worker: "hello" is sent
+listing  not `is_ready`    "ready" ends the list of held attempts, and the unlisted ones count as lost
+idle     `is_ready`        a queued job suits the worker: "want" is sent
+wanting  `is_wanted`       the response to an "offer" leaves no job that suits the worker
+
+Nothing is sent twice. A gap in the frames' numbers, or a `RESET` of this session, begins a new session in "listing",
+and the list shows what was lost. When the worker's run ends, so do its session and its attempts.
+"""
 
 from __future__ import annotations
 
@@ -118,6 +129,8 @@ class Dispatcher:
 
     def enqueue(self, job: JobState) -> None:
         """Queue a job that could start, and ask for offers."""
+        assert job.status == "waiting", "a job that runs or has ended is not queued"
+        assert not job.missing_inputs, "a job is queued only when its inputs are done"
         if lane := self.backlog.add(job):
             for worker in self.workers.values():
                 self._ask(worker, lane)
@@ -177,6 +190,7 @@ class Dispatcher:
         if worker is None:
             self.activate()
         elif token != worker.token:
+            # The worker holds attempts, but has no session. It responds to the ping with a reset of this one.
             if number == RESET and not token:
                 worker.ping()
         elif not worker.is_next(number):
@@ -204,6 +218,7 @@ class Dispatcher:
         held, worker.held = worker.held, {}
         for job in self._submitter.running_at(worker.peer_id):
             if job.placement and job.key() not in held:
+                # If the worker is still in the same run, the attempt only failed to reach it or was dropped.
                 self._submitter.on_lost(job, has_died=job.placement.run != worker.run)
         self._submitter.on_held(self._members[worker.peer_id], worker.run, held)
         worker.is_ready = True
@@ -214,6 +229,8 @@ class Dispatcher:
         share = math.ceil(len(self.backlog) / max(1, sum(each.is_wanted for each in self.workers.values())))
         choice = self.backlog.choose(worker.names, worker.capacity, room, share, self._wire.loop.time())
         for job in choice.jobs:
+            assert job.status == "waiting", "a job that runs or has ended gets no further attempt"
+            assert job.allowed is None or not job.allowed.isdisjoint(worker.names), "a job keeps to its `where`"
             self._submitter.place(job, worker.names[0], Placement(worker.peer_id, worker.run, job.attempt + 1))
         if choice.jobs and worker.peer_id == self._wire.node.peer_id:
             # A task that crashes this very process must leave a trace, or it would do so at every start.
@@ -224,6 +241,7 @@ class Dispatcher:
 
     def _give(self, worker: _Remote, choice: Choice, ask_again: bool) -> None:
         for job in choice.jobs:
+            # The job may have been cancelled or lost while its placement was written.
             if job.placement and job.placement.peer_id == worker.peer_id:
                 spec, demand, inputs = job.spec, job.demand(), [each.outcome or b"" for each in job.inputs]
                 terms = demand.route, spec.needs or {}, demand.is_alone, spec.timeout

@@ -1,4 +1,14 @@
-"""A job in its submitter's memory, and what the store keeps of it."""
+"""A job in its submitter's memory, and what the store keeps of it.
+
+State    Shown by                       Next
+-------  -----------------------------  ----
+waiting  `status` "waiting"             running, or ended by a cancellation or an input that is of no use
+running  "running", with a `placement`  ended, or waiting after a lost attempt or a failure with a retry left
+ended    a `status` in `FINAL`          final, once the store has the outcome
+final    `is_final`                     none: a repetition is a new `JobState`, with a new `generation`
+
+Users never see the state "ended", because a crash would take its outcome back.
+"""
 
 from __future__ import annotations
 

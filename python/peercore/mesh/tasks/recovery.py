@@ -1,4 +1,15 @@
-"""Jobs that come from the store: those of an earlier run, and those of other members that share it."""
+"""Jobs that come from the store: those of an earlier run, and those of other members that share it.
+
+State       The job is in              It leaves when
+----------  -------------------------  --------------
+adopted     `_adopted`                 all parts of the mesh have started
+roll call   a call of `_resume`        every worker has listed its attempts, or `_ROLL_CALL_S` is over
+connecting  a call of `_connect`       its inputs are read; from then on it is like a fresh job
+stranded    `placed`, with no session  its worker returns or is known to be gone, or `_ROLL_CALL_S` is over
+foreign     `Submitter.foreign`        the store shows it final, it is adopted, or nobody refers to it
+
+A stored job that is final skips all of these, and only has its hook run.
+"""
 
 from __future__ import annotations
 
@@ -49,6 +60,7 @@ class Recovery:
                 if record.request == "repeat" and record.status in FINAL:
                     self._repeat(JobState.read(record))
                 elif record.id not in self._submitter.jobs and not record.is_settled:
+                    # A `Job` handle may refer to the foreign state, so the same object goes on.
                     job = self._foreign.pop(record.id, None) or JobState.read(record)
                     job.load(record)
                     self._take(job)
@@ -105,6 +117,7 @@ class Recovery:
         await poll_until(self._host.is_running)
         jobs, self._adopted = self._adopted, []
         workers, clock = self._dispatcher.workers, self._wire.loop.time
+        # The workers list their attempts only when a session begins, and earlier lists did not meet these jobs.
         self._dispatcher.reopen(*workers)
         self._dispatcher.activate()
         deadline = clock() + _ROLL_CALL_S

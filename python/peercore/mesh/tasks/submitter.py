@@ -1,4 +1,21 @@
-"""The life of a member's jobs, from their submission to their hooks."""
+"""The life of a member's jobs, from their submission to their hooks.
+
+State    The job is in                         It leaves when
+-------  ------------------------------------  --------------
+blocked  `unfinished`, with `missing_inputs`   its inputs are done, or one has failed
+delayed  `unfinished`, with a pending `timer`  its delay or its backoff is over
+queued   `unfinished` and the backlog          a worker offers room for it
+running  `unfinished` and `placed`             the attempt ends or is lost
+ended    `jobs` only                           its outcome is on disk
+final    `jobs` only                           its hook has run, if it has one
+settled  the store only                        the store prunes it, or it is repeated
+
+A job in the first four states may also be cancelled, or take on an attempt that a worker turns out to hold. A job in
+any state but the last may be lost to another member that shares the store.
+
+An attempt starts before its placement is on disk, which saves a write for each job. The workers make up for that: each
+keeps an outcome until it is told to drop it, and it is told so only after the write.
+"""
 
 from __future__ import annotations
 
@@ -105,6 +122,7 @@ class Submitter:
 
     def own(self, job: JobState) -> None:
         """Make a stored job one of `jobs`."""
+        assert job.id not in self.jobs or self.jobs[job.id].is_final, "only a final job gives its id to another"
         self.jobs[job.id], job.number, job.since = job, next(self._numbers), self._wire.loop.time()
         if not job.is_final:
             self.unfinished.add(job)
@@ -139,6 +157,7 @@ class Submitter:
 
     def _allow(self, job: JobState, allowed: frozenset[str]) -> None:
         if allowed != job.allowed:
+            # `allowed` is part of the key of its lane, so the job leaves the backlog before that changes.
             was_queued, job.allowed = self.dispatcher.backlog.discard(job), allowed
             self._unsaved[job] = None
             if was_queued:
@@ -191,7 +210,9 @@ class Submitter:
 
     def place(self, job: JobState, name: str, placement: Placement) -> None:
         """Note that a worker has the job's current attempt."""
+        assert job in self.unfinished, "a job that has ended, or is another member's, gets no attempt"
         self._count_time(job, "wait_ms")
+        # An adopted attempt may have been counted already.
         self._counters["attempts"] += placement.attempt > job.attempt
         job.status, job.worker, job.placement, job.delay = "running", name, placement, 0.0
         job.attempt = max(job.attempt, placement.attempt)
@@ -230,6 +251,7 @@ class Submitter:
         if job.allowed is not None and job.allowed.isdisjoint((worker.name, worker.peer_id)):
             return False
         self._unqueue(job)
+        # The worker was taken for dead, but it still has the attempt.
         job.deaths = [each for each in job.deaths if each != attempt]
         if job.placement:
             # A result beats a later attempt, or a task that blocks each worker's loop would move on for ever.
@@ -251,6 +273,7 @@ class Submitter:
         elif status == "done" or (status == "failed" and job.failures >= job.spec.retries):
             self.finish(job, status, outcome)
         elif status == "refused":
+            # The task has not started, so the next attempt takes the same number.
             job.attempt -= 1
             self.on_lost(job, has_died=False)
         else:
@@ -303,6 +326,7 @@ class Submitter:
     def finish(self, job: JobState, status: str, outcome: bytes) -> None:
         """End a job, unless it has ended. Nobody learns of it before it is on disk."""
         if job in self.unfinished:
+            assert not job.is_final, "a job has one outcome"
             placement, key = job.placement, job.key()
             self.release(job)
             job.status, job.outcome, job.inputs = status, outcome, ()
@@ -310,6 +334,7 @@ class Submitter:
 
     def _on_finished(self, job: JobState, placement: Placement | None, key: Key, saved: asyncio.Future[bool]) -> None:
         if saved.result():
+            assert job not in self.unfinished, "a stored outcome stands"
             job.is_final = True
             self._counters[job.status] += 1
             self.last_ended.appendleft(job.summary())
@@ -320,6 +345,7 @@ class Submitter:
 
     def settle(self, job: JobState) -> None:
         """Run the hook of a final job, and then leave the job to the store."""
+        assert job.is_final, "no hook learns of an outcome before it is on disk"
         if job.spec.has_hooks and self.is_open:
             self._hooks.add(hook := self._wire.loop.create_task(self._run_hook(job)))
             hook.add_done_callback(self._hooks.discard)
@@ -355,6 +381,7 @@ class Submitter:
 
     def _round(self) -> None:
         self._save_changes()
+        assert len(self.dispatcher.backlog) <= len(self.unfinished) <= len(self.jobs), "a released job is in no queue"
         if next(self._rounds) % _ROUNDS_PER_CHECK == 0:
             self.dispatcher.check()
             if self._timer and not self.unfinished:

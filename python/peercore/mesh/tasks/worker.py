@@ -1,4 +1,23 @@
-"""The worker: it offers its room to one submitter at a time, and keeps each outcome until that is stored."""
+"""The worker: it offers its room to one submitter at a time, and keeps each outcome until that is stored.
+
+Submitter  Shown by                 It leaves when
+---------  -----------------------  --------------
+idle       not `wants`              it sends "want"
+wanting    `wants`                  no other has the turn: it gets an offer, or is served if it has no room
+offered    `has_offer` and `_turn`  it sends "pass", after a "run" for each job, or its time is up
+overdue    `has_offer` only         it sends "pass"; meanwhile the others take their turns
+served     `has_seen_room`          the room changes, or it sends "want" or "ping"
+
+An offer reserves nothing. Each "run" is checked against the room again, and is refused if it no longer fits.
+
+Attempt  It is in                  It leaves when
+-------  ------------------------  --------------
+running  `working` and `_held`     its code ends, its time is up, or it is dropped or handed back
+ending   `working`, maybe `_held`  its code ends; until then it takes up its room
+kept     `_held`                   it is dropped, its submitter is removed, or `KEEP_S` has passed
+
+Attempts belong to a scope and not to a session, so that a submitter finds them again after its restart.
+"""
 
 from __future__ import annotations
 
@@ -201,6 +220,7 @@ class Worker:
                 return
 
     def _begin_turn(self, client: _Client, room: Room) -> None:
+        assert self._turn is None, "one submitter at a time has the turn"
         client.has_offer = True
         client.send("offer", room.slots, room.amounts, room.is_idle)
         client.flush()
@@ -243,12 +263,17 @@ class Worker:
         elif not client.room.fits(demand):
             client.send("report", key, "refused", None, b"")
         else:
+            assert not (demand.is_alone and self.working), "a task that has killed workers starts alone"
+            assert self._count_working(demand.route) < self._services[demand.route].concurrency, "`concurrency` holds"
             attempt = self._held[client.scope, key] = Attempt(key, demand, client)
             self._demands[demand] += 1
             client.room.take(demand)
             build = partial(self._build, attempt, client.member.name, fields, inputs)
             work = self._work(client, attempt, build, timeout)
             self.working[attempt] = self._context.run(self._wire.loop.create_task, work)
+
+    def _count_working(self, route: str) -> int:
+        return sum(count for demand, count in self._demands.items() if demand.route == route)
 
     def _build(self, attempt: Attempt, submitter: str, fields: bytes, inputs: list[bytes]) -> BaseTask:
         task = self._services[attempt.demand.route].cls(**cbor.decode(fields))
@@ -261,10 +286,12 @@ class Worker:
         self, client: _Client, attempt: Attempt, build: Callable[[], BaseTask], timeout: float | None
     ) -> None:
         await attempt.run(build, timeout)
+        assert attempt.status != "running", "every attempt ends with a report"
         del self.working[attempt]
         self._demands[attempt.demand] -= 1
         if not self._demands[attempt.demand]:
             del self._demands[attempt.demand]
+        # The outcome counts against its submitter, which gets no more room while it leaves too much here.
         if self._held.get((client.scope, attempt.key)) is attempt:
             payer, size = self._charges[attempt] = client.member.peer_id, len(attempt.outcome) + _KEPT_OVERHEAD_BYTES
             self._kept_bytes[payer] += size
@@ -287,6 +314,7 @@ class Worker:
         if self._kept_bytes[payer] > _MAX_KEPT_BYTES:
             self._on_new_room()
         self._kept_bytes[payer] -= size
+        assert self._kept_bytes[payer] >= 0, "an outcome is refunded once"
 
     async def _expire_outcomes(self) -> None:
         try:

@@ -245,6 +245,7 @@ class State:
         return [] if self._subscriptions else None
 
     def _on_changed(self, changes: list[Any] | None) -> None:
+        assert not self._pending, "own writes are committed before anything is merged"
         if changes:
             self._report(changes)
         self._update_size()
