@@ -45,11 +45,9 @@ class Box:
         self._lock = asyncio.Lock()  # held while rows change, so that a count of them is exact
         self._throttle = LogThrottle(1, 60.0)
 
-    async def put(
-        self, sender: str, sealed: bytes, ttl: float, max_messages: int, max_bytes: int, message_id: str | None = None
-    ) -> Mail:
-        """Store a message, unless one with its id waits. Raises MailboxFull, MessageTooLarge and sqlite3.Error."""
-        mail = Mail(message_id or randomness.uuid4(), sender, len(sealed), clock.uptime() + ttl)
+    async def put(self, sender: str, sealed: bytes, ttl: float, max_messages: int, max_bytes: int) -> Mail:
+        """Store a message. Raises MailboxFull, MessageTooLarge and sqlite3.Error."""
+        mail = Mail(randomness.uuid4(), sender, len(sealed), clock.uptime() + ttl)
 
         def fits() -> bool:
             count, size = len(self.backlog.mails) + len(self._dead), self.backlog.bytes
@@ -62,8 +60,6 @@ class Box:
             return count < max_messages and size + mail.size <= max_bytes
 
         async with self._lock:
-            if mail.id in self.backlog.mails:
-                return self.backlog.mails[mail.id]
             if not fits():
                 await self._reconcile()
                 if not fits():
@@ -84,7 +80,6 @@ class Box:
                 if len(self._to_delete) < max_messages:  # a commit that has failed may have happened
                     self._to_delete[mail.id] = None
                 raise
-            self._to_delete.pop(mail.id, None)  # left by an earlier attempt
             self.backlog.add(mail)
             self._counts["stored"] += 1
             return mail
@@ -102,7 +97,7 @@ class Box:
                 self.end(mail, "dead", "it is not a message of a mailbox")
         return None
 
-    def end(self, mail: Mail, end: End | Literal["dropped"], reason: str = "") -> None:
+    def end(self, mail: Mail, end: End, reason: str = "") -> None:
         """Take a message out of the backlog, if it is there. Its row follows with the next `flush` that succeeds."""
         if self.backlog.mails.get(mail.id) is not mail:
             return

@@ -36,8 +36,8 @@ class ReplayGuard:
 
     def __init__(self, path: Path | None) -> None:
         self.path = path
-        self._blocks: dict[bytes, bytes] = {}  # bitmaps, the least recently used first
-        self._marks: dict[str, tuple[int, float]] = {}  # the table of a file of version 1
+        self.blocks: dict[bytes, bytes] = {}  # bitmaps, the least recently used first
+        self.marks: dict[str, tuple[int, float]] = {}  # the table of a file of version 1
         if path is None:
             return
         try:
@@ -54,23 +54,28 @@ class ReplayGuard:
     def has_seen(self, sender: str, letter: Numbered) -> bool:
         """Whether this letter is known to have been handled."""
         session = f"{sender}/{letter.session.hex()}"
-        if int.from_bytes(self._blocks.get(_block_key(sender, letter), b""), "little") >> letter.number % _BLOCK & 1:
+        if int.from_bytes(self.blocks.get(_block_key(sender, letter), b""), "little") >> letter.number % _BLOCK & 1:
             return True
-        return letter.number <= self._marks.get(session, (-1, 0.0))[0] and (
-            f"{session}/{letter.number}" not in self._marks
+        return letter.number <= self.marks.get(session, (-1, 0.0))[0] and (
+            f"{session}/{letter.number}" not in self.marks
         )
 
-    def add(self, sender: str, letter: Numbered) -> None:
-        """Note a letter that was handled."""
-        key = _block_key(sender, letter)
-        bits = int.from_bytes(self._blocks.pop(key, b""), "little") | 1 << letter.number % _BLOCK
-        self._blocks[key] = bits.to_bytes((bits.bit_length() + 7) // 8, "little")
-        if len(self._blocks) > _MAX_BLOCKS:
-            del self._blocks[next(iter(self._blocks))]
+    def add(self, sender: str, letter: Numbered) -> list[bytes]:
+        """Note a letter that was handled. The result is that of `merge`."""
+        return self.merge(_block_key(sender, letter), 1 << letter.number % _BLOCK)
+
+    def merge(self, key: bytes, bits: int) -> list[bytes]:
+        """Set bits in a block. Return its key, and that of a block which was forgotten to make room."""
+        bits |= int.from_bytes(self.blocks.pop(key, b""), "little")
+        self.blocks[key] = bits.to_bytes((bits.bit_length() + 7) // 8, "little")
+        if len(self.blocks) <= _MAX_BLOCKS:
+            return [key]
+        del self.blocks[oldest := next(iter(self.blocks))]
+        return [key, oldest]
 
     def encode(self) -> bytes:
         """Return what the file should hold."""
-        return cbor.encode((_VERSION, self._blocks, self._marks))
+        return cbor.encode((_VERSION, self.blocks, self.marks))
 
     def save(self, content: bytes) -> None:
         """Write the file. Blocks; raises OSError."""
@@ -82,9 +87,9 @@ class ReplayGuard:
     def _load(self, content: Any) -> None:
         match content:
             case [1, marks]:
-                self._marks = _marks(marks)
+                self.marks = _marks(marks)
             case [2, dict(blocks), marks] if all(type(key) is type(bitmap) is bytes for key, bitmap in blocks.items()):
-                self._blocks, self._marks = blocks, _marks(marks)
+                self.blocks, self.marks = blocks, _marks(marks)
             case [int(version), *_] if version > _VERSION:
                 raise ValueError(f"it has version {version}, and this release reads up to {_VERSION}")
             case _:

@@ -74,7 +74,8 @@ async def test_send_returns_after_the_handler_and_makes_only_the_files_it_needs(
     await ann.send("ben", "note", {"n": 1})
     await ben.send(ben.node.peer_id, "note")
     assert got == [("ann", {"n": 1}), ("ben", None)]
-    assert not list(tmp_path.glob("*/mail/letters.db"))
+    assert not list(tmp_path.glob("ann/mail/*"))
+    assert count(ben, "stored") == 0
     await ann.send("ben", "without a handler")
     await asyncio.gather(ann.stop(), ben.stop())
     assert {path.stat().st_mode & 0o777 for path in tmp_path.glob("*/mail/*")} == {0o600}

@@ -1,17 +1,14 @@
-"""Letters, and the kept samples of version 1."""
+"""Letters, and the kept samples of the files."""
 
 import random
 import shutil
-from collections import Counter
 from pathlib import Path
 
 import pytest
 
 from peercore import Identity
-from peercore.mailbox.box import Box
-from peercore.mailbox.replays import ReplayGuard
 from peercore.mesh.mail.letter import Letter, Serial, open_letter
-from peercore.queue.offline_queue import PersistentOfflineQueue
+from peercore.mesh.mail.store import Store
 from peercore.sealing import seal, unseal
 
 SAMPLES = Path(__file__).parents[2] / "data/mesh_mail"
@@ -20,14 +17,20 @@ LETTER = Letter(Serial(b"session1", 7), "note", b"\x65hello", [b"proof"])
 SEALED = (SAMPLES / "letter.bin").read_bytes()
 
 
-async def test_the_kept_samples_open(tmp_path):
+@pytest.mark.parametrize("files", [["letters.db", "handled.cbor"], ["version_1/mail.db", "version_1/handled.cbor"]])
+async def test_the_kept_samples_open(tmp_path, files):
     assert open_letter(BEN, SEALED) == (ANN.peer_id, LETTER)
-    assert ReplayGuard(SAMPLES / "handled.cbor").has_seen(ANN.peer_id, LETTER.serial)
-    async with PersistentOfflineQueue(shutil.copy(SAMPLES / "letters.db", tmp_path)) as queue:
-        box = Box(queue, BEN.peer_id, Counter())
-        await box.reconcile()
-        (held,) = box.backlog.mails.values()
-        assert (Serial.of(held.id), await box.read(held)) == (LETTER.serial, SEALED)
+    for name in files:
+        shutil.copy(SAMPLES / name, tmp_path)
+    for _ in range(2):
+        store = Store(tmp_path)
+        (entry,) = await store.open()
+        assert (entry.receiver, entry.sender, Serial.of(entry.id)) == (BEN.peer_id, ANN.peer_id, LETTER.serial)
+        assert await store.read(entry.number) == SEALED
+        assert store.is_handled(ANN.peer_id, LETTER.serial)
+        assert not store.is_handled(ANN.peer_id, LETTER.serial._replace(number=8))
+        await store.close()
+        assert sorted(path.name for path in tmp_path.iterdir()) == ["handled.cbor", "mail.db"]
 
 
 def test_only_its_receiver_can_read_a_letter_and_it_cannot_pass_it_on():

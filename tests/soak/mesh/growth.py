@@ -18,6 +18,7 @@ SLACK = PROCESS_SLACK | {
     "files_mib": 4,  # SQLite reuses free pages and its log, but does not give them back
     "spaces/spaces.db:state_batches": 30,  # the number of live keys varies
     "spaces/spaces.db:authors": 3,  # the newest member of each replaceable seat may not have written yet
+    "mail/mail.db:handled": len(SEATS) ** 2,  # a hub may not have delivered for each pair of members yet
 }
 """By how much a figure may exceed that of a member's first rest. The rows of the other tables may not grow at all."""
 BY_DESIGN = {
@@ -29,6 +30,7 @@ BY_DESIGN = {
     "spaces/spaces.db:event_tips": {"starts": 1},
     "spaces/spaces.db:state_batches": {"starts": 1, "successions": 8},  # the keys of removed members stay
     "spaces/spaces.db:authors": {"successions": 1},
+    "mail/mail.db:handled": {"starts": 2 * len(SEATS), "events": 0.01},  # a row for 1,024 letters of one session
     "jobs.db:peercore_jobs": {"jobs": 1},  # a job is kept for a day
     "jobs.db:peercore_job_inputs": {"jobs": 1},
     "mesh.db:statements": {"successions": 2},  # a removal and an admission
@@ -40,7 +42,6 @@ BOUNDED = {
     "links_kib": 5 << 10,  # the links' pools keep the buffers of their busiest moment, up to a limit
     "mesh.db:settings": 4,
     "groups/groups.db:peers": 11,
-    "mail/letters.db:sqlite_sequence": 1,
 }
 """What may still be filling at the first rest, and its size when it is full."""
 IDLE_BYTES, BYTES_PER_RELAYED_LINK = 1200, 1500

@@ -1,4 +1,16 @@
-"""The receiving side: opens letters, and runs the handler of each once."""
+"""The receiving side: opens letters, and runs the handler of each once.
+
+======== ============================================== ==========================================================
+State    The offered letter                             Next
+======== ============================================== ==========================================================
+offered  is opened, and its sender is looked up         queued; or refused, if it is forged or from no member
+queued   waits for the earlier offers from its sender   running; or a response by `order.verdict` or for a stop
+running  is with its handler                            noted, also after an exception; gone, if it is cancelled
+noted    has its mark in memory, and waits for the disk confirmed, also if the mark cannot be written yet
+======== ============================================== ==========================================================
+
+A sender's next letter stays queued until this one is confirmed. So a crash repeats at most one letter of each sender.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +20,6 @@ from collections import Counter
 from collections.abc import Callable
 from contextvars import ContextVar
 from functools import partial
-from pathlib import Path
 from typing import TYPE_CHECKING, Any
 from weakref import WeakValueDictionary
 
@@ -17,12 +28,12 @@ from peercore.base import randomness
 from peercore.base.log_throttle import LogThrottle
 from peercore.base.logs import get_logger
 from peercore.mailbox.envelope import MailMessage
-from peercore.mailbox.replays import ReplayGuard
 from peercore.mesh.mail.letter import Serial, open_letter
 from peercore.mesh.mail.order import EPOCH_BYTES, verdict
 from peercore.node.handlers import DEFAULT_TYPE, Handler
 
 if TYPE_CHECKING:
+    from peercore.mesh.mail.store import Store
     from peercore.mesh.member_list import MemberList
     from peercore.node.protocol import Protocol
 
@@ -39,26 +50,22 @@ def is_in_handler() -> bool:
 
 
 class Inbox:
-    """Handles each sender's letters one at a time. `path` notes which were handled, here or behind this hub."""
+    """Handles each sender's letters one at a time. The store notes which were handled."""
 
-    def __init__(self, protocol: Protocol, members: MemberList, path: Path | None, counts: Counter[str]) -> None:
-        self._protocol, self._members, self._path, self._counts = protocol, members, path, counts
+    def __init__(self, protocol: Protocol, members: MemberList, store: Store, counts: Counter[str]) -> None:
+        self._protocol, self._members, self._store, self._counts = protocol, members, store, counts
         self.on_success: Callable[[str], object] = lambda peer_id: None  # gets the other end of each message
         self._handlers: dict[str, Handler] = {}
         self.epoch = randomness.token(EPOCH_BYTES)
         self._senders: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         self._responses: dict[asyncio.Task[Any], asyncio.Future[list[Any]]] = {}  # by the task that makes each
-        self._guard = ReplayGuard(None)
-        self._is_open, self._is_saved = False, True
-        self._saving = asyncio.Lock()
+        self._running: set[str] = set()  # the senders whose letter is with its handler
+        self._is_open = False
         self._throttle = LogThrottle(10, 60.0)
 
-    async def open(self) -> None:
-        """Take letters. Raises ValueError and OSError if the file cannot be read."""
-        await self.save()  # a handler that has stopped the mesh is noted after that
-        if self._path is not None and self._is_saved:
-            self._guard = ReplayGuard(self._path)
-        self._is_open, self._saving = True, asyncio.Lock()
+    def open(self) -> None:
+        """Take letters. The store must be open, or a repeat would pass for a new letter."""
+        self._is_open = True
 
     async def close(self, timeout: float) -> None:
         """Take no more letters, and give the running handlers `timeout` seconds."""
@@ -72,27 +79,7 @@ class Inbox:
     def assign(self, message_type: str, handler: Handler) -> None:
         """Set the handler of a type."""
         self._handlers[message_type] = handler
-        self.epoch = randomness.token(EPOCH_BYTES)
-
-    def is_handled(self, sender: str, serial: Serial) -> bool:
-        """Return whether a letter is known to have been handled."""
-        return self._guard.has_seen(sender, serial)
-
-    def note_handled(self, sender: str, serial: Serial) -> None:
-        """Remember a letter, until `save` only in memory."""
-        self._guard.add(sender, serial)
-        self._is_saved = self._path is None
-
-    async def save(self) -> None:
-        """Write what was handled. If that fails, mail still arrives, and the next call tries again."""
-        async with self._saving:
-            if not self._is_saved:
-                self._is_saved = True
-                try:
-                    await asyncio.to_thread(self._guard.save, self._guard.encode())
-                except OSError as error:
-                    self._is_saved = False
-                    self._warn("Cannot note which mail was handled; trying on: %s", error)
+        self.epoch = randomness.token(EPOCH_BYTES)  # tells the holders to offer what they have passed over
 
     async def receive(self, holder: str, skipped_in: bytes | None, sealed: bytes | None) -> list[Any]:
         """Return the response to an offer. One without a letter asks whether the handlers have changed."""
@@ -111,6 +98,7 @@ class Inbox:
             self._counts["dropped"] += 1
             return ["refused", "its sender is no member"]
         message = MailMessage(name, letter.type, payload, letter.serial.message_id(sender))
+        # The handler outlives a request that is given up, so that a lost link does not make it run twice.
         work = self._protocol.spawn(self._take(sender, letter.serial, message, skipped_in))
         response = self._responses[work] = asyncio.shield(work)
         work.add_done_callback(self._responses.pop)
@@ -121,7 +109,7 @@ class Inbox:
             if not self._is_open:
                 return ["invalid", "the receiver is stopping"]
             handler = self._handlers.get(message.type, self._handlers.get(DEFAULT_TYPE))
-            is_repeat = self.is_handled(sender, serial)
+            is_repeat = self._store.is_handled(sender, serial)
             word = verdict(skipped_in, self.epoch, is_repeat=is_repeat, has_handler=handler is not None)
             if word == "handled":
                 self._counts["repeats"] += 1
@@ -129,14 +117,16 @@ class Inbox:
                 self._counts["unhandled"] += 1
                 self._protocol.call_later(_GRACE_PERIOD_S, partial(self._warn_if_unhandled, message.type))
             elif word is None and handler is not None:
-                await self._run(handler, message)
+                await self._run(sender, handler, message)
                 self._counts["received"] += 1
                 self.on_success(sender)
-                self.note_handled(sender, serial)
-                await self.save()
+                self._store.note_handled(sender, serial)
+                await self._store.flush()  # before the response, on which the holder deletes its copy
             return [word or "handled", self.epoch]
 
-    async def _run(self, handler: Handler, message: MailMessage) -> None:
+    async def _run(self, sender: str, handler: Handler, message: MailMessage) -> None:
+        assert sender not in self._running, "the letters of one sender are handled one at a time"
+        self._running.add(sender)
         text = "The handler of %.300r has not returned for %g s, and later mail waits for it"
         warning = asyncio.get_running_loop().call_later(_SLOW_HANDLER_S, self._warn, text, message, _SLOW_HANDLER_S)
         _HANDLER.set(asyncio.current_task())
@@ -151,6 +141,7 @@ class Inbox:
             logger.exception("The handler of %.300r failed", message)
         finally:
             warning.cancel()
+            self._running.remove(sender)
 
     def _warn_if_unhandled(self, message_type: str) -> None:
         if self._handlers.keys().isdisjoint((message_type, DEFAULT_TYPE)):

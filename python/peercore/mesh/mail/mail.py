@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
-import sqlite3
 from collections import Counter
 from collections.abc import Callable, Coroutine
 from functools import partial
@@ -17,12 +15,12 @@ from peercore.base import clock
 from peercore.base.options import check_text
 from peercore.base.task_group import TaskGroup
 from peercore.base.waiting import is_set_within
-from peercore.mailbox.box import Box
 from peercore.mailbox.errors import MailboxError, MailboxFull, NotAllowed
-from peercore.mesh.mail.inbox import Inbox, logger
+from peercore.mesh.mail.box import Box
+from peercore.mesh.mail.inbox import Inbox
 from peercore.mesh.mail.letter import REQUEST_TYPE, Letter, Serial, check_size, seal_letter
-from peercore.mesh.mail.memory_box import MemoryBox
-from peercore.mesh.mail.route import MAX_CHECKED, Route
+from peercore.mesh.mail.route import MAX_CHECKED, Holder, Route
+from peercore.mesh.mail.store import Store
 from peercore.node.arguments import check_handler
 from peercore.node.errors import NodeClosed, UnknownPeer
 from peercore.node.protocol import Protocol
@@ -32,7 +30,6 @@ if TYPE_CHECKING:
     from peercore.mesh.member_list import Member, MemberList
     from peercore.node.handlers import Handler
     from peercore.node.node import Node
-    from peercore.queue.offline_queue import PersistentOfflineQueue
 
 _Self = TypeVar("_Self", bound="Mail")
 _Result = TypeVar("_Result")
@@ -51,10 +48,12 @@ class Mail(Protocol):
         super().__init__(node)
         self.members, self.hubs, self.has_disk = member_list, hubs, folder is not None
         self._counts = Counter(dict.fromkeys(_COUNTERS.split(), 0))
-        self.inbox = Inbox(self, member_list, folder and folder / "handled.cbor", self._counts)
+        self._store, self._is_hub = Store(folder), is_hub
+        self.inbox = Inbox(self, member_list, self._store, self._counts)
         self.on_stored: Callable[[str], object] = lambda receiver: None
-        self._path, self._is_hub = folder and folder / "letters.db", is_hub
-        self._queue: PersistentOfflineQueue | None = None
+        self._holder = Holder(
+            self, member_list, hubs, self.inbox, self._store, self.has_disk, self.finish, lambda to: self.on_stored(to)
+        )
         self._routes: dict[str, Route] = {}
         self._lookups: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         self._writes = TaskGroup()
@@ -139,18 +138,22 @@ class Mail(Protocol):
         await asyncio.gather(*(route.drain() for route in self._routes.values()))
 
     async def __aenter__(self: _Self) -> _Self:
-        await self.inbox.open()
+        if self.running:
+            self.attach()  # raises, before the open store is touched
         try:
-            # A full disk may have left an empty file, and opening that would need room.
-            if self._path is not None and self._path.exists() and self._path.stat().st_size:
-                for receiver, count in (await self._open_queue().get_stats()).by_recipient.items():
-                    await self._route(receiver).box.maintain(count)
-            elif self._path is not None and self._path.exists():
-                logger.warning("%s is empty. If mail was waiting here, restore the file from a backup.", self._path)
-        except sqlite3.Error as error:
-            await self._close_queue()
-            raise MailboxError(f"{self._path} cannot be read ({error}): restore it, or delete it") from error
-        self.attach()
+            entries = await self._store.open()
+        except OSError as error:
+            raise MailboxError(f"{error}. If a file is damaged, restore it, or delete it") from error
+        for entry in entries:
+            self._route(entry.receiver).box.adopt(entry)
+        for route in self._routes.values():
+            route.box.expire()
+        self.inbox.open()
+        try:
+            self.attach()
+        except BaseException:
+            await self._close_store()
+            raise
         return self
 
     async def __aexit__(self, *exception: object) -> None:
@@ -159,8 +162,7 @@ class Mail(Protocol):
             await self.drain()
         finally:
             await super().__aexit__(*exception)
-            await self._close_queue()
-            await self.inbox.save()
+            await self._close_store()
 
     def on_start(self) -> None:
         """Follow the member list, and send what an earlier run has left."""
@@ -208,36 +210,25 @@ class Mail(Protocol):
             if route.box.backlog.mails:
                 route.drop_removed()
                 route.refresh()
-            with contextlib.suppress(sqlite3.Error):  # the route logs it when it needs the file
-                await route.box.maintain(len(route.box.backlog.mails))
+            route.box.expire()
+            # A write that is under way may be about to add a letter to this route.
             if not (route.box.backlog.mails or self._writes or receiver in self.members):
                 del self._routes[receiver]
-        await self.inbox.save()
-
-    # -- the store, which a member without mail never opens
+        await self._store.maintain()
 
     def _route(self, receiver: str) -> Route:
         if receiver not in self._routes:
-            box = Box(self._open_queue(), receiver, self._counts) if self.has_disk else MemoryBox(self._counts)
-            self._routes[receiver] = Route(self, receiver, box)
+            self._routes[receiver] = Route(self._holder, receiver, Box(self._store, receiver, self._counts))
         return self._routes[receiver]
 
-    def _open_queue(self) -> PersistentOfflineQueue:
-        if self._queue is None:
-            from peercore.queue.offline_queue import PersistentOfflineQueue
-
-            self._queue = PersistentOfflineQueue(str(self._path))
-        return self._queue
-
-    async def _close_queue(self) -> None:
+    async def _close_store(self) -> None:
         self._refresh()  # ends the waits of `send`
-        if writes := self._writes.others():
-            await asyncio.wait(writes)
-        queue, routes, self._queue, self._routes = self._queue, self._routes, None, {}
-        for route in routes.values():
-            await route.box.flush()
-        if queue is not None:
-            await queue.close()
+        try:
+            if writes := self._writes.others():
+                await asyncio.wait(writes)
+        finally:
+            self._routes = {}
+            await self._store.close()
 
     # -- requests
 
@@ -261,7 +252,7 @@ class Mail(Protocol):
             return ["invalid", str(error)]
 
     def _state(self, sender: str, receiver: str, serial: Serial) -> str:
-        if self.inbox.is_handled(sender, serial):
+        if self._store.is_handled(sender, serial):
             return "handled"
         route = self._routes.get(receiver)
         return "stored" if route is not None and serial.message_id(sender) in route.box.backlog.mails else "missing"
@@ -272,7 +263,7 @@ class Mail(Protocol):
             return ["not_allowed", f"{self.members.own.name} is no hub with a folder"]
         if (member := self.members.get(receiver)) is None or member.peer_id != receiver:
             return ["unknown_recipient", "the hub does not list the receiver"]
-        if self.inbox.is_handled(sender, serial):
+        if self._store.is_handled(sender, serial):
             return ["handled"]
         await self.finish(self._route(receiver).store(sender, serial, sealed))
         return ["stored"]

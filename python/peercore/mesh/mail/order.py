@@ -3,6 +3,18 @@
 A sender keeps each letter until it is handled, and gives a hub a letter only after all earlier ones that it keeps. So
 whoever holds a letter also holds every earlier one that is not handled yet. Each holder offers its letters one at a
 time, and the receiver ignores repeats. The receiver therefore never sees a gap, and never waits for a lost hub.
+
+A letter has one state towards the receiver. A holder's own letter has another towards each hub.
+
+======== ======== ================================== ===============================================
+Towards  State    The letter                         Next
+======== ======== ================================== ===============================================
+receiver due      is offered when it is the oldest   skipped, by `skip`; or it leaves the backlog
+receiver skipped  had no handler in `skipped_in`     due, by `rewind`
+hub      kept     may still be handled without a hub lacking, by `release`
+hub      lacking  is to be given to the hub          placed, by `placed`
+hub      placed   is on the hub's disk               lacking, by `forget`
+======== ======== ================================== ===============================================
 """
 
 from __future__ import annotations
@@ -47,7 +59,7 @@ class Order:
 
     def skip(self, mail: Mail, epoch: bytes) -> None:
         """Pass over a letter that has no handler, until `rewind`."""
-        if self.waits(mail):
+        if self.waits(mail):  # it may have expired, or a hub may have delivered it, during the offer
             self._backlog.failed(mail, _NOW, has_handler=False)
             self.skipped_in = epoch
             self._skipped.add(mail.number)
@@ -67,7 +79,7 @@ class Order:
     def release(self) -> None:
         """Let all own letters so far go to hubs."""
         if self._backlog.mails:
-            self._released = next(reversed(self._backlog.mails.values())).number
+            self._released = max(self._released, next(reversed(self._backlog.mails.values())).number)
 
     def lacking_at(self, hub: str) -> list[Mail]:
         """Return the letters to give to a hub, each after the one before it is `placed` or has ended."""
@@ -79,6 +91,8 @@ class Order:
 
     def placed(self, hub: str, mail: Mail) -> None:
         """Note that a hub has a letter on its disk."""
+        assert mail.sender == self._own_id, "a hub takes a letter only from its sender"
+        assert self._placed.get(hub, 0) < mail.number <= self._released, "a hub gets released letters, in order"
         self._placed[hub] = mail.number
 
     def forget(self, hub: str) -> None:

@@ -1,12 +1,36 @@
-"""The letters that a member holds for one receiver, and the tasks that take them there and to hubs."""
+"""The letters that a member holds for one receiver, and the tasks that take them there and to hubs.
+
+A call of `send` goes down these states, and returns as soon as it is settled.
+
+========== ======================================== ===============================================================
+State      The call waits for                       It goes on
+========== ======================================== ===============================================================
+queued     the earlier calls to store their letters when it has its turn
+unstored   the handler, if no letter is ahead       after 3 s, after any other response, or if the receiver is lost
+stored     the handler                              when the same 3 s are over, or the letter is skipped
+released   a hub to store the letter                after 5 s, or if no hub is willing; with a folder it returns
+diskless   the letters ahead to move on             after 5 s without progress: it withdraws the letter, and raises
+========== ======================================== ===============================================================
+
+There is at most one task for each peer. `_advance` starts and ends them.
+
+========== ======================================== ===============================================================
+Peer is    Its task                                 Next
+========== ======================================== ===============================================================
+absent     does not exist                           reachable or willing, when the member list says so
+reachable  offers the receiver one letter at a time stalled, after a failure or 3 s without a response
+stalled    keeps offering, but no call waits for it reachable, with any response
+willing    gives the hub the letters that it lacks  refusing, if the hub is full or keeps failing
+refusing   keeps trying, but no call waits for it   willing, when the hub takes a letter
+========== ======================================== ===============================================================
+"""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
 import itertools
-import sqlite3
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable, Coroutine
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
@@ -18,15 +42,17 @@ from peercore.base.waiting import is_set_within
 from peercore.mailbox.backlog import Mail as Held
 from peercore.mailbox.errors import REFUSALS, MailboxError, MailboxFull
 from peercore.mailbox.server import DEFAULT_MAX_BYTES, DEFAULT_MAX_MESSAGES
-from peercore.mesh.mail.inbox import is_in_handler
+from peercore.mesh.mail.inbox import Inbox, is_in_handler
 from peercore.mesh.mail.letter import REQUEST_TYPE, SESSION_BYTES, Serial
 from peercore.mesh.mail.order import EPOCH_BYTES, Order
 from peercore.node.errors import NodeError, UnknownPeer
 
 if TYPE_CHECKING:
-    from peercore.mailbox.box import Box
-    from peercore.mesh.mail.mail import Mail
-    from peercore.mesh.mail.memory_box import MemoryBox
+    from peercore.mesh.hubs import Hubs
+    from peercore.mesh.mail.box import Box
+    from peercore.mesh.mail.store import Store
+    from peercore.mesh.member_list import MemberList
+    from peercore.node.protocol import Protocol
 
 logger = get_logger("peercore.mesh")
 
@@ -38,7 +64,21 @@ _DRAIN_TIMEOUT_S = 1.0
 _FIRST_RETRY_S, _MAX_RETRY_S = 0.1, 3.0
 _LASTING_TTL_S, _PASSING_TTL_S = 100 * 365 * 86_400.0, 3600.0  # for receivers with and without a folder
 _QUIET_FAILURES = 4  # a restart of the peer, or news that is still on its way, causes a few
-_FAILURES = (NodeError, OSError, asyncio.TimeoutError, sqlite3.Error)
+_FAILURES = (NodeError, OSError, asyncio.TimeoutError)
+
+
+@dataclass(frozen=True)
+class Holder:
+    """What the routes of one member share."""
+
+    protocol: Protocol
+    members: MemberList
+    hubs: Hubs
+    inbox: Inbox
+    store: Store
+    has_disk: bool
+    finish: Callable[[Coroutine[Any, Any, Held | None]], Awaitable[Held | None]]  # also if the caller is cancelled
+    on_stored: Callable[[str], object]
 
 
 @dataclass
@@ -60,10 +100,11 @@ class _Send:
 class Route:
     """This member's own letters for a receiver, and on a hub those of others too. Without letters it has no task."""
 
-    def __init__(self, mail: Mail, receiver: str, box: Box | MemoryBox) -> None:
+    def __init__(self, holder: Holder, receiver: str, box: Box) -> None:
         self.box = box
         self.serials = map(Serial, itertools.repeat(randomness.token(SESSION_BYTES)), itertools.count())
-        self._mail, self._members, self._receiver, self._own_id = mail, mail.members, receiver, mail.node.peer_id
+        self._holder, self._protocol, self._members = holder, holder.protocol, holder.members
+        self._receiver, self._own_id = receiver, holder.protocol.node.peer_id
         self._order = Order(box.backlog, self._own_id)
         self.last_due = self._order.last_due
         self._sends: dict[str, _Send] = {}
@@ -72,12 +113,14 @@ class Route:
         self._refusals: dict[str, Exception] = {}  # of the hubs for which no send waits
         self._is_stalled = False  # the receiver has not responded to the latest offer
         self._hurried_through = -1  # up to this number, letters are stored without a first offer
-        self._progress = 0
+        self._last_turn = -1  # the number of the latest own letter that has had its turn
+        self._progress = 0  # grows whenever a letter gets further
         self._throttle = LogThrottle(3, 60.0)
 
     async def send(self, serial: Serial, sealed: bytes) -> None:
         """Send an own letter, and wait until it has got as far as it can. Calls keep their order."""
         message_id = serial.message_id(self._own_id)
+        assert message_id not in self._sends, "each call has a serial of its own"
         # The handler of an earlier letter may be waiting for the handler that sends this one.
         may_deadlock = is_in_handler() and (self._turn.locked() or self._order.next() is not None)
         call = self._sends[message_id] = _Send()
@@ -85,14 +128,14 @@ class Route:
             self._hurried_through = serial.number
             self._notify()
         try:
-            held = await self._mail.finish(self._take_turn(call, serial, sealed))
-            if held is None or (may_deadlock and self._mail.has_disk and self._is_reachable()):
+            held = await self._holder.finish(self._take_turn(call, serial, sealed))
+            if held is None or (may_deadlock and self._holder.has_disk and self._is_reachable()):
                 return
             await call.wait(call.overdue_at - clock.monotonic(), lambda: self._is_reachable() and not held.is_stuck)
             if not call.is_settled:
                 self._release()
                 await call.wait(_HUB_TIMEOUT_S, self._has_willing_hub)
-            if not self._mail.has_disk:
+            if not self._holder.has_disk:
                 await self._wait_or_withdraw(call, held)
             if call.error is not None:
                 raise call.error
@@ -105,12 +148,12 @@ class Route:
         ttl = _LASTING_TTL_S if member is not None and member.is_lasting else _PASSING_TTL_S
         quota = DEFAULT_MAX_MESSAGES, DEFAULT_MAX_BYTES
         try:
-            held = await self.box.put(sender, sealed, ttl, *quota, serial.message_id(sender))
-        except sqlite3.Error as error:  # its text names the file, which is for the operator only
+            held = await self.box.put(sender, serial.message_id(sender), sealed, ttl, quota)
+        except OSError as error:  # its text names the file, which is for the operator only
             self._warn("cannot be stored", error)
             raise MailboxError(f"{self._members.own.name} cannot store the message, and its log says why") from error
         self._advance()
-        self._mail.on_stored(self._receiver)
+        self._holder.on_stored(self._receiver)
         return held
 
     async def drain(self) -> None:
@@ -135,46 +178,46 @@ class Route:
                 self._end(held, UnknownPeer("the message's sender or receiver was removed from the mesh"))
 
     def _hubs(self) -> list[str]:
-        if self._receiver == self._own_id or not self._mail.running:
+        if self._receiver == self._own_id or not self._protocol.running:
             return []
-        return [hub for hub in self._mail.hubs.nearest() if hub != self._receiver]
+        return [hub for hub in self._holder.hubs.nearest() if hub != self._receiver]
 
     def _has_willing_hub(self) -> bool:
         return any(hub not in self._refusals for hub in self._hubs())
 
     def _needs_hub(self) -> bool:
         member = self._members.get(self._receiver)
-        is_unlinked = self._receiver not in (self._own_id, *self._mail.node.links)
+        is_unlinked = self._receiver not in (self._own_id, *self._protocol.node.links)
         return member is not None and member.status == "alive" and is_unlinked and not self._hubs()
 
     def _is_living(self) -> bool:
-        return self._mail.running and (member := self._members.get(self._receiver)) is not None and member.is_living
+        return self._protocol.running and (member := self._members.get(self._receiver)) is not None and member.is_living
 
     def _is_reachable(self) -> bool:
         return self._is_living() and not self._is_stalled
 
     def _advance(self) -> None:
         """Start the tasks that have work, and end those whose peer has gone."""
-        if not self._is_reachable():
+        if not self._is_reachable():  # only a hub can take the letters further now
             self._order.release()
         peers = self._hubs() + [self._receiver] * self._is_living()
-        for peer_id in self._tasks.keys() - peers:
+        for peer_id in [each for each in self._tasks if each not in peers]:
             self._forget(peer_id)
         for peer_id in peers if self.box.backlog.mails else ():
             if peer_id in self._tasks and not self._tasks[peer_id].done():
                 continue
             if peer_id == self._receiver:
                 self._is_stalled = False
-                self._tasks[peer_id] = self._mail.spawn(self._keep_offering())
+                self._tasks[peer_id] = self._protocol.spawn(self._keep_offering())
             elif self._order.lacking_at(peer_id):
-                self._tasks[peer_id] = self._mail.spawn(self._keep_placing(peer_id))
-        if not self._is_stalled:
+                self._tasks[peer_id] = self._protocol.spawn(self._keep_placing(peer_id))
+        if not self._is_stalled:  # or each new letter would cut the back-off short
             self._wake.set()
 
     def _forget(self, peer_id: str) -> None:
         if task := self._tasks.pop(peer_id, None):
             task.cancel()
-        self._order.forget(peer_id)
+        self._order.forget(peer_id)  # a hub may come back with another disk
         self._refusals.pop(peer_id, None)
 
     def _release(self) -> None:
@@ -195,7 +238,7 @@ class Route:
         if error is not None:
             self._warn("is dropped", error)
         elif held.sender != self._own_id:  # the sender asks later, so that it can delete its copy
-            self._mail.inbox.note_handled(held.sender, Serial.of(held.id))
+            self._holder.store.note_handled(held.sender, Serial.of(held.id))
         self.box.end(held, "delivered" if error is None else "dropped")
         self._settle(held, error)
 
@@ -209,14 +252,16 @@ class Route:
     async def _request(self, peer_id: str, *request: Any) -> Any:
         """Ask without a timeout, which no large letter or slow handler would fit. `_advance` ends a futile wait."""
         if peer_id == self._own_id:
-            return await self._mail.inbox.receive(peer_id, *request[1:])
-        return await self._mail.node.request(peer_id, REQUEST_TYPE, request, timeout=None)
+            return await self._holder.inbox.receive(peer_id, *request[1:])
+        return await self._protocol.node.request(peer_id, REQUEST_TYPE, request, timeout=None)
 
     # -- own letters
 
     async def _take_turn(self, call: _Send, serial: Serial, sealed: bytes) -> Held | None:
         """Store a letter, unless the receiver handles it at once."""
         async with self._turn:
+            assert serial.number > self._last_turn, "calls take their turns in order"
+            self._last_turn = serial.number
             call.overdue_at = clock.monotonic() + _RECEIVER_TIMEOUT_S
             if await self._offer_unstored(call, serial, sealed):
                 return None
@@ -244,15 +289,17 @@ class Route:
                         call.is_settled = True
             call.changed.set()
 
+        assert self._turn.locked(), "a later letter could overtake this one"
         if self.box.backlog.mails or len(sealed) > _MAX_UNSTORED_BYTES or not may_wait():
             return False
-        task = self._mail.spawn(offer())
+        task = self._protocol.spawn(offer())
         await call.wait(_RECEIVER_TIMEOUT_S, lambda: may_wait() and not task.done())
-        task.cancel()
+        task.cancel()  # the handler runs on, and the receiver will know the stored copy as a repeat
         return call.is_settled
 
     async def _wait_or_withdraw(self, call: _Send, held: Held) -> None:
         """Wait for as long as the letters ahead move on, since this one has no disk to stay on."""
+        assert not self._holder.has_disk
         progress = None
         while progress != self._progress:
             progress = self._progress
@@ -275,13 +322,13 @@ class Route:
         async for attempt in Attempts(_FIRST_RETRY_S, _MAX_RETRY_S, wake=self._wake):
             try:
                 if self.box.backlog.mails and self._order.next() is None:
-                    await self._offer(None, None)
+                    await self._offer(None, None)  # all are skipped, so ask whether the handlers have changed
                 while held := self._order.next():
                     if self._members.is_removed(held.sender):
                         self.drop_removed()
                     elif (sealed := await self.box.read(held)) is not None:
                         await self._offer(held, sealed)
-                    await self.box.flush()
+                    await self._holder.store.flush()
                     attempt.succeeded()
             except _FAILURES as error:
                 self._stall()
@@ -293,7 +340,7 @@ class Route:
                 return
 
     async def _offer(self, held: Held | None, sealed: bytes | None) -> None:
-        timer = self._mail.call_later(_RECEIVER_TIMEOUT_S, self._stall)
+        timer = self._protocol.call_later(_RECEIVER_TIMEOUT_S, self._stall)
         try:
             response = await self._request(self._receiver, "offer", self._order.skipped_in, sealed)
         finally:
@@ -326,7 +373,7 @@ class Route:
             try:
                 while letters := self._order.lacking_at(hub)[:MAX_CHECKED]:
                     await self._place(hub, letters)
-                    await self.box.flush()
+                    await self._holder.store.flush()
                 self._refusals.pop(hub, None)
                 return
             except _FAILURES as error:
@@ -339,6 +386,7 @@ class Route:
 
     async def _place(self, hub: str, letters: list[Held]) -> None:
         serials = [bytes(Serial.of(held.id)) for held in letters]
+        # For a single letter, the response to `put` tells the same, and saves a round trip.
         states = await self._request(hub, "check", self._receiver, serials) if len(letters) > 1 else [["missing"]]
         if type(states) is not list or len(states) != len(letters) or type(states[0]) is not list:
             raise _refusal(states)

@@ -1,0 +1,330 @@
+"""All that mail keeps, in one database: the letters that wait, and marks for those that were handled."""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import itertools
+import shutil
+import sqlite3
+from collections.abc import Sequence
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+
+from peercore.base.atomic_file import DISK_FULL
+from peercore.base.database import Database
+from peercore.base.log_throttle import LogThrottle
+from peercore.base.logs import get_logger
+from peercore.mailbox.replays import ReplayGuard
+from peercore.mesh.mail import migration
+from peercore.mesh.mail.letter import Serial
+from peercore.mesh.mail.migration import Stored
+
+logger = get_logger("peercore.mesh")
+
+_FILE, _VERSION = "mail.db", 1
+# No table has an index, since each would add a page to every commit. The store finds rows from memory.
+_TABLES = (
+    "letters (number INTEGER PRIMARY KEY, receiver TEXT NOT NULL, sender TEXT NOT NULL, id TEXT NOT NULL,"
+    " expires REAL, dead TEXT, sealed BLOB NOT NULL)",
+    "handled (key BLOB PRIMARY KEY, bits BLOB NOT NULL, used INTEGER NOT NULL) WITHOUT ROWID",
+    "handled_ranges (key TEXT PRIMARY KEY, number INTEGER NOT NULL) WITHOUT ROWID",
+)
+_LIST = "SELECT number, receiver, sender, id, length(sealed), expires, dead FROM letters ORDER BY number"
+_PAGE_BYTES = 4096
+_SPARE_BYTES = 256 << 10  # for the log of the marks and deletions that follow the last letter that fits
+_COPIED_BYTES = 1 << 20  # of old letters in one commit
+_MAX_DOUBTFUL = 10_000
+
+
+def is_full(error: OSError) -> bool:
+    """Return whether a write has found no room. Before Python 3.11, SQLite's errors have only their text."""
+    return error.errno in DISK_FULL or str(error).endswith("database or disk is full")
+
+
+class Store:
+    """The file ``mail.db`` in a folder, which is made at first use. With the folder None all is in memory.
+
+    Only `add` needs a write to succeed. Other changes count at once, and reach the file with the next `flush` that
+    works, so a member with a full disk still delivers and receives. That holds for the migration too: the letters that
+    could not be copied yet are read from the old file.
+    """
+
+    def __init__(self, folder: Path | None) -> None:
+        self._folder = folder
+        self._database = Database(folder and folder / _FILE, _VERSION, _TABLES)
+        self._is_open = self._is_connected = self._is_migrated = self._has_barrier = self._is_failing = False
+        self._lock = asyncio.Lock()  # held to connect, to migrate and to flush
+        self._guard = ReplayGuard(None)
+        self._unsaved: dict[bytes, int] = {}  # the blocks of marks that have changed, each with its latest use
+        self._ended: dict[int, str | None] = {}  # the rows to delete, or to keep as dead for this reason
+        self._old: dict[int, Stored] = {}  # the rows of the old file that are still to be copied, by their new number
+        self._numbers, self._uses = itertools.count(1), itertools.count(1)
+        self._largest = 0  # the size of the largest letter since the start
+        self._throttle = LogThrottle(3, 60.0)
+
+    async def open(self) -> list[Stored]:
+        """Return the letters that wait, in order. Raises OSError and ValueError if a file cannot be read."""
+        self._ended = {}
+        await self.flush()  # the mark of a handler that has stopped the mesh may still be on its way
+        self._lock, self._is_open = asyncio.Lock(), True  # the event loop may be another one
+        self._is_migrated = self._has_barrier = self._folder is None
+        if self._folder is None:
+            return []
+        try:
+            async with self._lock:
+                entries = await self._load(self._folder)
+        except BaseException:
+            self._is_open = False
+            self._disconnect()
+            raise
+        return [entry for entry in entries if entry.dead is None]
+
+    async def close(self) -> None:
+        """Write what can be written, and close the file."""
+        self._is_open = False
+        try:
+            await self.flush()
+        finally:
+            self._ended = {}  # the next start finds these letters again, and their receivers know them as repeats
+
+    # -- marks
+
+    def is_handled(self, sender: str, serial: Serial) -> bool:
+        """Return whether a letter is known to have been handled, here or behind this hub."""
+        return self._guard.has_seen(sender, serial)
+
+    def note_handled(self, sender: str, serial: Serial) -> None:
+        """Remember a letter, until `flush` only in memory."""
+        self._note_changed(self._guard.add(sender, serial))
+
+    # -- letters
+
+    async def add(self, receiver: str, sender: str, message_id: str, expires: float, sealed: bytes) -> int:
+        """Put a letter on disk behind all others, and return the number of its row. Raises OSError."""
+        if not self._is_open:
+            raise self._database.unusable("it is closed")
+        if self._is_failing:
+            await self.flush()  # deletions make room
+        if not (self._is_connected and self._is_migrated):
+            async with self._lock:
+                await self._migrate()
+        assert not self._old, "after a restart, this letter would overtake the old ones"
+        entry = Stored(next(self._numbers), receiver, sender, message_id, len(sealed), expires, None)
+        try:
+            await self._database.transact(partial(self._insert, [entry], [sealed]))
+        except OSError as error:
+            if not is_full(error) and len(self._ended) < _MAX_DOUBTFUL:  # a commit that has failed may have happened
+                self._ended[entry.number] = None
+            raise
+        return entry.number
+
+    async def read(self, number: int) -> object:
+        """Return what a row holds as its envelope, or None if the row is missing. Raises OSError."""
+        if number in self._old:
+            async with self._lock:  # or the old file could go meanwhile
+                if self._folder is not None and (old := self._old.get(number)):
+                    return (await asyncio.to_thread(migration.read_envelopes, self._folder, [old.number]))[0]
+        rows = await self._database.read("SELECT sealed FROM letters WHERE number = ?", number)
+        return rows[0][0] if rows else None
+
+    def end(self, number: int, dead: str | None = None) -> None:
+        """Have `flush` delete a row, or keep it as a dead letter with this reason."""
+        assert number not in self._ended, "a letter ends once"
+        self._ended[number] = dead
+        if dead is None:
+            self._old.pop(number, None)
+        elif number in self._old:
+            self._old[number] = self._old[number]._replace(dead=dead)
+
+    # -- writing
+
+    async def flush(self) -> None:
+        """Write the marks and the ends so far. If that fails, the next call tries again."""
+        async with self._lock:
+            try:
+                if self._unsaved or self._ended:
+                    await self._write_changes()
+                    if self._is_open:
+                        await self._bar()
+            except OSError as error:
+                self._warn("Cannot note which mail was handled; trying on: %s", error)
+            finally:
+                if not self._is_open:  # a handler that stops the mesh returns, and is noted, after `close`
+                    self._disconnect()
+
+    async def maintain(self) -> None:
+        """Try again whatever could not be written."""
+        await self.flush()
+        async with self._lock:
+            if self._is_open:
+                await self._try_to_migrate()
+
+    async def _connect(self) -> None:
+        assert self._lock.locked()
+        if not self._is_connected:
+            # An exclusive connection has no file of shared memory, for which a full disk would have no room.
+            await self._database.open(is_exclusive=True)
+            self._is_connected = True
+
+    def _disconnect(self) -> None:
+        self._database.close()
+        self._is_connected = False
+
+    async def _write_changes(self) -> None:
+        await self._connect()
+        if not self._is_failing:
+            with suppress(OSError):
+                return await self._commit(len(self._ended))
+        # With little room, the marks go first. The deletions begin with a single one, which makes room for more.
+        self._is_failing, count = True, 1
+        await self._commit(0)
+        while self._ended:
+            await self._commit(count)
+            count *= 2
+        self._is_failing = False
+
+    async def _commit(self, count: int) -> None:
+        """Write all marks and the `count` oldest ends. They stay due if this fails or is cancelled."""
+        ends = list(itertools.islice(self._ended.items(), count))
+        blocks = [(key, self._guard.blocks.get(key), used) for key, used in self._unsaved.items()]
+
+        def write(db: sqlite3.Connection) -> None:
+            for key, bits, used in blocks:
+                if bits is None:
+                    db.execute("DELETE FROM handled WHERE key = ?", (key,))
+                else:
+                    db.execute("INSERT OR REPLACE INTO handled VALUES (?, ?, ?)", (key, bits, used))
+            for number, dead in ends:
+                if dead is None:
+                    db.execute("DELETE FROM letters WHERE number = ?", (number,))
+                else:
+                    db.execute("UPDATE letters SET dead = ? WHERE number = ?", (dead, number))
+
+        await self._database.transact(write)
+        for key, _, used in blocks:
+            if self._unsaved[key] == used:  # or the block has changed again meanwhile
+                del self._unsaved[key]
+        for number, _ in ends:
+            del self._ended[number]
+
+    def _insert(self, entries: Sequence[Stored], envelopes: Sequence[bytes | str], db: sqlite3.Connection) -> None:
+        largest = max(self._largest, *map(len, envelopes))
+        if (path := self._database.path) is not None:
+            # A commit that fits only into the log would leave it full for good, and no letter could be deleted again.
+            # So new pages need room in the log and in the file. A deletion moves as many pages as its letter has.
+            (pages,) = db.execute("PRAGMA page_count").fetchone()
+            growth = max(pages * _PAGE_BYTES - path.stat().st_size, 0) + sum(map(len, envelopes))
+            disk = shutil.disk_usage(path)
+            if disk.total and disk.free < 2 * growth + self._largest + _SPARE_BYTES:  # some file systems tell no sizes
+                raise OSError(errno.ENOSPC, f"the disk has only {disk.free} bytes free", str(path))
+        for entry, sealed in zip(entries, envelopes, strict=True):
+            row = entry.number, entry.receiver, entry.sender, entry.id, entry.expires, entry.dead, sealed
+            db.execute("INSERT OR REPLACE INTO letters VALUES (?, ?, ?, ?, ?, ?, ?)", row)
+        self._largest = largest
+
+    def _note_changed(self, keys: Sequence[bytes]) -> None:
+        if self._folder is not None:
+            self._unsaved.update(zip(keys, self._uses, strict=False))
+
+    def _warn(self, text: str, error: OSError) -> None:
+        if self._throttle.admit() is not None:
+            logger.warning(text, error)
+
+    # -- the start
+
+    async def _load(self, folder: Path) -> list[Stored]:
+        self._has_barrier = migration.has_barrier(folder)
+        unsaved = {key: bits for key in self._unsaved if (bits := self._guard.blocks.get(key))}
+        guard, entries, last_use = ReplayGuard(None), list[Stored](), 0
+        if await self._connect_if_used(folder):
+            for key, bits, used in await self._database.read("SELECT key, bits, used FROM handled ORDER BY used"):
+                guard.blocks[key], last_use = bits, used
+            ranges = await self._database.read("SELECT key, number FROM handled_ranges")
+            guard.marks = {key: (number, 0.0) for key, number in ranges}
+            entries = [Stored(*row) for row in await self._database.read(_LIST)]
+        self._guard, self._unsaved, self._old, self._uses = guard, {}, {}, itertools.count(last_use + 1)
+        self._merge(unsaved)
+        self._numbers = itertools.count(entries[-1].number + 1 if entries else 1)
+        self._largest = max((entry.size for entry in entries), default=0)
+        if not self._has_barrier and (folder / migration.MARKS).exists():
+            old = await asyncio.to_thread(migration.read_marks, folder)
+            guard.marks |= old.marks
+            self._merge(old.blocks)
+        if (folder / migration.QUEUE).exists():
+            # An earlier migration may have been cut short, and 0.7.0 may have run since. Its letters are the newer.
+            copied = {(entry.receiver, entry.id) for entry in entries}
+            for entry in await asyncio.to_thread(migration.list_letters, folder):
+                if (entry.receiver, entry.id) not in copied:
+                    self._old[number := next(self._numbers)] = entry
+                    entries.append(entry._replace(number=number))
+        await self._try_to_migrate()
+        return entries
+
+    async def _connect_if_used(self, folder: Path) -> bool:
+        path = folder / _FILE
+        size = path.stat().st_size if path.exists() else 0
+        if size == 0 and self._has_barrier:
+            logger.warning("%s is missing or empty. If mail was waiting here, restore the file from a backup.", path)
+        try:
+            if size:
+                await self._connect()
+        except OSError as error:
+            # Only a file that was never finished needs room to be opened, and no letter is stored before the barrier.
+            if not is_full(error) or (self._has_barrier and size > _PAGE_BYTES):
+                raise
+        return self._is_connected
+
+    def _merge(self, blocks: dict[bytes, bytes]) -> None:
+        for key, bits in blocks.items():
+            self._note_changed(self._guard.merge(key, int.from_bytes(bits, "little")))
+
+    # -- the migration, each step of which can be repeated
+
+    async def _try_to_migrate(self) -> None:
+        if self._is_migrated or (folder := self._folder) is None:
+            return
+        if self._is_connected or (folder / migration.QUEUE).exists() or self._unsaved or self._guard.marks:
+            try:
+                await self._migrate()
+            except OSError as error:
+                self._warn("No new mail is stored until the folder can be written; trying on: %s", error)
+
+    async def _migrate(self) -> None:
+        await self._remove_old_queue()  # if it has filled the disk, this is the only way to get room
+        await self._connect()
+        await self._bar()
+        while self._old and self._folder is not None:
+            await self._copy_some(self._folder)
+        await self._remove_old_queue()
+        self._is_migrated = True
+
+    async def _remove_old_queue(self) -> None:
+        """Delete the old file, once each of its letters is copied or has ended."""
+        if not self._old and self._folder is not None and (self._folder / migration.QUEUE).exists():
+            await asyncio.to_thread(migration.remove_queue, self._folder)
+
+    async def _bar(self) -> None:
+        """Keep 0.7.0 from starting, once the database has all marks of the file that the barrier replaces."""
+        if self._has_barrier or (folder := self._folder) is None:
+            return
+        ranges = [(key, max(-1, min(number, 2**63 - 1))) for key, (number, _) in self._guard.marks.items()]
+        query = "INSERT OR REPLACE INTO handled_ranges VALUES (?, ?)"
+        await self._database.transact(lambda db: db.executemany(query, ranges).close())
+        await self._commit(0)
+        await self._database.transact(lambda _: migration.put_barrier(folder))
+        self._has_barrier = True
+
+    async def _copy_some(self, folder: Path) -> None:
+        assert self._has_barrier, "0.7.0 would not see these letters"
+        batch, size = dict[int, Stored](), 0
+        for number, old in self._old.items():
+            batch[number], size = old, size + old.size
+            if size >= _COPIED_BYTES:
+                break
+        envelopes = await asyncio.to_thread(migration.read_envelopes, folder, [old.number for old in batch.values()])
+        entries = [old._replace(number=number) for number, old in batch.items()]
+        await self._database.transact(partial(self._insert, entries, envelopes))
+        for number in batch:
+            self._old.pop(number, None)  # the row of one that has ended meanwhile goes with the next `flush`
