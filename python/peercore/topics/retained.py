@@ -39,6 +39,7 @@ class Record:
     published: float  # by this node's monotonic clock; never too early, since the time on links is not known
     is_own: bool = False  # published here, so `published` is exact
     is_late: bool = False  # it came when no log had its batch any more
+    is_delivered: bool = False  # its batch has been through here
 
     @property
     def live_until(self) -> float:

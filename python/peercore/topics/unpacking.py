@@ -85,6 +85,7 @@ class Unpacker:
                     stored = self._retained.records.get(record.topic)
                     if stored and stored.signature == record.signature:
                         published = stored.live_until  # a subscription gets it either as retained or live
+                        stored.is_delivered = True
                     elif (channel := self._channels.get(sender)) and record.topic in channel.topics:
                         # Its publisher has yet to learn what it must outbid, and may leave at our acknowledgement.
                         self._send_record_first(channel, record.topic, entry.arrived)
@@ -158,12 +159,13 @@ class Unpacker:
     def _note_delivery(self, record: Record, stored: Record | None, published: float) -> None:
         """Note whether a batch leaves subscribers with a value that `stored` has replaced.
 
-        A later message of the same publisher follows in the stream, unless subscribers have already got it as missed.
+        A later message of the same publisher is still to come, unless subscribers have already got it: as missed, or
+        in the stream of a later run, which can overtake that of an earlier one.
         """
         if record.repeats(stored):
             if published >= self._outdated.get(record.topic, math.inf):
                 del self._outdated[record.topic]
-        elif stored and (stored.public_key != record.public_key or stored.is_late):
+        elif stored and (stored.public_key != record.public_key or stored.is_late or stored.is_delivered):
             self._outdated[record.topic] = max(published, self._outdated.get(record.topic, published))
 
     def _correct_outdated(self) -> None:

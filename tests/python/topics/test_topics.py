@@ -363,7 +363,7 @@ async def test_a_subscription_that_misses_a_retained_message_gets_it_once_when_i
 async def test_an_earlier_retained_message_that_a_slow_link_makes_seem_new_comes_when_its_batch_shows_its_age():
     async with member() as forwarder, member(forwarder) as subscriber:
         got, author, now = await collect(subscriber), Identity.create(), time.monotonic()
-        record = retained.Retained(time.time, Counter()).create(author, "door", cbor.encode("open"), now)
+        record = retained.retained.Retained(time.time, Counter()).create(author, "door", cbor.encode("open"), now)
         fields = ["door", record.payload, record.stamp, record.signature]
         batch = wire.Batch.sign(author, bytes(8), 0, [cbor.encode(fields)])
         for frame in (["retained", 1, 0.0, author.public_key, *fields], ["batch", 2, 30.0, list(batch), 0.0]):
@@ -416,6 +416,21 @@ async def test_a_subscription_ends_on_a_missed_retained_message_when_older_batch
             overlay.broadcast.on_batch(*arguments)
         await until(lambda: len(got) >= 3)
         assert [(each.payload, each.retained) for each in got] == [("closed", True), ("open", False), ("closed", True)]
+
+
+async def test_a_subscription_ends_on_the_retained_message_of_a_later_run_that_has_overtaken_an_earlier_one():
+    async with member() as subscriber, member(subscriber) as forwarder:
+        got, author, source = await collect(subscriber), Identity.create(), retained.Retained(time.time, Counter())
+        batches = []
+        for run, payload in enumerate(("open", "closed")):
+            record = source.create(author, "door", cbor.encode(payload), 0.0)
+            message = cbor.encode(["door", record.payload, record.stamp, record.signature])
+            batches.append(wire.Batch.sign(author, bytes([run]) + bytes(7), 0, [message]))
+        await until(lambda: subscriber.neighbours)
+        for batch in reversed(batches):
+            subscriber._overlay.broadcast.on_batch(forwarder.node.peer_id, [0.0, list(batch), 0.0], time.monotonic())
+        await until(lambda: len(got) >= 3)
+        assert payloads(got) == ["closed", "open", "closed"]
 
 
 async def test_invalid_pieces_are_counted_and_change_nothing():
