@@ -4,6 +4,7 @@
 #   make PYTHON=python3.12 test    another interpreter (the virtual environment is made anew when it changes)
 #   make FUZZ_S=600 fuzz           seconds per fuzzer
 #   make SOAK_S=600 soak           seconds of the services, and again of a mesh, under load and faults
+#   make SEED=7 sim                one run of the simulator; with SIM_S=600, fresh seeds for so many seconds
 #   make BASE=HEAD~3 test-changed  what to compare with, instead of origin/main
 #   make PYTEST_ARGS="-k overlay" test
 #   make SANITIZED=tests/python/node sanitize-python
@@ -66,6 +67,7 @@ SLOW_CTESTS := '^sim\..*/[1-9][0-9]*$$|QueueCrash.*/Wal$$'
 # A worker more than cores, because tests wait for a quarter of their time. Files go in the order of their names: by the
 # number of their tests, the slowest would come last.
 WORKERS = -n $$(($(JOBS) + 1)) --dist loadfile --no-loadscope-reorder -p slowest_files
+SIM_ARGS = $(SEED) $(SIM_S:%=--seconds %) --jobs $(JOBS)
 # The files that have tests with a marker. Collecting the others takes longer than some of these run.
 marked = $(shell grep -rl --include='test_*.py' 'mark\.$(1)' tests | sort)
 
@@ -124,6 +126,18 @@ test-outside: package deps build/outside/installed $(STAMPS)/libp2p-venv  ## wit
 
 test-all:  ## test, test-slow, test-outside, then the Python tests under sanitizers
 	@for target in test test-slow test-outside sanitize-python; do $(MAKE) $$target; done
+
+sim: package  ## whole meshes in virtual time, under faults
+	$(VENV_PYTHON) -m tests.sim.mesh $(SIM_ARGS)
+
+sim-breaks: package  ## that the simulator notices deliberate breaks
+	$(VENV_PYTHON) -m tests.sim.mesh.breaks
+
+sim-flat: package  ## that nothing grows over 100,000 simulated operations
+	$(VENV_PYTHON) -m tests.sim.mesh.flat
+
+sim-lines: package $(STAMPS)/extra-coverage  ## the lines of the protocols that the simulator does not reach
+	@.ci/sim-lines $(SIM_ARGS)
 
 soak: package deps cpp-tests  ## long versions of the tests, then services and a mesh under faults, SOAK_S s each
 	$(call step,C++ tests with the long crash images and a thousand simulated clusters)

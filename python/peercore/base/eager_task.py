@@ -43,7 +43,7 @@ else:
         # Stepping the bare coroutine would not do: `asyncio.timeout`, TaskGroup and anyio need a Task from the start.
         first: Any = _FirstStep()
         task = asyncio.Task(work, loop=first)
-        super(asyncio.Task, task).__init__(loop=loop)
+        asyncio.Future.__init__(task, loop=loop)
         caller = asyncio.current_task(loop)
         if caller is not None:
             asyncio._leave_task(loop, caller)

@@ -50,7 +50,7 @@ async def measure(member: Process) -> Holdings:
             counts.append(await member.ask("count"))
         rates.append((round((_bytes_sent(pid) - before) / (time.monotonic() - begun)), _orphans_bytes(pid)))
     inner, folder = await member.ask("measure"), member.task.folder and Path(member.task.folder)
-    files, rows = (_files_in(folder), _rows_in(folder)) if folder else ({}, {})
+    files, rows = (files_in(folder), rows_in(folder)) if folder else ({}, {})
     counts.append(await member.ask("count"))  # after the collection of garbage
     carried = inner["stats"].get("relay_passages", 0)
     figures = {
@@ -112,12 +112,12 @@ def _children(pid: int) -> int:
     return sum(len(each.read_text().split()) for each in Path(f"/proc/{pid}/task").glob("*/children"))
 
 
-def _files_in(folder: Path) -> dict[str, int]:
+def files_in(folder: Path) -> dict[str, int]:
     """Return the size of each file."""
     return {str(path.relative_to(folder)): path.stat().st_size for path in folder.rglob("*") if path.is_file()}
 
 
-def _rows_in(folder: Path) -> dict[str, int]:
+def rows_in(folder: Path) -> dict[str, int]:
     """Count the rows of all tables. They show a leak long before a file's size does, which grows in steps."""
     found = {}
     for path in folder.rglob("*.db"):

@@ -25,6 +25,8 @@ ROSTER, STALL = "@", "~"
 CALL, TOOL, MAIL, TOPIC, GROUP, EVENT, TASK, WRITE = "call", "tool", "mail", "topic", "group", "event", "task", "write"
 """A tool is called over HTTP through the gateway. Writes do not arrive anywhere: `compare` looks for them."""
 PROMISES = {CALL: ONCE, TOOL: ONCE} | dict.fromkeys((MAIL, TOPIC, GROUP, EVENT, TASK), ONCE_A_LIFE)
+NO_RIGHT = "no-right"
+"""Why a call was refused that the caller had no right to make."""
 RECOVERY_S = 30.0
 """After the end of a fault, calls may fail for so long. Members retry a dead member every 15 s."""
 REPAIR_S = 120.0
@@ -80,11 +82,14 @@ class MeshLedger(Ledger):
         self._last: dict[tuple[object, ...], tuple[Id, int]] = {}
         self._disorder: list[str] = []
         self._windows: defaultdict[str, list[tuple[float, float]]] = defaultdict(list)
+        self._stalls: list[tuple[str, float, float]] = []
         self._members: set[str] = set()
         self._events: list[str] = []
         self._rosters: dict[str, set[str]] = {}
         self._unlisted_at: dict[str, float] = {}
         self._removed: set[str] = set()
+        self._restored: dict[str, int] = {}  # the last life before it
+        self._forgotten: dict[tuple[str, str], int] = {}  # by way and member: what arrived up to this life may repeat
         self._beyond_repair: Counter[str] = Counter()  # topics' messages, by the member that has missed them
 
     # -- what the run does
@@ -107,6 +112,21 @@ class MeshLedger(Ledger):
         """Enter the time of a fault."""
         self._windows[member].append((begun, ended + RECOVERY_S))
 
+    def lose_power(self, member: str, life: int) -> None:
+        """Enter a loss of power. A member notes without a sync which of a group's messages it has handled."""
+        self._forgotten[GROUP, member] = life
+
+    def restore(self, member: str, life: int) -> None:
+        """Enter a folder that was restored from a backup after this life. What only that folder had is lost."""
+        self._restored[member] = life
+        self._forgotten |= {(way, member): life for way in _ORDERED}
+        self._writes[member].acknowledged, self._writes[member].latest = 0, {}
+        self._events = [event for event in self._events if Id.read(event).sender != member]
+        for way, copy in list(self._missing):
+            if copy.partition(".")[0] == member:
+                self._messages[way, copy].told = UNSURE
+                self._missing.discard((way, copy))
+
     def who_lists(self, member: str) -> list[str]:
         """Return those who take a member for one, by their last word."""
         return sorted(name for name, roster in self._rosters.items() if member in roster)
@@ -118,7 +138,7 @@ class MeshLedger(Ledger):
         if mark == ROSTER:
             self._note_roster(agent, float(more[0]), set(more[1:]))
         elif mark == STALL:
-            self.disturb(agent, *map(float, more))
+            self._stalls.append((agent, float(more[0]), float(more[1])))
         elif way == WRITE:
             self._note_write(mark, Id.read(message_id))
         elif mark == ARRIVED:
@@ -159,11 +179,14 @@ class MeshLedger(Ledger):
             copy = f"{message_id}>{member}"
             super().note(member, life, SENDING, way, copy, member)
         super().note(member, life, ARRIVED, way, copy)
-        if way in _ORDERED:
+        _, first_life = self._messages[way, copy].arrivals[0]
+        if way in _ORDERED and not first_life <= self._forgotten.get((way, member), -1) < life:
             self._check_order(member, life, way, Id.read(message_id))
 
     def _check_order(self, member: str, life: int, way: str, arrived: Id) -> None:
         """After a restart only a sender's last message may come again. Topics keep no order across any restart."""
+        if arrived.life <= self._restored.get(arrived.sender, -1):
+            return  # a restored sender has forgotten what it sent after its backup, so that may be overtaken
         stream = (way, arrived.sender, member, *((arrived.life, life) if way == TOPIC else ()))
         last, last_life = self._last.get(stream, (None, life))
         if last and (arrived < last or (arrived == last and life == last_life)):
@@ -245,7 +268,12 @@ class MeshLedger(Ledger):
             f"{way} {message_id} to {call.to} failed from {call.begun:.1f} to {call.ended:.1f}, "
             f"outside all faults: {call.failure}"
             for (way, message_id), call in self._calls.items()
-            if call.failure and self._is_undisturbed(message_id, call)
+            if call.failure not in ("", NO_RIGHT) and self._is_undisturbed(message_id, call)
+        ]
+        failed += [
+            f"{member} stood still from {begun:.1f} to {ended:.1f}, outside all faults"
+            for member, begun, ended in self._stalls
+            if not self._is_disturbed([member], begun, ended)
         ]
         return [*super().faults(), *self._disorder, *failed, *self._faults_of_arrivals()]
 
@@ -253,8 +281,10 @@ class MeshLedger(Ledger):
         involved = [Id.read(message_id).sender, call.to]
         if any(seat_of(name).site != PUBLIC for name in involved):
             involved += HUBS  # either may relay the link
-        windows = (window for name in involved for window in self._windows[name])
-        return not any(begun <= call.ended and call.begun <= ended for begun, ended in windows)
+        return not self._is_disturbed(involved, call.begun, call.ended)
+
+    def _is_disturbed(self, members: list[str], since: float, until: float) -> bool:
+        return any(begun <= until and since <= ended for name in members for begun, ended in self._windows[name])
 
     def _faults_of_arrivals(self) -> list[str]:
         found = [f"{name} was removed, and {by} list it" for name in self._removed if (by := self.who_lists(name))]
@@ -274,7 +304,7 @@ class MeshLedger(Ledger):
         for (_, message_id), call in self._calls.items():
             when = "outside_faults" if self._is_undisturbed(message_id, call) else "during_faults"
             totals[f"calls_{when}"] += 1
-            totals[f"calls_{when}_failed"] += bool(call.failure)
+            totals[f"calls_{when}_failed"] += call.failure not in ("", NO_RIGHT)
         totals["writes_acknowledged"] = sum(writes.acknowledged for writes in self._writes.values())
         totals["events_begun"] = sum(way == EVENT for way, _ in self._begun)
         totals["events_acknowledged"] = len(self._events)

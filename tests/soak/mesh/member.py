@@ -14,20 +14,21 @@ import logging
 import os
 import signal
 import sys
-import time
 from collections import Counter
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
 from peercore import Mesh
+from peercore.base import clock
 from peercore.spaces import Space
 from tests.soak.journal import ANSWER, ARRIVED, WRONG, obey, tell
 from tests.soak.mesh.holdings import heap_bytes, trim_heap
 from tests.soak.mesh.ledger import CALL, EVENT, GROUP, MAIL, ROSTER, STALL, TOPIC
-from tests.soak.mesh.seats import GATEWAY, VISITOR, seat_of
-from tests.soak.mesh.traffic import Traffic, Work, checked
+from tests.soak.mesh.seats import FOUNDER, GATEWAY, SEATS, VISITOR, seat_of
+from tests.soak.mesh.traffic import Traffic, Work, checked, is_of_a_full_disk
 
 _TICK_S = 0.5
 _STALL_S = 2.0
@@ -37,7 +38,10 @@ _BACKLOGS = "mail_waiting", "groups_pending", "groups_backlog_bytes", "groups_co
 
 @dataclass(frozen=True)
 class Part:
-    """Who a member is. life: how often it was started before. ticket: None for the founder. pace: messages a second."""
+    """Who a member is. life: how often it was started before. ticket: None for the founder. pace: messages a second.
+
+    seats: those that are taken in this run.
+    """
 
     name: str
     life: int
@@ -45,6 +49,8 @@ class Part:
     folder: str | None
     ticket: str | None
     pace: float
+    seats: Sequence[str] = tuple(SEATS)
+    listen: str = "tcp://0.0.0.0:0"
 
 
 class Member:
@@ -61,7 +67,7 @@ class Member:
             join=part.ticket,
             name=part.name,
             hub=seat.is_hub,
-            listen="tcp://0.0.0.0:0" if seat.listens else None,
+            listen=part.listen if seat.listens else None,
         )
         self._traffic = Traffic(self)
         self._sending: asyncio.Task[None] | None = None
@@ -72,6 +78,8 @@ class Member:
         mesh.groups.on_message(lambda message: tell(ARRIVED, GROUP, checked(message.payload)))
         if part.name != VISITOR:
             mesh.register_agent("echo", self._echo)
+            mesh.register_agent("vault", self._echo, allow=[FOUNDER])
+        if part.name != VISITOR and GATEWAY in part.seats:
             tool = [sys.executable, "-m", "tests.soak.tool", f"/proc/{os.getpid()}/fd/1"]
             mesh.register_agent(f"{part.name}-tools", tool)
 
@@ -90,7 +98,7 @@ class Member:
             await mesh.topics.subscribe("beat/+", lambda each: self._retained.update({each.topic[5:]: each.payload}))
             background = [asyncio.create_task(self._watch())]
             if self.part.name != VISITOR:
-                self.space = await mesh.space("plan")
+                self.space = await _with_room(partial(mesh.space, "plan"))
                 background.append(asyncio.create_task(self._read_events()))
             if self.part.name == GATEWAY:
                 await stack.enter_async_context(self._traffic.gateway())
@@ -105,20 +113,22 @@ class Member:
         return params["id"]
 
     async def _read_events(self) -> None:
-        async for event in self.space.events(consumer="soak"):
+        reader = self.space.events(consumer="soak")
+        while True:
+            event = await _with_room(partial(anext, reader))
             tell(ARRIVED, EVENT, checked(event.payload, event.author))
-            await event.ack()
+            await _with_room(event.ack)
 
     async def _watch(self) -> None:
         """Tell the journal whom this member lists, and when it stood still."""
         told: list[str] = []
         while True:
-            before = time.monotonic()
+            before = clock.monotonic()
             if (roster := list(self.mesh.members)) != told:
                 tell(ROSTER, "roster", "-", before, *(told := roster))
             await asyncio.sleep(_TICK_S)
-            if time.monotonic() - before > _TICK_S + _STALL_S:
-                tell(STALL, "stall", "-", before, time.monotonic())
+            if clock.monotonic() - before > _TICK_S + _STALL_S:
+                tell(STALL, "stall", "-", before, clock.monotonic())
 
     async def beat(self) -> None:
         """Replace this member's presence and its retained message."""
@@ -209,12 +219,23 @@ class Member:
         }
 
 
-class _Tracebacks(logging.Handler):
+class Tracebacks(logging.Handler):
     """No fault of the soak is a reason to log an error with a traceback."""
 
     def emit(self, record: logging.LogRecord) -> None:
         if record.exc_info:
             tell(WRONG, "log", "-", self.format(record))
+
+
+async def _with_room(write: Callable[[], Awaitable[Any]]) -> Any:
+    """Repeat something for as long as the disk is full."""
+    while True:
+        try:
+            return await write()
+        except OSError as error:
+            if not is_of_a_full_disk(error):
+                raise
+        await asyncio.sleep(1)
 
 
 def _report_end(task: asyncio.Task[None]) -> None:
@@ -244,9 +265,9 @@ if __name__ == "__main__":
     faulthandler.register(signal.SIGUSR1)
     logging.basicConfig(format="%(asctime)s %(levelname)s %(name)s: %(message)s")
     logging.getLogger("peercore").setLevel(logging.INFO)
-    logging.getLogger().addHandler(_Tracebacks(logging.ERROR))
+    logging.getLogger().addHandler(Tracebacks(logging.ERROR))
     sys.unraisablehook = lambda what: tell(WRONG, "unraisable", "-", f"{what.exc_value!r} in {what.object!r}")
     given = Part(**json.loads(sys.argv[1]))
-    logging.warning("Life %d begins at %.1f", given.life, time.monotonic())
+    logging.warning("Life %d begins at %.1f", given.life, clock.monotonic())
     asyncio.run(live(given))
     tell(ANSWER, json.dumps("ended"))

@@ -25,11 +25,10 @@ from tests.soak.mesh.holdings import measure
 from tests.soak.mesh.ledger import MeshLedger
 from tests.soak.mesh.member import Part
 from tests.soak.mesh.network import Network, network
-from tests.soak.mesh.seats import FOUNDER, SEATS, STEADY, VISITOR
+from tests.soak.mesh.seats import FOUNDER, SEATS, STEADY
 from tests.soak.mesh.team import KINDS, REPLACE, RESTART, Team, together
+from tests.soak.process import Process
 
-_SETTLE_S = 150.0
-_CALM_S = 10.0
 _LINES = 30
 
 
@@ -56,7 +55,13 @@ class Week:
         for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
             loop.add_signal_handler(number, asyncio.current_task().cancel)
         first = Part(FOUNDER, 0, options.seed, str(folder / FOUNDER), None, options.pace)
-        self.team = team = Team(net, self.ledger, first, options.report.parent, self.note_wrong)
+
+        def new_process(seat: str, part: Part) -> Process:
+            command = net.hosts[seat].command(sys.executable, "-m", "tests.soak.mesh.member")
+            (log := options.report.parent / f"{part.name}.log").unlink(missing_ok=True)
+            return Process(command, part, log, self.ledger, self.note_wrong)
+
+        self.team = team = Team(net, self.ledger, first, new_process, self.note_wrong)
         try:
             await team.start()
             begun = loop.time()
@@ -74,19 +79,8 @@ class Week:
             await team.kill()
 
     async def _settle(self) -> None:
-        begun = time.monotonic()
-        await self.team.ask_all("rest")
-        while True:
-            looks = await self.team.ask_all("look")
-            if not (disputes := self.ledger.compare(looks)) or time.monotonic() > begun + _SETTLE_S:
-                break
-            await asyncio.sleep(1)
-        self.settled_after.append(round(time.monotonic() - begun, 1))
-        await asyncio.sleep(_CALM_S)
-        disputes += self.ledger.close_rest(await self.team.ask_all("look"))
-        holders = [each for seat, each in self.team.members.items() if seat != VISITOR]
-        if len(set(await together(*(each.ask("history") for each in holders)))) > 1:
-            disputes.append("the histories of the space differ")
+        seconds, disputes = await self.team.settle()
+        self.settled_after.append(round(seconds, 1))
         for text in disputes:
             self.note_wrong(f"at rest {len(self.settled_after)}, {text}")
 

@@ -7,15 +7,15 @@ import math
 import random
 import shutil
 import signal
-import sys
-import time
 from collections import Counter
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any
 
+from peercore.base import clock
 from tests.soak.faults import CUT, FREEZE, KILL, Fault, recur
 from tests.soak.mesh.ledger import MeshLedger
 from tests.soak.mesh.member import Part
@@ -30,6 +30,7 @@ _FAULT_EVERY_S, _OUTAGE_EVERY_S, _REPLACE_EVERY_S = 90.0, 240.0, 120.0
 _LONGEST_S = 45.0
 """Long enough to be taken for dead, and to be forgotten if the member has no folder."""
 _NEWS_S = 180.0
+_SETTLE_S, _CALM_S = 150.0, 10.0
 _OUTCAST_S = 15.0
 """How long a removed member goes on sending and listening after all know of its removal."""
 
@@ -42,36 +43,58 @@ async def together(*work: Any) -> list[Any]:
     finally:
         for task in tasks:
             task.cancel()
-        await asyncio.wait(tasks)
+        if tasks:
+            await asyncio.wait(tasks)
 
 
 class Team:
     """members: the present process of each seat. counts: of the faults, by kind. diary: all faults, with times."""
 
     def __init__(
-        self, network: Network, ledger: MeshLedger, first: Part, logs: Path, wrong: Callable[[str], None]
+        self,
+        network: Network,
+        ledger: MeshLedger,
+        first: Part,
+        new_process: Callable[[str, Part], Process],
+        wrong: Callable[[str], None],
     ) -> None:
-        """first: the part of the founder. The others get its seed and pace, and folders beside its own."""
+        """first: the part of the founder. The others get its seed, pace and seats, and folders beside its own."""
         self.members: dict[str, Process] = {}
         self.counts: Counter[str] = Counter()
         self.diary: list[dict[str, Any]] = []
-        self._network, self._ledger, self._first, self._logs, self._wrong = network, ledger, first, logs, wrong
+        self._network, self._ledger, self._first, self._wrong = network, ledger, first, wrong
+        self._new_process, self._seats = new_process, {name: SEATS[name] for name in first.seats}
         self._busy = {name: asyncio.Lock() for name in (*SEATS, *SITES_WITH_NAT)}
         self._successors = Counter(SEATS.keys())
 
     async def start(self) -> None:
         """Found the mesh, and let all join. The hubs come first, so that the visitors' ticket names them."""
-        begun = time.monotonic()
+        begun = clock.monotonic()
         await self._begin(FOUNDER, self._first)
-        for seats in (HUBS, SEATS.keys() - {FOUNDER, *HUBS}):
-            await self._admit({seat: seat for seat in seats})
-        for name in SEATS:
-            self._ledger.disturb(name, begun, time.monotonic())
+        others = [name for name in self._seats if name != FOUNDER]
+        for are_hubs in (True, False):
+            await self._admit({seat: seat for seat in others if (seat in HUBS) == are_hubs})
+        for name in self._seats:
+            self._ledger.disturb(name, begun, clock.monotonic())
 
     async def ask_all(self, *order: Any) -> dict[str, Any]:
         """Give all members an order, and return their answers by name."""
         answers = await together(*(each.ask(*order) for each in self.members.values()))
         return {each.name: answer for each, answer in zip(self.members.values(), answers, strict=True)}
+
+    async def settle(self) -> tuple[float, list[str]]:
+        """End the load, and wait until all is as it must be at rest. Return how long that took, and what is not."""
+        begun = clock.monotonic()
+        await self.ask_all("rest")
+        while (disputes := self._ledger.compare(await self.ask_all("look"))) and clock.monotonic() < begun + _SETTLE_S:
+            await asyncio.sleep(1)
+        seconds = clock.monotonic() - begun
+        await asyncio.sleep(_CALM_S)
+        disputes += self._ledger.close_rest(await self.ask_all("look"))
+        holders = [each for seat, each in self.members.items() if seat != VISITOR]
+        if len(set(await together(*(each.ask("history") for each in holders)))) > 1:
+            disputes.append("the histories of the space differ")
+        return seconds, disputes
 
     async def stop(self) -> None:
         """End all members in good order."""
@@ -82,9 +105,7 @@ class Team:
         await asyncio.gather(*(each.kill() for each in self.members.values() if each.is_running))
 
     async def _begin(self, seat: str, part: Part) -> None:
-        command = self._network.hosts[seat].command(sys.executable, "-m", "tests.soak.mesh.member")
-        (log := self._logs / f"{part.name}.log").unlink(missing_ok=True)
-        self.members[seat] = Process(command, part, log, self._ledger, self._wrong)
+        self.members[seat] = self._new_process(seat, part)
         if part.folder:
             self._ledger.join(part.name)
         await self.members[seat].start()
@@ -94,9 +115,9 @@ class Team:
         founder, first, parts = self.members[FOUNDER], self._first, {}
         for seat, name in names.items():
             folder = None if seat == VISITOR else str(Path(first.folder).with_name(name))
-            parts[seat] = Part(name, 0, first.seed, folder, await founder.ask("invite", name), first.pace)
+            parts[seat] = replace(first, name=name, folder=folder, ticket=await founder.ask("invite", name))
         await together(*(self._begin(seat, part) for seat, part in parts.items()))
-        for name in set(names.values()) - {VISITOR}:
+        for name in sorted(set(names.values()) - {VISITOR}):
             await founder.ask("add_to_group", name)
 
     # -- faults
@@ -110,7 +131,7 @@ class Team:
 
         plans = [plan(site, _OUTAGE_EVERY_S, {OUTAGE: partial(self._outage, site)}) for site in SITES_WITH_NAT]
         plans.append(plan(REPLACE, _REPLACE_EVERY_S, {REPLACE: self._replace}))
-        for name, seat in SEATS.items():
+        for name, seat in self._seats.items():
             faults = {FREEZE: partial(self._freeze, name), CUT: partial(self._cut, name)}
             if seat.fate != STEADY:
                 faults |= {kind: partial(self._interrupt, kind, name) for kind in (KILL, RESTART)}
@@ -122,14 +143,14 @@ class Team:
         """Wait for the end of other faults at a seat or site, and enter this one's time in the ledger."""
 
         def names() -> set[str]:
-            return {self.members[name].name for name, seat in SEATS.items() if place in (name, seat.site)}
+            return {self.members[name].name for name, seat in self._seats.items() if place in (name, seat.site)}
 
         async with self._busy[place]:
-            before, begun = names(), time.monotonic()
+            before, begun = names(), clock.monotonic()
             try:
                 yield
             finally:
-                hit, ended = sorted(before | names()), time.monotonic()
+                hit, ended = sorted(before | names()), clock.monotonic()
                 self.diary.append({"kind": kind, "members": hit, "begun": round(begun, 1), "ended": round(ended, 1)})
                 for name in hit:
                     self._ledger.disturb(name, begun, ended)
@@ -138,38 +159,41 @@ class Team:
         async with self._fault(kind, seat):
             member = self.members[seat]
             await (member.kill() if kind == KILL else member.stop())
-            await _last(share)
-            await member.start()
-            await member.ask("stir")
+            await last(share)
+            await self._return(seat)
+
+    async def _return(self, seat: str) -> None:
+        await self.members[seat].start()
+        await self.members[seat].ask("stir")
 
     async def _freeze(self, seat: str, share: float) -> None:
         async with self._fault(FREEZE, seat):
             self.members[seat].signal(signal.SIGSTOP)
-            await _last(share)
+            await last(share)
             self.members[seat].signal(signal.SIGCONT)
 
     async def _cut(self, seat: str, share: float) -> None:
         async with self._fault(CUT, seat):
             with self._network.cut(seat):
-                await _last(share)
+                await last(share)
 
     async def _outage(self, site: str, share: float) -> None:
         async with self._fault(OUTAGE, site):
             with self._network.outage(site):
-                await _last(share)
+                await last(share)
 
     async def _replace(self, share: float) -> None:
         """Remove a member while it runs. It goes on trying for a while, and then a new member takes its seat."""
-        seats = [name for name, seat in SEATS.items() if seat.fate == REPLACEABLE]
+        seats = [name for name, seat in self._seats.items() if seat.fate == REPLACEABLE]
         seat, founder = seats[int(share * len(seats))], self.members[FOUNDER]
         async with self._fault(REPLACE, seat):
             old = self.members[seat]
             async with self._busy[FOUNDER]:
-                self._ledger.disturb(old.name, time.monotonic(), math.inf)
+                self._ledger.disturb(old.name, clock.monotonic(), math.inf)
                 self._ledger.remove(old.name)
                 peer_id = await founder.ask("remove", old.name)
-            deadline = time.monotonic() + _NEWS_S
-            while self._ledger.who_lists(old.name) and time.monotonic() < deadline:
+            deadline = clock.monotonic() + _NEWS_S
+            while self._ledger.who_lists(old.name) and clock.monotonic() < deadline:
                 await asyncio.sleep(0.5)
             if unaware := self._ledger.who_lists(old.name):
                 self._wrong(f"{unaware} have not learned of the removal of {old.name} in {_NEWS_S:g} s")
@@ -183,6 +207,6 @@ class Team:
             await self.members[seat].ask("stir")
 
 
-async def _last(share: float) -> None:
+async def last(share: float) -> None:
     """Most faults are short, near the time after which a member is taken for dead."""
     await asyncio.sleep(_LONGEST_S * share**2)

@@ -6,16 +6,16 @@ import asyncio
 import hashlib
 import itertools
 import random
-import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Any
 
+from peercore.base import clock
 from peercore.errors import RpcError, TaskFailed
 from peercore.tasks import Task
 from tests.soak.journal import ACCEPTED, ARRIVED, REFUSED, SENDING, UNSURE, WRONG, tell
-from tests.soak.mesh.ledger import CALL, EVENT, GROUP, KEYS, MAIL, TASK, TOOL, TOPIC, WRITE, Id
-from tests.soak.mesh.seats import GATEWAY, SEATS, STEADY, VISITOR, seat_of
+from tests.soak.mesh.ledger import CALL, EVENT, GROUP, KEYS, MAIL, NO_RIGHT, TASK, TOOL, TOPIC, WRITE, Id
+from tests.soak.mesh.seats import FOUNDER, GATEWAY, SEATS, STEADY, VISITOR, seat_of
 
 if TYPE_CHECKING:
     from tests.soak.mesh.member import Member
@@ -29,7 +29,6 @@ _CALL_TIMEOUT_S = 25.0
 _BEAT_EVERY = 40
 _LONGEST = {CALL: 300_000, MAIL: 300_000, TOPIC: 20_000, GROUP: 20_000}
 """Of the text in a message. Mail above 256 KiB takes another path. What is stored for good stays short."""
-_STEADY = [name for name, seat in SEATS.items() if seat.fate == STEADY]
 _HELLO = {"protocolVersion": "2025-06-18", "capabilities": {}, "clientInfo": {"name": "soak", "version": "1"}}
 
 
@@ -43,6 +42,11 @@ def checked(message: Message, sender: str | None = None) -> str:
     if message["text"] != _text(message_id, len(message["text"])) or sender not in (None, Id.read(message_id).sender):
         tell(WRONG, "message", message_id, f"is damaged, or not from {sender}")
     return message_id
+
+
+def is_of_a_full_disk(error: object) -> bool:
+    """Whether an error says that the disk is full, as the manual has it. SQLite may call that an I/O error."""
+    return any(words in str(error) for words in ("disk is full", "disk I/O error"))
 
 
 class Work(Task):
@@ -107,7 +111,7 @@ class Traffic:
             while True:
                 await asyncio.sleep(dice.expovariate(part.pace))
                 (way,) = dice.choices([*self._weights], [*self._weights.values()])
-                peers = [name for name in self._mesh.members if seat_of(name).name not in (VISITOR, part.name)]
+                peers = [name for name in self._mesh.members if name != part.name and seat_of(name).name != VISITOR]
                 if not peers or (way == GROUP and not self._mesh.groups.all()):
                     continue
                 message_id = f"{part.name}.{part.life}.{(number := next(self._numbers))}"
@@ -123,20 +127,24 @@ class Traffic:
                 await asyncio.wait(under_way)
 
     async def _send(self, way: str, to: str, message: Message) -> None:
-        tell(SENDING, way, message["id"], time.monotonic(), to)
+        tell(SENDING, way, message["id"], clock.monotonic(), to)
         try:
             mark, *words = await self._ways[way](to, message)
         except Exception as error:
             mark, words = UNSURE, [repr(error)]
-            if not self._mesh.is_removed and to in (*self._mesh.members, "*"):
+            if not self._mesh.is_removed and to in (*self._mesh.members, "*") and not is_of_a_full_disk(error):
                 tell(WRONG, way, message["id"], f"to {to}: unexpected {error!r}")
-        tell(mark, way, message["id"], time.monotonic(), *words)
+        tell(mark, way, message["id"], clock.monotonic(), *words)
 
     async def _call(self, to: str, message: Message) -> Outcome:
+        """Now and then it tries the agent that only the founder may call."""
+        agent = "vault" if self._dice.random() < 0.05 else "echo"
+        may = agent == "echo" or self._part.name == FOUNDER
         try:
-            result = await self._mesh.call(f"{to}:echo", "echo", message, timeout=_CALL_TIMEOUT_S)
+            result = await self._mesh.call(f"{to}:{agent}", "echo", message, timeout=_CALL_TIMEOUT_S)
         except RpcError as error:
-            return _failure(error.as_json())
+            return _failure(error.as_json()) if may else (REFUSED, NO_RIGHT)
+        assert may, "the call was allowed"
         assert result == message["id"], result
         return (ACCEPTED,)
 
@@ -176,7 +184,8 @@ class Traffic:
 
     async def _topic(self, _: str, message: Message) -> Outcome:
         """Topics keep nothing on disk, so a message is owed only to the members that are never killed."""
-        return (ACCEPTED, *_STEADY) if await self._mesh.topics.publish("talk", message, qos=1) else (UNSURE,)
+        steady = [name for name in self._part.seats if SEATS[name].fate == STEADY]
+        return (ACCEPTED, *steady) if await self._mesh.topics.publish("talk", message, qos=1) else (UNSURE,)
 
     async def _group(self, _: str, message: Message) -> Outcome:
         (team,), members = self._mesh.groups.all(), self._mesh.members

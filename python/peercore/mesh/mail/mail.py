@@ -60,34 +60,7 @@ class Mail(Protocol):
         self.claim(REQUEST_TYPE, self._on_request)
 
     async def send(self, name: str, message_type: str, payload: Any = None) -> None:
-        """Send a message to a member. If the member is absent, the message waits for it.
-
-        The call returns when the receiver's handler has run. Failing that, it returns when the message is on a hub's
-        disk, or else on this member's disk. docs/how-to/mesh_messages.md has the details.
-
-        Parameters
-        ----------
-        name
-            The receiver's name or peer id.
-        message_type
-            The type that selects the receiver's handler.
-        payload
-            Any value that `peercore.cbor` encodes in less than 10 MiB.
-
-        Raises
-        ------
-        UnknownPeer
-            The mesh has no member of that name.
-        NotAllowed
-            This member was removed from the mesh.
-        MailboxFull, MailboxError
-            The message could not be stored, or the receiver has refused it.
-        MessageTooLarge, TypeError, ValueError
-            The payload is too large, or cannot be encoded.
-        ConnectionError
-            This member has no folder, and neither the receiver nor a hub has confirmed the message. The message may
-            still arrive.
-        """
+        """As `Mesh.send`."""
         check_text(name=name, message_type=message_type)
         encoded = cbor.encode(payload)
         member = await self.find(name)
@@ -106,11 +79,7 @@ class Mail(Protocol):
     def on(self, message_type: str, handler: _Handler) -> _Handler: ...
 
     def on(self, message_type: str, handler: Handler | None = None) -> Any:
-        """Set the handler for messages of one type. Without a handler argument, this method returns a decorator.
-
-        The handler may be plain or async, and receives a `MailMessage` whose ``sender`` is a member's name. The handler
-        for the type ``"*"`` receives every type that has no handler of its own.
-        """
+        """As `Mesh.on`."""
         check_text(message_type=message_type)
         if handler is None:
             return partial(self.on, message_type)

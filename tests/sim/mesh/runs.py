@@ -1,0 +1,64 @@
+"""Runs simulations in processes of their own, and prints their outcomes."""
+
+from __future__ import annotations
+
+import gc
+import itertools
+import multiprocessing
+import os
+import sys
+from collections.abc import Iterable, Iterator
+from multiprocessing.connection import Connection, wait
+
+from tests.sim.mesh.plan import Plan
+from tests.sim.mesh.simulation import Outcome, Simulation
+
+_PROBLEMS_SHOWN = 10
+
+
+def fix_hashes() -> None:
+    """Start this program again unless texts hash as in every other run. The order of a set of them is part of a run."""
+    if os.environ.get("PYTHONHASHSEED") != "0":
+        os.execve(sys.executable, sys.orig_argv, os.environ | {"PYTHONHASHSEED": "0"})
+
+
+def run_all(plans: Iterable[Plan], jobs: int) -> Iterator[Outcome]:
+    """Run each plan in a forked process, so that it begins in the same state however many have run before it."""
+    plans, running = iter(plans), {}
+    gc.freeze()
+    while True:
+        for plan in itertools.islice(plans, jobs - len(running)):
+            receiver, sender = multiprocessing.Pipe(duplex=False)
+            process = multiprocessing.get_context("fork").Process(target=_run, args=(plan, sender), daemon=True)
+            process.start()
+            sender.close()
+            running[receiver] = plan, process
+        if not running:
+            return
+        for receiver in wait(running):
+            plan, process = running.pop(receiver)
+            try:
+                outcome = receiver.recv()
+            except EOFError:
+                outcome = None
+            process.join()
+            yield outcome or Outcome(plan, [f"the process has ended with {process.exitcode}"])
+
+
+def _run(plan: Plan, sender: Connection) -> None:
+    sender.send(Simulation(plan).run())
+
+
+def show(outcome: Outcome, events: int) -> None:
+    """Print a line, and for a failure its problems and last events."""
+    seed, speed = outcome.plan.seed, outcome.seconds / max(outcome.cpu_seconds, 1e-3)
+    if outcome.problems:
+        print(*outcome.events[len(outcome.events) - events :], f"Seed {seed}: {outcome.plan}", sep="\n")
+        print(*(f"  {text}" for text in outcome.problems[:_PROBLEMS_SHOWN]), sep="\n")
+        print(f"{len(outcome.problems)} problems. To replay the run: make sim SEED={seed}")
+    print(
+        f"Seed {seed} {'FAILED' if outcome.problems else 'passed'}: {len(outcome.plan.seats)} members, "
+        f"{outcome.operations} operations and {outcome.faults} faults in {outcome.seconds:.0f} s, "
+        f"at {speed:.0f} times real speed. Digest {outcome.digest[:32]}",
+        flush=True,
+    )

@@ -1,0 +1,235 @@
+"""Virtual time, and an event loop for each simulated process. All of them take turns on one thread."""
+
+from __future__ import annotations
+
+import asyncio
+import ctypes
+import hashlib
+import heapq
+import itertools
+import math
+import random
+import select
+from collections import deque
+from collections.abc import Callable, Coroutine
+from functools import partial
+from typing import Any
+
+from peercore import _core
+from peercore.base import clock, randomness
+
+ORIGIN = 1e9
+"""Of the monotonic clock. The core still sets a timer of the system, and no machine has been up for so long."""
+_EPOCH = 1.8e9
+_TURN_S = 20e-6
+"""What one iteration of a loop takes. Without it, code that polls the clock would never see it move."""
+_MAX_TURNS = 100_000
+_KEPT_EVENTS = 5000
+
+_numbers = itertools.count()
+
+
+class Stuck(Exception):
+    """The run cannot go on."""
+
+
+class World:
+    """The clock, the schedule and the trace of one run. It takes the process over for good, so a run needs its own."""
+
+    def __init__(self, seed: int) -> None:
+        self.seed, self.now, self.is_over = seed, ORIGIN, False
+        self.events: deque[str] = deque(maxlen=_KEPT_EVENTS)
+        self.runnable: deque[Loop] = deque()
+        self._digest = hashlib.sha256()
+        self._schedule: list[tuple[float, int, Callable[[], object]]] = []
+        self._native = clock.native = _core.ManualClock()
+        clock.monotonic = clock.uptime = lambda: self.now
+        clock.wall = lambda: _EPOCH + self.now - ORIGIN + running_loop().clock_error()
+        clock.wall_ns = lambda: int(clock.wall() * 1e9)
+        randomness.source = self.dice("python")
+        self._kept = _seed_libraries(self.dice("core"))
+        asyncio.Task = _Task
+        self._native.advance_to(ORIGIN)
+
+    def dice(self, purpose: str) -> random.Random:
+        """Return a generator of its own, so that a change to one part of a run leaves the draws of the others alone."""
+        return random.Random(f"{self.seed} {purpose}")
+
+    def at(self, when: float, action: Callable[[], object]) -> None:
+        """Do something outside all processes, as the network and the disks do."""
+        heapq.heappush(self._schedule, (when, next(_numbers), action))
+
+    def trace(self, data: bytes) -> None:
+        """Let the digest cover something that has happened now."""
+        self._digest.update(self.now.hex().encode() + data)
+
+    def note(self, text: str) -> None:
+        """Keep an event for whoever reads a failure."""
+        self.events.append(f"{self.now - ORIGIN:9.3f} {text}")
+
+    def digest(self) -> str:
+        """Return the hash of the trace."""
+        return self._digest.hexdigest()
+
+    def run(self, main: Coroutine[Any, Any, None]) -> None:
+        """Run a coroutine on a loop of its own, and all other loops with it, until it ends or the run `is_over`."""
+        task, turns = Loop(self, "run").create_task(main), 0
+        schedule, runnable = self._schedule, self.runnable
+        while not (self.is_over or task.done()):
+            if schedule and (not runnable or schedule[0][0] <= self.now):
+                when, _, action = heapq.heappop(schedule)
+                if when > self.now:
+                    self.now, turns = when, 0
+                action()
+            elif not runnable:
+                raise Stuck("all processes wait, and no timer is set")
+            elif (turns := turns + 1) > _MAX_TURNS:
+                raise Stuck(f"the loop of {runnable[0].name} never rests")
+            else:
+                self.now += _TURN_S
+                self._native.advance_to(self.now)
+                runnable.popleft().turn()
+        if task.done():
+            task.result()
+
+
+class Loop(asyncio.BaseEventLoop):
+    """An event loop that never waits: it tells the world when it has something to do."""
+
+    def __init__(self, world: World, name: str) -> None:
+        self.name, self._world = name, world
+        self.clock_error: Callable[[], float] = float
+        self.is_frozen = self._is_queued = False
+        self.driver: _core.LoopIo | None = None
+        self._alarm = self._driver_due = math.inf
+        self._timers: list[tuple[float, int, asyncio.TimerHandle]] = []
+        self._poll = select.poll()
+        super().__init__()
+
+    def freeze(self) -> None:
+        """Run nothing until `thaw`."""
+        self.is_frozen = True
+
+    def thaw(self) -> None:
+        """Go on."""
+        self.is_frozen = False
+        self._wake()
+
+    def turn(self) -> None:
+        """Run one iteration, in asyncio's order: what is ready, then input, then the timers that are due."""
+        ready, timers, now = self._ready, self._timers, self._world.now
+        if self.is_frozen or self._closed:
+            self._is_queued = False
+            return
+        if self._driver_due <= now:
+            ready.append(self._drain)
+        while timers and timers[0][0] <= now:
+            ready.append(heapq.heappop(timers)[2])
+        asyncio._set_running_loop(self)
+        for _ in range(len(ready)):
+            if not (handle := ready.popleft())._cancelled:
+                handle._run()
+        asyncio._set_running_loop(None)
+        if self.driver:
+            self._driver_due = now if self._poll.poll(0) else self.driver.next_deadline()
+        while timers and timers[0][2]._cancelled:
+            heapq.heappop(timers)
+        due = min(self._driver_due, timers[0][0]) if timers else self._driver_due
+        if ready or due <= now:
+            self._world.runnable.append(self)
+            return
+        self._is_queued = False
+        if due < self._alarm:
+            self._alarm = due
+            self._world.at(due, partial(self._ring, due))
+
+    def _ring(self, alarm: float) -> None:
+        if alarm == self._alarm:
+            self._alarm = math.inf
+            self._wake()
+
+    def _wake(self) -> None:
+        if not self._is_queued:
+            self._is_queued = True
+            self._world.runnable.append(self)
+
+    # -- what asyncio and the core ask of a loop
+
+    def time(self) -> float:
+        return self._world.now
+
+    def is_running(self) -> bool:
+        return not self.is_closed()
+
+    def close(self) -> None:
+        self._closed = True
+        self._ready.clear()
+        self._timers.clear()
+
+    def create_future(self) -> asyncio.Future[Any]:
+        return _Future(loop=self)
+
+    def create_task(self, coro: Any, **options: Any) -> asyncio.Task[Any]:
+        return _Task(coro, loop=self, **options)
+
+    def call_soon(self, callback: Any, *args: Any, context: Any = None) -> asyncio.Handle:
+        self._ready.append(handle := asyncio.Handle(callback, args, self, context))
+        self._wake()
+        return handle
+
+    call_soon_threadsafe = call_soon
+
+    def call_at(self, when: float, callback: Any, *args: Any, context: Any = None) -> asyncio.TimerHandle:
+        handle = asyncio.TimerHandle(when, callback, args, self, context)
+        heapq.heappush(self._timers, (when, next(_numbers), handle))
+        return handle
+
+    get_debug = bool  # False, and quicker than a method
+
+    def run_in_executor(self, executor: Any, function: Any, *args: Any) -> Any:
+        raise Stuck(f"{function} wants a thread, whose timing no seed would repeat")
+
+    def add_reader(self, descriptor: int, drain: Any) -> None:
+        """Only the core's driver has a descriptor here. It is readable when a stream has woken its link."""
+        self.driver, self._drain = drain.__self__, asyncio.Handle(drain, (), self)
+        self._poll.register(descriptor, select.POLLIN)
+
+
+def running_loop() -> Any:
+    """Return the loop whose turn it is."""
+    return asyncio.get_running_loop()
+
+
+class _Numbered:
+    """Tasks and futures hash by their address, so the order of a set of them would differ from run to run."""
+
+    _hash = None
+
+    def __hash__(self) -> int:
+        if self._hash is None:
+            self._hash = next(_numbers)
+        return self._hash
+
+
+class _Future(_Numbered, asyncio.Future):
+    pass
+
+
+class _Task(_Numbered, asyncio.Task):
+    pass
+
+
+def _seed_libraries(dice: random.Random) -> object:
+    """Let OpenSSL and libsodium, from which the core draws everything, draw from `dice`. Keep the result alive."""
+
+    @ctypes.CFUNCTYPE(ctypes.c_int, ctypes.c_void_p, ctypes.c_uint)
+    def draw(into: int, size: int) -> int:
+        ctypes.memmove(into, dice.randbytes(size), size)
+        return 1
+
+    address, libraries = ctypes.cast(draw, ctypes.c_void_p), ctypes.CDLL(_core.__file__)
+    openssl = (ctypes.c_void_p * 6)(None, address, None, None, address, None)  # a RAND_METHOD
+    sodium = (ctypes.c_void_p * 6)(None, None, None, None, address, None)  # a randombytes_implementation
+    libraries.RAND_set_rand_method(openssl)
+    libraries.randombytes_set_implementation(sodium)
+    return draw, openssl, sodium
