@@ -38,7 +38,7 @@ class Break(NamedTuple):
 
 BREAKS = {
     "commits-are-not-synced": Break("base/database.py", "synchronous = FULL", "synchronous = OFF", (POWER,)),
-    "a-new-run-is-not-newer": Break("members/driver.py", "clock.wall_ns(), 0,", "1 << 60, 1 << 40,", (KILL,)),
+    "a-changed-record-is-not-newer": Break("members/driver.py", "self._version += 1", "self._version = 1"),
     "removals-do-not-spread": Break("mesh/roster_sync.py", "[0][:_BATCH]))", "[0][:0]))", (REPLACE,)),
     "allow-admits-everybody": Break("agents/access.py", "return bool(allowed)", "return True"),
     "mail-is-handled-again": Break("mesh/mail/order.py", "if is_repeat:", "if False:", (CUT,)),
@@ -47,8 +47,10 @@ BREAKS = {
     ),
     "stored-mail-is-not-found": Break("mesh/mail/mail.py", "for entry in entries:", "for entry in ():", (ROLL,)),
     "topics-repair-nothing": Break("topics/broadcast.py", "if entry.batch.first >= fields[1]:", "if False:", (CUT,)),
-    "retained-messages-are-not-compared": Break("topics/retained.py", "if own != other}", "if False}", (RESTART,)),
-    "groups-forget-their-positions": Break("groups/handling.py", "if self._store is not None:", "if False:", (KILL,)),
+    "older-retained-messages-win": Break("topics/retained.py", ".signature) > (last", ".signature) < (last"),
+    "groups-forget-their-positions": Break(
+        "groups/handling.py", "if self._store is not None:", "if False:", (KILL, RESTART, CUT)
+    ),
     "groups-reverse-a-batch": Break("groups/handling.py", " in messages:\n", " in messages[::-1]:\n", (CUT,)),
     "spaces-compare-no-digests": Break("mesh/spaces/exchange.py", "if own != other:", "if False:", (CUT,)),
     "consumers-forget-their-place": Break("mesh/spaces/event_reader.py", "AND acked < ?3", "AND 0", (RESTART,)),
