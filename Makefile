@@ -149,7 +149,7 @@ soak: package deps cpp-tests  ## long versions of the tests, then services and a
 	$(call step,A whole mesh under load and faults for $(SOAK_S) s)
 	$(VENV_PYTHON) -m tests.soak.mesh.run --seconds $(SOAK_S) --report build/soak/mesh/report.json
 
-release-check:  ## all of CI with nothing skipped, then sanitize-python, test-outside, bench-guard and soak
+release-check:  ## all of CI with nothing skipped, and then the checks that are too long for every change
 	@.ci/run --release
 
 # --- checking ---------------------------------------------------------------------------------------------------------
