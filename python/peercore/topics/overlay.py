@@ -220,14 +220,17 @@ class Overlay:
         self.deliveries.append(delivery)
 
     def _on_retained(self, peer_id: str, fields: list[Any], now: float) -> None:
-        # A record seems younger by its time on the link, which is long while a newcomer gets them all. But the
-        # newcomer's own message waits for the join and is still on its way, so it comes after any of them.
+        self.unpacker.on_retained(peer_id, fields, now, self._pending_since(now))
+
+    def _pending_since(self, now: float) -> float:
+        # A message seems younger by its time on the link, which is long while a newcomer gets all retained ones. But
+        # the newcomer's own message waits for the join and is still on its way, so it comes after any of them.
         is_newcomer = not (self.broadcast.confirmed or self._has_published_alone)
-        self.unpacker.on_retained(peer_id, fields, now, now - MAX_WAIT_S if is_newcomer else math.inf)
+        return now - MAX_WAIT_S if is_newcomer else math.inf
 
     def _on_entry(self, entry: Entry, sender: str) -> None:
         if not is_will(entry.batch.stream):
-            self.unpacker.unpack(entry, sender)
+            self.unpacker.unpack(entry, sender, self._pending_since(entry.arrived))
         elif not entry.batch.is_empty and len(entry.batch.body) <= 2 * MAX_WILL_BYTES:
             self._held_wills.append((entry, sender))
 

@@ -63,8 +63,8 @@ class Unpacker:
         self._deliver_missed(now)
         self._correct_outdated()
 
-    def unpack(self, entry: Entry, sender: str) -> None:
-        """Make deliveries of a batch, and store its retained messages."""
+    def unpack(self, entry: Entry, sender: str, pending_since: float = math.inf) -> None:
+        """Make deliveries of a batch, and store its retained messages. pending_since: as for `Retained.outbid`."""
         if entry.published < self._wanted_since:
             self._hold_earlier(entry)
             return
@@ -79,7 +79,7 @@ class Unpacker:
                 if len(message) != 2:
                     record = _record_in(entry, message)
                     message = [record.topic, cbor.decode(record.payload)]
-                    self._merge(record, entry.arrived)
+                    self._merge(record, entry.arrived, pending_since)
                     if record.repeats(self._awaited.get(record.topic)):
                         del self._awaited[record.topic]
                     stored = self._retained.records.get(record.topic)

@@ -344,6 +344,21 @@ async def test_the_later_retained_message_wins_whatever_its_publishers_clock_say
         assert await publish_and_leave("open again", 0) == ["open again"]
 
 
+@pytest.mark.parametrize("kind", ["retained", "batch"])
+async def test_a_newcomer_outbids_an_earlier_retained_message_that_a_slow_link_makes_seem_later(kind):
+    async with member() as hub, member(hub) as newcomer:
+        await until(lambda: newcomer.neighbours)
+        author, fast_clock = Identity.create(), retained.Retained(lambda: time.time() + 1e9, Counter())
+        earlier = fast_clock.create(author, "valve", cbor.encode("closed"), 0.0)
+        fields = ["valve", earlier.payload, earlier.stamp, earlier.signature]
+        batch = wire.Batch.sign(author, bytes(8), 0, [cbor.encode(fields)])
+        frame = [author.public_key, *fields] if kind == "retained" else [list(batch), 0.0]
+        await newcomer.publish("valve", "open", retain=True)
+        newcomer._overlay.on_frame(hub.node.peer_id, [kind, 1, 0.0, *frame], time.monotonic())
+        own = newcomer._retained.records["valve"]
+        assert (cbor.decode(own.payload), own.stamp) == ("open", earlier.stamp + 1)
+
+
 async def test_a_subscription_that_misses_a_retained_message_gets_it_once_when_its_batch_cannot_come_any_more():
     async with member() as publisher, member(publisher) as subscriber:
         early, overlay = await collect(subscriber), subscriber._overlay
@@ -363,7 +378,7 @@ async def test_a_subscription_that_misses_a_retained_message_gets_it_once_when_i
 async def test_an_earlier_retained_message_that_a_slow_link_makes_seem_new_comes_when_its_batch_shows_its_age():
     async with member() as forwarder, member(forwarder) as subscriber:
         got, author, now = await collect(subscriber), Identity.create(), time.monotonic()
-        record = retained.retained.Retained(time.time, Counter()).create(author, "door", cbor.encode("open"), now)
+        record = retained.Retained(time.time, Counter()).create(author, "door", cbor.encode("open"), now)
         fields = ["door", record.payload, record.stamp, record.signature]
         batch = wire.Batch.sign(author, bytes(8), 0, [cbor.encode(fields)])
         for frame in (["retained", 1, 0.0, author.public_key, *fields], ["batch", 2, 30.0, list(batch), 0.0]):
