@@ -334,8 +334,7 @@ void register_loop_io(pybind11::module_& module) {
            pybind11::arg("loop"), pybind11::arg("clock") = nullptr)
       .def("fileno", &LoopIo::fd, "Return the descriptor that is readable while there is something to do.")
       .def(
-          "next_deadline",
-          [](const LoopIo& self) { return self.next_deadline().value_or(Seconds{HUGE_VAL}).count(); },
+          "next_deadline", [](const LoopIo& self) { return self.next_deadline().value_or(Seconds{HUGE_VAL}).count(); },
           "Return when the earliest timer is due, or infinity.")
       .def(
           "drain",

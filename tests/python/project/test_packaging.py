@@ -32,6 +32,7 @@ peercore._core.SigningKey
 peercore._core.WebSocketHandshake
 peercore._core.WebSocketServerHandshake
 peercore._core.LoopIo
+peercore._core.ManualClock
 peercore._core.Dht
 peercore._core.StreamBuffers
 peercore._core.CircuitCarrier
