@@ -88,6 +88,9 @@ class MeshLedger(Ledger):
         self._rosters: dict[str, set[str]] = {}
         self._unlisted_at: dict[str, float] = {}
         self._removed: set[str] = set()
+        self._lives: dict[str, int] = {}  # the latest of each member
+        self._active_until: dict[tuple[str, int], float] = {}  # by member and life: when it last began a message
+        self._holders: defaultdict[str, list[tuple[str, int]]] = defaultdict(list)  # of each message of a topic
         self._restored: dict[str, int] = {}  # the last life before it
         self._forgotten: dict[tuple[str, str], int] = {}  # by way and member: what arrived up to this life may repeat
         self._beyond_repair: Counter[str] = Counter()  # topics' messages, by the member that has missed them
@@ -135,6 +138,7 @@ class MeshLedger(Ledger):
 
     def note(self, agent: str, life: int, mark: str, way: str, message_id: str, *more: str) -> None:
         """Take in a line of a journal."""
+        self._lives[agent] = life
         if mark == ROSTER:
             self._note_roster(agent, float(more[0]), set(more[1:]))
         elif mark == STALL:
@@ -144,7 +148,7 @@ class MeshLedger(Ledger):
         elif mark == ARRIVED:
             self._note_arrival(agent, life, way, message_id)
         elif mark == SENDING:
-            self._begun[way, message_id] = float(more[0])
+            self._begun[way, message_id] = self._active_until[agent, life] = float(more[0])
             if way not in _TO_MANY:
                 super().note(agent, life, SENDING, way, message_id, more[1])
             if way in (CALL, TOOL):
@@ -175,6 +179,8 @@ class MeshLedger(Ledger):
 
     def _note_arrival(self, member: str, life: int, way: str, message_id: str) -> None:
         copy = message_id
+        if way == TOPIC:
+            self._holders[message_id].append((member, life))
         if way in _TO_MANY:
             copy = f"{message_id}>{member}"
             super().note(member, life, SENDING, way, copy, member)
@@ -210,7 +216,8 @@ class MeshLedger(Ledger):
 
     def compare(self, looks: dict[str, dict[str, Any]]) -> list[str]:
         """Return in words what is not yet as it must be at rest. looks: by member, from `Member.do_look`."""
-        found = [f"{way} {copy} has not arrived" for way, copy in self._missing if not self._has_expired(way, copy)]
+        owed = (each for each in self._missing if not (self._has_expired(*each) or self._has_died_out(*each)))
+        found = [f"{way} {copy} has not arrived" for way, copy in owed]
         roster = dict.fromkeys((look["name"] for look in looks.values()), "alive")
         beats = {name: look["beat"] for name, look in looks.items() if name != VISITOR}
         for name, look in looks.items():
@@ -230,7 +237,9 @@ class MeshLedger(Ledger):
     def close_rest(self, looks: dict[str, dict[str, Any]]) -> list[str]:
         """Stop waiting for what is missing. Return who has missed more of a topic than it counts as lost."""
         for way, copy in self._missing:
-            if self._has_expired(way, copy):
+            if self._has_died_out(way, copy):
+                self._messages[way, copy].told = UNSURE
+            elif self._has_expired(way, copy):
                 self._messages[way, copy].told = UNSURE
                 self._beyond_repair[self._messages[way, copy].to] += 1
         self._missing.clear()
@@ -245,11 +254,29 @@ class MeshLedger(Ledger):
         message_id, _, member = copy.partition(">")
         if way != TOPIC:
             return False
-        published = apart_until = self._begun[way, message_id]
-        for begun, ended in sorted(self._windows[member] + self._windows[Id.read(message_id).sender]):
-            if begun <= apart_until:
-                apart_until = max(apart_until, ended)
-        return published + REPAIR_S <= apart_until
+        published = self._begun[way, message_id]
+        return published + REPAIR_S <= self._disturbed_until([member, Id.read(message_id).sender], published)
+
+    def _has_died_out(self, way: str, copy: str) -> bool:
+        """Whether all who had a topic's message have ended while faults kept them from a subscriber."""
+        message_id, _, member = copy.partition(">")
+        if way != TOPIC or not (holders := self._holders[message_id]):
+            return False
+        published = self._begun[way, message_id]
+        for name, life in holders:
+            until = self._disturbed_until([member, name], published)
+            has_ended = life < self._lives[name] or name in self._removed
+            if not (has_ended and published < until and self._active_until.get((name, life), 0) <= until):
+                return False
+        return True
+
+    def _disturbed_until(self, members: list[str], since: float) -> float:
+        """Return the end of an unbroken series of faults, or `since` if none of the members has one then."""
+        until = since
+        for begun, ended in sorted(window for name in members for window in self._windows[name]):
+            if begun <= until:
+                until = max(until, ended)
+        return until
 
     def _compare_writes(self, member: str, space: dict[str, Any]) -> list[str]:
         found = []

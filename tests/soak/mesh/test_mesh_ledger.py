@@ -42,6 +42,7 @@ TWO_MAILS = sent("mail", 1, "bea") + sent("mail", 2, "bea")
 TWO_IN_GROUP = sent("group", 1, "*", "bea") + sent("group", 2, "*", "bea")
 TWO_IN_TOPIC = sent("topic", 1, "*", "bea") + sent("topic", 2, "*", "bea")
 EVENT = sent("event", 1, "*") + arrived("event", 1) + arrived("event", 1, at="ann 0")
+HELD_BY_CAL = arrived("topic", 1, at="cal 0")
 REMOVAL = "ann 0 @ roster - 0 ann bea; cal 0 @ roster - 0 cal bea; remove bea; ann 0 @ roster - 50 ann;"
 KNOWN_REMOVAL = REMOVAL + "cal 0 @ roster - 60 cal;"
 STORIES = {
@@ -143,6 +144,10 @@ def test_the_members_agree_at_rest_or_the_dispute_is_named(what, change, dispute
         ("disturb bea 95 150; disturb bea 170 200", 0, "counts only 0 as lost"),
         ("disturb bea 95 150; disturb bea 190 300", 1, "to bea: lost"),
         ("disturb cal 0 300", 1, "to bea: lost"),
+        (HELD_BY_CAL + "disturb bea 95 110; cal 1 @ roster - 115 cal", 0, ""),
+        (HELD_BY_CAL + "disturb bea 95 110", 0, "to bea: lost"),
+        (HELD_BY_CAL + "cal 1 @ roster - 115 cal", 0, "to bea: lost"),
+        (HELD_BY_CAL + "disturb bea 95 110; cal 0 + topic cal.0.1 150 *; cal 1 @ roster - 160 cal", 0, "to bea: lost"),
     ],
 )
 def test_a_topic_may_lose_only_what_is_beyond_repair_and_has_to_count_it(faults, counted, problem):
