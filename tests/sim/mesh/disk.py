@@ -131,7 +131,9 @@ def install() -> None:
     connect = sqlite3.connect
 
     def connect_and_note(path: Any, **options: Any) -> sqlite3.Connection:
-        connection = running_loop().life.disk._connections[str(path)] = connect(path, **options)
+        connection = connect(path, **options)
+        if life := getattr(asyncio._get_running_loop(), "life", None):  # or it is for a measurement
+            life.disk._connections[str(path)] = connection
         return connection
 
     def note_sync(descriptor: int) -> None:

@@ -9,7 +9,6 @@ from __future__ import annotations
 import argparse
 import gc
 import multiprocessing
-import sqlite3
 import statistics
 import sys
 from collections import Counter
@@ -29,7 +28,6 @@ _WARM_UP_ROUNDS = 6
 _MAX_SLOPES = {"python_blocks": 0.05, "heap_kib": 0.01, "files_mib": 10e-6}
 _MAX_ROWS = 0.002
 """These limits are for each operation, and for all members together."""
-_connect = sqlite3.connect
 
 
 class Measured(Simulation):
@@ -58,7 +56,6 @@ class Measured(Simulation):
             records.clear()
         gc.collect()
         figures = Counter(python_blocks=sys.getallocatedblocks(), heap_kib=heap_bytes() / 1024)
-        sqlite3.connect = _connect
         for folder in folders:
             figures.update(rows_in(folder), files_mib=sum(files_in(folder).values()) / 2**20)
         return dict(figures)
