@@ -6,7 +6,6 @@ line is fitted through the later rests, after subtracting what the soak lists as
 
 from __future__ import annotations
 
-import argparse
 import gc
 import multiprocessing
 import statistics
@@ -23,8 +22,8 @@ from tests.soak.mesh.growth import BY_DESIGN
 from tests.soak.mesh.holdings import files_in, heap_bytes, rows_in
 
 _SEATS, _PACE, _ROUNDS = ("ann", "hub1", "bea", "cal", "dot"), 10.0, 20
-_WARM_UP_ROUNDS = 6
-"""Caches and logs with a limit fill meanwhile."""
+_OPERATIONS, _WARM_UP_ROUNDS = 100_000, 6
+"""Caches and logs with a limit fill during the warm-up, so a much shorter run would take them for leaks."""
 _MAX_SLOPES = {"python_blocks": 0.05, "heap_kib": 0.01, "files_mib": 10e-6}
 _MAX_ROWS = 0.002
 """These limits are for each operation, and for all members together."""
@@ -63,9 +62,7 @@ class Measured(Simulation):
 
 def main() -> int:
     """Run, and print each slope."""
-    parser = argparse.ArgumentParser(description="Shows that memory and disks do not grow with the work.")
-    parser.add_argument("--operations", type=int, default=100_000)
-    round_s = parser.parse_args().operations / (_ROUNDS * _PACE * len(_SEATS))
+    round_s = _OPERATIONS / (_ROUNDS * _PACE * len(_SEATS))
     intervals = dict.fromkeys((CUT, FREEZE, PARTITION, RESET), 300.0)
     simulation = Measured(Plan(1, _SEATS, _PACE, _ROUNDS, round_s, intervals))
     show(outcome := simulation.run(), 40)
