@@ -17,6 +17,7 @@ from functools import partial
 from pathlib import Path
 
 import peercore
+from benchmarks.mesh import pair
 from benchmarks.methods.calls import CALLS
 from benchmarks.methods.parts import Caller, MethodsBench
 from peercore.bench import baseline
@@ -47,14 +48,16 @@ _METHODS = (
     "MultiHopRouter: send_message",
 )
 _REQUEST, _POST = "Node: request over TCP on loopback", "Node: post over TCP on loopback"
-ROWS = (*_METHODS, _REQUEST, _POST)
+_MESH = {"Mesh: call, 64 at once": (pair.call, 10_000), "Mesh: task, 64 at once": (pair.task, 1000)}
+ROWS = (*_METHODS, _REQUEST, _POST, *_MESH)
 
 
 def _serve(scale: Scale) -> None:
     """Be one side."""
     with ExitStack() as stack:
         loop = stack.enter_context(closing(asyncio.new_event_loop()))
-        bench = MethodsBench(baseline.find(), scale, loop, stack.enter_context(on_disk(memory_allowed=scale.quick)))
+        disk = stack.enter_context(on_disk(memory_allowed=scale.quick))
+        bench = MethodsBench(baseline.find(), scale, loop, disk)
         node = NodeSender(shared_memory=False)
         for context in (nothing_logged(), connected(loop, {PEERCORE: node}), bench.running()):
             stack.enter_context(context)
@@ -62,6 +65,11 @@ def _serve(scale: Scale) -> None:
             _REQUEST: Side(_REQUEST, lambda: 1000 * request_side(loop, PEERCORE, node, scale.pick(500, 10)).sample()),
             _POST: Side(_POST, lambda: loop.run_until_complete(time_one_way(node, scale.pick(20_000, 100), burst=100))),
         }
+
+        def time_mesh(work: pair.Work, count: int) -> float:
+            return loop.run_until_complete(pair.time_each(work, scale.pick(count, 1), disk.folder))
+
+        sides |= {name: Side(name, partial(time_mesh, *how)) for name, how in _MESH.items()}
         for name in _METHODS:
             subject, call = CALLS[name]
             caller = Caller(bench, subject, call, bench.sides[subject.module][PEERCORE], call.code)

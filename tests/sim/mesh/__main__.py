@@ -11,7 +11,7 @@ import time
 from collections.abc import Iterator
 from dataclasses import replace
 
-from tests.sim.mesh.plan import FIXED_SEEDS, KINDS, Plan
+from tests.sim.mesh.plan import FIXED_SEEDS, KINDS, STEADY, Plan
 from tests.sim.mesh.runs import fix_hashes, run_all, show
 
 
@@ -30,6 +30,7 @@ def main() -> int:
     parser.add_argument("--jobs", type=int, default=os.cpu_count(), help="runs at a time")
     parser.add_argument("--events", type=int, default=40, help="how many of a failure's last events to show")
     parser.add_argument("--without", nargs="+", choices=KINDS, default=(), metavar="KIND", help=", ".join(KINDS))
+    parser.add_argument("--speed", action="store_true", help="only run five members at an operation a second each")
     options = parser.parse_args()
 
     def plan_of(seed: int) -> Plan:
@@ -37,8 +38,9 @@ def main() -> int:
         return replace(plan, intervals={kind: s for kind, s in plan.intervals.items() if kind not in options.without})
 
     seeds = options.seeds or (() if options.seconds else FIXED_SEEDS)
+    plans = [STEADY] if options.speed else map(plan_of, itertools.chain(seeds, fresh_seeds(options.seconds)))
     failed = []
-    for outcome in run_all(map(plan_of, itertools.chain(seeds, fresh_seeds(options.seconds))), options.jobs):
+    for outcome in run_all(plans, options.jobs):
         show(outcome, options.events)
         failed += [outcome.plan.seed] if outcome.problems else []
     if failed:

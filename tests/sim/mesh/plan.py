@@ -49,3 +49,7 @@ class Plan:
     def __str__(self) -> str:
         faults = ", ".join(f"{kind} {seconds:g}" for kind, seconds in self.intervals.items()) or "none"
         return f"{' '.join(self.seats)}; pace {self.pace:g}; {self.rounds} × {self.round_s:g} s; faults: {faults}"
+
+
+STEADY = Plan(0, (FOUNDER, "hub1", "bea", "cal", "dot"), 1.0, 1, 300.0, {})
+"""For measuring the simulator's speed."""

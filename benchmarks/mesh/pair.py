@@ -1,0 +1,60 @@
+"""Two members in one process, for the rows that `benchmarks.guard` compares with a release."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any
+
+from peercore import Mesh
+from peercore.tasks import Task
+
+Work = Callable[[Mesh, int], Awaitable[int]]
+_AT_ONCE = 64
+_OPTIONS: dict[str, Any] = {"listen": "tcp://127.0.0.1:0", "shared_memory": False}
+
+
+class Increment(Task):
+    """A task that costs nothing by itself."""
+
+    number: int
+
+    async def process(self) -> int:
+        """Return the next number."""
+        return self.number + 1
+
+
+async def call(mesh: Mesh, number: int) -> int:
+    """Have the other member's agent add 1."""
+    return int(await mesh.call("server:adder", "increment", {"number": number}))
+
+
+async def task(mesh: Mesh, number: int) -> int:
+    """Have the other member's worker add 1."""
+    return int(await (await mesh.tasks.submit(Increment(number=number))).result())
+
+
+async def _increment(method: str, params: dict[str, int]) -> int:
+    return params["number"] + 1
+
+
+async def time_each(work: Work, count: int, disk: Path) -> float:
+    """Return the nanoseconds for each of about `count` pieces of work, of which 64 run at once."""
+
+    async def repeat(times: int) -> None:
+        for number in range(times):
+            if (result := await work(client, number)) != number + 1:
+                raise ValueError(f"{number} + 1 gave {result}")
+
+    with TemporaryDirectory(dir=disk) as folder:
+        async with Mesh(f"{folder}/server", create=True, name="server", **_OPTIONS) as server:
+            server.register_agent("adder", _increment)
+            server.tasks.serve(Increment, concurrency=_AT_ONCE)
+            async with Mesh(f"{folder}/client", join=await server.invite(), **_OPTIONS) as client:
+                await repeat(10)
+                times, begun = max(count // _AT_ONCE, 1), time.perf_counter_ns()
+                await asyncio.gather(*(repeat(times) for _ in range(_AT_ONCE)))
+                return (time.perf_counter_ns() - begun) / (times * _AT_ONCE)
