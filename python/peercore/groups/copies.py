@@ -6,12 +6,23 @@ import bisect
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from operator import attrgetter
+from typing import NamedTuple
 
 from peercore.groups import records
 from peercore.groups.records import Header, Progress
 from peercore.groups.sending import Batch
 
 _LAST = attrgetter("last")
+_REFUSED_S = 60.0  # enough for a member to get the list, and the earlier messages from whoever has them
+
+
+class _Refusals(NamedTuple):
+    """An unbroken run of one member's refusals, of the copies after `cursor` and up to `through`."""
+
+    cursor: int
+    through: int
+    since: float
+    latest: float
 
 
 @dataclass(eq=False, slots=True)
@@ -25,10 +36,26 @@ class Stream:
     batches: list[Batch] = field(default_factory=list)
     cursors: dict[str, int] = field(default_factory=dict)  # a member that is left out may lack everything
     quiet_ticks: int = 0  # since the author's last word about it
+    refused: dict[str, _Refusals] = field(default_factory=dict)
 
     def confirm(self, peer: str, number: int) -> None:
         """Record that a member needs nothing up to this number."""
         self.cursors[peer] = max(self.cursors.get(peer, 0), number)
+
+    def on_refused(self, peer: str, now: float, *, is_author_present: bool) -> None:
+        """Give up on a member that keeps refusing copies, although their author could bring it whatever it is owed.
+
+        A member that has forgotten its position, as after a restore, sees a gap before them that nobody will fill.
+        """
+        cursor, run = self.cursors.get(peer, 0), self.refused.pop(peer, None)
+        if not (is_author_present and self.batches):
+            return
+        if run is None or run.cursor != cursor or now - run.latest > _REFUSED_S / 2:
+            run = _Refusals(cursor, self.batches[-1].last, now, now)
+        if now - run.since > _REFUSED_S:
+            self.confirm(peer, run.through)
+        else:
+            self.refused[peer] = run._replace(latest=now)
 
 
 class Copies:

@@ -16,7 +16,7 @@ from peercore.base.backoff import backoff_delay
 from peercore.base.log_throttle import LogThrottle
 from peercore.base.logs import get_logger
 from peercore.base.waiting import wait_for
-from peercore.node.errors import LinkLost, NodeClosed, VersionMismatch
+from peercore.node.errors import LinkLost, NodeClosed, NodeError, VersionMismatch
 from peercore.outbox.memory import Entry, MemoryStore
 from peercore.outbox.outbox import Outbox, Settings
 from peercore.outbox.sender import Sender
@@ -25,6 +25,7 @@ from peercore.outbox.store import SendResult
 logger = get_logger("peercore.groups")
 
 _CONCURRENCY = 5000  # a member that does not respond occupies one attempt
+_FAILURES = NodeError | OSError | ValueError | asyncio.TimeoutError | asyncio.CancelledError  # any other is our own bug
 
 
 class Contact(Entry):
@@ -119,6 +120,8 @@ class Delivery:
 
     def _ended(self, contact: Contact, result: SendResult, _counted: bool) -> float | None:
         self.notify()
+        if not isinstance(result.exception, _FAILURES | None) and self._throttle.admit() is not None:
+            logger.error("An exchange with the member %s has failed", contact.peer, exc_info=result.exception)
         if result.error is None or not contact.retry:
             del contact.owner[contact.peer]
             return None

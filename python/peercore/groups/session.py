@@ -375,6 +375,8 @@ class Session:
             offer = replica.offer(stream, last, wanted, await self._read(stream.id, wanted))
             response = OfferResponse.read(await self._ask(peer, "offer", offer))
             wanted = replica.on_offer_response(peer, stream, response)
+            if offer.pieces and not response.is_wanted:
+                stream.on_refused(peer, clock.monotonic(), is_author_present=self._gossip.is_present(stream.author))
             if not response.is_wanted or (response == last and not response.busy):
                 break
             last = response

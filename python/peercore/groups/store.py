@@ -258,7 +258,7 @@ class Store:
             return GroupError(f"{self._path} is in use by another Groups: give each node its own directory")
         if "full" in cause or "No space" in cause:
             return GroupError(f"{self._path} cannot be opened ({cause}): make room on its disk")
-        return GroupError(f"{self._path} cannot be used ({cause}): restore it from a copy, or choose another directory")
+        return GroupError(f"{self._path} cannot be used ({cause}): restore its whole directory, or choose another one")
 
 
 def _batch_of(row: tuple[Any, ...]) -> tuple[Header, Batch]:

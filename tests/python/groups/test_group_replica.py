@@ -238,6 +238,22 @@ def test_copies_are_dropped_when_all_have_them_or_their_author_is_removed():
     assert (ann.replica.copies.streams, ann.replica.copies.size_in_memory) == ({}, 0)
 
 
+@pytest.mark.parametrize(
+    ("pause", "is_author_present", "owed"), [(5, True, [2]), (5, False, [1, 2]), (40, True, [1, 2])]
+)
+def test_copies_are_given_up_after_a_minute_of_refusals_while_their_author_is_there(pause, is_author_present, owed):
+    ann, ben, cat = group_of(3)
+    ben.send("refused")
+    ben.sync(ann)
+    (stream,) = ann.replica.copies.streams.values()
+    stream.on_refused(cat.id, 0, is_author_present=is_author_present)
+    ben.send("later")
+    ben.sync(ann)
+    for now in range(pause, 90, pause):
+        stream.on_refused(cat.id, now, is_author_present=is_author_present)
+    assert [batch.last for batch in ann.replica.copies.due(stream, cat.id)] == owed
+
+
 @pytest.mark.parametrize("first_to_tell", [0, 1], ids=["senior", "junior"])
 @pytest.mark.parametrize("role", [None, "viewer"])
 def test_of_two_owners_who_revoke_each_other_at_once_the_first_to_tell_a_member_stays(first_to_tell, role):
