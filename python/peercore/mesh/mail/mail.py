@@ -112,7 +112,7 @@ class Mail(Protocol):
         try:
             entries = await self._store.open()
         except OSError as error:
-            raise MailboxError(f"{error}. If a file is damaged, restore it, or delete it") from error
+            raise MailboxError(f"{error}. If a file is damaged, replace or delete the whole folder mail/") from error
         for entry in entries:
             self._route(entry.receiver).box.adopt(entry)
         for route in self._routes.values():

@@ -266,7 +266,7 @@ class Store:
         path = folder / _FILE
         size = path.stat().st_size if path.exists() else 0
         if size == 0 and self._has_barrier:
-            logger.warning("%s is missing or empty. If mail was waiting here, restore the file from a backup.", path)
+            logger.warning("%s is missing or empty. If mail was waiting here, restore its folder from a backup.", path)
         try:
             if size:
                 await self._connect()
