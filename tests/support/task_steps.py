@@ -26,12 +26,6 @@ class Team:
     async def run(self, name, **options):
         return await (await self.submit(name, **options)).result()
 
-    def set_status(self, name, status):
-        """Make the submitter believe what its failure detector would tell it after some seconds."""
-        member = self.boss.members[name]
-        member.status = status
-        self.boss.members._tell(member)
-
 
 class Step(Task):
     """Waits for the gate of its name if `waits` is set, and raises in its first `fails` attempts."""

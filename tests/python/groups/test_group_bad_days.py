@@ -16,15 +16,12 @@ from waiting import SAFETY_S, until
 
 from peercore import Node
 from peercore.groups import (
-    BacklogFull,
     GroupError,
     Groups,
     InvalidToken,
     NotAMember,
     NotPermitted,
     history,
-    protocol,
-    session,
 )
 from peercore.groups.channel import Channel
 from peercore.node.errors import LinkLost, VersionMismatch
@@ -72,33 +69,6 @@ async def test_a_member_gets_what_a_gone_sender_said_from_another_that_has_resta
     assert ben.got == payloads
 
 
-async def test_copies_are_bounded_and_go_when_the_absent_member_has_them(start, tmp_path, monkeypatch):
-    monkeypatch.setattr(protocol, "_TICK_S", 0.05)
-    ann, ben, cat = await start(1), await start(2, max_backlog_bytes=50_000), await start(3, tmp_path)
-    team = await ann.create(ben, cat)
-    await cat.stop()
-    for count in range(1, 11):
-        await team.send(bytes(10_000))
-        await until(lambda: len(ben.got) == count)  # noqa: B023
-    assert 0 < ben.groups.get_stats()["copies_bytes"] <= 50_000
-    cat = await start(3, tmp_path)
-    await until(lambda: len(cat.got) == 10 and not ben.groups.get_stats()["copies_bytes"])
-
-
-async def test_a_sender_deletes_from_its_disk_what_another_member_has_delivered(start, tmp_path, monkeypatch):
-    monkeypatch.setattr(protocol, "_TICK_S", 0.05)
-    ann, ben, cat = await start(1, tmp_path / "ann"), await start(2), await start(3, tmp_path / "cat")
-    team, address = await ann.create(ben, cat), cat.node.addresses[0]
-    await cat.stop()
-    receipt = await team.send("hello")
-    await until(lambda: receipt.status[ben.id] == "delivered")
-    await ann.stop()
-    cat = await start(3, tmp_path / "cat", address)
-    await until(lambda: cat.got == ["hello"] and not ben.groups.get_stats()["copies_bytes"])
-    ann = await start(1, tmp_path / "ann")
-    await until(lambda: [each.saved.batches for each in ann.groups._store.load()] == [[]])
-
-
 async def test_copies_beyond_the_limit_do_not_spoil_the_others(start, tmp_path):
     ann, ben, cat = await start(1), await start(2, max_backlog_bytes=50_000), await start(3, tmp_path)
     team = await ann.create(ben, cat)
@@ -110,21 +80,6 @@ async def test_copies_beyond_the_limit_do_not_spoil_the_others(start, tmp_path):
     cat = await start(3, tmp_path)
     await until(lambda: len(cat.got) >= 3)
     assert cat.got[:3] == ben.got[:3]
-
-
-@pytest.mark.slow
-async def test_a_member_without_a_directory_gets_copies_while_another_is_still_away(start):
-    ann, ben, cat, dan = [await start(number) for number in range(1, 5)]
-    team, address = await ann.create(ben, cat, dan), cat.node.addresses[0]
-    await dan.stop()
-    receipt = await team.send(1)
-    await until(lambda: receipt.status[cat.id] == "delivered")
-    await cat.stop()
-    await team.send(2)
-    await until(lambda: 2 in ben.got)
-    await ann.stop()
-    cat = await start(3, None, address)
-    await until(lambda: 2 in cat.got)
 
 
 async def test_a_newcomer_gets_copies_of_a_sender_that_has_restarted(start, tmp_path):
@@ -157,36 +112,6 @@ async def test_a_token_that_was_revoked_while_its_inviter_was_away_admits_only_m
     assert await ben.groups.join(token) is ben.team
 
 
-@pytest.fixture
-def distant(monkeypatch):
-    """Peers that start no exchange, and are slow to respond."""
-    peers, request = set(), Channel.request
-
-    async def delayed(channel, group, peer, *rest):
-        if channel._node.peer_id in peers:
-            raise LinkLost("cut off")
-        await asyncio.sleep(0.2 if peer in peers else 0)
-        return await request(channel, group, peer, *rest)
-
-    monkeypatch.setattr(Channel, "request", delayed)
-    monkeypatch.setattr("peercore.groups.session.SETTLE_S", SAFETY_S)  # or a stall of a second would end the wait
-    return peers
-
-
-async def test_an_inviter_on_an_old_copy_hears_of_its_revocation_from_a_plain_member(start, tmp_path, distant):
-    ann, ben, cat = await start(1, tmp_path / "ann"), await start(2), await start(3)
-    token, address = (await ann.create(ben)).invite(), ann.node.addresses[0]
-    await ann.stop()
-    shutil.copytree(tmp_path / "ann", tmp_path / "copy")
-    ann = await start(1, tmp_path / "ann", address)
-    await ann.team.revoke(token)
-    await ann.stop()
-    distant.add(ben.id)
-    await start(1, tmp_path / "copy", address)
-    with pytest.raises(InvalidToken, match="revoked"):
-        await cat.groups.join(token)
-
-
 async def test_the_first_messages_after_a_start_go_to_the_present_members(start, tmp_path):
     ann, ben, cat, dan = await start(1), await start(2, tmp_path), await start(3), await start(4)
     team = await ann.create(ben, cat)
@@ -199,65 +124,11 @@ async def test_the_first_messages_after_a_start_go_to_the_present_members(start,
     assert dan.got == [0, 1, 2]
 
 
-async def test_a_member_that_starts_refuses_one_that_was_removed_meanwhile(start, tmp_path, distant):
-    ann, ben, cat = await start(1), await start(2, tmp_path / "ben"), await start(3, tmp_path / "cat")
-    team, address = await ann.create(ben, cat), cat.node.addresses[0]
-    await until(lambda: ben.has_located_all)
-    await asyncio.gather(ben.stop(), cat.stop())
-    await team.remove(cat.id)
-    distant.add(ann.id)
-    async with Node(identity(3), address, allow=[ben.id]) as node, Groups(node, tmp_path / "cat") as groups:
-        receipt = await groups.get(team.id).send("still here")
-        ben = await start(2, tmp_path / "ben")
-        assert (await delivered(receipt), ben.got) == (set(), [])
-
-
 async def test_a_directory_with_other_files_keeps_its_mode(start, tmp_path):
     (tmp_path / "index.html").touch()
     tmp_path.chmod(0o755)
     await start(1, tmp_path)
     assert [stat.S_IMODE(path.stat().st_mode) for path in (tmp_path, tmp_path / "groups.db")] == [0o755, 0o600]
-
-
-async def test_an_absent_member_stops_nobody_and_the_counters_say_what_it_lost(start, tmp_path, monkeypatch):
-    monkeypatch.setattr(session, "_ROOM_TIMEOUT_S", 0.3)
-    ann, ben, cat = await start(1, max_backlog_bytes=25_000), await start(2), await start(3, tmp_path)
-    team, receipts = await ann.create(ben, cat), []
-    await cat.stop()
-    for number in range(10):
-        receipts.append(await team.send([number, bytes(10_000)]))
-        await until(lambda: receipts[-1].status[ben.id] == "delivered")
-    assert [each.status[cat.id] for each in receipts] == ["failed"] * 8 + ["pending"] * 2
-    await ben.stop()
-    for _ in range(2):
-        await team.send([None, bytes(10_000)])
-    with pytest.raises(BacklogFull, match="all other members"):  # nobody would gain from a loss now
-        await team.send([None, bytes(10_000)])
-    stats = ann.groups.get_stats()
-    assert stats["delivered"] + stats["failed"] + stats["pending"] == 2 * stats["sent"]
-
-
-async def test_a_member_that_is_back_loses_no_more_however_slow_it_is(start, tmp_path, monkeypatch):
-    monkeypatch.setattr(session, "_ROOM_TIMEOUT_S", 0.3)
-    ann, ben, cat = await start(1, max_backlog_bytes=50_000), await start(2), await start(3, tmp_path)
-    team, address, got = await ann.create(ben, cat), cat.node.addresses[0], []
-    await cat.stop()
-    for _ in range(10):
-        await team.send([None, bytes(10_000)])
-    monkeypatch.undo()
-    cat = await start(3, tmp_path, address)
-
-    @cat.groups.on_message
-    async def slowly(message):
-        got.append(message.payload[0])
-        await asyncio.sleep(0.02)
-
-    while not got:
-        await (await team.send([None, bytes(10_000)])).wait(0.01)
-    for number in range(20):
-        receipt = await team.send([number, bytes(10_000)])
-    assert await delivered(receipt) == {ben.id, cat.id}
-    assert got[-20:] == list(range(20))
 
 
 async def test_a_sender_that_starts_from_an_old_copy_is_heard_whatever_its_clock_says(start, tmp_path, monkeypatch):

@@ -11,54 +11,11 @@ from node_pairs import identity
 from waiting import until
 
 from peercore import cbor
-from peercore.groups import gossip, protocol
-from peercore.groups.channel import Channel
 from peercore.members import Members
 from peercore.node.errors import LinkLost
 from tests.python.groups.members import Member, delivered, sign
 
 DATA = Path(__file__).parents[2] / "data"
-
-
-@pytest.fixture
-def quick_ticks(monkeypatch):
-    monkeypatch.setattr(protocol, "_TICK_S", 0.05)
-
-
-async def test_the_membership_runs_only_while_there_is_a_group(start, quick_ticks):
-    ann = await start(1)
-    members = Members.of(ann.node)
-    assert not members.running
-    assert not ann.groups._is_ticking
-    team = await ann.create()
-    assert members.running
-    await team.leave()
-    await until(lambda: not members.running)
-
-
-async def test_an_idle_group_sends_nothing_although_a_member_lacks_a_change(start, tmp_path, monkeypatch, quick_ticks):
-    ann, ben, cat, dan = await start(1), await start(2), await start(3, tmp_path), await start(4, listen=None)
-    team, quiet_ticks, request = await ann.create(ben, cat), [], Channel.request
-    await cat.stop()
-    await dan.groups.join(team.invite())
-    await delivered(await (await ann.create(ben)).send("x"))
-
-    def counted(*arguments):
-        quiet_ticks.clear()
-        return request(*arguments)
-
-    monkeypatch.setattr(Channel, "request", counted)
-    ann.groups.every(protocol._TICK_S, lambda: quiet_ticks.append(None))
-    await until(lambda: len(quiet_ticks) > 10 and not any(each.team._session.contacts for each in (ann, ben, dan)))
-
-
-async def test_a_change_that_its_author_tells_nobody_goes_round_the_ring(start, monkeypatch, quick_ticks):
-    monkeypatch.setattr(gossip, "FANOUT", 0)
-    ann, *others = [await start(number) for number in range(1, 6)]
-    team = await ann.create(*others)
-    await others.pop().stop()
-    team._replica.commit(team._replica.draft(others[0].id, "viewer"))
-    await until(lambda: all(each.team.members == team.members for each in others))
 
 
 async def test_after_all_were_down_one_old_address_is_enough(start, tmp_path):
@@ -83,15 +40,6 @@ async def test_a_newcomer_finds_a_member_that_was_away_while_all_it_knew_have_go
     await cat.team.send("x")
     ben = await start(2, tmp_path / "ben", address)
     await until(lambda: ben.got == ["x"])
-
-
-async def test_a_member_without_a_directory_gets_an_idle_group_back(start, quick_ticks):
-    ann, ben = await start(1), await start(2)
-    await ben.groups.join((await ann.create()).invite())
-    address = ben.node.addresses[0]
-    await ben.stop()
-    await until(lambda: not ann.has_located_all and not ann.team._session.contacts)
-    await until((await start(2, None, address)).groups.all)
 
 
 async def test_a_member_that_cannot_be_dialled_is_asked_to_dial(start):
@@ -162,24 +110,6 @@ async def test_forged_data_is_reported_to_the_membership(start, forged):
         pieces[0] = bytes(len(pieces[0]))
         assert not await delivered(receipt)
     assert blamed == [ann.id]
-
-
-@pytest.mark.slow
-async def test_changes_on_both_sides_of_a_partition_meet_when_it_heals(start, tmp_path, quick_ticks):
-    barred = {number: set() for number in range(1, 5)}
-    everybody = [await start(n, tmp_path / str(n), allow=lambda peer, n=n: peer not in barred[n]) for n in barred]
-    ann, ben, cat, dan = everybody
-    await (await ann.create(ben, cat, dan)).add(cat.id, "owner")
-    await until(lambda: all(each.has_located_all and each.team.members == ann.team.members for each in everybody))
-    for number, one in enumerate(everybody, 1):
-        for other in (cat, dan) if one in (ann, ben) else (ann, ben):
-            barred[number].add(other.id)
-            one.node.remove_peer(other.id)
-    await asyncio.gather(ann.team.add(ben.id, "viewer"), cat.team.add(dan.id, "viewer"))
-    await until(lambda: not any(each.team._session.contacts for each in everybody))
-    assert ann.team.members != cat.team.members
-    barred = dict.fromkeys(barred, ())
-    await until(lambda: all(each.team.members == ann.team.members for each in everybody))
 
 
 async def test_a_request_ends_when_its_link_cannot_be_restored(start):

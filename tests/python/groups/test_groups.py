@@ -14,7 +14,7 @@ from node_pairs import identity
 from waiting import SAFETY_S, until
 
 from peercore import Node
-from peercore.groups import GroupError, Groups, InvalidToken, NotAMember, NotPermitted, handling, records
+from peercore.groups import GroupError, Groups, InvalidToken, NotAMember, NotPermitted, records
 from peercore.groups.sending import Batch
 from peercore.node.errors import NodeClosed
 from peercore.signed import id_of
@@ -132,19 +132,6 @@ async def test_async_handlers_run_one_after_the_other_and_may_fail_or_send(start
         await team.send(number)
     await until(lambda: ann.got == [10, 5, 2])
     assert ben.groups.get_stats()["handlers_failed"] == 1
-
-
-async def test_a_stuck_member_holds_up_nobody_and_can_be_removed(start, monkeypatch):
-    monkeypatch.setattr(handling, "_POLL_S", 0.01)
-    ann, ben, cat = await start(1), await start(2), await start(3)
-    team, go_on = await ann.create(ben, cat), asyncio.Event()
-    cat.groups.on_message(lambda _: go_on.wait())
-    receipt = await team.send("x")
-    await until(lambda: ben.got)
-    await team.remove(cat.id)
-    await until(lambda: not cat.groups.all())
-    assert await receipt.wait(SAFETY_S) == {ben.id: "delivered", cat.id: "failed"}
-    go_on.set()
 
 
 async def test_a_member_that_was_away_gets_all_it_missed_across_changes_and_restarts(start, tmp_path):

@@ -2,7 +2,6 @@
 
 import asyncio
 import gc
-import socket
 import sys
 import weakref
 from itertools import pairwise
@@ -11,7 +10,7 @@ import pytest
 from waiting import until
 
 from peercore import Identity, Node
-from peercore.members import Members, dial_back
+from peercore.members import Members
 from peercore.members.driver import FRAMES
 
 LOOPBACK = "tcp://127.0.0.1:0"
@@ -170,17 +169,6 @@ async def test_a_neighbour_says_that_a_remembered_member_has_left(start):
     assert entry.status == "left"
 
 
-async def test_a_member_that_has_left_is_not_dialled(start):
-    seed, other = await start(), await start()
-    other.suggest(seed.own.peer_id, seed.node.addresses)
-    await until(lambda: seed.neighbours)
-    failures = []
-    other.on_dial_failed = lambda *failure: failures.append(failure)
-    await seed.node.stop()
-    await asyncio.sleep(1)
-    assert len(failures) <= 1  # the node itself may have had one scheduled
-
-
 async def test_an_expelled_member_stays_out_while_it_is_not_accepted(start):
     seed = await start()
     other = await start(seed)
@@ -252,34 +240,6 @@ async def test_a_sender_under_backpressure_stays_alive(start):
     release.set()
     await sent
     assert "dead" not in changes
-
-
-async def apart(start, addresses):
-    """Return a member that is not at the addresses that it names, and one that has no link to it."""
-    mesh = [await start()]
-    mesh += [await start(mesh[0]) for _ in range(4)]
-    hidden = await start(listen=None)
-    hidden.own_addresses = lambda: addresses
-    hidden.announce()
-    hidden.node.on("ping", lambda message: "pong")
-    await agree(*mesh)
-    await hidden.add_seed(mesh[0].node.addresses[0])
-    await agree(hidden, *mesh)
-    return hidden, next(each for each in mesh[1:] if hidden.get(each.own.peer_id) not in hidden.successors("test", 3))
-
-
-@pytest.mark.parametrize("has_address", [False, True])
-async def test_a_member_that_cannot_be_dialled_dials_back_for_a_message(start, monkeypatch, has_address):
-    monkeypatch.setattr(dial_back, "ASK_AFTER_S", 0.5)
-    monkeypatch.setattr(dial_back, "_REQUEST_S", 1.0)
-    with socket.socket() as closed:
-        closed.bind(("127.0.0.1", 0))
-        hidden, sender = await apart(start, [f"tcp://127.0.0.1:{closed.getsockname()[1]}"] * has_address)
-        assert not any("dial" in each.sections for each in hidden.all())
-        for _ in range(2):
-            assert await sender.node.request(hidden.own.peer_id, "ping") == "pong"
-            await until(lambda: sender.release_link(hidden.own.peer_id) and hidden.own.peer_id not in sender.node.links)
-    await until(lambda: "dial" not in sender.own.sections)
 
 
 async def test_a_malformed_request_to_dial_is_ignored_and_keeps_nothing_running(start):

@@ -133,14 +133,3 @@ async def test_allow_takes_a_peer_id(pair):
     laptop, server, _ = pair
     server.register_agent("b", Probe(), allow=[laptop.node.peer_id])
     assert await laptop.call("b", "m")
-
-
-async def test_a_call_waits_for_an_agent_whose_start_is_announced_after_it(pair):
-    laptop, server, _ = pair
-    await laptop.call("a", "m")
-    call = asyncio.create_task(laptop.call("late", "m"))
-    await asyncio.sleep(0.1)
-    laptop.agents._core.directory.starting.add(server.node.peer_id)
-    await asyncio.sleep(1.2)  # longer than the wait for a record
-    server.register_agent("late", Probe())
-    assert await call

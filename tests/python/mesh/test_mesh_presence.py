@@ -1,7 +1,6 @@
 """Presence and coupling."""
 
 import math
-import time
 
 import pytest
 from waiting import until
@@ -82,17 +81,6 @@ async def test_the_ends_agree_up_to_twice_their_own(team):
         await cat.node.request(ann.node.peer_id, "peercore.mesh.1.coupling", claim)
     assert ann.coupling("cat") / 2 == after(2)
     assert ann.members["cat"].has_low_score
-
-
-@pytest.mark.parametrize(("away", "left"), [(3600, 0.025), (-1e9, 0.05)])
-async def test_coupling_decays_over_a_restart(team, meshes, monkeypatch, away, left):
-    ann, ben, _ = team
-    await ann.call("ben:who", "name")
-    await ben.stop()
-    with monkeypatch.context() as patch:
-        patch.setattr(time, "time", lambda now=time.time: now() - away)
-        await ann.stop()
-    assert (await meshes.start("ann")).coupling("ben") == pytest.approx(left, rel=0.01)
 
 
 def test_a_believed_value_grows_and_halves_too():

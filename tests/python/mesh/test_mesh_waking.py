@@ -4,16 +4,15 @@ import asyncio
 import logging
 import os
 import ssl
-import time
 
 import pytest
 from push_service import CONTENT, Browser, PushService, decode
 from waiting import until
 
 from peercore import Mesh
-from peercore.errors import NodeClosed, NotAllowed
+from peercore.errors import NotAllowed
 from peercore.mesh.mail import mail, route
-from peercore.mesh.wake import pace, push, sleeper
+from peercore.mesh.wake import pace, push
 from peercore.mesh.wake.subscription import REQUEST_TYPE, Subscription
 
 PAUSE_S = 0.3
@@ -264,35 +263,6 @@ async def test_a_disk_that_fails_refuses_new_subscriptions_and_stops_no_push(tea
     await team.pushed(1)
     with pytest.raises(NotAllowed, match="cannot store the subscription"):
         await (await team.wake()).catch_up()
-
-
-async def test_catch_up_needs_a_hub_and_waits_for_one_that_returns(team):
-    await team.hub.stop()
-    await sees(team.ann, "hub", False)
-    began = time.monotonic()
-    with pytest.raises(TimeoutError, match=r"no hub has responded within 0\.1 s$"):
-        await team.ann.catch_up(timeout=0.1)
-    assert time.monotonic() - began >= 0.1
-    waiting = asyncio.create_task(team.ann.catch_up(60))
-    await team.restart_hub()
-    await waiting
-
-    waiting = asyncio.create_task(team.hub.catch_up(60))
-    with pytest.raises(TimeoutError, match="this member knows none"):
-        await team.hub.catch_up(0.01)
-    await team.hub.stop()
-    with pytest.raises(NodeClosed):
-        await waiting
-
-
-async def test_catch_up_passes_over_a_silent_hub(team, monkeypatch):
-    monkeypatch.setattr(sleeper, "_SILENCE_S", 0.1)
-    silent, asked = await team.meshes.join(team.hub, "silent", hub=True), asyncio.Event()
-    silent._waker.detach()
-    silent.node.on(REQUEST_TYPE, lambda _: asked.set())
-    await sees(team.ann, "silent")
-    while not asked.is_set():
-        await team.ann.catch_up()
 
 
 async def test_a_handler_cannot_wait_for_itself(team, caplog):

@@ -29,25 +29,6 @@ async def test_a_job_from_waiting_to_done(team):
     assert not await job.cancel()
 
 
-async def test_the_log_says_once_why_jobs_find_no_worker(team, caplog, monkeypatch):
-    monkeypatch.setattr("peercore.mesh.tasks.dispatcher._UNSERVED_S", 0)
-    monkeypatch.setattr("peercore.mesh.tasks.submitter._ROUNDS_PER_CHECK", 1)
-    first = await team.submit("a")
-    await team.submit("b", needs={"gpu": 1})
-    await until(lambda: caplog.messages)
-    assert caplog.messages == ["Jobs of the task Step are waiting, because no running member serves it"]
-    with pytest.raises(TypeError, match=r"after=\[job\]"):
-        await team.submit("c", after=first)
-
-
-async def test_the_log_says_that_no_worker_meets_the_needs(team, caplog, monkeypatch):
-    monkeypatch.setattr("peercore.mesh.tasks.dispatcher._UNSERVED_S", 0)
-    team.tasks.serve(Step)
-    await team.run("a")
-    await team.submit("b", needs={"gpu": 1})
-    await until(lambda: "no running worker meets their needs=" in caplog.text)
-
-
 async def test_one_id_is_one_job(team):
     team.tasks.serve(Step)
     results = [*await asyncio.gather(*(team.run(n, id="x") for n in range(3))), await team.run(3, id="x")]

@@ -9,7 +9,7 @@ from task_steps import Step
 from waiting import until
 
 from peercore import Mesh, cbor
-from peercore.errors import NodeClosed, NotPermitted, TaskFailed
+from peercore.errors import NodeClosed, NotPermitted
 from peercore.tasks import Task
 
 
@@ -65,52 +65,6 @@ async def test_a_restarted_submitter_computes_nothing_again(team):
     await until(lambda: len(team.hooks) == 3)
 
 
-async def test_a_hook_that_hangs_holds_up_nothing_and_runs_again_after_a_restart(team, monkeypatch):
-    monkeypatch.setattr("peercore.mesh.tasks.submitter._HOOKS_GRACE_S", 0.01)
-    team.tasks.serve(Step)
-    with monkeypatch.context() as patch:
-        patch.setattr(Step, "success", lambda self, result: asyncio.Event().wait())
-        await team.run("a")
-        await team.boss.stop()
-    await team.boss.start()
-    await until(lambda: team.hooks == [("a", "success")])
-
-
-async def test_a_returning_worker_keeps_what_has_not_moved_and_gives_up_what_has(team):
-    await team.worker("first")
-    job = await team.submit("a", waits=True)
-    await until(lambda: team.running)
-    for _ in range(4):
-        team.set_status("first", "dead")
-        assert job.status == "waiting"
-        team.set_status("first", "alive")
-        await until(lambda: job.status == "running")
-    await team.worker("second")
-    await team.run("b")
-    team.set_status("first", "dead")
-    await until(lambda: len(team.running) == 2)
-    team.set_status("first", "alive")
-    await until(lambda: team.running == [("a", "second")])
-    team.gates["a"].set()
-    assert await job.result() == ["a", "second", 2]
-
-
-async def test_after_two_deaths_a_task_runs_alone_and_the_third_fails_it(team):
-    for name in "xyz":
-        await team.worker(name, concurrency=2)
-        await team.run("hello", where=name)
-    job = await team.submit("poison", waits=True, retries=9)
-    for count in (1, 2, 3):
-        await until(lambda count=count: len(team.running) == count)
-        if count == 3:
-            other = await team.submit("other")
-            await asyncio.sleep(0.05)
-            assert other.status == "waiting"
-        team.set_status(team.running[-1][1], "dead")
-    with pytest.raises(TaskFailed, match="WorkerDied"):
-        await job.result()
-
-
 async def test_removal_moves_a_workers_tasks_and_ends_a_submitters(team):
     gone = await team.worker("gone")
     await team.submit("ours", waits=True)
@@ -131,20 +85,6 @@ async def test_a_submitter_that_ignores_an_offer_holds_up_nobody(team, monkeypat
     await until(lambda: offers)
     assert len([each async for each in worker.tasks.map(map(Step, range(10)))]) == 10
     assert len(offers) == 1
-
-
-@pytest.mark.parametrize("seed", range(3))
-async def test_lost_and_repeated_frames_neither_lose_nor_repeat_a_task(team, seed, monkeypatch):
-    rng, workers = random.Random(seed), [await team.worker(name, concurrency=3, labels={"gpu": 2}) for name in "xy"]
-
-    def unreliable(post):
-        return lambda *frame: [post(*frame) for _ in range(rng.choices((0, 1, 2), (1, 18, 1))[0])]
-
-    for mesh in (team.boss, *workers):
-        monkeypatch.setattr(mesh.tasks._wire, "post", unreliable(mesh.tasks._wire.post))
-    await asyncio.gather(*(team.run(n, needs={"gpu": n % 3}) for n in range(40)))
-    assert sorted(team.starts) == list(range(40))
-    monkeypatch.setattr("peercore.mesh.tasks.worker._LAST_REPORTS_S", 0)
 
 
 async def test_damaged_items_raise_only_value_error(team):

@@ -9,7 +9,7 @@ from collections import Counter
 
 import pytest
 from topic_nodes import collect, member, member_process
-from waiting import SAFETY_S, until
+from waiting import until
 
 from peercore import Identity, Node, cbor
 from peercore.members import Members
@@ -142,23 +142,6 @@ async def test_messages_of_all_sizes_and_concurrent_calls_keep_their_order():
         assert [len(each) for each in payloads(got)] == sizes
 
 
-async def test_a_burst_beyond_all_buffers_waits_for_a_busy_subscriber_behind_a_forwarder(monkeypatch):
-    monkeypatch.setattr(backlog, "STUCK_S", SAFETY_S)  # on a loaded machine, the subscriber would count as stuck
-    count, got = 30_000, []
-
-    async def busy(message):
-        got.append(message.payload[0])
-        await asyncio.sleep(0)
-
-    async with member() as forwarder, member(forwarder, listen=None) as subscriber:
-        await subscriber.subscribe("t", busy)
-        async with member(forwarder, listen=None) as publisher:
-            for number in range(count):
-                await publisher.publish("t", [number, bytes(4000)])
-        await until(lambda: len(got) + subscriber.get_stats()["dropped"] == count)
-        assert got == list(range(count))
-
-
 @pytest.mark.parametrize("qos", [0, pytest.param(1, marks=pytest.mark.slow)])
 async def test_stuck_subscribers_lose_messages_and_hold_up_nobody(qos):
     count, healthy = 1000, []
@@ -173,18 +156,6 @@ async def test_stuck_subscribers_lose_messages_and_hold_up_nobody(qos):
         assert stuck.dropped > 0
         assert publisher.get_stats()["dropped"] > 0
         await stuck.cancel()
-
-
-async def test_nobody_waits_for_a_slow_handler_whose_queue_has_room(monkeypatch):
-    monkeypatch.setattr(backlog, "STUCK_S", 3600.0)
-    go_on = asyncio.Event()
-    async with member() as topics:
-        slow, got = await topics.subscribe("t", lambda _: go_on.wait()), await collect(topics)
-        for _ in range(20):
-            await asyncio.wait_for(topics.publish("t", bytes(1 << 20)), 4)  # a held call goes on after 5 s
-        go_on.set()
-        await until(lambda: len(got) == 20)
-        assert slow.dropped == 0
 
 
 @pytest.mark.slow

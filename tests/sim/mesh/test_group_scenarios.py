@@ -1,0 +1,224 @@
+"""Groups on bare nodes, where their timers matter."""
+
+import asyncio
+
+import pytest
+
+from peercore.groups import BacklogFull, InvalidToken, gossip, protocol
+from peercore.groups.channel import Channel
+from peercore.node.errors import LinkLost
+from tests.python.groups.members import Member, delivered
+from tests.sim.mesh.scenario import Event, simulated, until
+
+
+async def start(team, number, *, keeps=False, **options):
+    """Start the member that has this number's key. Unless it is told an address, each start has another."""
+
+    def member(folder, **options):
+        return Member(number, folder if keeps else None, **options)
+
+    return await team.start(f"host{number}", kind=member, **options)
+
+
+@simulated
+async def test_the_membership_runs_only_while_there_is_a_group(team):
+    ann = await start(team, 1)
+    members = ann.groups._presence.members
+    assert not members.running
+    assert not ann.groups._is_ticking
+    group = await ann.create()
+    assert members.running
+    await group.leave()
+    await until(lambda: not members.running)
+
+
+@simulated
+async def test_an_idle_group_sends_nothing_although_a_member_lacks_a_change(team, monkeypatch):
+    ann, ben, cat = await start(team, 1), await start(team, 2), await start(team, 3, keeps=True)
+    dan = await start(team, 4, listen=None)
+    group, quiet_ticks, request = await ann.create(ben, cat), [], Channel.request
+    await cat.stop()
+    await dan.groups.join(group.invite())
+    await delivered(await (await ann.create(ben)).send("x"))
+
+    def counted(*arguments):
+        quiet_ticks.clear()
+        return request(*arguments)
+
+    monkeypatch.setattr(Channel, "request", counted)
+    ann.groups.every(protocol._TICK_S, lambda: quiet_ticks.append(None))
+    await until(lambda: len(quiet_ticks) > 10, within=300)
+    assert not any(each.team._session.contacts for each in (ann, ben, dan))
+
+
+@simulated
+async def test_a_change_that_its_author_tells_nobody_goes_round_the_ring(team, monkeypatch):
+    monkeypatch.setattr(gossip, "FANOUT", 0)
+    ann, *others = [await start(team, number) for number in range(1, 6)]
+    group = await ann.create(*others)
+    await others.pop().stop()
+    group._replica.commit(group._replica.draft(others[0].id, "viewer"))
+    await until(lambda: all(each.team.members == group.members for each in others))
+
+
+@simulated
+async def test_a_member_without_a_directory_gets_an_idle_group_back(team):
+    ann, ben = await start(team, 1), await start(team, 2)
+    await ben.groups.join((await ann.create()).invite())
+    address = ben.node.addresses[0]
+    await ben.stop()
+    await until(lambda: not ann.has_located_all and not ann.team._session.contacts)
+    await until((await start(team, 2, listen=address)).groups.all)
+
+
+@simulated
+async def test_copies_are_bounded_and_go_when_the_absent_member_has_them(team):
+    ann, ben = await start(team, 1), await start(team, 2, max_backlog_bytes=50_000)
+    cat = await start(team, 3, keeps=True)
+    group = await ann.create(ben, cat)
+    await cat.stop()
+    for count in range(1, 11):
+        await group.send(bytes(10_000))
+        await until(lambda: len(ben.got) == count)  # noqa: B023
+    assert 0 < ben.groups.get_stats()["copies_bytes"] <= 50_000
+    cat = await start(team, 3, keeps=True)
+    await until(lambda: len(cat.got) == 10 and not ben.groups.get_stats()["copies_bytes"])
+
+
+@simulated
+async def test_a_sender_deletes_from_its_disk_what_another_member_has_delivered(team):
+    ann, ben, cat = await start(team, 1, keeps=True), await start(team, 2), await start(team, 3, keeps=True)
+    group, address = await ann.create(ben, cat), cat.node.addresses[0]
+    await cat.stop()
+    receipt = await group.send("hello")
+    await until(lambda: receipt.status[ben.id] == "delivered")
+    await ann.stop()
+    cat = await start(team, 3, keeps=True, listen=address)
+    await until(lambda: cat.got == ["hello"] and not ben.groups.get_stats()["copies_bytes"])
+    ann = await start(team, 1, keeps=True)
+    await until(lambda: [each.saved.batches for each in ann.groups._store.load()] == [[]])
+
+
+@simulated
+async def test_a_member_without_a_directory_gets_copies_while_another_is_still_away(team):
+    ann, ben, cat, dan = [await start(team, number) for number in range(1, 5)]
+    group, address = await ann.create(ben, cat, dan), cat.node.addresses[0]
+    await dan.stop()
+    receipt = await group.send(1)
+    await until(lambda: receipt.status[cat.id] == "delivered")
+    await cat.stop()
+    await group.send(2)
+    await until(lambda: 2 in ben.got)
+    await ann.stop()
+    cat = await start(team, 3, listen=address)
+    await until(lambda: 2 in cat.got)
+
+
+@simulated
+async def test_an_absent_member_stops_nobody_and_the_counters_say_what_it_lost(team):
+    ann = await start(team, 1, max_backlog_bytes=25_000)
+    ben, cat = await start(team, 2), await start(team, 3, keeps=True)
+    group, receipts = await ann.create(ben, cat), []
+    await cat.stop()
+    for number in range(10):
+        receipts.append(await group.send([number, bytes(10_000)]))
+        await until(lambda: receipts[-1].status[ben.id] == "delivered")
+    assert [each.status[cat.id] for each in receipts] == ["failed"] * 8 + ["pending"] * 2
+    await ben.stop()
+    for _ in range(2):
+        await group.send([None, bytes(10_000)])
+    with pytest.raises(BacklogFull, match="all other members"):  # nobody would gain from a loss now
+        await group.send([None, bytes(10_000)])
+    stats = ann.groups.get_stats()
+    assert stats["delivered"] + stats["failed"] + stats["pending"] == 2 * stats["sent"]
+
+
+@simulated
+async def test_a_member_that_is_back_loses_no_more_however_slow_it_is(team):
+    ann = await start(team, 1, max_backlog_bytes=50_000)
+    ben, cat = await start(team, 2), await start(team, 3, keeps=True)
+    group, address, got = await ann.create(ben, cat), cat.node.addresses[0], []
+    await cat.stop()
+    for _ in range(10):
+        await group.send([None, bytes(10_000)])
+    cat = await start(team, 3, keeps=True, listen=address)
+
+    @cat.groups.on_message
+    async def slowly(message):
+        got.append(message.payload[0])
+        await asyncio.sleep(0.02)
+
+    while not got:
+        await (await group.send([None, bytes(10_000)])).wait(0.01)
+    for number in range(20):
+        receipt = await group.send([number, bytes(10_000)])
+    assert await delivered(receipt) == {ben.id, cat.id}
+    assert got[-20:] == list(range(20))
+
+
+@simulated
+async def test_a_stuck_member_holds_up_nobody_and_can_be_removed(team):
+    ann, ben, cat = await start(team, 1), await start(team, 2), await start(team, 3)
+    group, go_on = await ann.create(ben, cat), Event()
+    cat.groups.on_message(lambda _: go_on.wait())
+    receipt = await group.send("x")
+    await until(lambda: ben.got)
+    await group.remove(cat.id)
+    await until(lambda: not cat.groups.all())
+    assert await receipt.wait(60) == {ben.id: "delivered", cat.id: "failed"}
+    go_on.set()
+
+
+@simulated
+async def test_changes_on_both_sides_of_a_partition_meet_when_it_heals(team):
+    ann, ben, cat, dan = everybody = [await start(team, number, keeps=True) for number in range(1, 5)]
+    await (await ann.create(ben, cat, dan)).add(cat.id, "owner")
+    await until(lambda: all(each.has_located_all and each.team.members == ann.team.members for each in everybody))
+    left, right = ["host1", "host2"], ["host3", "host4"]
+    with team.network.dropping(left, right), team.network.dropping(right, left):
+        await asyncio.gather(ann.team.add(ben.id, "viewer"), cat.team.add(dan.id, "viewer"))
+        await until(lambda: not any(each.team._session.contacts for each in everybody), within=300)
+        assert ann.team.members != cat.team.members
+    await until(lambda: all(each.team.members == ann.team.members for each in everybody))
+
+
+def make_distant(monkeypatch, member):
+    """Let a member start no exchange, and be slow to respond."""
+    request = Channel.request
+
+    async def delayed(channel, group, peer, *rest):
+        if channel._node.peer_id == member.id:
+            raise LinkLost("cut off")
+        await asyncio.sleep(0.2 if peer == member.id else 0)
+        return await request(channel, group, peer, *rest)
+
+    monkeypatch.setattr(Channel, "request", delayed)
+
+
+@simulated
+async def test_an_inviter_on_an_old_copy_hears_of_its_revocation_from_a_plain_member(team, monkeypatch):
+    ann, ben, cat = await start(team, 1, keeps=True), await start(team, 2), await start(team, 3)
+    token, address = (await ann.create(ben)).invite(), ann.node.addresses[0]
+    await ann.stop()
+    backup = team.back_up(ann)
+    ann = await team.restart(ann, listen=address)
+    await ann.team.revoke(token)
+    await team.restore(ann, backup)
+    make_distant(monkeypatch, ben)
+    await team.restart(ann)
+    with pytest.raises(InvalidToken, match="revoked"):
+        await cat.groups.join(token)
+
+
+@simulated
+async def test_a_member_that_starts_refuses_one_that_was_removed_meanwhile(team, monkeypatch):
+    ann, ben, cat = await start(team, 1), await start(team, 2, keeps=True), await start(team, 3, keeps=True)
+    group, address = await ann.create(ben, cat), cat.node.addresses[0]
+    await until(lambda: ben.has_located_all)
+    await asyncio.gather(ben.stop(), cat.stop())
+    await group.remove(cat.id)
+    make_distant(monkeypatch, ann)
+    cat = await team.restart(cat, listen=address, allow=[ben.id])
+    receipt = await cat.team.send("still here")
+    ben = await team.restart(ben)
+    assert (await delivered(receipt), ben.got) == (set(), [])

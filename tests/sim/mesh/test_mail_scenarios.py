@@ -1,0 +1,221 @@
+"""`mesh.send`, `mesh.on` and `mesh.catch_up` where their timers matter."""
+
+import asyncio
+import random
+
+import pytest
+
+from peercore.errors import MessageTooLarge, NodeClosed, UnknownPeer
+from peercore.mesh.mail import mail, route
+from peercore.mesh.wake import sleeper
+from peercore.mesh.wake.subscription import REQUEST_TYPE
+from tests.sim.mesh.scenario import Event, simulated, until
+
+
+def collect(mesh, message_type="note"):
+    got = []
+    mesh.on(message_type, lambda message: got.append(message.payload))
+    return got
+
+
+def count(mesh, name="waiting"):
+    return mesh.mail.get_stats()[name]
+
+
+async def sees(mesh, name, living=True):
+    await until(lambda: name in mesh.members and mesh.members[name].is_living == living)
+
+
+async def send_all(mesh, name, payloads):
+    await asyncio.gather(*(mesh.send(name, "note", each) for each in payloads))
+
+
+async def pair(team, name="ann", **options):
+    first = await team.start(name, create=True, **options)
+    ben = await team.join(first, "ben")
+    await sees(first, "ben")
+    return first, ben
+
+
+@simulated
+async def test_send_returns_after_the_handler_and_makes_only_the_files_it_needs(team):
+    (ann, ben), got = await pair(team), []
+
+    @ben.on("note")
+    async def note(message):
+        await asyncio.sleep(route._RECEIVER_TIMEOUT_S / 2)
+        got.append((message.sender, message.payload))
+
+    def files(*members):
+        return [path for each in members for path in team.folder(each).glob("mail/*")]
+
+    assert not files(ann, ben)
+    await ann.send("ben", "note", {"n": 1})
+    await ben.send(ben.node.peer_id, "note")
+    assert got == [("ann", {"n": 1}), ("ben", None)]
+    assert not files(ann)
+    assert count(ben, "stored") == 0
+    await ann.send("ben", "without a handler")
+    await asyncio.gather(ann.stop(), ben.stop())
+    assert {path.stat().st_mode & 0o777 for path in files(ann, ben)} == {0o600}
+
+
+@simulated
+async def test_concurrent_sends_of_any_size_keep_the_order_of_their_calls(team):
+    ann, ben = await pair(team)
+    got, payloads = collect(ben), [0, random.Random(0).randbytes((10 << 20) - 4096), *range(1, 30)]
+    await send_all(ann, "ben", payloads)
+    assert got == payloads
+
+
+@simulated
+async def test_what_cannot_be_sent_is_named(team):
+    ann, _ = await pair(team)
+    with pytest.raises(UnknownPeer, match="nobody"):
+        await ann.send("nobody", "note")
+    with pytest.raises(MessageTooLarge):
+        await ann.send("ben", "note", bytes(10 << 20))
+    with pytest.raises(TypeError):
+        await ann.send("ben", "note", object())
+    await ann.stop()
+    with pytest.raises(NodeClosed):
+        await ann.send("ben", "note")
+
+
+@simulated
+async def test_a_send_waits_for_the_news_of_a_name(team):
+    ann = await team.start("ann", create=True)
+    sending = asyncio.create_task(send_all(ann, "ben", range(3)))
+    await asyncio.sleep(mail._NEWS_TIMEOUT_S / 2)
+    ben = await team.join(ann, "ben")
+    await sending
+    got = collect(ben)
+    await until(lambda: got == [0, 1, 2])
+
+
+@simulated
+async def test_a_missing_or_failing_handler_holds_up_no_other_type(team):
+    ann, ben = await pair(team)
+    ben.on("bad", lambda _: 1 / 0)
+    notes = collect(ben)
+    for number, message_type in enumerate(["late", "bad", "note", "late"]):
+        await ann.send("ben", message_type, number)
+    assert (notes, count(ben, "handlers_failed")) == ([2], 1)
+    assert "ZeroDivisionError" in team.errors.pop()
+    late = collect(ben, "*")
+    await ann.send("ben", "late", 4)
+    assert late == [0, 3, 4]
+
+
+@pytest.mark.parametrize("names", ["ab", "a"])
+@simulated
+async def test_handlers_send_back(team, names):
+    server, got = await team.start("server", create=True), []
+    players = [await team.join(server, name) for name in names]
+    for player in players:
+        for name in names:
+            await sees(player, name)
+
+        @player.on("ball")
+        async def ball(message, player=player):
+            got.append(message.payload)
+            if message.payload < 9:
+                await player.send(message.sender, "ball", message.payload + 1)
+
+    begun = team.now
+    await players[0].send(names[-1], "ball", 0)
+    await until(lambda: got == list(range(10)))
+    assert team.now - begun < route._RECEIVER_TIMEOUT_S  # so no timeout has ended a wait for each other
+
+
+@simulated
+async def test_without_a_folder_a_handler_is_told_that_it_waits_for_itself(team):
+    ann, errors = await team.start("ann", folder=None, create=True), []
+
+    @ann.on("ball")
+    async def ball(message):
+        errors.extend(await asyncio.gather(ann.send("ann", "note"), return_exceptions=True))
+
+    await asyncio.gather(ann.send("ann", "ball"), until(lambda: errors), return_exceptions=True)
+    assert "wait for each other" in str(errors[0])
+
+
+@simulated
+async def test_a_slow_handler_holds_up_no_send_and_a_stop_waits_for_it(team):
+    (ann, ben), got, may_end = await pair(team), [], Event()
+    ben.on("note", lambda message: got.append(message.payload) or may_end.wait())
+    await send_all(ann, "ben", range(3))
+    assert got == [0]
+    asyncio.get_running_loop().call_later(mail._STOP_TIMEOUT_S - 1, may_end.set)
+    await ben.stop()
+    assert may_end.is_set()
+    await ben.start()
+    await until(lambda: not count(ann))
+    assert got == [0, 1, 2]
+
+
+@simulated
+async def test_a_cancelled_send_keeps_its_place(team):
+    ann, ben = await pair(team)
+    got = collect(ben)
+    with pytest.raises(asyncio.TimeoutError):
+        await asyncio.wait_for(ann.send("ben", "note", 0), 0.0005)  # less than the way to ben takes
+    await ann.send("ben", "note", 1)
+    assert got == [0, 1]
+
+
+@simulated
+async def test_a_hub_sends_and_receives(team):
+    hub, ben = await pair(team, "hub", hub=True)
+    ann, at_hub = await team.join(hub, "ann"), collect(hub)
+    await ben.stop()
+    await sees(hub, "ben", living=False)
+    await ann.send("hub", "note", 1)
+    await hub.send("ben", "note", 2)
+    got = collect(await team.restart(ben))
+    await until(lambda: at_hub + got == [1, 2])
+
+
+@simulated
+async def test_a_sender_without_a_folder_is_told_if_nobody_takes_the_message(team):
+    ann, ben = await pair(team)
+    await ben.stop()
+    guest = await team.join(ann, "guest", folder=None)
+    for name in ("ann", "ben"):  # one has no handler, and the other sleeps
+        with pytest.raises(ConnectionError, match=name):
+            await guest.send(name, "note")
+    assert not count(guest)
+
+
+@simulated
+async def test_catch_up_needs_a_hub_and_waits_for_one_that_returns(team):
+    hub, ben = await pair(team, "hub", hub=True)
+    await hub.stop()
+    await sees(ben, "hub", living=False)
+    begun = team.now
+    with pytest.raises(TimeoutError, match=r"no hub has responded within 30 s$"):
+        await ben.catch_up()
+    assert 30 <= team.now - begun < 31
+    waiting = asyncio.create_task(ben.catch_up())
+    hub = await team.restart(hub)
+    await waiting
+
+    waiting = asyncio.create_task(hub.catch_up(60))
+    with pytest.raises(TimeoutError, match="this member knows none"):
+        await hub.catch_up()
+    await hub.stop()
+    with pytest.raises(NodeClosed):
+        await waiting
+
+
+@simulated
+async def test_catch_up_passes_over_a_silent_hub(team):
+    hub, ben = await pair(team, "hub", hub=True)
+    silent, asked = await team.join(hub, "silent", hub=True), []
+    silent._waker.detach()
+    silent.node.on(REQUEST_TYPE, asked.append)
+    await until(lambda: ben.get_stats()["hubs_living"] == 2)
+    begun = team.now
+    await ben.catch_up()
+    assert asked
+    assert team.now - begun < sleeper._SILENCE_S + 1

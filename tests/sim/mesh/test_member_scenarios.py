@@ -1,0 +1,92 @@
+"""The membership on bare nodes, and what members of a mesh know of each other, where time matters."""
+
+import asyncio
+
+import pytest
+from agent_mesh import Probe
+
+from peercore import Identity, Node
+from peercore.agents.directory import PROPAGATION_S
+from peercore.members import Members
+from tests.sim.mesh.scenario import simulated, until
+
+
+class BareNode:
+    def __init__(self, folder, listen):
+        node = Node(Identity.create(), listen)
+        self.members, self.start, self.stop = Members.of(node), node.start, node.stop
+        self.members.set_section("test", 0)
+
+
+async def start(team, host, seed=None, **options):
+    members = (await team.start(host, kind=BareNode, folder=None, **options)).members
+    if seed:
+        await members.add_seed(seed.node.addresses[0])
+    return members
+
+
+async def agree(*mesh):
+    def shows(one, other):
+        entry = one.get(other.own.peer_id)
+        return entry is not None and (entry.status, entry.signed) == ("alive", other.own.signed)
+
+    await until(lambda: all(shows(one, other) for one in mesh for other in mesh if one is not other))
+
+
+@simulated
+async def test_a_member_that_has_left_is_not_dialled(team):
+    seed, other, failures = await start(team, "seed"), await start(team, "other"), []
+    other.suggest(seed.own.peer_id, seed.node.addresses)
+    await until(lambda: seed.neighbours)
+    other.on_dial_failed = lambda *failure: failures.append(failure)
+    await seed.node.stop()
+    await asyncio.sleep(120)
+    assert len(failures) <= 1  # the node itself may have had one scheduled
+
+
+@pytest.mark.parametrize("addresses", [[], ["sim://hidden:1"]], ids=["no address", "a refusing address"])
+@simulated
+async def test_a_member_that_cannot_be_dialled_dials_back_for_a_message(team, addresses):
+    mesh = [await start(team, "seed")]
+    mesh += [await start(team, host, mesh[0]) for host in "abcd"]
+    hidden = await start(team, "hidden", listen=None)
+    hidden.own_addresses = lambda: addresses
+    hidden.announce()
+    hidden.node.on("ping", lambda message: "pong")
+    await agree(*mesh)
+    await hidden.add_seed(mesh[0].node.addresses[0])
+    await agree(hidden, *mesh)
+    sender = next(each for each in mesh[1:] if hidden.get(each.own.peer_id) not in hidden.successors("test", 3))
+    assert not any("dial" in each.sections for each in hidden.all())
+    for _ in range(2):
+        assert await sender.node.request(hidden.own.peer_id, "ping") == "pong"
+        await until(lambda: sender.release_link(hidden.own.peer_id) and hidden.own.peer_id not in sender.node.links)
+    await until(lambda: "dial" not in sender.own.sections)
+
+
+@simulated
+async def test_a_call_waits_for_an_agent_whose_start_is_announced_after_it(team):
+    server = await team.start("server", create=True)
+    laptop = await team.join(server, "laptop")
+    server.register_agent("a", Probe())
+    await laptop.call("a", "m")
+    call = asyncio.create_task(laptop.call("late", "m"))
+    await asyncio.sleep(0.1)
+    laptop.agents._core.directory.starting.add(server.node.peer_id)
+    await asyncio.sleep(2 * PROPAGATION_S)  # longer than the wait for a record
+    server.register_agent("late", Probe())
+    assert await call
+
+
+@pytest.mark.parametrize(("away", "step", "left"), [(3600, 0, 0.025), (0, -1e6, 0.05)])
+@simulated(limit_s=4000)
+async def test_coupling_decays_over_a_restart(team, away, step, left):
+    ann = await team.start("ann", create=True)
+    ben = await team.join(ann, "ben")
+    ben.register_agent("a", Probe())
+    await ann.call("ben:a", "m")
+    await ben.stop()
+    await ann.stop()
+    await asyncio.sleep(away)
+    team.step_clock(ann, step)
+    assert (await team.restart(ann)).coupling("ben") == pytest.approx(left, rel=0.01)
