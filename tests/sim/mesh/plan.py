@@ -19,7 +19,7 @@ KINDS = (
 )
 
 
-FIXED_SEEDS = 6, 11, 8, 13, 14, 34, 72
+FIXED_SEEDS = 6, 11, 8, 13, 277, 34, 72
 """Those of `make test`."""
 
 

@@ -80,7 +80,11 @@ class Simulation(logging.Handler):
             await team.ask_all("stir")
             await team.trouble(f"{plan.seed} {number}", plan.intervals, world.now + plan.round_s)
             world.note("the mesh comes to rest")
-            self._problems += [f"at rest, {text}" for text in (await team.settle())[1]] + self.ledger.faults()
+            calm_since = world.now
+            self._problems += [f"at rest, {text}" for text in (await team.settle())[1]]
+            if not self._problems:
+                await team.call_in_calm(calm_since)
+            self._problems += self.ledger.faults()
             if self._problems:
                 return
             self.at_rest(team)

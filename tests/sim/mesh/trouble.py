@@ -16,13 +16,15 @@ from tests.sim.mesh import plan
 from tests.sim.mesh.network import Line, Network
 from tests.sim.mesh.process import Process
 from tests.soak.faults import CUT, FREEZE, FULL_DISK, KILL, STEP, recur
-from tests.soak.mesh.ledger import MeshLedger
+from tests.soak.mesh.ledger import RECOVERY_S, MeshLedger
 from tests.soak.mesh.member import Part
 from tests.soak.mesh.seats import FOUNDER, REPLACEABLE, STEADY, VISITOR
 from tests.soak.mesh.team import REPLACE, RESTART, Team, last, together
 
 _LARGEST_STEP_S = 6 * 3600.0
 """Less than the life of a ticket."""
+_CALM_CALLS = 12
+"""Of each member in each round, which is enough to reach all others."""
 
 
 class SimulatedTeam(Team):
@@ -74,6 +76,11 @@ class SimulatedTeam(Team):
             plans.append(recur({kind: partial(bring, kind, dice)}, dice, intervals[kind], until, self.counts))
         await together(*plans, asyncio.sleep(until - clock.monotonic()))
 
+    async def call_in_calm(self, since: float) -> None:
+        """Let all members call each other once the faults, which ended at that time, excuse no failure any more."""
+        await asyncio.sleep(since + RECOVERY_S + 1 - clock.monotonic())
+        await self.ask_all("call_around", _CALM_CALLS)
+
     @asynccontextmanager
     async def _disturbing(self, seats: list[str]) -> AsyncIterator[None]:
         """Enter a fault's time in the ledger, without waiting for the other faults of these seats."""
@@ -99,6 +106,7 @@ class SimulatedTeam(Team):
             member = self.members[seat]
             backup = Path(f"{member.task.folder}.backup")
             member.disk.copy(Path(member.task.folder), backup)
+            self._ledger.back_up(member.name, member.task.life)
             await last(share)
         async with self._fault(plan.RESTORE, seat):
             if member is self.members[seat]:
@@ -160,9 +168,11 @@ class SimulatedTeam(Team):
     async def _fill_disk(self, seat: str, share: float) -> None:
         """The member may be killed or restarted meanwhile, except the founder, which also has to admit and remove."""
         async with self._busy[seat] if seat == FOUNDER else nullcontext():
-            (disk := self.members[seat].disk).is_full = True
+            (member := self.members[seat]).disk.is_full = True
+            self._ledger.fill_disk(member.name, member.task.life)
             await last(share)
-            disk.is_full = False
+            member.disk.is_full = False
+            self._ledger.free_disk(member.name, member.task.life)
 
     async def _slow_disk(self, seat: str, share: float) -> None:
         usual = (disk := self.members[seat].disk).sync_s

@@ -3,9 +3,12 @@
 The members' journals have these lines. An id is `MEMBER.LIFE.NUMBER`, and a time is of the machine's monotonic clock.
 
     + WAY ID TIME TO          a message is begun; TO is `*` for a way that leads to many
-    = WAY ID TIME [NAME …]    it is accepted; one that leads to many is owed to these members
+    = WAY ID TIME [NAME …]    it is accepted; a group's message is owed to these members
     - WAY ID TIME [WHY …]     it is refused, and `?` in place of `-` says that its fate is unknown
     < WAY ID                  it has arrived; a task arrives at its submitter when it ends
+    ^ event ID                this member's reader has acknowledged it
+    % task ID TIME            it is running on this member
+    * topic - TIME            this member has subscribed, for the rest of its life
     @ roster - TIME NAME …    the members that this one lists
     ~ stall - TIME TIME       this member's event loop stood still
 """
@@ -15,15 +18,15 @@ from __future__ import annotations
 import math
 from collections import Counter, defaultdict
 from dataclasses import dataclass, field
-from typing import Any, NamedTuple
+from typing import Any
 
 from tests.soak.journal import ACCEPTED, ARRIVED, SENDING, UNSURE
 from tests.soak.ledger import ONCE, ONCE_A_LIFE, Ledger
-from tests.soak.mesh.seats import HUBS, PUBLIC, VISITOR, seat_of
+from tests.soak.mesh.repeats import Repeats
+from tests.soak.mesh.seats import HUBS, PUBLIC, STEADY, VISITOR, seat_of
+from tests.soak.mesh.ways import CALL, EVENT, GROUP, MAIL, TASK, TOOL, TOPIC, WRITE, Id
 
-ROSTER, STALL = "@", "~"
-CALL, TOOL, MAIL, TOPIC, GROUP, EVENT, TASK, WRITE = "call", "tool", "mail", "topic", "group", "event", "task", "write"
-"""A tool is called over HTTP through the gateway. Writes do not arrive anywhere: `compare` looks for them."""
+ACKNOWLEDGED, RUNNING, SUBSCRIBED, ROSTER, STALL = "^", "%", "*", "@", "~"
 PROMISES = {CALL: ONCE, TOOL: ONCE} | dict.fromkeys((MAIL, TOPIC, GROUP, EVENT, TASK), ONCE_A_LIFE)
 NO_RIGHT = "no-right"
 """Why a call was refused that the caller had no right to make."""
@@ -31,27 +34,7 @@ RECOVERY_S = 30.0
 """After the end of a fault, calls may fail for so long. Members retry a dead member every 15 s."""
 REPAIR_S = 120.0
 """Topics repair a loss for so long. A member that is out of touch for longer only has to count what it has missed."""
-KEYS = 8
-"""Each member's writes go round so many keys, so that the state does not grow."""
 _TO_MANY, _ORDERED = (TOPIC, GROUP, EVENT), (MAIL, TOPIC, GROUP, EVENT)
-
-
-class Id(NamedTuple):
-    """A message's id. Those of one sender compare in the order of its calls."""
-
-    sender: str
-    life: int
-    number: int
-
-    @classmethod
-    def read(cls, text: str) -> Id:
-        sender, life, number = text.split(".")
-        return cls(sender, int(life), int(number))
-
-    @property
-    def key(self) -> str:
-        """Where the write with this id goes in the shared map."""
-        return f"{self.sender}/{self.number % KEYS}"
 
 
 @dataclass(slots=True)
@@ -64,11 +47,24 @@ class _Call:
 
 @dataclass
 class _Writes:
-    """Of one member. Each write also adds 1 to the member's counter. latest: by key, of the acknowledged ones."""
+    """Of one member. Each write also adds 1 to the member's counter.
 
-    begun: int = 0
+    begun: the time of each. latest: by key, of the acknowledged ones. spread: likewise, of those at a steady member.
+    """
+
+    begun: dict[Id, float] = field(default_factory=dict)
     acknowledged: int = 0
     latest: dict[str, Id] = field(default_factory=dict)
+    spread: dict[str, Id] = field(default_factory=dict)
+
+
+@dataclass
+class _Backup:
+    """accepted: the messages of all members until then. The others are those of its member's `_Writes`."""
+
+    accepted: set[tuple[str, str]]
+    acknowledged: int
+    latest: dict[str, Id]
 
 
 class MeshLedger(Ledger):
@@ -79,8 +75,14 @@ class MeshLedger(Ledger):
         self._begun: dict[tuple[str, str], float] = {}
         self._calls: dict[tuple[str, str], _Call] = {}
         self._writes: defaultdict[str, _Writes] = defaultdict(_Writes)
-        self._last: dict[tuple[object, ...], tuple[Id, int]] = {}
-        self._disorder: list[str] = []
+        self._last: dict[tuple[object, ...], Id] = {}
+        self._disorder: list[tuple[tuple[str, str], str]] = []
+        self._repeats: defaultdict[str, Repeats] = defaultdict(Repeats)
+        self._repeated: list[str] = []
+        self._accepted: set[tuple[str, str]] = set()
+        self._raised: set[tuple[str, str]] = set()  # the mail whose `send` did
+        self._runs: list[tuple[str, str, float]] = []  # of tasks: the id, the worker and the time
+        self._subscribed_at: dict[str, float] = {}
         self._windows: defaultdict[str, list[tuple[float, float]]] = defaultdict(list)
         self._stalls: list[tuple[str, float, float]] = []
         self._members: set[str] = set()
@@ -91,9 +93,9 @@ class MeshLedger(Ledger):
         self._lives: dict[str, int] = {}  # the latest of each member
         self._active_until: dict[tuple[str, int], float] = {}  # by member and life: when it last began a message
         self._holders: defaultdict[str, list[tuple[str, int]]] = defaultdict(list)  # of each message of a topic
-        self._restored: dict[str, int] = {}  # the last life before it
-        self._forgotten: dict[tuple[str, str], int] = {}  # by way and member: what arrived up to this life may repeat
-        self._beyond_repair: Counter[str] = Counter()  # topics' messages, by the member that has missed them
+        self._backups: dict[str, _Backup] = {}
+        self._undone_in: dict[tuple[str, str], int] = {}  # what a restore took from its sender, and after which life
+        self._beyond_repair: Counter[tuple[str, int]] = Counter()  # topics' messages, by who missed them in which life
 
     # -- what the run does
 
@@ -115,20 +117,43 @@ class MeshLedger(Ledger):
         """Enter the time of a fault."""
         self._windows[member].append((begun, ended + RECOVERY_S))
 
+    def crash(self, member: str, life: int) -> None:
+        """Enter that a life was killed, once its whole journal is in."""
+        self._repeats[member].crash(life)
+
     def lose_power(self, member: str, life: int) -> None:
-        """Enter a loss of power. A member notes without a sync which of a group's messages it has handled."""
-        self._forgotten[GROUP, member] = life
+        """Enter that a life has ended by a loss of power."""
+        self.crash(member, life)
+        self._repeats[member].lose_power()
+
+    def fill_disk(self, member: str, life: int) -> None:
+        """Enter that a disk is full. life: the present one, or else the next."""
+        self._repeats[member].fill_disk(life)
+
+    def free_disk(self, member: str, life: int) -> None:
+        """Enter that a disk has room again. life: the present one, or else the next."""
+        self._repeats[member].free_disk(life)
+
+    def back_up(self, member: str, life: int) -> None:
+        """Enter that a running member's folder is copied now."""
+        writes = self._writes[member]
+        self._backups[member] = _Backup(set(self._accepted), writes.acknowledged, dict(writes.latest))
+        self._repeats[member].back_up(life)
 
     def restore(self, member: str, life: int) -> None:
-        """Enter a folder that was restored from a backup after this life. What only that folder had is lost."""
-        self._restored[member] = life
-        self._forgotten |= {(way, member): life for way in _ORDERED}
-        self._writes[member].acknowledged, self._writes[member].latest = 0, {}
-        self._events = [event for event in self._events if Id.read(event).sender != member]
+        """Enter that the backup has replaced the folder after this life. What only the folder got since is lost."""
+        backup, writes = self._backups.pop(member), self._writes[member]
+        self._repeats[member].restore()
+        writes.acknowledged, writes.latest = backup.acknowledged, backup.latest
+        since = {each for each in self._begun.keys() - backup.accepted if each[0] != TOPIC}
+        lost = {each for each in since if Id.read(each[1]).sender == member}
+        self._undone_in = dict.fromkeys(lost, life) | self._undone_in
+        self._events = [event for event in self._events if (EVENT, event) not in lost]
+        if member in HUBS:  # it may have had the only copy of mail from a sender without a folder
+            lost |= {each for each in since if Id.read(each[1]).sender == VISITOR}
         for way, copy in list(self._missing):
-            if copy.partition(".")[0] == member:
-                self._messages[way, copy].told = UNSURE
-                self._missing.discard((way, copy))
+            if (way, copy.partition(">")[0]) in lost:
+                self._release(way, copy)
 
     def who_lists(self, member: str) -> list[str]:
         """Return those who take a member for one, by their last word."""
@@ -143,8 +168,14 @@ class MeshLedger(Ledger):
             self._note_roster(agent, float(more[0]), set(more[1:]))
         elif mark == STALL:
             self._stalls.append((agent, float(more[0]), float(more[1])))
+        elif mark == SUBSCRIBED:
+            self._note_subscription(agent, float(more[0]))
+        elif mark == ACKNOWLEDGED:
+            self._repeats[agent].acknowledge(Id.read(message_id))
+        elif mark == RUNNING:
+            self._runs.append((message_id, agent, float(more[0])))
         elif way == WRITE:
-            self._note_write(mark, Id.read(message_id))
+            self._note_write(agent, mark, Id.read(message_id), *more)
         elif mark == ARRIVED:
             self._note_arrival(agent, life, way, message_id)
         elif mark == SENDING:
@@ -153,16 +184,32 @@ class MeshLedger(Ledger):
                 super().note(agent, life, SENDING, way, message_id, more[1])
             if way in (CALL, TOOL):
                 self._calls[way, message_id] = _Call(more[1], float(more[0]))
-        elif way not in _TO_MANY:
+        else:
+            self._note_outcome(agent, life, mark, way, message_id, *more)
+
+    def _note_outcome(self, agent: str, life: int, mark: str, way: str, message_id: str, at: str, *words: str) -> None:
+        if mark == ACCEPTED:
+            self._accepted.add((way, message_id))
+        elif way == MAIL:
+            self._raised.add((way, message_id))
+        if way not in _TO_MANY:
             super().note(agent, life, mark, way, message_id)
             self._release_if_removed(way, message_id)
             if call := self._calls.get((way, message_id)):
-                call.ended, call.failure = float(more[0]), "" if mark == ACCEPTED else " ".join(more[1:]) or "failed"
+                call.ended, call.failure = float(at), "" if mark == ACCEPTED else " ".join(words) or "failed"
         elif mark == ACCEPTED:
             if way == EVENT:
                 self._events.append(message_id)
-            for member in self._members if way == EVENT else more[1:]:
+            subscribers = [name for name, since in self._subscribed_at.items() if since <= self._begun[way, message_id]]
+            for member in {EVENT: self._members, TOPIC: subscribers, GROUP: words}[way]:
                 self._owe(way, message_id, member)
+
+    def _note_subscription(self, member: str, at: float) -> None:
+        """Topics keep nothing on disk, so what an earlier life was owed has ended with it."""
+        self._subscribed_at[member] = at
+        for way, copy in list(self._missing):
+            if way == TOPIC and self._messages[way, copy].to == member:
+                self._release(way, copy)
 
     def _owe(self, way: str, message_id: str, member: str) -> None:
         copy = f"{message_id}>{member}"
@@ -174,8 +221,11 @@ class MeshLedger(Ledger):
         message = self._messages[way, copy]
         is_of_removed = not self._removed.isdisjoint((copy.partition(".")[0], message.to))
         if is_of_removed and (way, copy) in self._missing and way not in (CALL, TOOL):
-            message.told = UNSURE
-            self._missing.discard((way, copy))
+            self._release(way, copy)
+
+    def _release(self, way: str, copy: str) -> None:
+        self._messages[way, copy].told = UNSURE
+        self._missing.discard((way, copy))
 
     def _note_arrival(self, member: str, life: int, way: str, message_id: str) -> None:
         copy = message_id
@@ -185,26 +235,37 @@ class MeshLedger(Ledger):
             copy = f"{message_id}>{member}"
             super().note(member, life, SENDING, way, copy, member)
         super().note(member, life, ARRIVED, way, copy)
-        _, first_life = self._messages[way, copy].arrivals[0]
-        if way in _ORDERED and not first_life <= self._forgotten.get((way, member), -1) < life:
-            self._check_order(member, life, way, Id.read(message_id))
+        if way not in _ORDERED:
+            return
+        arrived, repeats = Id.read(message_id), self._repeats[member]
+        is_repeat = len(self._messages[way, copy].arrivals) > 1
+        if way != TOPIC and not repeats.arrive(life, (way, arrived)) and is_repeat:
+            self._repeated.append(f"{way} {message_id} to {member}, life {life}: it came again without a cause")
+        if not (is_repeat and (way, arrived) in repeats.forgotten):
+            self._check_order(member, life, way, message_id)
 
-    def _check_order(self, member: str, life: int, way: str, arrived: Id) -> None:
-        """After a restart only a sender's last message may come again. Topics keep no order across any restart."""
-        if arrived.life <= self._restored.get(arrived.sender, -1):
-            return  # a restored sender has forgotten what it sent after its backup, so that may be overtaken
-        stream = (way, arrived.sender, member, *((arrived.life, life) if way == TOPIC else ()))
-        last, last_life = self._last.get(stream, (None, life))
-        if last and (arrived < last or (arrived == last and life == last_life)):
-            self._disorder.append(f"{way} to {member}, life {life}: out of order; {arrived} came after {last}")
-        self._last[stream] = arrived, life
+    def _check_order(self, member: str, life: int, way: str, message_id: str) -> None:
+        """Topics keep no order across any restart, and a sender without a folder is a new member in each life.
 
-    def _note_write(self, mark: str, write: Id) -> None:
+        A restored sender has forgotten what it sent after its backup, so its new messages may overtake that.
+        """
+        arrived = Id.read(message_id)
+        lives = (arrived.life, life) if way == TOPIC else arrived.life if arrived.sender == VISITOR else None
+        stream = way, arrived.sender, member, lives, self._undone_in.get((way, message_id))
+        last = self._last[stream] = max(arrived, self._last.get(stream, arrived))
+        if arrived < last:
+            text = f"{way} to {member}, life {life}: out of order; {arrived} came after {last}"
+            self._disorder.append(((way, message_id), text))
+
+    def _note_write(self, member: str, mark: str, write: Id, *more: str) -> None:
         writes = self._writes[write.sender]
-        writes.begun += mark == SENDING
-        if mark == ACCEPTED:
+        if mark == SENDING:
+            writes.begun[write] = float(more[0])
+        elif mark == ACCEPTED:
             writes.acknowledged += 1
             writes.latest[write.key] = max(write, writes.latest.get(write.key, write))
+        elif mark == ARRIVED and seat_of(member).fate == STEADY:  # another might crash before it has saved the write
+            writes.spread[write.key] = max(write, writes.spread.get(write.key, write))
 
     def _note_roster(self, member: str, at: float, roster: set[str]) -> None:
         if member not in self._removed:
@@ -223,7 +284,7 @@ class MeshLedger(Ledger):
         for name, look in looks.items():
             expected = {"roster": roster, "presence": beats, "retained": beats, "backlog": {}}
             if name != VISITOR:
-                expected["group"] = dict.fromkeys(self._members, True)
+                expected |= {"group": dict.fromkeys(self._members, True), "changes": look["space"]["map"]}
                 found += self._compare_writes(name, look["space"])
             for what, value in expected.items():
                 if differences := _differences(look[what], value):
@@ -241,12 +302,13 @@ class MeshLedger(Ledger):
                 self._messages[way, copy].told = UNSURE
             elif self._has_expired(way, copy):
                 self._messages[way, copy].told = UNSURE
-                self._beyond_repair[self._messages[way, copy].to] += 1
+                member = self._messages[way, copy].to
+                self._beyond_repair[member, self._lives[member]] += 1
         self._missing.clear()
         return [
             f"{name} has missed {count} messages of a topic, and counts only {looks[name]['lost']} as lost"
-            for name, count in self._beyond_repair.items()
-            if looks[name]["lost"] < count
+            for (name, life), count in self._beyond_repair.items()
+            if name in looks and life == self._lives[name] and looks[name]["lost"] < count
         ]
 
     def _has_expired(self, way: str, copy: str) -> bool:
@@ -282,11 +344,15 @@ class MeshLedger(Ledger):
         found = []
         for author, writes in self._writes.items():
             count, is_removed = space["counters"].get(author, 0), author in self._removed
-            if not (0 if is_removed else writes.acknowledged) <= count <= writes.begun:
-                found.append(f"{member} counts {count} writes of {author}, not {writes.acknowledged} to {writes.begun}")
-            for key, write in () if is_removed else writes.latest.items():
+            late = {write for write, begun in writes.begun.items() if self._is_outcast(author, begun)}
+            least, most = 0 if is_removed else writes.acknowledged, len(writes.begun) - len(late)
+            if not least <= count <= most:
+                found.append(f"{member} counts {count} writes of {author}, not {least} to {most}")
+            for key, write in (writes.spread if is_removed else writes.latest).items():
                 if key not in space["map"] or Id.read(space["map"][key]) < write:
                     found.append(f"{member} lacks the acknowledged write {write}")
+            for write in late.intersection(map(Id.read, space["map"].values())):
+                found.append(f"{member} has the write {write}, though all knew of the removal of {author}")
         return found
 
     def faults(self) -> list[str]:
@@ -302,7 +368,23 @@ class MeshLedger(Ledger):
             for member, begun, ended in self._stalls
             if not self._is_disturbed([member], begun, ended)
         ]
-        return [*super().faults(), *self._disorder, *failed, *self._faults_of_arrivals()]
+        # Mail whose `send` has raised may arrive after later mail. Its sender's journal may say so only afterwards.
+        failed += [text for message, text in self._disorder if message not in self._raised]
+        return [*super().faults(), *self._repeated, *failed, *self._faults_of_arrivals(), *self._faults_of_runs()]
+
+    def _is_outcast(self, member: str, at: float) -> bool:
+        """Whether all others knew of a member's removal at that time."""
+        return member in self._removed and at > self._unlisted_at.get(member, math.inf)
+
+    def _faults_of_runs(self) -> list[str]:
+        """Workers stop a removed submitter's tasks. A removed worker may finish its tasks, but gets no more."""
+        found = []
+        for task, worker, at in self._runs:
+            submitter = Id.read(task).sender
+            for name, when in ((submitter, at), (worker, self._begun.get((TASK, task), 0.0))):
+                if worker != submitter and self._is_outcast(name, when):
+                    found.append(f"task {task} ran on {worker}, though all knew of the removal of {name}")
+        return found
 
     def _is_undisturbed(self, message_id: str, call: _Call) -> bool:
         involved = [Id.read(message_id).sender, call.to]
@@ -321,7 +403,7 @@ class MeshLedger(Ledger):
             if (begun := self._begun.get((way, message_id))) is None:
                 found.append(f"{way} {copy} was never sent")
             elif message.arrivals and len(ends) == 2:
-                late = [name for name in ends & self._removed if begun > self._unlisted_at.get(name, math.inf)]
+                late = [name for name in ends if self._is_outcast(name, begun)]
                 found += [f"{way} {copy} arrived, though all knew of the removal of {name}" for name in late]
         return found
 

@@ -23,12 +23,14 @@ from typing import Any
 
 from peercore import Mesh
 from peercore.base import clock
-from peercore.spaces import Space
+from peercore.groups import Group
+from peercore.spaces import Change, Space
 from tests.soak.journal import ANSWER, ARRIVED, WRONG, obey, tell
 from tests.soak.mesh.holdings import heap_bytes, trim_heap
-from tests.soak.mesh.ledger import CALL, EVENT, GROUP, MAIL, ROSTER, STALL, TOPIC
+from tests.soak.mesh.ledger import ACKNOWLEDGED, ROSTER, STALL, SUBSCRIBED
 from tests.soak.mesh.seats import FOUNDER, GATEWAY, SEATS, VISITOR, seat_of
 from tests.soak.mesh.traffic import Traffic, Work, checked, is_of_a_full_disk
+from tests.soak.mesh.ways import CALL, EVENT, GROUP, MAIL, TOPIC, WRITE
 
 _TICK_S = 0.5
 _STALL_S = 2.0
@@ -73,6 +75,7 @@ class Member:
         self._sending: asyncio.Task[None] | None = None
         self._beat = [part.life, 0]
         self._retained: dict[str, Any] = {}
+        self._changes: dict[str, str] = {}  # the map of the latest writes, as `on_change` has reported it
         mesh.tasks.serve(Work, concurrency=2, grace=2)
         mesh.on(MAIL, lambda message: tell(ARRIVED, MAIL, checked(message.payload, message.sender)))
         mesh.groups.on_message(lambda message: tell(ARRIVED, GROUP, checked(message.payload)))
@@ -95,10 +98,13 @@ class Member:
                     logging.warning("The join is tried again: %s", error)
                     await asyncio.sleep(1)
             await mesh.topics.subscribe("talk", lambda each: tell(ARRIVED, TOPIC, checked(each.payload)), qos=1)
+            tell(SUBSCRIBED, TOPIC, "-", clock.monotonic())
             await mesh.topics.subscribe("beat/+", lambda each: self._retained.update({each.topic[5:]: each.payload}))
             background = [asyncio.create_task(self._watch())]
             if self.part.name != VISITOR:
                 self.space = await _with_room(partial(mesh.space, "plan"))
+                self._changes.update(self.space.map("latest"))
+                self.space.on_change(self._note_change)
                 background.append(asyncio.create_task(self._read_events()))
             if self.part.name == GATEWAY:
                 await stack.enter_async_context(self._traffic.gateway())
@@ -112,12 +118,20 @@ class Member:
         tell(ARRIVED, CALL, checked(params))
         return params["id"]
 
+    def _note_change(self, change: Change) -> None:
+        if change.name == "latest" and change.deleted:
+            del self._changes[change.key]
+        elif change.name == "latest":
+            self._changes[change.key] = change.value
+            tell(ARRIVED, WRITE, change.value)
+
     async def _read_events(self) -> None:
         reader = self.space.events(consumer="soak")
         while True:
             event = await _with_room(partial(anext, reader))
             tell(ARRIVED, EVENT, checked(event.payload, event.author))
             await _with_room(event.ack)
+            tell(ACKNOWLEDGED, EVENT, event.payload["id"])
 
     async def _watch(self) -> None:
         """Tell the journal whom this member lists, and when it stood still."""
@@ -151,14 +165,30 @@ class Member:
         if self._sending:
             await _cancel(self._sending)
 
+    async def do_call_around(self, count: int) -> None:
+        """Make so many calls, and return when each has an outcome."""
+        await self._traffic.call_around(count)
+
     async def do_invite(self, name: str) -> str:
         """Return a ticket. That of the visitors is for a fleet."""
         return await self.mesh.invite(name, uses=None if name == VISITOR else 1)
 
     async def do_add_to_group(self, name: str) -> None:
-        """Add a member to the group of all, which the first call makes."""
+        """Add a member to the group of all."""
+        await (await self._team()).add(self.mesh.members[name].peer_id)
+
+    async def do_invite_to_group(self) -> str:
+        """Return a token for the group of all."""
+        return (await self._team()).invite()
+
+    async def do_join_group(self, token: str) -> None:
+        """Join the group of all."""
+        await self.mesh.groups.join(token)
+
+    async def _team(self) -> Group:
+        """Return the group of all, which the first call makes."""
         (team,) = self.mesh.groups.all() or [await self.mesh.groups.create("team")]
-        await team.add(self.mesh.members[name].peer_id)
+        return team
 
     async def do_remove(self, name: str) -> str:
         """Remove a member from the mesh, and return its peer id. The group still lists it."""
@@ -183,6 +213,7 @@ class Member:
             "group": {members[each].name if each in members else each: True for each in in_group},
             "backlog": {name: stats[name] for name in _BACKLOGS if stats[name]},
             "lost": stats["topics_lost"],
+            "changes": dict(self._changes),
             "space": None if self.part.name == VISITOR else self._copy(),
         }
 

@@ -20,7 +20,7 @@ from tests.soak.faults import CUT, FREEZE, KILL, Fault, recur
 from tests.soak.mesh.ledger import MeshLedger
 from tests.soak.mesh.member import Part
 from tests.soak.mesh.network import SITES_WITH_NAT, Network
-from tests.soak.mesh.seats import FOUNDER, HUBS, REPLACEABLE, SEATS, STEADY, VISITOR
+from tests.soak.mesh.seats import FOUNDER, HUBS, MORTAL, REPLACEABLE, SEATS, STEADY, VISITOR
 from tests.soak.process import Process
 
 RESTART, OUTAGE, REPLACE = "restart", "outage", "replace"
@@ -118,7 +118,10 @@ class Team:
             parts[seat] = replace(first, name=name, folder=folder, ticket=await founder.ask("invite", name))
         await together(*(self._begin(seat, part) for seat, part in parts.items()))
         for name in sorted(set(names.values()) - {VISITOR}):
-            await founder.ask("add_to_group", name)
+            if name in SEATS and SEATS[name].fate == MORTAL:  # these join before the faults, in which a `join` may fail
+                await self.members[name].ask("join_group", await founder.ask("invite_to_group"))
+            else:
+                await founder.ask("add_to_group", name)
 
     # -- faults
 
@@ -159,6 +162,8 @@ class Team:
         async with self._fault(kind, seat):
             member = self.members[seat]
             await (member.kill() if kind == KILL else member.stop())
+            if kind == KILL:
+                self._ledger.crash(member.name, member.task.life - 1)
             await last(share)
             await self._return(seat)
 

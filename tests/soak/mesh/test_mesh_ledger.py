@@ -40,15 +40,36 @@ def failed_call(to):
 
 TWO_MAILS = sent("mail", 1, "bea") + sent("mail", 2, "bea")
 TWO_IN_GROUP = sent("group", 1, "*", "bea") + sent("group", 2, "*", "bea")
-TWO_IN_TOPIC = sent("topic", 1, "*", "bea") + sent("topic", 2, "*", "bea")
+SUBSCRIBED = "bea 0 * topic - 0;"
+TWO_IN_TOPIC = SUBSCRIBED + sent("topic", 1, "*") + sent("topic", 2, "*")
 EVENT = sent("event", 1, "*") + arrived("event", 1) + arrived("event", 1, at="ann 0")
 HELD_BY_CAL = arrived("topic", 1, at="cal 0")
 REMOVAL = "ann 0 @ roster - 0 ann bea; cal 0 @ roster - 0 cal bea; remove bea; ann 0 @ roster - 50 ann;"
 KNOWN_REMOVAL = REMOVAL + "cal 0 @ roster - 60 cal;"
+MAIL_1, MAIL_2 = (sent("mail", number, "bea") for number in (1, 2))
+HANDLED, AGAIN = TWO_MAILS + arrived("mail", 1, 2), arrived("mail", 2, at="bea 1")
+GROUP_AGAIN = TWO_IN_GROUP + arrived("group", 1, 2) + "{};" + arrived("group", 2, at="bea 1")
+EVENT_AGAIN = EVENT + arrived("event", 1, at="cal 0") + "{};" + arrived("event", 1, at="bea 1")
+FULL = "fill_disk bea 0;" + HANDLED
+RAISED = "ann 0 + mail ann.0.1 100 bea; ann 0 ? mail ann.0.1 101 full;"
+VISITORS_MAIL = "visitor 0 + mail visitor.0.1 1 bea; visitor 0 = mail visitor.0.1 2;"
+BEAS_TASK = "bea 0 + task bea.0.1 1 bea; bea 0 = task bea.0.1 2;"
 STORIES = {
     "mail in order": (TWO_MAILS + arrived("mail", 1, 2), ""),
-    "the last mail again after a crash": (TWO_MAILS + arrived("mail", 1) + arrived("mail", 1, 2, at="bea 1"), ""),
-    "older mail again after a crash": (TWO_MAILS + arrived("mail", 1, 2) + arrived("mail", 1, at="bea 1"), "order"),
+    "the last mail again after a crash": (HANDLED + "crash bea 0;" + AGAIN, ""),
+    "the last mail again after a clean restart": (HANDLED + AGAIN, "again without a cause"),
+    "mail twice more after one crash": (HANDLED + "crash bea 0;" + AGAIN + arrived("mail", 2, at="bea 2"), "again"),
+    "mail again after a later life's crash": (HANDLED + "crash bea 1;" + arrived("mail", 2, at="bea 2"), "again"),
+    "older mail again after a crash": (HANDLED + "crash bea 0;" + arrived("mail", 1, at="bea 1"), "again"),
+    "mail again after a stop on a full disk": (FULL + "free_disk bea 1;" + arrived("mail", 1, 2, at="bea 1"), ""),
+    "mail again, though the disk had room at the stop": (FULL + "free_disk bea 0;" + AGAIN, "again"),
+    "a group's last message again after a crash": (GROUP_AGAIN.format("crash bea 0"), ""),
+    "a group's last message again after a clean restart": (GROUP_AGAIN.format(""), "again"),
+    "an event again that was not acknowledged": (EVENT_AGAIN.format(""), ""),
+    "an acknowledged event again": (EVENT_AGAIN.format("bea 0 ^ event ann.0.1; crash bea 0"), "again"),
+    "mail late whose send has raised": (RAISED + MAIL_2 + arrived("mail", 2, 1), ""),
+    "mail late, and a later send has raised": (MAIL_1 + RAISED.replace(".1", ".2") + arrived("mail", 2, 1), "order"),
+    "mail twice whose send has raised": (RAISED + arrived("mail", 1) + arrived("mail", 1, at="bea 1"), "again"),
     "mail out of order": (TWO_MAILS + arrived("mail", 2, 1), "out of order"),
     "mail twice": (TWO_MAILS + arrived("mail", 1, 2, 2), "twice"),
     "mail lost": (TWO_MAILS + arrived("mail", 2), "lost"),
@@ -65,8 +86,24 @@ STORIES = {
         TWO_MAILS + arrived("mail", 1, 2) + "lose_power bea 0;" + arrived("mail", 1, at="bea 1"),
         "order",
     ),
-    "mail lost with its sender's folder": (TWO_MAILS + "restore ann 0", ""),
-    "mail lost, and its receiver is restored": (TWO_MAILS + "restore bea 0", "lost"),
+    "mail lost that was sent after the backup": ("back_up ann 0;" + TWO_MAILS + "restore ann 0", ""),
+    "mail lost that was sent before the backup": (MAIL_1 + "back_up ann 0; restore ann 0", "lost"),
+    "mail lost, and its receiver is restored": ("back_up bea 0;" + TWO_MAILS + "restore bea 0", "lost"),
+    "a visitor's mail lost with a hub's folder": ("back_up hub2 0;" + VISITORS_MAIL + "restore hub2 0", ""),
+    "a visitor's mail lost that a hub's backup had": (VISITORS_MAIL + "back_up hub2 0; restore hub2 0", "lost"),
+    "mail again that came after the backup": ("back_up bea 0;" + HANDLED + "restore bea 0;" + AGAIN, ""),
+    "mail again that came before the backup": (HANDLED + "back_up bea 1; restore bea 1;" + AGAIN, "again"),
+    "new mail overtakes what a restored sender forgot": (
+        "back_up ann 0;" + MAIL_1 + "restore ann 0;" + MAIL_2 + arrived("mail", 2, 1),
+        "",
+    ),
+    "new mail overtakes what the backup had": (
+        MAIL_1 + "back_up ann 0; restore ann 0;" + MAIL_2 + arrived("mail", 2, 1),
+        "out of order",
+    ),
+    "a topic misses a subscriber": (TWO_IN_TOPIC + arrived("topic", 1), "to bea: lost"),
+    "a topic misses a subscriber that has ended": (TWO_IN_TOPIC + "bea 1 * topic - 110", ""),
+    "a topic misses a later subscriber": ("bea 0 * topic - 110;" + sent("topic", 1, "*"), ""),
     "a group misses a member": (sent("group", 1, "*", "bea cal") + arrived("group", 1), "to cal: lost"),
     "a topic anew after a restart": (TWO_IN_TOPIC + arrived("topic", 1, 2) + arrived("topic", 1, at="bea 1"), ""),
     "a topic out of order": (TWO_IN_TOPIC + arrived("topic", 2, 1), "out of order"),
@@ -94,6 +131,10 @@ STORIES = {
     "to a removed member before all know": (KNOWN_REMOVAL + sent("topic", 1, "*", at=55) + arrived("topic", 1), ""),
     "to a removed member": (KNOWN_REMOVAL + sent("topic", 1, "*") + arrived("topic", 1), "removal of bea"),
     "from a removed member": (KNOWN_REMOVAL + "bea 0 + mail bea.0.1 61 ann; ann 0 < mail bea.0.1", "removal of bea"),
+    "a removed submitter's task before all know": (BEAS_TASK + KNOWN_REMOVAL + "ann 0 % task bea.0.1 55", ""),
+    "a removed submitter's task runs on": (BEAS_TASK + KNOWN_REMOVAL + "ann 0 % task bea.0.1 61", "removal of bea"),
+    "a removed worker ends its task": (KNOWN_REMOVAL + "ann 0 + task ann.0.1 55 ann; bea 0 % task ann.0.1 62", ""),
+    "a removed worker gets a task": (KNOWN_REMOVAL + "ann 0 + task ann.0.1 61 ann; bea 0 % task ann.0.1 62", "removal"),
     "a removal that one never learns of": (REMOVAL, "['cal'] list it"),
 }
 
@@ -112,6 +153,7 @@ AT_REST = {
     "retained": {name: [0, 1] for name in MEMBERS},
     "group": dict.fromkeys(MEMBERS, True),
     "backlog": {},
+    "changes": {"ann/1": "ann.0.9"},
     "space": {"map": {"ann/1": "ann.0.9"}, "counters": {"ann": 1}},
 }
 DISPUTES = {
@@ -124,6 +166,7 @@ DISPUTES = {
     "a write is missing": ("space", {"map": {}}, "lacks the acknowledged write"),
     "an older write has won": ("space", {"map": {"ann/1": "ann.0.1"}}, "lacks the acknowledged write"),
     "an unacknowledged write on one copy": ("space", {"map": {"ann/1": "ann.0.17"}}, "spaces of bea and ann differ"),
+    "a change that was not reported": ("changes", {"ann/1": "ann.0.1"}, "the changes of bea"),
     "too few counted": ("space", {"counters": {}}, "counts 0 writes of ann"),
     "too many counted": ("space", {"counters": {"ann": 3}}, "counts 3 writes of ann"),
 }
@@ -134,6 +177,26 @@ def test_the_members_agree_at_rest_or_the_dispute_is_named(what, change, dispute
     looks = {name: {"name": name, **copy.deepcopy(AT_REST)} for name in MEMBERS}
     looks["bea"][what] |= change
     found = "\n".join(ledger_of(WRITES).compare(looks))
+    assert dispute in found if dispute else not found
+
+
+BEAS_WRITE = KNOWN_REMOVAL + "bea 0 + write bea.0.1 {} *;"
+HAS_IT, LACKS_IT = {"map": {"bea/1": "bea.0.1"}, "counters": {"bea": 1}}, {"map": {}, "counters": {}}
+WRITE_STORIES = {
+    "a removed member's write before all know": (BEAS_WRITE.format(55), HAS_IT, ""),
+    "a removed member's write after all know": (BEAS_WRITE.format(61), HAS_IT, "all knew of the removal of bea"),
+    "a removed member's count after all know": (BEAS_WRITE.format(61), HAS_IT, "counts 1 writes of bea, not 0 to 0"),
+    "a removed member's write that nobody got": (BEAS_WRITE.format(55), LACKS_IT, ""),
+    "a write that a removal undoes": (BEAS_WRITE.format(55) + "cal 0 < write bea.0.1", LACKS_IT, "lacks"),
+    "a write lost that came after the backup": (f"back_up ann 0; {WRITES}; restore ann 0", LACKS_IT, ""),
+    "a write lost that came before the backup": (f"{WRITES}; back_up ann 0; restore ann 0", LACKS_IT, "lacks"),
+}
+
+
+@pytest.mark.parametrize(("story", "space", "dispute"), WRITE_STORIES.values(), ids=WRITE_STORIES)
+def test_a_removal_or_a_restore_takes_only_the_writes_that_it_may(story, space, dispute):
+    found = ledger_of(story).compare({"ann": AT_REST | {"name": "ann", "space": space}})
+    found = "\n".join(text for text in found if "write" in text)
     assert dispute in found if dispute else not found
 
 
@@ -151,9 +214,14 @@ def test_the_members_agree_at_rest_or_the_dispute_is_named(what, change, dispute
     ],
 )
 def test_a_topic_may_lose_only_what_is_beyond_repair_and_has_to_count_it(faults, counted, problem):
-    ledger = ledger_of(sent("topic", 1, "*", "bea") + faults)
+    ledger = ledger_of(SUBSCRIBED + sent("topic", 1, "*") + faults)
     found = "\n".join(ledger.close_rest({"bea": {"lost": counted}}) + ledger.faults())
     assert problem in found if problem else not found
+
+
+def test_a_call_is_judged_once_the_faults_excuse_nothing():
+    totals = ledger_of(sent("call", 1, "bea", at=45) + sent("call", 2, "bea", at=51) + "disturb bea 10 20").totals()
+    assert (totals["calls_during_faults"], totals["calls_outside_faults"]) == (1, 1)
 
 
 def rest(events=0, life=0, idle_bytes=600, relayed_links=0, orphans_bytes=0, rows=(), **figures):

@@ -11,11 +11,12 @@ from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Any
 
 from peercore.base import clock
-from peercore.errors import RpcError, TaskFailed
+from peercore.errors import MailboxFull, RpcError, TaskFailed
 from peercore.tasks import Task
 from tests.soak.journal import ACCEPTED, ARRIVED, REFUSED, SENDING, UNSURE, WRONG, tell
-from tests.soak.mesh.ledger import CALL, EVENT, GROUP, KEYS, MAIL, NO_RIGHT, TASK, TOOL, TOPIC, WRITE, Id
-from tests.soak.mesh.seats import FOUNDER, GATEWAY, SEATS, STEADY, VISITOR, seat_of
+from tests.soak.mesh.ledger import NO_RIGHT, RUNNING
+from tests.soak.mesh.seats import FOUNDER, GATEWAY, VISITOR, seat_of
+from tests.soak.mesh.ways import CALL, EVENT, GROUP, KEYS, MAIL, TASK, TOOL, TOPIC, WRITE, Id
 
 if TYPE_CHECKING:
     from tests.soak.mesh.member import Member
@@ -39,6 +40,8 @@ def _text(message_id: str, length: int) -> str:
 def checked(message: Message, sender: str | None = None) -> str:
     """Return the id of a message that has arrived, and report it if it is damaged or under another's name."""
     message_id = message["id"]
+    if sender and seat_of(sender).name == VISITOR:
+        sender = VISITOR  # its name has a suffix while an earlier life is still listed
     if message["text"] != _text(message_id, len(message["text"])) or sender not in (None, Id.read(message_id).sender):
         tell(WRONG, "message", message_id, f"is damaged, or not from {sender}")
     return message_id
@@ -56,8 +59,10 @@ class Work(Task):
     stumbles: bool
 
     async def process(self) -> str:
+        tell(RUNNING, TASK, self.id, clock.monotonic())
         await self.progress(0.5)
         await asyncio.sleep(self.seconds)
+        tell(RUNNING, TASK, self.id, clock.monotonic())
         if self.stumbles and self.attempt == 1:
             raise ValueError("stumbled")
         return self.id
@@ -80,7 +85,7 @@ class Traffic:
         self._member, self._mesh, self._part = member, member.mesh, member.part
         self._dice = random.Random(f"{self._part.seed} {self._part.name} {self._part.life}")
         self._numbers = itertools.count()
-        self._weights = {CALL: 3, TOPIC: 1} if self._part.name == VISITOR else _WEIGHTS
+        self._weights = {CALL: 3, MAIL: 3, TOPIC: 1} if self._part.name == VISITOR else _WEIGHTS
         if self._part.name == GATEWAY:
             self._weights = _WEIGHTS | {TOOL: 5}
         self._ways: dict[str, Callable[[str, Message], Awaitable[Outcome]]] = {
@@ -111,7 +116,7 @@ class Traffic:
             while True:
                 await asyncio.sleep(dice.expovariate(part.pace))
                 (way,) = dice.choices([*self._weights], [*self._weights.values()])
-                peers = [name for name in self._mesh.members if name != part.name and seat_of(name).name != VISITOR]
+                peers = self._peers()
                 if not peers or (way == GROUP and not self._mesh.groups.all()):
                     continue
                 message_id = f"{part.name}.{part.life}.{(number := next(self._numbers))}"
@@ -126,14 +131,26 @@ class Traffic:
             if under_way:
                 await asyncio.wait(under_way)
 
+    async def call_around(self, count: int) -> None:
+        """Make so many calls, to one member after the other."""
+        for to in itertools.islice(itertools.cycle(self._peers()), count):
+            message_id = f"{self._part.name}.{self._part.life}.{next(self._numbers)}"
+            await self._send(CALL, to, {"id": message_id, "text": _text(message_id, 100)})
+
+    def _peers(self) -> list[str]:
+        return [name for name in self._mesh.members if name != self._part.name and seat_of(name).name != VISITOR]
+
     async def _send(self, way: str, to: str, message: Message) -> None:
         tell(SENDING, way, message["id"], clock.monotonic(), to)
+        must_raise = self._mesh.is_removed and way in (MAIL, WRITE, EVENT, TASK)
         try:
             mark, *words = await self._ways[way](to, message)
         except Exception as error:
             mark, words = UNSURE, [repr(error)]
             if not self._mesh.is_removed and to in (*self._mesh.members, "*") and not is_of_a_full_disk(error):
                 tell(WRONG, way, message["id"], f"to {to}: unexpected {error!r}")
+        if must_raise and mark == ACCEPTED:
+            tell(WRONG, way, message["id"], "was accepted, though its sender knew of its own removal")
         tell(mark, way, message["id"], clock.monotonic(), *words)
 
     async def _call(self, to: str, message: Message) -> Outcome:
@@ -179,13 +196,16 @@ class Traffic:
         return (ACCEPTED,)
 
     async def _mail(self, to: str, message: Message) -> Outcome:
-        await self._mesh.send(to, MAIL, message)
+        try:
+            await self._mesh.send(to, MAIL, message)
+        except (ConnectionError, MailboxFull) as error:
+            if self._part.folder:
+                raise
+            return UNSURE, repr(error)  # without a folder, it depends on the receiver or a hub
         return (ACCEPTED,)
 
     async def _topic(self, _: str, message: Message) -> Outcome:
-        """Topics keep nothing on disk, so a message is owed only to the members that are never killed."""
-        steady = [name for name in self._part.seats if SEATS[name].fate == STEADY]
-        return (ACCEPTED, *steady) if await self._mesh.topics.publish("talk", message, qos=1) else (UNSURE,)
+        return (ACCEPTED,) if await self._mesh.topics.publish("talk", message, qos=1) else (UNSURE,)
 
     async def _group(self, _: str, message: Message) -> Outcome:
         (team,), members = self._mesh.groups.all(), self._mesh.members
