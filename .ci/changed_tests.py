@@ -109,6 +109,7 @@ def _tests_of_module(path: str) -> set[str]:
         faces = (each for each in _sources(PACKAGE) if each.startswith((f"{PACKAGE}/services/", f"{PACKAGE}/cli/")))
         faces = (each for each in faces if any(used.startswith(component) for used in _imports(each)))
         users |= set(faces)
+    own |= {f"tests/sim/mesh/test_{folder.removesuffix('s')}_scenarios.py" for folder in folders} & set(_tests())
     # The parity tests import a service by its name, and the tests of a command start a process.
     for face in users:
         if match := re.fullmatch(rf"{PACKAGE}/(?:services|cli)/(\w+)\.py", face):
