@@ -15,10 +15,19 @@ class Forged(ValueError):
     """Data that does not match its signature. Other invalid input can be an honest peer's that is out of date."""
 
 
+class FromLaterRelease(ValueError):
+    """A kind or version that this release does not know. Its sender has done nothing wrong."""
+
+
 def fields(value: Any, *shapes: Any) -> list[Any]:
-    """Return `value` if it is a list with one item of each shape: a type, a tuple of types, or `[type]` for a list."""
-    if type(value) is not list or len(value) != len(shapes):
+    """Return a list's first items, if there is one of each shape: a type, a tuple of types, or `[type]` for a list.
+
+    A later release may have appended more, which are left out.
+    """
+    if type(value) is not list or len(value) < len(shapes):
         raise ValueError(f"expected an array of {len(shapes)} fields")
+    if len(value) > len(shapes):
+        value = value[: len(shapes)]
     for number, (item, shape) in enumerate(zip(value, shapes, strict=True)):
         if type(shape) is list:
             fits = type(item) is list and all(type(each) is shape[0] for each in item)
@@ -50,6 +59,8 @@ class Format:
     ----------
     previous_fields
         If records of the previous version are still read, how many of the fields they have. The others read as None.
+    appended
+        How many of the last fields were added without a new version. They read as None in an older record.
     is_strict
         Refuse the fields that a later release has appended. By default they are left out.
     """
@@ -59,6 +70,7 @@ class Format:
     shapes: tuple[Any, ...]
     previous_fields: int | None = None
     is_strict: bool = False
+    appended: int = 0
 
     def sign(self, identity: Identity, *content: Any) -> bytes:
         """Return a record, whose signature is valid for no other kind."""
@@ -78,8 +90,12 @@ class Format:
         count = {self.version: len(self.shapes), self.version - 1: self.previous_fields}.get(version)
         if count is None:
             text = f"the {self.kind} has version {version}, and this release reads version {self.version}"
-            raise ValueError(f"{text}: upgrade peercore" if version > self.version else text)
-        known = fields(content if self.is_strict else content[:count], *self.shapes[:count])
+            raise FromLaterRelease(f"{text}: upgrade peercore") if version > self.version else ValueError(text)
+        if self.is_strict and len(content) > count:
+            raise ValueError(f"expected an array of {count} fields")
+        if len(content) == count - self.appended:
+            count = len(content)
+        known = fields(content, *self.shapes[:count])
         return Opened(peer_id_of(public_key), public_key, known + [None] * (len(self.shapes) - count))
 
     def is_kind_of(self, record: bytes) -> bool:

@@ -33,11 +33,23 @@ class Access:
         member = principal_of(peer_id, delegation)
         proof = self.roster.read_proof(member, records)
         for admission in proof:
-            if admission.id not in self.roster.statements and self.roster.holds(admission):
-                self.roster.add([admission])
+            self._learn(admission)
         if member != peer_id and member in self.roster.members and len(self.delegates) < _MAX_DELEGATES:
             self.delegates[peer_id] = member
         return proof
+
+    def name_in(self, peer_id: str, records: object) -> str | None:
+        """Return the name of a member that may have been forgotten, and leave it forgotten. Raises ValueError."""
+        *basis, own = self.roster.read_proof(peer_id, records)
+        for admission in [*basis, own] if own.is_lasting or own.is_admin else basis:
+            self._learn(admission)
+        if peer_id in self.roster.members or self.roster.is_removed(peer_id) or not self.roster.holds(own):
+            return self.roster.names.get(peer_id)
+        return self.roster.naming.name_of_absent(own)
+
+    def _learn(self, admission: Admission) -> None:
+        if admission.id not in self.roster.statements and self.roster.holds(admission):
+            self.roster.add([admission])
 
     def visitors(self) -> set[str]:
         """Return the delegates and the members without a folder."""

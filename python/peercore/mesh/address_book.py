@@ -53,7 +53,9 @@ class AddressBook(Protocol):
         """Return the known addresses of the others, with those in `hints`: of the peer `first`, then of the hubs."""
         entries = sorted(self._members.all(), key=lambda each: (each.peer_id != first, "hub" not in each.sections))
         known = {each.peer_id: each.addresses for each in entries}
-        others = [each for each in known | hints if each != self.node.peer_id and each in self._roster.members]
+        # A hint's own member may be unknown or removed, and another may listen at its address.
+        others = [each for each in known | hints if each in hints or each in self._roster.members]
+        others = [each for each in others if each != self.node.peer_id]
         return {each: list(dict.fromkeys([*known.get(each, ()), *hints.get(each, ())])) for each in others}
 
     async def save(self) -> None:

@@ -8,32 +8,44 @@ from typing import Any
 
 from peercore import cbor
 from peercore.base import clock
+from peercore.base.waiting import is_set_within
 from peercore.members import Members
 from peercore.mesh.access import Access
 from peercore.mesh.errors import InvalidTicket
 from peercore.mesh.folder import Folder
-from peercore.mesh.knocking import ADMITTED, INVALID, JOIN, MAX_BYTES, PROVE, REMOVED, UNAVAILABLE, VERSION
-from peercore.mesh.member_list import logger
+from peercore.mesh.knocking import ADMITTED, IDENTIFY, INVALID, JOIN, MAX_BYTES, PROVE, REMOVED, UNAVAILABLE, VERSION
+from peercore.mesh.member_list import MemberList, logger
 from peercore.mesh.names import first_free, with_peer_id
 from peercore.mesh.roster_sync import RosterSync
-from peercore.mesh.statements import Admission, Application
-from peercore.mesh.ticket import check_unexpired
+from peercore.mesh.statements import Admission, Application, Invitation
+from peercore.mesh.ticket import check_unexpired, contacts_for
+from peercore.mesh.uses import Uses
 from peercore.node.node import Node
 from peercore.node.protocol import Protocol
 from peercore.signed import fields
 
+_INFORMED_S = 4.0
+"""A joiner waits so long for the lists, which tell a restored member what it has forgotten."""
+_ARRIVAL_S = 20.0
+"""A joiner counts as living for so long before its record arrives."""
+
 
 class Door(Protocol):
-    """Redeems this member's own tickets, and on a hub those of fleets."""
+    """Redeems this member's own tickets, and on a hub those of fleets. Set `has_searched` after the first search."""
 
-    def __init__(self, node: Node, access: Access, folder: Folder, sync: RosterSync, is_hub: bool) -> None:
+    def __init__(
+        self, node: Node, access: Access, members: MemberList, folder: Folder, sync: RosterSync, is_hub: bool
+    ) -> None:
         super().__init__(node)
-        self._access, self._roster, self._folder, self._sync, self._is_hub = access, access.roster, folder, sync, is_hub
+        self._access, self._roster, self._members, self._sync = access, access.roster, members, sync
+        self._uses, self._is_hub = Uses(node.identity, access.roster, folder), is_hub
+        self._arriving: dict[str, float] = {}  # joiners without a folder, and until when
         self._counts = Counter(admitted=0, refused=0)
 
     def on_start(self) -> None:
         """Begin to answer."""
         self._admitting = asyncio.Lock()  # or two joiners could get the last use of a ticket, or one name
+        self.has_searched = asyncio.Event()
         self.answer_knocks(self._on_knock)
 
     def get_stats(self) -> dict[str, int]:
@@ -58,8 +70,12 @@ class Door(Protocol):
             raise ValueError(f"it speaks version {VERSION} of the mesh protocol, and this node version {version}")
         if kind == JOIN and isinstance(content, bytes):
             application = Application.read(content)
+            if application.invitation.uses is not None:
+                await self._wait_for_lists()
             async with self._admitting:
                 return [ADMITTED, self._roster.proof_of(await self._admit(application))]
+        if kind == IDENTIFY and isinstance(content, bytes):
+            return [ADMITTED, self._identify(content)]
         if kind != PROVE:
             raise ValueError("it does not know this request")
         proof = self._access.take(peer_id, content)
@@ -71,6 +87,24 @@ class Door(Protocol):
             raise ValueError("it says that this member was removed")
         return response
 
+    def _identify(self, shown: bytes) -> list[Any]:
+        """Prove this node's membership to one that knows the mesh's id, or has one of its tickets."""
+        invitation = None if shown == self._roster.mesh_id else Invitation.read(shown)
+        if invitation is not None and invitation.mesh_id != self._roster.mesh_id:
+            raise ValueError("it is a member of another mesh")
+        is_open = invitation and not self._roster.is_revoked(invitation) and clock.wall() * 1000 < invitation.expires_ms
+        contacts = {}
+        if invitation and is_open:
+            hubs = self._members.values() if invitation.uses is None else ()
+            contacts = contacts_for(Members.of(self.node), invitation.inviter, hubs)
+        return [self._members.proof, list(contacts.items())]
+
+    async def _wait_for_lists(self) -> None:
+        end = clock.monotonic() + _INFORMED_S
+        await is_set_within(self.has_searched, _INFORMED_S)
+        if not self._sync.has_been_in_step:
+            await self._sync.settle(end - clock.monotonic())
+
     async def _admit(self, application: Application) -> Admission:
         roster, invitation = self._roster, application.invitation
         if invitation.mesh_id != roster.mesh_id:
@@ -79,12 +113,17 @@ class Door(Protocol):
         if known := roster.members.get(application.peer_id):  # the response was lost, or several commands join
             return known
         await self._check_ticket(application)
-        name, own = await self._name_for(application), roster.members.get(self.node.peer_id)
+        name, own = self._name_for(application), roster.members.get(self.node.peer_id)
         if own is None or not (self._is_hub or own.peer_id == invitation.inviter):
             raise ValueError("it is no hub of the mesh any more")
-        admission = Admission.sign(self.node.identity, own, application, name, len(roster.shared))
+        is_run = name == invitation.name and not application.is_lasting
+        generation = roster.naming.next_generation(name, invitation.id if is_run else application.peer_id)
+        admission = Admission.sign(self.node.identity, own, application, name, len(roster.shared), generation)
         if roster.holds(admission) and invitation.uses is not None:
-            await self._folder.add_use(invitation, admission)
+            await self._uses.add(own, admission)
+            now = clock.monotonic()
+            self._arriving = {peer_id: until for peer_id, until in self._arriving.items() if until > now}
+            self._arriving[admission.peer_id] = now + _ARRIVAL_S
         roster.add([admission])
         if admission.id not in roster.statements:
             raise ValueError("it does not know the inviter as an admin, or the mesh has reached a limit")
@@ -94,27 +133,28 @@ class Door(Protocol):
 
     async def _check_ticket(self, application: Application) -> None:
         invitation = application.invitation
-        if self._roster.is_removed(application.peer_id):
+        if self._roster.is_banned(application.peer_id):
             raise InvalidTicket("this key was removed from the mesh: join with a new folder")
         if self._roster.is_revoked(invitation):
             raise InvalidTicket("the ticket was revoked, or its inviter or one who came with it was removed")
         check_unexpired(invitation)
-        if invitation.uses is not None:
-            users = set(await self._folder.users_of(invitation))
-            # The roster also knows those that a folder from a backup lacks.
-            users |= {each.peer_id for each in self._roster.admissions() if invitation.id in each.sources}
-            if len(users - {application.peer_id}) >= invitation.uses:
-                raise InvalidTicket(f"the ticket is used up (uses={invitation.uses}): ask for a new one")
+        if invitation.uses is not None and await self._uses.is_used_up(invitation, application.peer_id):
+            raise InvalidTicket(f"the ticket is used up (uses={invitation.uses}): ask for a new one")
 
-    async def _name_for(self, application: Application) -> str:
-        if application.invitation.uses is None:
+    def _name_for(self, application: Application) -> str:
+        roster, invitation = self._roster, application.invitation
+        if invitation.uses is None:
             return with_peer_id(application.name, application.peer_id)
-        members = Members.of(self.node)
-        gone = [each for each in self._access.visitors() if (entry := members.get(each)) and entry.is_gone]
-        self._access.forget([each for each in gone if self._roster.names.get(each) == application.name])
-        taken = set(self._roster.names.values())
-        if application.invitation.name is None:
-            # Rights are given by name, so only an admin passes on the name of a removed member or an open ticket.
-            taken.update(each.name for each in self._roster.admissions())
-            taken.update(await self._folder.promised_names(clock.wall() * 1000))
-        return first_free(application.name, taken)
+        # Rights are given by name, so only an admin passes on a name that may have some.
+        handed_on = (invitation.name or "").casefold()
+        guarded = {name for name in roster.guarded_names(application.peer_id) if name.casefold() != handed_on}
+        held = {name for peer_id, name in roster.names.items() if self._holds_name(roster.members[peer_id], invitation)}
+        return first_free(application.name, guarded | held)
+
+    def _holds_name(self, member: Admission, ticket: Invitation) -> bool:
+        """A member without a folder gives its name up when it ends. An admin does so only to its own next run."""
+        if member.is_lasting or member.peer_id == self.node.peer_id or (member.is_admin and member.holder != ticket.id):
+            return True
+        if entry := Members.of(self.node).get(member.peer_id):
+            return entry.is_living
+        return clock.monotonic() < self._arriving.get(member.peer_id, 0.0)

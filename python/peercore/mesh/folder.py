@@ -10,14 +10,14 @@ import sqlite3
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from peercore import cbor
 from peercore.base.database import Database
 from peercore.base.fork import reset_after_fork
 from peercore.base.paths import user_path
 from peercore.identity import Identity
-from peercore.mesh.statements import Admission, Invitation, Statement
+from peercore.mesh.statements import Admission, Invitation, Statement, TicketNote
 
 _VERSION = 1
 _KEY, _DATABASE, _SETTLED = "identity.pem", "mesh.db", "settled"
@@ -29,7 +29,20 @@ _TABLES = (
     "promised_names (ticket BLOB PRIMARY KEY, name TEXT NOT NULL, expires_ms INTEGER NOT NULL)",
     "records (peer_id TEXT PRIMARY KEY, record BLOB NOT NULL, has_left INTEGER NOT NULL)",
 )
+# 0.7.0 may run on the folder while a command of this release uses it. It refuses a later version, and an unknown kind
+# in `statements`. So these tables are made by the first write that needs them.
+_NOTES = "notes (number INTEGER PRIMARY KEY AUTOINCREMENT, key BLOB UNIQUE, count INTEGER, id BLOB, record BLOB)"
+_SENDERS = "senders (peer_id TEXT PRIMARY KEY, proof BLOB NOT NULL)"
 _ADD_STATEMENT = "INSERT OR IGNORE INTO statements (id, record) VALUES (?, ?)"
+_SET_NOTE = """REPLACE INTO notes (key, count, id, record) SELECT ?1, ?2, ?3, ?4
+    WHERE NOT EXISTS (SELECT 1 FROM notes WHERE key = ?1 AND (count > ?2 OR id = ?3))"""
+
+
+class News(NamedTuple):
+    """statements: each with the id that it was stored under. names: on this member's tickets, by the ticket's id."""
+
+    statements: list[tuple[bytes, bytes]]
+    names: list[tuple[bytes, str]]
 
 
 class Folder:
@@ -50,7 +63,7 @@ class Folder:
         self._database = database = Database(self.path and self.path / _DATABASE, _VERSION, _TABLES, has_log=False)
         self._transact, self._read, self.unusable = database.transact, database.read, database.unusable
         self._lock: int | None = None
-        self._last_read = 0
+        self._last_read = [0, 0, 0]  # of the tables in `news`
         reset_after_fork(self, Folder._unlock)  # or a child that outlives this process would keep the lock
 
     def without_mesh(self) -> ValueError:
@@ -75,7 +88,7 @@ class Folder:
                 fcntl.flock(self._lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
             except BlockingIOError:
                 raise OSError(errno.EBUSY, f"the folder {self.path} is in use: another Mesh runs on it") from None
-        self._last_read = 0
+        self._last_read = [0, 0, 0]
         await self._database.open()
 
     def close(self) -> None:
@@ -111,40 +124,54 @@ class Folder:
         rows = [(name, cbor.encode(value)) for name, value in settings.items()]
         await self._transact(lambda db: db.executemany("INSERT OR IGNORE INTO settings VALUES (?, ?)", rows).close())
 
-    async def new_statements(self) -> list[bytes]:
-        """Return the records that any process has added since the last call."""
-        rows = await self._read("SELECT number, record FROM statements WHERE number > ? ORDER BY 1", self._last_read)
-        self._last_read = rows[-1][0] if rows else self._last_read
-        return [record for _, record in rows]
+    async def news(self) -> News:
+        """Return what any process has added since the last call."""
+        tables = ("statements", "id, record"), ("notes", "id, record"), ("promised_names", "ticket, name")
+        queries = [f"SELECT rowid, {columns} FROM {table} WHERE rowid > ? ORDER BY 1" for table, columns in tables]
+        after = self._last_read
+        found = await self._transact(lambda db: [_rows(db, *each) for each in zip(queries, after, strict=True)])
+        self._last_read = [rows[-1][0] if rows else last for rows, last in zip(found, after, strict=True)]
+        statements, notes, names = ([row[1:] for row in rows] for rows in found)
+        return News(statements + notes, names)
 
-    async def add_statements(self, statements: Iterable[Statement]) -> None:
+    async def add_statements(self, statements: Iterable[Statement | TicketNote]) -> None:
         """Store statements."""
-        rows = [(each.id, each.record) for each in statements]
-        await self._transact(lambda db: db.executemany(_ADD_STATEMENT, rows).close())
-
-    async def users_of(self, invitation: Invitation) -> list[str]:
-        """Return the peers that have redeemed a counted ticket here."""
-        return [peer_id for (peer_id,) in await self._read("SELECT peer_id FROM uses WHERE ticket = ?", invitation.id)]
-
-    async def add_use(self, invitation: Invitation, admission: Admission) -> None:
-        """Count the use of a ticket, and store the admission if it lasts."""
+        listed = list(statements)
+        notes = [(n.author.encode() + n.ticket, n.count, n.id, n.record) for n in listed if isinstance(n, TicketNote)]
+        others = [(each.id, each.record) for each in listed if not isinstance(each, TicketNote)]
 
         def write(db: sqlite3.Connection) -> None:
-            db.execute("INSERT OR IGNORE INTO uses VALUES (?, ?)", (invitation.id, admission.peer_id))
-            db.execute("DELETE FROM promised_names WHERE ticket = ?", (invitation.id,))
-            if admission.is_lasting:
-                db.execute(_ADD_STATEMENT, (admission.id, admission.record))
+            db.executemany(_ADD_STATEMENT, others)
+            if notes:
+                db.execute(f"CREATE TABLE IF NOT EXISTS {_NOTES}")
+                db.executemany(_SET_NOTE, notes)
 
         await self._transact(write)
+
+    async def users_of(self, invitation: Invitation) -> list[str]:
+        """Return the peers that 0.7.0 has admitted here with a counted ticket."""
+        return [peer_id for (peer_id,) in await self._read("SELECT peer_id FROM uses WHERE ticket = ?", invitation.id)]
 
     async def promise_name(self, invitation: Invitation) -> None:
         """Note the name on a new ticket."""
         row = invitation.id, invitation.name, invitation.expires_ms
         await self._transact(lambda db: db.execute("INSERT INTO promised_names VALUES (?, ?, ?)", row).close())
 
-    async def promised_names(self, now_ms: float) -> list[str]:
-        """Return the names on this member's tickets that are neither used nor expired."""
-        return [name for (name,) in await self._read("SELECT name FROM promised_names WHERE expires_ms > ?", now_ms)]
+    async def senders(self) -> dict[str, list[bytes]]:
+        """Return the proofs that `set_senders` has written."""
+        query = "SELECT peer_id, proof FROM senders"
+        return await self._transact(lambda db: {peer_id: cbor.decode(proof) for peer_id, proof in _rows(db, query)})
+
+    async def set_senders(self, proofs: Mapping[str, list[bytes] | None]) -> None:
+        """Replace the proofs of senders, by peer id. None deletes one."""
+        rows = [(peer_id, cbor.encode(proof)) for peer_id, proof in proofs.items() if proof]
+
+        def write(db: sqlite3.Connection) -> None:
+            db.execute(f"CREATE TABLE IF NOT EXISTS {_SENDERS}")
+            db.executemany("DELETE FROM senders WHERE peer_id = ?", [(peer_id,) for peer_id in proofs])
+            db.executemany("INSERT INTO senders VALUES (?, ?)", rows)
+
+        await self._transact(write)
 
     async def records(self) -> list[tuple[str, bytes, bool]]:
         """Return the peer id and last record of each member, and whether it has left; the newest first."""
@@ -158,6 +185,15 @@ class Folder:
             db.executemany("INSERT INTO records VALUES (?, ?, ?)", [(key, *row) for key, row in records.items() if row])
 
         await self._transact(write)
+
+
+def _rows(db: sqlite3.Connection, query: str, *values: object) -> list[Any]:
+    try:
+        return db.execute(query, values).fetchall()
+    except sqlite3.OperationalError as error:
+        if str(error) not in ("no such table: notes", "no such table: senders"):
+            raise
+        return []
 
 
 def _identity_in(path: Path) -> Identity:

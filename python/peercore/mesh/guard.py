@@ -41,8 +41,13 @@ class Guard(Protocol):
         if not self.running or not (ended := changed - self._access.roster.members.keys()):
             return
         if self._own_id in ended:
-            how = "" if self._access.roster.is_removed(self._own_id) else ", with the ticket or member that let it in"
-            logger.error("This member was removed from the mesh%s. It needs a new ticket and a new folder.", how)
+            if self._access.roster.is_banned(self._own_id):
+                logger.error("This member was removed from the mesh. It needs a new ticket and a new folder.")
+            else:
+                logger.error(
+                    "This member was removed from the mesh, with the ticket or member that let it in. "
+                    "It can join again with a new ticket, and keep its folder."
+                )
         ended |= {peer_id for peer_id, member in self._access.delegates.items() if member in ended}
         for peer_id in ended - {self.node.peer_id}:
             self.node.remove_peer(peer_id)

@@ -10,6 +10,7 @@ from functools import partial
 from typing import Any, TypeVar
 
 from peercore import cbor
+from peercore.base import randomness
 from peercore.base.attempts import Attempts
 from peercore.base.log_throttle import LogThrottle
 from peercore.base.race import first_success
@@ -17,8 +18,9 @@ from peercore.members import Members
 from peercore.mesh.errors import InvalidTicket
 from peercore.mesh.member_list import logger
 from peercore.mesh.roster import Roster
-from peercore.mesh.statements import Admission, Application
+from peercore.mesh.statements import Admission, Application, Invitation
 from peercore.mesh.ticket import Contacts, check_unexpired
+from peercore.node.errors import WrongPeerError
 from peercore.node.node import Node
 from peercore.node.protocol import Protocol
 from peercore.signed import fields
@@ -27,7 +29,7 @@ _Result = TypeVar("_Result")
 
 VERSION = 1
 MAX_BYTES = 16_000
-JOIN, PROVE = "join", "prove"
+JOIN, PROVE, IDENTIFY = "join", "prove", "identify"
 ADMITTED, INVALID, REMOVED, UNAVAILABLE = "admitted", "invalid ticket", "removed", "unavailable"
 
 _HEAD_START_S = 0.1
@@ -37,6 +39,8 @@ _MAX_CAUSES_SHOWN = 4
 _PAUSE_S = 1.0
 """Between two knocks at a peer that goes on refusing the link."""
 _MAX_PAUSE_S = 15.0
+_LOOK_S = 3.0
+"""Between two knocks at addresses at which a dial has not found its member."""
 
 
 class Knocker(Protocol):
@@ -48,12 +52,26 @@ class Knocker(Protocol):
         self._roster = roster
         self._knocking: set[str] = set()
         self._reached: dict[str, list[str]] = {}  # the last member that has accepted the credentials, and where
+        self._vacated: dict[str, str] = {}  # such addresses, each with the member that was expected there
         self._throttle = LogThrottle(3, 60.0)
 
-    async def join(self, application: Application, contacts: Contacts) -> list[Admission]:
-        """Return the joiner's proof of membership. Raises InvalidTicket or ConnectionError."""
+    async def join(self, application: Application, contacts: Contacts) -> tuple[list[Admission], Contacts]:
+        """Return the joiner's proof of membership, and where it got that. Raises InvalidTicket or ConnectionError."""
+
+        async def apply_to_anybody(peer_id: str, address: str) -> tuple[list[Admission], Contacts]:
+            try:
+                return await self._apply(application, peer_id, address)
+            except WrongPeerError as error:
+                found, invitation = {error.answered: [address]}, application.invitation
+                if error.answered not in contacts:
+                    try:
+                        found |= await self._identify(Roster(invitation.mesh_id), error.answered, address, invitation)
+                    except (OSError, ValueError):
+                        raise error from None
+            return await _first_of(found, partial(self._apply, application))
+
         try:
-            return await _first_of(contacts, partial(self._apply, application))
+            return await _first_of(contacts, apply_to_anybody)
         except ConnectionError as error:
             check_unexpired(application.invitation)
             who = "its inviter" if application.invitation.uses else "its inviter or a hub"
@@ -73,7 +91,7 @@ class Knocker(Protocol):
             is_in = False
             with suppress(ConnectionError):
                 if not Members.of(self.node).neighbours:
-                    await _first_of(contacts(), self._prove)
+                    await _first_of(contacts(), self._enter)
                 is_in = True
                 attempt.succeeded()
             if not first.done():
@@ -86,12 +104,24 @@ class Knocker(Protocol):
     def on_start(self) -> None:
         """Forget the knocks of an earlier run."""
         self._knocking.clear()
+        self._vacated = {}
+        self.every(_LOOK_S, self._look_at_vacated)
 
     def on_dial_failed(self, peer_id: str, address: str, cause: str) -> None:
-        """A member that refuses a link may not have heard of this node yet."""
-        if cause == "refused" and self.credentials and peer_id not in self._knocking:
+        """A member that refuses a link may not have heard of this node yet. One that is gone may have a successor."""
+        if cause == "gone" and self.credentials:
+            self._vacated[address] = peer_id
+        elif cause == "refused" and self.credentials and peer_id not in self._knocking:
             self._knocking.add(peer_id)
             self.spawn(self._introduce(peer_id, address))
+
+    async def _look_at_vacated(self) -> None:
+        """Members that have swapped addresses may have found each other in pairs, which would never search further."""
+        vacated, self._vacated = self._vacated, {}
+        if vacated and Members.of(self.node).neighbours:
+            address = randomness.source.choice(list(vacated))
+            with suppress(OSError, ValueError):
+                await self._enter(vacated[address], address)
 
     async def _introduce(self, peer_id: str, address: str) -> None:
         try:
@@ -101,7 +131,7 @@ class Knocker(Protocol):
         finally:
             self._knocking.discard(peer_id)
 
-    async def _apply(self, application: Application, peer_id: str, address: str) -> list[Admission]:
+    async def _apply(self, application: Application, peer_id: str, address: str) -> tuple[list[Admission], Contacts]:
         verdict, content = await self._ask(peer_id, address, JOIN, application.record)
         if verdict != ADMITTED:
             raise (InvalidTicket if verdict == INVALID else ConnectionError)(_printable(content))
@@ -109,9 +139,35 @@ class Knocker(Protocol):
         trial.add(proof := trial.read_proof(application.peer_id, content))
         if proof[0].id != trial.mesh_id or application.peer_id not in trial.members:
             raise ConnectionError("its admission does not hold")
-        return proof
+        return proof, {peer_id: [address]}
+
+    async def _identify(self, roster: Roster, peer_id: str, address: str, ticket: Invitation | None = None) -> Contacts:
+        """Have a node prove its membership, before it gets this node's credentials or may refuse its ticket.
+
+        Return those who can redeem the ticket, as far as that member knows.
+        """
+        verdict, content = await self._ask(peer_id, address, IDENTIFY, ticket.record if ticket else roster.mesh_id)
+        if verdict != ADMITTED:
+            raise ConnectionError("it does not show that it is a member")
+        records, listed = fields(content, list, list)
+        roster.add(roster.read_proof(peer_id, records))
+        if peer_id not in roster.members:
+            raise ConnectionError("it is no member")
+        return dict(fields(each, str, [str]) for each in listed)
+
+    async def _enter(self, peer_id: str, address: str) -> None:
+        """Join through whichever member listens at an address."""
+        try:
+            return await self._prove(peer_id, address)
+        except WrongPeerError as error:
+            if error.answered == self.node.peer_id:
+                raise
+            peer_id = error.answered
+        await self._prove(peer_id, address)
 
     async def _prove(self, peer_id: str, address: str) -> None:
+        if peer_id not in self._roster.members:
+            await self._identify(self._roster, peer_id, address)
         verdict, content = await self._ask(peer_id, address, PROVE, self.credentials)
         if verdict == ADMITTED and peer_id in self._roster.members:
             self._reached = {peer_id: [address]}

@@ -16,6 +16,10 @@ from peercore.mesh.statements import Admission
 logger = get_logger("peercore.mesh")
 
 SECTION, PRESENCE = "mesh", "presence"
+NOTES = "notes"
+UNDERSTOOD = (NOTES,)
+"""What this release understands and 0.7.0 does not. A member sends such a thing only to one whose record lists it."""
+REMOVED = "this member was removed from the mesh"
 _PENALTY = 0.7
 """What one fault leaves of a score. Two in close succession make it low."""
 _LOW_SCORE = 0.6
@@ -39,7 +43,9 @@ class Member:
     is_lasting
         Whether the member has a folder. Such a member stays listed while it is away.
     is_removed
-        Whether an admin has removed the member.
+        Whether the member was removed, or its admission has become void.
+    version
+        The release of peercore that the member runs, or ran last. It is None for 0.7.0, which does not state it.
     """
 
     name: str
@@ -53,6 +59,7 @@ class Member:
     is_lasting: bool = True
     is_removed: bool = False
     presence: dict[str, Any] = field(default_factory=dict)
+    version: str | None = None
     _entry: Entry | None = field(default=None, repr=False, compare=False)
     _deficit: tuple[float, float] = field(default=(0.0, 0.0), repr=False, compare=False)  # of the score, and when
 
@@ -94,6 +101,8 @@ class MemberList(Mapping[str, Member]):
         self._access, self._roster, self._members = access, access.roster, members
         self._by_id: dict[str, Member] = {}
         self._by_name: dict[str, Member] = {}
+        self._runs: dict[str, dict[str, Member]] = {}  # by name and peer id: runs without a folder may share a name
+        self._own_id: str | None = None
         self._watchers: list[Callable[[Member], object]] = []
         self._roster.watchers.append(self._on_roster)
         members.watch(lambda entry: self.refresh(entry.peer_id))
@@ -124,8 +133,18 @@ class MemberList(Mapping[str, Member]):
         return member
 
     def is_removed(self, peer_id: str) -> bool:
-        """Return whether an admin has removed the peer."""
+        """Return whether a peer was removed, or its admission has become void."""
         return self._roster.is_removed(peer_id)
+
+    def understands(self, peer_id: str, feature: str) -> bool:
+        """Return whether a node's last record lists something of `UNDERSTOOD`.
+
+        :meta private:
+        """
+        match entry.sections.get(SECTION) if (entry := self._members.get(peer_id)) else None:
+            case {"understands": list(features)}:
+                return feature in features
+        return False
 
     def had_member(self, key: str) -> bool:
         """Return whether a name or peer id is that of a removed member."""
@@ -139,10 +158,9 @@ class MemberList(Mapping[str, Member]):
     def name_in(self, peer_id: str, proof: object) -> str | None:
         """Return the name of a member that may have been forgotten, or None if its proof does not hold."""
         try:
-            self._access.take(peer_id, [proof, None])
+            return self._access.name_in(peer_id, proof)
         except ValueError:
             return None
-        return self._roster.names.get(peer_id)
 
     def watch(self, callback: Callable[[Member], object]) -> Callable[[], None]:
         """Have `callback` called with each member that changes or goes. Return a function that ends this."""
@@ -156,34 +174,54 @@ class MemberList(Mapping[str, Member]):
 
     def set_own(self, proof: list[Admission]) -> None:
         """Say which member this is."""
+        self._own_id = None
         self.proof = [each.record for each in proof]
         for peer_id in list(self._roster.members):
             self.refresh(peer_id)
         self.own = self._by_id.get(proof[-1].peer_id) or self._describe(proof[-1], None)
+        self._own_id = self.own.peer_id
 
-    def refresh(self, peer_id: str, is_removal: bool = False) -> None:
+    def refresh(self, peer_id: str) -> None:
         """Bring one member up to date, and tell the watchers if it has changed."""
         admission, entry, known = self._roster.members.get(peer_id), self._entry_of(peer_id), self._by_id.get(peer_id)
-        if known and self._by_name.get(known.name) is known:
-            del self._by_name[known.name]
         # An admin's tickets outlast it, so it stays listed, where the founder can see and remove it.
         if admission is None or not (admission.is_lasting or admission.is_admin or entry):
             if known:
                 del self._by_id[peer_id]
-                known.is_removed = admission is None and is_removal
+                self._index(known.name, peer_id, None)
+                known.is_removed = self.is_removed(peer_id)
                 known.status = "left" if known.is_living or known.is_removed else known.status
                 self._tell(known)
             return
         now = self._describe(admission, entry)
         has_changed = now != known and bool(known or entry)  # a newcomer is reported when it is seen running
-        member = self._by_id[peer_id] = self._by_name[now.name] = known or now
+        if known is None and peer_id == self._own_id:  # a removal has become void, and programs hold `own`
+            known, has_changed = self.own, True
+        elif known and known.name != now.name:
+            self._index(known.name, peer_id, None)
+        member = self._by_id[peer_id] = known or now
         vars(member).update(vars(now), _deficit=member._deficit)
+        self._index(member.name, peer_id, member)
         if has_changed:
             self._tell(member)
 
     def _on_roster(self, changed: set[str], is_removal: bool) -> None:
         for peer_id in changed:
-            self.refresh(peer_id, is_removal)
+            self.refresh(peer_id)
+
+    def _index(self, name: str, peer_id: str, member: Member | None) -> None:
+        """Let a name lead to its latest living run, or else to its latest one."""
+        runs = self._runs.setdefault(name, {})
+        if member is None:
+            del runs[peer_id]
+        else:
+            runs[peer_id] = member
+        if runs:
+            self._by_name[name] = max(
+                reversed(runs.values()), key=lambda each: (each.status == "alive", each.is_living)
+            )
+        else:
+            del self._runs[name], self._by_name[name]
 
     def _entry_of(self, peer_id: str) -> Entry | None:
         if not self._members.running:
@@ -195,11 +233,15 @@ class MemberList(Mapping[str, Member]):
         name = self._roster.names.get(admission.peer_id, admission.name)
         member = Member(name, admission.peer_id, admission.public_key, _entry=entry)
         member.is_admin, member.is_lasting = admission.is_admin, admission.is_lasting
+        member.is_removed = self.is_removed(admission.peer_id)
         if entry is not None:
             member.status, member.is_hub = entry.status, entry.sections.get("hub") is True
             match entry.sections.get(SECTION):
                 case {"region": str() | None as region, "labels": dict(labels)}:
                     member.region, member.labels = region, labels
+            match entry.sections.get(SECTION):
+                case {"version": str(version)}:
+                    member.version = version
             if type(presence := entry.sections.get(PRESENCE)) is dict:
                 member.presence = presence
         return member

@@ -28,6 +28,7 @@ from peercore.mesh.hubs import Hubs
 from peercore.mesh.mail import Mail
 from peercore.mesh.member_list import PRESENCE, Member, logger
 from peercore.mesh.participant import Participant
+from peercore.mesh.senders import Senders
 from peercore.mesh.servers.servers import Servers
 from peercore.mesh.spaces.commands import CommandServer
 from peercore.mesh.spaces.space import DEFAULT_QUOTA, Space, Spaces
@@ -169,9 +170,9 @@ class Mesh(Participant):
         super().__init__(home, home.identity, ticket, name, options)
         self._section = description
         self._membership.own_addresses = lambda: self.addresses
-        self._door = Door(self.node, self._access, home, self._sync, hub)
+        self._door = Door(self.node, self._access, self.members, home, self._sync, hub)
         self.hubs = Hubs(self.node, self.members, hub)
-        self.mail = Mail(self.node, self.members, self.hubs, home.part("mail"), hub)
+        self.mail = Mail(self.node, self.members, self.hubs, Senders(self._roster, home), home.part("mail"), hub)
         self._waker = Waker(self.node, self.mail, home.path and home.path / "wake.db", origins, hub)
         self._sleeper = Sleeper(self.node, self.mail, wake)
         self.topics = Topics(self.node)
@@ -504,6 +505,7 @@ class Mesh(Participant):
 
     async def _meet(self, hints: Contacts, timeout: float) -> None:
         await super()._meet(hints, timeout)
+        self._door.has_searched.set()
         await self.hubs.first_attempts()
 
     def __repr__(self) -> str:

@@ -7,12 +7,13 @@ from collections.abc import Callable
 from contextlib import AsyncExitStack, suppress
 from typing import Any
 
+from peercore import __version__
 from peercore.agents import rpc
 from peercore.agents.access import delegate
 from peercore.agents.core import NODE_DEFAULTS
 from peercore.agents.interruption import Interruption
 from peercore.base import clock, life_cycle
-from peercore.base.options import check_int, check_seconds, check_text
+from peercore.base.options import check_int, check_seconds, check_text, read_flag
 from peercore.base.waiting import is_set_within
 from peercore.identity import Identity
 from peercore.members import Members
@@ -23,19 +24,19 @@ from peercore.mesh.errors import InvalidTicket
 from peercore.mesh.folder import Folder
 from peercore.mesh.guard import Guard
 from peercore.mesh.knocking import Knocker
-from peercore.mesh.member_list import SECTION, Member, MemberList, logger
+from peercore.mesh.member_list import REMOVED, SECTION, UNDERSTOOD, Member, MemberList, logger
 from peercore.mesh.names import check_name, host_name
 from peercore.mesh.roster import Roster
 from peercore.mesh.roster_sync import RosterSync
 from peercore.mesh.statements import Admission, Invitation, Removal
-from peercore.mesh.ticket import Contacts, Ticket
+from peercore.mesh.survey import Survey
+from peercore.mesh.ticket import Contacts, Ticket, contacts_for
 from peercore.node.errors import NodeClosed, UnknownPeer
 from peercore.node.node import Node
 
 _FIRST_EXCHANGE_S = 15.0
 """For the link and the lists, from a member that has responded to a knock. They take up to eight round trips."""
-_SPREAD_S = 5.0
-_HUBS_IN_TICKET, _ADDRESSES_IN_TICKET = 4, 8
+_SPREAD_S, _SPREAD_NAME_S = 5.0, 2.0
 _ENDLESS = 2**62
 
 
@@ -67,6 +68,7 @@ class Participant:
         self._guard = Guard(self.node, self._access, self._own_id)
         self._knocker = Knocker(self.node, self._roster)
         self._sync = RosterSync(self.node, self._roster, folder, self.members)
+        self._survey = Survey(self.node, self._roster, self.members, folder, self._sync)
         self._address_book = AddressBook(self.node, self._roster, folder)
         self._parts: list[Any] = [self.agents]
         self._section: dict[str, Any] = {}
@@ -93,7 +95,9 @@ class Participant:
                 raise RuntimeError("this mesh has been started already")
             starting = self._starting = Interruption()
             try:
-                await self._start(stack)
+                while not await self._start(stack):
+                    await self._join_again()
+                    await stack.aclose()
             except asyncio.CancelledError:
                 starting.check()
                 raise
@@ -124,7 +128,8 @@ class Participant:
         """Whether this member has started, and has not finished stopping."""
         return self._exit is not None
 
-    async def _start(self, stack: AsyncExitStack) -> None:
+    async def _start(self, stack: AsyncExitStack) -> bool:
+        """Return False if the member has to join again first."""
         stack.callback(self._folder.close)
         await self._folder.open(is_exclusive=self._delegation is None)
         settings = await self._folder.settings()
@@ -135,22 +140,37 @@ class Participant:
             await self._settle()
             settings = await self._folder.settings()
         own = await self._take_place(settings["proof"])
-        await self._start_parts(stack)
-        hints = settings.get("contacts", {}) | (self._ticket.contacts if self._ticket else {})
-        await self._meet(hints, _FIRST_EXCHANGE_S if is_new else self._search_s)
-        await self._address_book.save()
-        if self.is_removed and self._ticket and self._ticket.invitation != own.invitation:
+        has_new_ticket = self._ticket is not None and self._ticket.invitation != own.invitation
+        if not (self.is_removed and has_new_ticket):
+            await self._start_parts(stack)
+            hints = _merged(self._ticket.contacts if self._ticket else {}, settings.get("contacts", {}))
+            await self._meet(hints, _FIRST_EXCHANGE_S if is_new else self._search_s)
+            await self._address_book.save()
+        return not (self.is_removed and has_new_ticket)
+
+    async def _join_again(self) -> None:
+        """Replace an admission that has become void."""
+        if self._roster.is_banned(self._own_id):
             raise InvalidTicket(f"the member in {self._folder.path} was removed: use the ticket with a new folder")
+        proof, contacts = await self._join()
+        if self._roster.removal_against(proof):
+            raise ConnectionError("cannot join again: the member that was reached has yet to hear of a removal")
+        await self._folder.set(proof=[each.record for each in proof], contacts=contacts)
+
+    async def _join(self) -> tuple[list[Admission], Contacts]:
+        if (ticket := self._ticket) is None:
+            raise self._folder.without_mesh()
+        application = await ticket.apply(self._folder.identity, self._wanted_name, self._folder.path is not None)
+        proof, reached = await self._knocker.join(application, ticket.contacts)
+        return proof, _merged(reached, ticket.contacts)
 
     async def _start_node(self, settings: dict[str, Any]) -> None:
         await self.node.start()
 
     async def _settle(self) -> None:
         """Make the new folder a member's."""
-        if (ticket := self._ticket) is None:
-            raise self._folder.without_mesh()
-        application = await ticket.apply(self._folder.identity, self._wanted_name, self._folder.path is not None)
-        await self._folder.settle(await self._knocker.join(application, ticket.contacts), contacts=ticket.contacts)
+        proof, contacts = await self._join()
+        await self._folder.settle(proof, contacts=contacts)
 
     async def _take_place(self, records: object) -> Admission:
         """Load the roster, put this node's credentials into its record, and return the member's admission."""
@@ -163,15 +183,16 @@ class Participant:
         self._roster.mesh_id = proof[0].id
         await self._sync.load(proof)
         self._knocker.credentials = [records, self._delegation]
-        self._membership.set_section(SECTION, self._section | {"credentials": self._knocker.credentials})
+        about = {"credentials": self._knocker.credentials, "version": __version__, "understands": UNDERSTOOD}
+        self._membership.set_section(SECTION, self._section | about)
         self._membership.announce()
         self.members.set_own(proof)
         return proof[-1]
 
     async def _start_parts(self, stack: AsyncExitStack) -> None:
-        for protocol in (self._guard, self._sync, self._address_book):
+        for protocol in (self._guard, self._sync, self._survey, self._address_book):
             await stack.enter_async_context(protocol)
-        stack.push_async_callback(self.node.stop)  # those three serve until the last link has closed
+        stack.push_async_callback(self.node.stop)  # those serve until the last link has closed
         for part in self._parts:
             await part.start()
             stack.push_async_callback(part.stop)
@@ -184,6 +205,7 @@ class Participant:
         await asyncio.wait([reached], timeout=timeout)
         if reached.done() and reached.result() and await is_set_within(self._sync.has_compared, _FIRST_EXCHANGE_S):
             await self._membership.joined(_FIRST_EXCHANGE_S)
+            await self._sync.settle(_SPREAD_NAME_S)  # the notes follow the record of whoever has them
             await self._address_book.ask_for_absent()
 
     def _check_running(self) -> None:
@@ -240,7 +262,7 @@ class Participant:
             error's ``data`` is ``{"may_have_run": bool}``.
         """
         if self._own_id not in self._roster.members and self.is_removed:
-            raise rpc.Refused(rpc.INVALID_REQUEST, "this member was removed from the mesh")
+            raise rpc.Refused(rpc.INVALID_REQUEST, REMOVED)
         return await self.agents.call(target, method, params, timeout=timeout, where=where, prefer=prefer)
 
     # -- an admin's acts
@@ -253,7 +275,8 @@ class Participant:
         Parameters
         ----------
         name
-            The new member's name. With None, the new member chooses its name.
+            The new member's name. With None, the new member chooses its name. Rights are given by name, so the name of
+            a removed member hands that member's rights on.
         admin
             Let the new member invite and remove members.
         uses
@@ -281,14 +304,32 @@ class Participant:
         secret, contacts = Identity.create(), self._contacts_for_ticket(is_for_fleet=uses is None)
         terms = secret.public_key, name, admin, uses, expires_ms, check_int("work", work, minimum=0)
         invitation = Invitation.sign(self._folder.identity, self._roster.mesh_id, own.id, *terms)
-        if name is not None and uses is not None:
-            await self._folder.promise_name(invitation)
-            if name in self.members and self.members[name].is_lasting:
-                logger.warning("The name %s is taken. Unless that member is removed, the joiner gets a suffix.", name)
+        if name is not None:
+            await self._promise(name, invitation)
         return Ticket(invitation, secret, contacts).text()
 
-    async def revoke(self, ticket: str) -> None:
+    async def _promise(self, name: str, invitation: Invitation) -> None:
+        """Keep a ticket's name from the joiners of all admins."""
+        await self._folder.promise_name(invitation)
+        await self._sync.load()
+        await self._sync.spread(_SPREAD_NAME_S)
+        if invitation.uses is None:
+            return
+        if name in self.members and self.members[name].is_lasting:
+            logger.warning("The name %s is taken. Unless that member is removed, the joiner gets a suffix.", name)
+        elif self.members.had_member(name):
+            logger.warning("The name %s was a removed member's. The joiner gets all rights that it had.", name)
+
+    async def revoke(self, ticket: str, *, force: bool = False) -> None:
         """Make a ticket invalid. Members that have joined with it stay, provided that this member knows of them.
+
+        If another member can redeem the ticket, this member first compares its list with others. It waits up to 30
+        seconds to reach one.
+
+        Parameters
+        ----------
+        force
+            Go on even if no other member has been reached since the start.
 
         Raises
         ------
@@ -296,16 +337,32 @@ class Participant:
             This member may not revoke the ticket.
         InvalidTicket
             The ticket is damaged, or belongs to another mesh.
+        ConnectionError
+            No other member has been reached since the start, so the list may be out of date. Nothing was changed.
         """
         self._check_running()
-        invitation = Ticket.read(ticket).invitation
+        invitation, force = Ticket.read(ticket).invitation, read_flag("force", force)
         if invitation.mesh_id != self._roster.mesh_id:
             raise InvalidTicket("the ticket is of another mesh")
+        self._roster.check_revocation(self._own_id, invitation)
         await self._catch_up()
-        await self._enact(self._roster.sign_revocation(self._folder.identity, invitation))
+        known = await self._gather(None, [invitation], force)
+        await self._enact([self._roster.sign_revocation(self._folder.identity, invitation, known)])
 
-    async def remove(self, name: str) -> None:
-        """Remove a member for good, close its links everywhere, and revoke the ticket with which it joined.
+    async def remove(self, name: str, *, revoke: bool = True, force: bool = False) -> None:
+        """Remove a member for good, and close its links everywhere.
+
+        If the member is an admin or a hub, or another member can redeem its ticket, this member first compares its
+        list with others. It waits up to 30 seconds to reach one.
+
+        Parameters
+        ----------
+        name
+            The member's name or peer id.
+        revoke
+            Also revoke the ticket with which the member joined. With False, a fleet's ticket stays valid.
+        force
+            Go on even if no other member has been reached since the start.
 
         Raises
         ------
@@ -313,16 +370,42 @@ class Participant:
             Only admins remove members, only the founder removes admins, and nobody removes the founder.
         UnknownPeer
             The mesh has no member of that name.
+        ConnectionError
+            No other member has been reached since the start, so the list may be out of date. Nothing was changed.
         OSError
             The removal is in force, but this member could not write it to its disk.
         """
         self._check_running()
         check_text(name=name)
-        self._roster.check_admin(self._own_id, "remove a member")
+        revoke, force, roster = read_flag("revoke", revoke), read_flag("force", force), self._roster
+        roster.check_admin(self._own_id, "remove a member")
         await self._catch_up()
-        if (peer_id := next((key for key, each in self._roster.names.items() if name in (key, each)), None)) is None:
+        runs = self._runs_of(name)
+        tickets = [each for peer_id in runs for each in roster.tickets_of(peer_id)] if revoke else []
+        known = await self._gather(runs[-1], tickets, force)
+        if not all(map(roster.is_removed, runs)):  # or another admin was first
+            identity = self._folder.identity
+            await self._enact(
+                [roster.sign_removal(identity, each, known, revoke=revoke) for each in self._runs_of(name)]
+            )
+
+    def _runs_of(self, name: str) -> list[str]:
+        """Return the peer ids to remove for a name, of which runs without a folder can have several."""
+        if not (found := [peer_id for peer_id, each in self._roster.names.items() if name in (peer_id, each)]):
             raise UnknownPeer(f"the mesh has no member {name!r:.70}")
-        await self._enact(self._roster.sign_removal(self._folder.identity, peer_id))
+        for peer_id in found:
+            self._roster.check_removal(self._own_id, peer_id)
+        return found
+
+    async def _gather(self, target: str | None, tickets: list[Invitation], force: bool) -> list[Admission]:
+        """Return the admissions beyond the roster that an act has to list. Raises ConnectionError."""
+        survey, known = self._survey, []
+        if any(map(survey.may_be_redeemed_elsewhere, tickets)) or (target and survey.may_have_admitted(target)):
+            known = await survey.run(target, force=force)
+        elif any(map(survey.may_have_runs, tickets)):
+            known = await survey.ask_hubs(target)
+        self._check_running()
+        return known + await survey.own_admissions()
 
     async def _catch_up(self) -> None:
         """Learn of the latest admissions, since a removal voids those that it does not list."""
@@ -330,26 +413,23 @@ class Participant:
             await self._sync.load()
         await self._sync.compare_again()
 
-    async def _enact(self, removal: Removal) -> None:
-        self._roster.add([removal])
+    async def _enact(self, removals: list[Removal]) -> None:
+        self._roster.add(removals)
         try:
             await self._sync.save()
         except OSError as error:
             raise OSError(f"the change is in force while this member runs, but not yet saved: {error}") from error
         finally:
             if not await self._sync.spread(_SPREAD_S) and len(self.members) > 1:
-                logger.warning(
-                    "No other member was reached. They learn of the change when they next meet this one. "
-                    "Whoever has joined meanwhile through that ticket or member will have to join again."
-                )
+                logger.warning("No other member was reached. They learn of the change when they next meet this one.")
 
     def _contacts_for_ticket(self, is_for_fleet: bool) -> Contacts:
         self._membership.announce()
-        own = self._membership.get(self._own_id) if self._delegation else self._membership.own
-        hubs = [each for each in self.members.values() if each.is_hub and is_for_fleet]
-        hubs.sort(key=lambda each: not each.is_living)
-        entries = [own, *(self._membership.get(each.peer_id) for each in hubs[:_HUBS_IN_TICKET])]
-        contacts = {each.peer_id: list(each.addresses[:_ADDRESSES_IN_TICKET]) for each in entries if each}
+        contacts = contacts_for(self._membership, self._own_id, self.members.values() if is_for_fleet else ())
         if not any(contacts.values()):
             raise ValueError("nobody could use the ticket: this member has no address. Let it listen, or add a hub")
         return contacts
+
+
+def _merged(first: Contacts, second: Contacts) -> Contacts:
+    return {each: list(dict.fromkeys([*first.get(each, ()), *second.get(each, ())])) for each in first | second}

@@ -7,13 +7,14 @@ from collections.abc import Callable, Collection, Iterable
 
 from peercore.groups.errors import NotPermitted
 from peercore.identity import Identity
-from peercore.mesh.names import with_peer_id
-from peercore.mesh.statements import Admission, Invitation, Removal, Statement, read_statement
-from peercore.signed import fields, id_of
+from peercore.mesh.naming import Naming, old_rank_of
+from peercore.mesh.statements import Admission, Invitation, Removal, Statement, TicketNote, read_statement
+from peercore.signed import FromLaterRelease, fields, id_of
 
 MAX_STATEMENTS = 100_000
 """Beyond so many no admission is taken. A removal always is."""
 MAX_PROOF_LENGTH = 16
+_MAX_VOID = 10_000  # whoever has a revoked ticket can sign any number
 
 
 class Roster:
@@ -27,8 +28,12 @@ class Roster:
         By id, each after its basis.
     shared
         Those that every member stores: all but the admissions of members without a folder on which nothing rests.
-    members, names
-        The admission and the name of each member, by peer id.
+    notes
+        The latest note on each ticket, by its author and the ticket's id. Every member stores these too.
+    members
+        The admission of each member, by peer id.
+    on_rival_notes
+        Gets two notes on one ticket, and may return a third that replaces both.
     watchers
         They are called with the peer ids whose membership may have changed, and with whether a removal is the cause.
     """
@@ -36,16 +41,19 @@ class Roster:
     def __init__(self, mesh_id: bytes = b"") -> None:
         self.mesh_id = mesh_id
         self.watchers: list[Callable[[set[str], bool], None]] = []
+        self.on_rival_notes: Callable[[TicketNote, TicketNote], TicketNote | None] = lambda one, other: None
         self._clear()
 
     def _clear(self) -> None:
         self.statements: dict[bytes, Statement] = {}
         self.shared: dict[bytes, Statement] = {}
         self.members: dict[str, Admission] = {}
-        self.names: dict[str, str] = {}
-        self._taken: set[str] = set()
+        self.notes: dict[tuple[str, bytes], TicketNote] = {}
+        self.naming = Naming("")
+        self._void: dict[bytes, Admission] = {}  # admissions that a removal has not listed
+        self._void_peers: set[str] = set()
         self._removals: dict[str | bytes, list[Removal]] = {}  # by the member or ticket that they end
-        self._digest = b""
+        self._digests: dict[bool, bytes] = {}
 
     # -- questions
 
@@ -55,18 +63,41 @@ class Roster:
         return self.statements[self.mesh_id].author
 
     @property
+    def names(self) -> dict[str, str]:
+        """The name of each member, by peer id."""
+        return self.naming.names
+
+    @property
     def digest(self) -> bytes:
-        """A hash of the shared statements."""
-        self._digest = self._digest or hashlib.sha256(b"".join(sorted(self.shared))).digest()
-        return self._digest
+        """A hash of all that every member stores."""
+        return self.digest_of(with_notes=True)
+
+    def stored(self, *, with_notes: bool) -> dict[bytes, Statement | TicketNote]:
+        """Return what every member stores, by id, and each after its basis. 0.7.0 knows no notes."""
+        return {**self.shared, **{each.id: each for each in (self.notes.values() if with_notes else ())}}
+
+    def digest_of(self, *, with_notes: bool) -> bytes:
+        """Return a hash of `stored`."""
+        if with_notes not in self._digests:
+            self._digests[with_notes] = hashlib.sha256(b"".join(sorted(self.stored(with_notes=with_notes)))).digest()
+        return self._digests[with_notes]
 
     def admissions(self) -> list[Admission]:
         """Return all that hold, also those of members that were removed later."""
         return [each for each in self.statements.values() if isinstance(each, Admission)]
 
     def is_removed(self, peer_id: str) -> bool:
-        """Return whether a removal names the peer."""
+        """Return whether the peer is out: a removal names it, or has made its admission void."""
+        return peer_id in self._removals or (peer_id in self._void_peers and peer_id not in self.members)
+
+    def is_banned(self, peer_id: str) -> bool:
+        """Return whether a removal names the peer, which therefore cannot join again."""
         return peer_id in self._removals
+
+    def guarded_names(self, joiner: str) -> set[str]:
+        """Return the names that may carry rights, and that a joiner therefore gets only from its own ticket."""
+        void = (each for each in self._void.values() if each.peer_id != joiner)
+        return {each.name for each in (*self.stored(with_notes=True).values(), *void) if each.name is not None}
 
     def is_revoked(self, invitation: Invitation) -> bool:
         """Return whether a ticket or its inviter has been ended."""
@@ -83,9 +114,24 @@ class Roster:
         self._collect(statement, chain)
         return [each.record for each in chain.values()]
 
-    def read(self, records: Iterable[bytes]) -> list[Statement]:
-        """Return the statements in records; only new ones cost a check of their signatures. Raises ValueError."""
-        return [self.statements.get(id_of(each)) or read_statement(each) for each in records]
+    def read(self, records: Iterable[bytes]) -> list[Statement | TicketNote]:
+        """Return the statements in records, without those of later releases. Raises ValueError."""
+        statements, errors = self.read_leniently(records)
+        if errors:
+            raise errors[0]
+        return statements
+
+    def read_leniently(self, records: Iterable[bytes]) -> tuple[list[Statement | TicketNote], list[ValueError]]:
+        """Return the statements in records, and what is wrong with the others. Only new ones cost a check."""
+        statements, errors = [], []
+        for record in records:
+            try:
+                statements.append(self.statements.get(id_of(record)) or read_statement(record))
+            except FromLaterRelease:
+                continue
+            except ValueError as error:
+                errors.append(error)
+        return statements, errors
 
     def read_proof(self, peer_id: str, records: object) -> list[Admission]:
         """Return the admissions in a peer's proof, which may not hold. Raises ValueError."""
@@ -95,7 +141,7 @@ class Roster:
             raise ValueError(f"a proof is 1 to {MAX_PROOF_LENGTH} admissions, of which the last is the peer's own")
         return proof
 
-    def holds(self, statement: Statement) -> bool:
+    def holds(self, statement: Statement | TicketNote) -> bool:
         """Return whether its author had the right to it, and no removal voids it."""
         if not statement.basis:
             return statement.id == self.mesh_id
@@ -105,6 +151,8 @@ class Roster:
         if author.peer_id != statement.author or not admin.is_admin or self._voiding(statement):
             return False
         by_founder = admin.id == self.mesh_id
+        if isinstance(statement, TicketNote):
+            return len(self.notes) < MAX_STATEMENTS or (statement.author, statement.ticket) in self.notes
         if isinstance(statement, Removal):
             target = self.members.get(statement.peer_id or "")
             return target is None or not target.is_admin or (by_founder and target is not admin)
@@ -128,41 +176,65 @@ class Roster:
             raise NotPermitted(f"only {who} may {act}; this member is {self.names[peer_id]!r}")
         return own
 
-    def sign_removal(self, identity: Identity, peer_id: str) -> Removal:
-        """Return the removal of a member and of the ticket that it came with. Raises NotPermitted."""
+    def check_removal(self, author: str, peer_id: str) -> Admission:
+        """Return the admission of a member that may remove another. Raises NotPermitted."""
         if peer_id == self.founder:
             raise NotPermitted(f"{self.names[peer_id]!r} is the mesh's founder, and cannot be removed")
         is_admin = self.members[peer_id].is_admin
-        act = "remove an admin" if is_admin else "remove a member"
-        own = self.check_admin(identity.peer_id, act, concerns_admin=is_admin)
-        tickets = {each.invitation.id for each in self.admissions() if each.peer_id == peer_id and each.invitation}
-        return self._sign_removal(identity, own, peer_id, tickets)
+        return self.check_admin(author, "remove an admin" if is_admin else "remove a member", concerns_admin=is_admin)
 
-    def sign_revocation(self, identity: Identity, invitation: Invitation) -> Removal:
-        """Return the removal of a ticket. Raises NotPermitted."""
+    def check_revocation(self, author: str, invitation: Invitation) -> Admission:
+        """Return the admission of a member that may revoke a ticket. Raises NotPermitted."""
         act = "revoke an admin's ticket" if invitation.is_admin else "revoke a ticket"
-        own = self.check_admin(identity.peer_id, act, concerns_admin=invitation.is_admin)
-        return self._sign_removal(identity, own, None, {invitation.id})
+        return self.check_admin(author, act, concerns_admin=invitation.is_admin)
 
-    def _sign_removal(self, identity: Identity, own: Admission, peer_id: str | None, tickets: set[bytes]) -> Removal:
+    def tickets_of(self, peer_id: str) -> set[Invitation]:
+        """Return those with which a member has joined."""
+        return {each.invitation for each in self.admissions() if each.peer_id == peer_id and each.invitation}
+
+    def sign_removal(
+        self, identity: Identity, peer_id: str, also_known: Iterable[Admission] = (), *, revoke: bool = True
+    ) -> Removal:
+        """Return the removal of a member, and with `revoke` of the ticket that it came with. Raises NotPermitted."""
+        tickets = {each.id for each in self.tickets_of(peer_id)} if revoke else set()
+        return self._sign_removal(identity, self.check_removal(identity.peer_id, peer_id), peer_id, tickets, also_known)
+
+    def sign_revocation(
+        self, identity: Identity, invitation: Invitation, also_known: Iterable[Admission] = ()
+    ) -> Removal:
+        """Return the removal of a ticket. Raises NotPermitted."""
+        own = self.check_revocation(identity.peer_id, invitation)
+        return self._sign_removal(identity, own, None, {invitation.id}, also_known)
+
+    def _sign_removal(
+        self, identity: Identity, own: Admission, peer_id: str | None, tickets: set[bytes], more: Iterable[Admission]
+    ) -> Removal:
         # A fleet is listed once, and not at each removal. Another admin's revocation may yet become void.
         reliable = own.peer_id, self.founder
         tickets = {one for one in tickets if not any(each.author in reliable for each in self._removals.get(one, ()))}
-        ended = {peer_id, *tickets}
-        kept = [each.id for each in self.statements.values() if not ended.isdisjoint(each.sources)]
-        return Removal.sign(identity, own, peer_id, sorted(tickets), kept)
+        ended, known = {peer_id, *tickets}, (*self.statements.values(), *self.notes.values(), *more)
+        kept = list(dict.fromkeys(each.id for each in known if not ended.isdisjoint(each.sources)))
+        name = self.names.get(peer_id or "")
+        return Removal.sign(identity, own, peer_id, sorted(tickets), kept, name, len(self.shared))
 
     # -- changes
 
-    def add(self, statements: Iterable[Statement]) -> None:
+    def add(self, statements: Iterable[Statement | TicketNote]) -> None:
         """Take in those that hold. An admission must come after its basis."""
-        new = [each for each in statements if each.id not in self.statements]
+        listed = list(statements)
+        notes = [each for each in listed if isinstance(each, TicketNote)]
+        new = [each for each in listed if not isinstance(each, TicketNote) and each.id not in self.statements]
         # These may void earlier statements, and the result must not depend on which came first.
         if any(isinstance(each, Removal) or each.is_admin for each in new):
-            self._rebuild([*self.statements.values(), *new])
-        elif taken := [each for each in new if self._take(each) and isinstance(each, Admission)]:
-            changed = self._name(taken)
-            self._check_names()
+            return self._rebuild([*self.statements.values(), *self._void.values(), *new], notes)
+        changed: set[str] = set()
+        for each in new:
+            if self._take(each) and each.peer_id and self.members.get(each.peer_id) is each:
+                changed |= {each.peer_id, *self.naming.add_member(self.members[each.peer_id])}
+        for note in notes:
+            changed |= self._take_note(note)
+        assert len(self.members) == len(self.names), "each member has a name"
+        if changed:
             self._tell(changed, is_removal=False)
 
     def forget(self, peer_ids: Collection[str]) -> None:
@@ -172,9 +244,9 @@ class Roster:
             if each.peer_id not in peer_ids:
                 self._collect(each, needed)
         if len(needed) < len(self.statements):
-            self._rebuild(needed.values())
+            self._rebuild([*needed.values(), *self._void.values()], [])
 
-    def _rebuild(self, statements: Iterable[Statement]) -> None:
+    def _rebuild(self, statements: Iterable[Statement], new_notes: list[TicketNote]) -> None:
         def authority(each: Statement) -> int:
             """No statement can void one that comes before it in this order."""
             if isinstance(each, Removal):
@@ -182,23 +254,32 @@ class Roster:
             return 0 if not each.basis else 2 if each.is_admin else 4
 
         ordered, before, members, names = sorted(statements, key=authority), self.statements, self.members, self.names
+        notes, void = [*self.notes.values(), *new_notes], self._void_peers
         self._clear()
         for each in ordered:
             self._take(each)
         self._name_all()
-        self._check_names()
+        for note in notes:
+            self._take_note(note)
+        assert len(self.members) == len(self.names), "each member has a name"
         assert all(one in self.statements for one, each in before.items() if authority(each) == 1), (
             "nothing voids a removal by the founder"
         )
-        if self.statements.keys() != before.keys():
-            changed = {peer_id for peer_id, _ in names.items() ^ self.names.items()}
-            changed |= {peer_id for peer_id, each in self.members.items() if members.get(peer_id) is not each}
+        changed = {peer_id for peer_id, _ in names.items() ^ self.names.items()} | (self._void_peers - void)
+        changed |= {peer_id for peer_id, each in self.members.items() if members.get(peer_id) is not each}
+        if changed or self.statements.keys() != before.keys():
             self._tell(
                 changed, any(isinstance(self.statements[one], Removal) for one in self.statements.keys() - before)
             )
 
     def _take(self, statement: Statement) -> bool:
-        if statement.id in self.statements or not self.holds(statement):
+        if statement.id in self.statements:
+            return False
+        if not self.holds(statement):
+            is_void = self._voiding(statement) or not self._void.keys().isdisjoint(statement.basis)
+            if is_void and isinstance(statement, Admission) and len(self._void) < _MAX_VOID:
+                self._void[statement.id] = statement
+                self._void_peers.add(statement.peer_id)
             return False
         self.statements[statement.id] = statement
         if isinstance(statement, Removal):
@@ -206,48 +287,38 @@ class Roster:
             assert statement.peer_id not in self.members, "a removed peer is no member"
             for ended in filter(None, (statement.peer_id, *statement.tickets)):
                 self._removals.setdefault(ended, []).append(statement)
-        elif not self.is_removed(peer_id := statement.peer_id):
-            both = statement, self.members.get(peer_id, statement)
-            self.members[peer_id] = min(both, key=lambda each: (not each.is_admin, self._claim(each)))
+        elif other := self.members.get(peer_id := statement.peer_id):
+            both = statement, other
+            self.members[peer_id] = min(both, key=lambda each: (not each.is_admin, old_rank_of(each, self.founder)))
+        elif not self.is_banned(peer_id):
+            self.members[peer_id] = statement
         if isinstance(statement, Removal) or statement.is_lasting or statement.is_admin:
             self._collect(statement, self.shared)
-            self._digest = b""
+            self._digests = {}
         return True
 
-    def _name(self, admissions: list[Admission]) -> set[str]:
-        """Name new members, and return whose names or admissions have changed."""
-        changed = {each.peer_id for each in admissions}
-        for each in admissions:
-            if each.peer_id in self.names or each.name in self._taken:
-                before = self.names
-                self._name_all()
-                return changed | {peer_id for peer_id, _ in before.items() ^ self.names.items()}
-            if each.peer_id in self.members:
-                self.names[each.peer_id] = each.name
-                self._taken.add(each.name)
-        return changed
+    def _take_note(self, note: TicketNote) -> set[str]:
+        """Return whose names have changed."""
+        key = note.author, note.ticket
+        if (known := self.notes.get(key)) == note or not self.holds(note):
+            return set()
+        if known is not None:
+            note = self.on_rival_notes(known, note) or max(known, note, key=lambda each: (each.count, each.id))
+        self.notes[key] = note
+        self._digests.pop(True, None)
+        return self.naming.add_note(note)
 
     def _name_all(self) -> None:
-        """Two admins that were apart may have given out one name. The weaker claim gets a suffix."""
-        self.names, self._taken = {}, set()
-        for each in sorted(self.members.values(), key=self._claim):
-            choices = each.name, with_peer_id(each.name, each.peer_id), each.peer_id
-            name = self.names[each.peer_id] = next(choice for choice in choices if choice not in self._taken)
-            self._taken.add(name)
+        self.naming = Naming(self.founder if self.statements else "")
+        for each in self.admissions():
+            for removal in self._removals.get(each.peer_id, ()):
+                if removal.name == each.name and each.id in self.shared:
+                    self.naming.add_removed(each, removal.serial)
+        for admission in self.members.values():
+            self.naming.add_member(admission)
 
-    def _check_names(self) -> None:
-        assert len(self.members) == len(self.names) == len(self._taken), "each member has a name of its own"
-
-    def _claim(self, admission: Admission) -> tuple[object, ...]:
-        """Return a key by which the strongest claim to a name sorts first."""
-        if (invitation := admission.invitation) is None:
-            return ()
-        is_fleet, is_own_choice = invitation.uses is None, invitation.name != admission.name
-        is_by_other = admission.author != self.founder
-        return is_fleet, not admission.is_lasting, is_by_other, is_own_choice, admission.serial, admission.id
-
-    def _voiding(self, statement: Statement) -> list[Removal]:
-        concerns_admin = isinstance(statement, Removal) or statement.is_admin
+    def _voiding(self, statement: Statement | TicketNote) -> list[Removal]:
+        concerns_admin = not isinstance(statement, Admission) or statement.is_admin
         return [each for each in self._removals_of(statement.sources, concerns_admin) if statement.id not in each.kept]
 
     def _removals_of(self, sources: Iterable[str | bytes], concerns_admin: bool) -> list[Removal]:

@@ -16,20 +16,24 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterable
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 from peercore.base.log_throttle import LogThrottle
+from peercore.members import Entry, Members
 from peercore.mesh.folder import Folder
-from peercore.mesh.member_list import MemberList, logger
+from peercore.mesh.member_list import NOTES, MemberList, logger
 from peercore.mesh.roster import Roster
-from peercore.mesh.statements import Admission
+from peercore.mesh.statements import Admission, TicketNote
 from peercore.node.errors import NodeError
 from peercore.node.message import Message
 from peercore.node.node import Node
 from peercore.node.protocol import Protocol
-from peercore.signed import fields
+from peercore.signed import fields, id_of
 
-_COMPARE, _EXCHANGE = "peercore.mesh.1.compare", "peercore.mesh.1.exchange"
+_COMPARE = {False: "peercore.mesh.1.compare", True: "peercore.mesh.2.compare"}
+"""By whether the notes on tickets take part. 0.7.0 would drop a whole batch that has one."""
+_EXCHANGE = "peercore.mesh.1.exchange"
 _BATCH = 128  # statements; checking them holds up the loop for about 40 ms
 _TICK_S = 1.0
 
@@ -40,7 +44,9 @@ class RosterSync(Protocol):
     Attributes
     ----------
     has_compared
-        Set once this roster has all that some other member had.
+        Set once this roster has all that some other node had.
+    has_been_in_step
+        The same, but this member's own commands do not count, nor for a command its own member.
     """
 
     def __init__(self, node: Node, roster: Roster, folder: Folder, member_list: MemberList) -> None:
@@ -50,34 +56,47 @@ class RosterSync(Protocol):
         self._stored_digest = self._digest_at_tick = b""
         self._told: dict[str, bytes] = {}  # by linked peer: the digest of a roster of which it has all
         self._telling: dict[str, asyncio.Task[None]] = {}
+        self._lack_notes: set[str] = set()  # linked peers that were compared without them
+        self.has_been_in_step = False
         self._throttle = LogThrottle(1, 60.0)
         roster.watchers.append(self._on_change)
-        self.claim(_COMPARE, self._on_compare)
+        Members.of(node).watch(self._on_entry)
+        for with_notes, request_type in _COMPARE.items():
+            self.claim(request_type, partial(self._on_compare, with_notes))
         self.claim(_EXCHANGE, self._on_exchange)
 
     async def load(self, proof: Iterable[Admission] = ()) -> None:
         """Take in what is new in the folder; at the start together with this member's proof. Raises OSError."""
+        news, roster, identity = await self._folder.news(), self._roster, self._folder.identity
         try:
-            statements = self._roster.read(await self._folder.new_statements())
+            if any(id_of(record) != stored_id for stored_id, record in news.statements):
+                raise ValueError("it does not match its id")
+            statements = roster.read(record for _, record in news.statements)
         except (TypeError, ValueError) as error:  # it may be a removal, so it must not be skipped
             raise self._folder.unusable(f"a statement is damaged: {error}") from None
         self._stored.update(each.id for each in statements)
-        self._roster.add([*proof, *statements])
+        roster.add([*proof, *statements])
+        if own := roster.members.get(identity.peer_id):
+            unnoted = [each for each in news.names if (own.peer_id, each[0]) not in roster.notes]
+            roster.add([TicketNote.sign(identity, own.id, *each) for each in unnoted])
 
     async def save(self) -> None:
         """Write what the folder lacks. Raises OSError."""
         if (digest := self._roster.digest) != self._stored_digest:
-            new = [each for each in self._roster.shared.values() if each.id not in self._stored]
-            await self._folder.add_statements(new)
-            self._stored.update(each.id for each in new)
-            self._stored_digest = digest
+            due = self._roster.stored(with_notes=True)
+            await self._folder.add_statements(each for each in due.values() if each.id not in self._stored)
+            self._stored, self._stored_digest = set(due), digest
 
     async def compare_again(self) -> None:
         """Fetch what the linked members have, from those that respond within a moment."""
         self._told = dict.fromkeys(self._told, b"")
         self._tell(self._told)
+        await self.settle(_TICK_S)
+
+    async def settle(self, timeout: float) -> None:
+        """Wait for the comparisons that are under way."""
         if self._telling:
-            await asyncio.wait(self._telling.values(), timeout=_TICK_S)
+            await asyncio.wait(self._telling.values(), timeout=timeout)
 
     async def spread(self, timeout: float) -> bool:
         """Tell all linked members. Return when the first has the roster, or False if none has in time."""
@@ -93,7 +112,7 @@ class RosterSync(Protocol):
     def on_start(self) -> None:
         """Begin to follow the folder, to which commands write too."""
         self.has_compared = asyncio.Event()
-        self._told, self._telling = {}, {}
+        self._told, self._telling, self._lack_notes, self.has_been_in_step = {}, {}, set(), False
         self.every(_TICK_S, self._tick)
 
     async def __aexit__(self, *exception: object) -> None:
@@ -107,6 +126,13 @@ class RosterSync(Protocol):
             self._tell([peer_id])
         else:
             self._told.pop(peer_id, None)
+            self._lack_notes.discard(peer_id)
+
+    def _on_entry(self, entry: Entry) -> None:
+        """A link opens before the record arrives that says what the peer understands."""
+        if self.running and entry.peer_id in self._lack_notes and self._member_list.understands(entry.peer_id, NOTES):
+            self._told[entry.peer_id] = b""
+            self._tell([entry.peer_id])
 
     def _on_change(self, changed: set[str], is_removal: bool) -> None:
         # A removal waits for no tick, since the removed member keeps its access wherever it is not known yet.
@@ -137,9 +163,9 @@ class RosterSync(Protocol):
         try:
             with suppress(NodeError, OSError, asyncio.TimeoutError):  # the next tick tries again
                 while self._told.get(peer_id) not in (None, digest := self._roster.digest):
-                    await self._reconcile(peer_id, digest)
-                    self.has_compared.set()
-                    if peer_id in self._told:
+                    with_notes = await self.reconcile(peer_id)
+                    if peer_id in self._told and with_notes == self._member_list.understands(peer_id, NOTES):
+                        (self._lack_notes.discard if with_notes else self._lack_notes.add)(peer_id)
                         # This digest is from before the exchange, so any change meanwhile causes another.
                         self._told[peer_id] = digest
         except ValueError:
@@ -147,29 +173,40 @@ class RosterSync(Protocol):
         finally:
             del self._telling[peer_id]
 
-    async def _reconcile(self, peer_id: str, digest: bytes) -> None:
-        if (theirs := await self.node.request(peer_id, _COMPARE, digest, priority="critical")) is None:
-            return
-        known, own = set(fields([theirs], [bytes])[0]), self._roster.shared
-        # Both lists keep their rosters' order, so that no batch comes before the one with its basis.
-        offered = [each.record for each in own.values() if each.id not in known]
-        wanted = [each for each in theirs if each not in own]
-        for start in range(0, max(len(offered), len(wanted)), _BATCH):
-            batch = [offered[start : start + _BATCH], wanted[start : start + _BATCH]]
-            self._take(await self.node.request(peer_id, _EXCHANGE, batch, priority="critical"))
+    async def reconcile(self, peer_id: str) -> bool:
+        """Compare with a peer once, and return whether that covered the notes. Raises as a request does."""
+        with_notes = self._member_list.understands(peer_id, NOTES)
+        digest = self._roster.digest_of(with_notes=with_notes)
+        if (theirs := await self.node.request(peer_id, _COMPARE[with_notes], digest, priority="critical")) is not None:
+            known, own = set(fields([theirs], [bytes])[0]), self._roster.stored(with_notes=with_notes)
+            # Both lists keep their rosters' order, so that no batch comes before the one with its basis.
+            offered = [each.record for each in own.values() if each.id not in known]
+            wanted = [each for each in theirs if each not in own]
+            for start in range(0, max(len(offered), len(wanted)), _BATCH):
+                batch = [offered[start : start + _BATCH], wanted[start : start + _BATCH]]
+                self._take(await self.node.request(peer_id, _EXCHANGE, batch, priority="critical"))
+        self.has_compared.set()
+        other = self._member_list.acting(peer_id)
+        self.has_been_in_step |= other is not None and other.peer_id != self._folder.identity.peer_id
+        return with_notes
 
-    def _on_compare(self, message: Message) -> list[bytes] | None:
-        return None if message.payload == self._roster.digest else list(self._roster.shared)
+    def _on_compare(self, with_notes: bool, message: Message) -> list[bytes] | None:
+        is_equal = message.payload == self._roster.digest_of(with_notes=with_notes)
+        return None if is_equal else list(self._roster.stored(with_notes=with_notes))
 
     def _on_exchange(self, message: Message) -> list[bytes]:
         try:
             offered, wanted = fields(message.payload, list, [bytes])
+            # This comes first, since an offered note may replace one that its author has yet to see.
+            stored = self._roster.stored(with_notes=True) if wanted else {}
             self._take(offered)
         except ValueError:
             self._member_list.lower_score(message.sender)
             return []
-        shared = self._roster.shared
-        return [shared[each].record for each in dict.fromkeys(wanted[:_BATCH]) if each in shared]
+        return [stored[each].record for each in dict.fromkeys(wanted[:_BATCH]) if each in stored]
 
     def _take(self, records: Any) -> None:
-        self._roster.add(self._roster.read(fields([records], [bytes])[0][:_BATCH]))
+        statements, errors = self._roster.read_leniently(fields([records], [bytes])[0][:_BATCH])
+        self._roster.add(statements)
+        if errors:
+            raise errors[0]

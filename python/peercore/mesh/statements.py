@@ -12,18 +12,21 @@ from dataclasses import dataclass
 from peercore.base import randomness
 from peercore.identity import Identity
 from peercore.mesh.names import check_name, with_peer_id
-from peercore.signed import Format, id_of
+from peercore.signed import Format, FromLaterRelease, id_of
 
 MAX_WORK = 32
-_MAX_ADMISSION_BYTES = 4096
+RECENT_USERS = 16
+_MAX_ADMISSION_BYTES, _MAX_NOTE_BYTES = 4096, 8192
+_USER_DIGITS = 16
 _NONE = type(None)
 
 _FOUNDING = Format("mesh founding", 1, (bytes, str))
 _INVITATION = Format("mesh invitation", 1, (bytes, bytes, bytes, (str, _NONE), bool, (int, _NONE), int, int))
 _APPLICATION = Format("mesh application", 1, (bytes, bytes, str, bool, int))
-_ADMISSION = Format("mesh admission", 1, (bytes, bytes, str, int))
-_REMOVAL = Format("mesh removal", 1, (bytes, (str, _NONE), [bytes], [bytes]))
-_FOUNDING_TAG, _ADMISSION_TAG, _REMOVAL_TAG = b"F", b"A", b"R"
+_ADMISSION = Format("mesh admission", 1, (bytes, bytes, str, int, int), appended=1)
+_REMOVAL = Format("mesh removal", 1, (bytes, (str, _NONE), [bytes], [bytes], (str, _NONE), int), appended=2)
+_NOTE = Format("mesh ticket note", 1, (bytes, bytes, (str, _NONE), (int, _NONE), int, [str], (int, _NONE), int))
+_FOUNDING_TAG, _ADMISSION_TAG, _REMOVAL_TAG, _NOTE_TAG = b"F", b"A", b"R", b"N"
 
 
 @dataclass(frozen=True)
@@ -117,11 +120,22 @@ class Admission:
     invitation: Invitation | None = None
     is_lasting: bool = True
     serial: int = 0  # how many statements its author knew, by which the earlier claim to a name wins
+    generation: int | None = None  # how often the name has been handed on; None if 0.7.0 has signed it
 
     @property
     def is_admin(self) -> bool:
         """Whether the member may invite and remove."""
         return self.invitation is None or self.invitation.is_admin
+
+    @property
+    def is_on_ticket(self) -> bool:
+        """Whether an admin has chosen the name."""
+        return self.invitation is not None and self.invitation.name == self.name
+
+    @property
+    def holder(self) -> str | bytes:
+        """Whom the name belongs to: the member, or the named ticket with which runs without a folder come."""
+        return self.invitation.id if self.invitation and self.is_on_ticket and not self.is_lasting else self.peer_id
 
     @property
     def sources(self) -> tuple[str | bytes, ...]:
@@ -134,9 +148,12 @@ class Admission:
         return cls.read(_FOUNDING_TAG + _FOUNDING.sign(identity, randomness.token(16), name))
 
     @classmethod
-    def sign(cls, identity: Identity, own: Admission, application: Application, name: str, serial: int) -> Admission:
+    def sign(
+        cls, identity: Identity, own: Admission, application: Application, name: str, serial: int, generation: int = 0
+    ) -> Admission:
         """Return a new one."""
-        return cls.read(_ADMISSION_TAG + _ADMISSION.sign(identity, own.id, application.record, name, serial))
+        content = own.id, application.record, name, serial, generation
+        return cls.read(_ADMISSION_TAG + _ADMISSION.sign(identity, *content))
 
     @classmethod
     def read(cls, record: bytes) -> Admission:
@@ -146,14 +163,14 @@ class Admission:
         if record[:1] == _FOUNDING_TAG:
             founder, public_key, (_, name) = _FOUNDING.open(record[1:])
             return cls(id_of(record), record, founder, (), founder, public_key, check_name(name))
-        author, _, (own, applied, name, serial) = _ADMISSION.open(record[1:])
+        author, _, (own, applied, name, serial, generation) = _ADMISSION.open(record[1:])
         joiner = Application.read(applied)
         invitation = joiner.invitation
         if invitation.uses is not None and author != invitation.inviter:
             raise ValueError("a counted ticket is redeemed only at its inviter")
         if invitation.uses is None and name != with_peer_id(joiner.name, joiner.peer_id):
             raise ValueError("the name of a fleet's member must end in the start of its peer id")
-        about = joiner.peer_id, joiner.public_key, check_name(name), invitation, joiner.is_lasting, serial
+        about = joiner.peer_id, joiner.public_key, check_name(name), invitation, joiner.is_lasting, serial, generation
         return cls(id_of(record), record, author, (own, invitation.inviter_admission), *about)
 
 
@@ -168,6 +185,8 @@ class Removal:
     peer_id: str | None
     tickets: tuple[bytes, ...]
     kept: frozenset[bytes]
+    name: str | None  # that the member had; None also if 0.7.0 has signed it
+    serial: int  # as `Admission.serial`
 
     @property
     def sources(self) -> tuple[str | bytes, ...]:
@@ -176,21 +195,89 @@ class Removal:
 
     @classmethod
     def sign(
-        cls, identity: Identity, own: Admission, peer_id: str | None, tickets: list[bytes], kept: list[bytes]
+        cls,
+        identity: Identity,
+        own: Admission,
+        peer_id: str | None,
+        tickets: list[bytes],
+        kept: list[bytes],
+        name: str | None = None,
+        serial: int = 0,
     ) -> Removal:
         """Return a new one."""
-        return cls.read(_REMOVAL_TAG + _REMOVAL.sign(identity, own.id, peer_id, tickets, kept))
+        return cls.read(_REMOVAL_TAG + _REMOVAL.sign(identity, own.id, peer_id, tickets, kept, name, serial))
 
     @classmethod
     def read(cls, record: bytes) -> Removal:
         """Return the removal in a record."""
-        author, _, (own, peer_id, tickets, kept) = _REMOVAL.open(record[1:])
-        return cls(id_of(record), record, author, (own,), peer_id, tuple(tickets), frozenset(kept))
+        author, _, (own, peer_id, tickets, kept, name, serial) = _REMOVAL.open(record[1:])
+        return cls(id_of(record), record, author, (own,), peer_id, tuple(tickets), frozenset(kept), name, serial or 0)
+
+
+@dataclass(frozen=True)
+class TicketNote:
+    """What an admin tells the others of one of its tickets. A note with a higher count replaces it."""
+
+    id: bytes
+    record: bytes
+    author: str
+    basis: tuple[bytes, ...]  # the admission of its author
+    ticket: bytes
+    name: str | None
+    limit: int | None  # the ticket's uses, once it has users here
+    count: int  # of the joiners whose admissions no member stores
+    users: list[str]  # the last of them, as `user_of` gives them
+    generation: int | None  # these two are of the last that had the ticket's name, if any has
+    serial: int
+
+    @property
+    def sources(self) -> tuple[str | bytes, ...]:
+        """As `Admission.sources`."""
+        return (self.author,)
+
+    @staticmethod
+    def user_of(admission: Admission) -> str:
+        """Return how a note lists a joiner."""
+        return f"{admission.name} {admission.peer_id[:_USER_DIGITS]}"
+
+    def has_user(self, peer_id: str) -> bool:
+        """Return whether a peer is one of the last joiners."""
+        return any(each.endswith(f" {peer_id[:_USER_DIGITS]}") for each in self.users)
+
+    def with_users(
+        self, identity: Identity, limit: int | None, users: list[str], claim: tuple[int | None, int] | None
+    ) -> TicketNote:
+        """Return the note that follows this one. claim: a new generation and serial."""
+        tally = limit, self.count + len(users), [*self.users, *users][-RECENT_USERS:]
+        content = self.basis[0], self.ticket, self.name, *tally, *(claim or (self.generation, self.serial))
+        return self.read(_NOTE_TAG + _NOTE.sign(identity, *content))
+
+    @classmethod
+    def sign(cls, identity: Identity, own: bytes, ticket: bytes, name: str | None) -> TicketNote:
+        """Return the first note on a ticket. `own` is the id of the author's admission."""
+        return cls.read(_NOTE_TAG + _NOTE.sign(identity, own, ticket, name, None, 0, [], None, 0))
+
+    @classmethod
+    def read(cls, record: bytes) -> TicketNote:
+        """Return the note in a record."""
+        if len(record) > _MAX_NOTE_BYTES:
+            raise ValueError(f"a note on a ticket has at most {_MAX_NOTE_BYTES} bytes")
+        author, _, (own, *content) = _NOTE.open(record[1:])
+        return cls(id_of(record), record, author, (own,), *content)
 
 
 Statement = Admission | Removal
+"""What 0.7.0 knows too."""
+_READERS: dict[bytes, type[Statement | TicketNote]] = {
+    _FOUNDING_TAG: Admission,
+    _ADMISSION_TAG: Admission,
+    _REMOVAL_TAG: Removal,
+    _NOTE_TAG: TicketNote,
+}
 
 
-def read_statement(record: bytes) -> Statement:
-    """Return the admission or removal in a record."""
-    return Removal.read(record) if record[:1] == _REMOVAL_TAG else Admission.read(record)
+def read_statement(record: bytes) -> Statement | TicketNote:
+    """Return what a record says. Raises `FromLaterRelease` for an unknown kind or version."""
+    if (reader := _READERS.get(record[:1])) is None:
+        raise FromLaterRelease(f"a statement of the unknown kind {record[:1]!r}")
+    return reader.read(record)

@@ -5,15 +5,20 @@ from __future__ import annotations
 import asyncio
 import base64
 import hashlib
+import html
 import itertools
 import re
 import time
+from collections.abc import Iterable
 from dataclasses import dataclass
+from unicodedata import category
 
 from peercore import cbor
 from peercore.base import clock
 from peercore.identity import Identity
+from peercore.members import Members
 from peercore.mesh.errors import InvalidTicket
+from peercore.mesh.member_list import Member
 from peercore.mesh.statements import Application, Invitation
 from peercore.signed import fields
 
@@ -21,9 +26,10 @@ Contacts = dict[str, list[str]]
 """The addresses of some members, by peer id."""
 
 _VERSION = "1"
-_FORM = re.compile(r"peercore(\d{1,4})_(.*)")
-_LAYOUT = re.compile(r"""[\s\ufeff\u200b"'`<>\u2018\u2019\u201c\u201d]""")
-"""What mail, chats and editors put around a long word, or into it."""
+_START = re.compile(r"peercore(\d{1,4})_")
+_NOT_BASE32 = re.compile(r"[^a-z2-7]")
+_MAX_PASTED, _MAX_STARTS = 1 << 16, 8
+_MAX_HUBS, _MAX_ADDRESSES = 4, 8
 _CHECK_BYTES = 4
 _NONCES_AT_ONCE = 4096  # a few milliseconds
 
@@ -44,18 +50,21 @@ class Ticket:
 
     @classmethod
     def read(cls, text: object) -> Ticket:
-        """Undo `text`. Raises TypeError or InvalidTicket, which show none of it."""
+        """Find the ticket in a text. Raises TypeError or InvalidTicket, which show none of it."""
         if not isinstance(text, str):
             raise TypeError(f"a ticket is the str that `await mesh.invite()` returns, not {type(text).__name__}")
-        if (parts := _FORM.fullmatch(_LAYOUT.sub("", text).lower())) is None:
+        # Mail, chats and editors put things around a long word, and into it.
+        shown = html.unescape(text[:_MAX_PASTED]).lower()
+        shown = "".join(each for each in shown if not (each.isspace() or each == "\\" or category(each) == "Cf"))
+        if not (starts := list(_START.finditer(shown))[:_MAX_STARTS]):
             raise InvalidTicket(f'this is no ticket: one begins with "peercore{_VERSION}_"')
-        if parts[1] != _VERSION:
-            raise InvalidTicket(f"the ticket has version {parts[1]}, and this release reads version {_VERSION}")
+        if all(each[1] != _VERSION for each in starts):
+            raise InvalidTicket(f"the ticket has version {starts[0][1]}, and this release reads version {_VERSION}")
+        found = {_decode(shown[each.end() :]) for each in starts if each[1] == _VERSION} - {b""}
+        if len(found) > 1:
+            raise InvalidTicket(f"the text has {len(found)} different tickets: give only one")
         try:
-            data = base64.b32decode(parts[2] + "=" * (-len(parts[2]) % 8), casefold=True)[:-_CHECK_BYTES]
-            if _encode(data) != parts[2]:
-                raise ValueError("the checksum is wrong")
-            record, seed, listed = fields(cbor.decode(data), bytes, bytes, list)
+            record, seed, listed = fields(cbor.decode(found.pop() if found else b""), bytes, bytes, list)
             contacts = {key.hex(): addresses for key, addresses in (fields(each, bytes, [str]) for each in listed)}
             return cls(Invitation.read(record), Identity.from_seed(seed), contacts)
         except ValueError:
@@ -70,6 +79,14 @@ class Ticket:
         return Application.sign(identity, self.invitation, self.secret, name, is_lasting, nonce)
 
 
+def contacts_for(membership: Members, inviter: str, others: Iterable[Member]) -> Contacts:
+    """Return where a ticket can be redeemed: at its inviter, and at some of the hubs among `others`."""
+    hubs = sorted((each for each in others if each.is_hub), key=lambda each: not each.is_living)
+    peer_ids = inviter, *(each.peer_id for each in hubs[:_MAX_HUBS])
+    entries = (membership.own if each == membership.own.peer_id else membership.get(each) for each in peer_ids)
+    return {each.peer_id: list(each.addresses[:_MAX_ADDRESSES]) for each in entries if each}
+
+
 def check_unexpired(invitation: Invitation) -> None:
     """Raise InvalidTicket if its time is over by this host's clock."""
     if clock.wall() * 1000 > invitation.expires_ms:
@@ -79,3 +96,14 @@ def check_unexpired(invitation: Invitation) -> None:
 
 def _encode(data: bytes) -> str:
     return base64.b32encode(data + hashlib.sha256(data).digest()[:_CHECK_BYTES]).decode().rstrip("=").lower()
+
+
+def _decode(text: str) -> bytes:
+    """Undo `_encode` for the beginning of a text, or return nothing. Only the checksum shows where a ticket ends."""
+    letters = _NOT_BASE32.sub("", text)
+    data, hashed = base64.b32decode(letters + "a" * (-len(letters) % 8), casefold=True), hashlib.sha256()
+    for end in range(1, len(data)):
+        hashed.update(data[end - 1 : end])
+        if data.startswith(hashed.digest()[:_CHECK_BYTES], end) and letters.startswith(_encode(data[:end])):
+            return data[:end]
+    return b""

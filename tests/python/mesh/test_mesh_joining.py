@@ -131,7 +131,7 @@ async def test_who_may_invite_and_remove(meshes):
             await act
     with pytest.raises(UnknownPeer, match="nobody"):
         await admin.remove("nobody")
-    await server.remove("admin")
+    await server.remove("admin", force=True)
     await until(lambda: list(plain.members) == ["plain", "second", "server"])
 
 
@@ -152,7 +152,7 @@ async def test_an_admin_without_a_folder_stays_listed_and_can_be_removed_with_it
     await server.stop()
     server = await meshes.start("server", hub=True)
     assert server.members["admin"].is_admin
-    await server.remove("admin")
+    await server.remove("admin", force=True)
     with pytest.raises(InvalidTicket, match="removed"):
         await meshes.start(None, join=ticket)
 

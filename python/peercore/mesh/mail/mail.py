@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from collections.abc import Callable, Coroutine
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar, overload
@@ -20,7 +21,8 @@ from peercore.mesh.mail.box import Box
 from peercore.mesh.mail.inbox import Inbox
 from peercore.mesh.mail.letter import REQUEST_TYPE, Letter, Serial, check_size, seal_letter
 from peercore.mesh.mail.route import MAX_CHECKED, Holder, Route
-from peercore.mesh.mail.store import Store
+from peercore.mesh.mail.store import Store, is_full
+from peercore.mesh.member_list import REMOVED, logger
 from peercore.node.arguments import check_handler
 from peercore.node.errors import NodeClosed, UnknownPeer
 from peercore.node.protocol import Protocol
@@ -28,6 +30,7 @@ from peercore.node.protocol import Protocol
 if TYPE_CHECKING:
     from peercore.mesh.hubs import Hubs
     from peercore.mesh.member_list import Member, MemberList
+    from peercore.mesh.senders import Senders
     from peercore.node.handlers import Handler
     from peercore.node.node import Node
 
@@ -44,11 +47,13 @@ _COUNTERS = "sent received repeats unhandled handlers_failed invalid stored foun
 class Mail(Protocol):
     """Sends and receives a member's messages, and on a hub keeps those of others. `folder=None` writes no file."""
 
-    def __init__(self, node: Node, member_list: MemberList, hubs: Hubs, folder: Path | None, is_hub: bool) -> None:
+    def __init__(
+        self, node: Node, member_list: MemberList, hubs: Hubs, senders: Senders, folder: Path | None, is_hub: bool
+    ) -> None:
         super().__init__(node)
         self.members, self.hubs, self.has_disk = member_list, hubs, folder is not None
         self._counts = Counter(dict.fromkeys(_COUNTERS.split(), 0))
-        self._store, self._is_hub = Store(folder), is_hub
+        self._store, self._senders, self._is_hub = Store(folder), senders, is_hub
         self.inbox = Inbox(self, member_list, self._store, self._counts)
         self.on_stored: Callable[[str], object] = lambda receiver: None
         self._holder = Holder(
@@ -64,8 +69,6 @@ class Mail(Protocol):
         check_text(name=name, message_type=message_type)
         encoded = cbor.encode(payload)
         member = await self.find(name)
-        if self.members.is_removed(self.node.peer_id):
-            raise NotAllowed("this member was removed from the mesh")
         route = self._route(member.peer_id)
         letter = Letter(next(route.serials), message_type, encoded, self.members.proof)
         await route.send(letter.serial, seal_letter(self.node.identity, member.public_key, letter))
@@ -109,6 +112,7 @@ class Mail(Protocol):
     async def __aenter__(self: _Self) -> _Self:
         if self.running:
             self.attach()  # raises, before the open store is touched
+        await self._senders.load()
         try:
             entries = await self._store.open()
         except OSError as error:
@@ -149,10 +153,12 @@ class Mail(Protocol):
         return await asyncio.shield(self._writes.spawn(write))
 
     async def find(self, name: str) -> Member:
-        """Return a member, after a short wait if it may only just have joined. Raises UnknownPeer or NodeClosed."""
+        """Return a member, after a short wait if it may only just have joined. Raises as `send` does."""
         end = clock.monotonic() + _NEWS_TIMEOUT_S
         async with self._lookups.setdefault(name, asyncio.Lock()):  # no later send overtakes one that waits here
             while self.running:
+                if self.members.is_removed(self.node.peer_id):
+                    raise NotAllowed(REMOVED)
                 if (member := self.members.get(name)) is not None:
                     return member
                 if not await is_set_within(self._news, end - clock.monotonic()):
@@ -165,6 +171,7 @@ class Mail(Protocol):
         if self.members.is_removed(member.peer_id):
             for route in self._routes.values():
                 route.drop_removed()
+                route.refresh()
         if member.is_hub:
             self.call_later(0, self._refresh)  # after `hubs` has seen the change
         if member.peer_id in self._routes:
@@ -183,6 +190,10 @@ class Mail(Protocol):
             # A write that is under way may be about to add a letter to this route.
             if not (route.box.backlog.mails or self._writes or receiver in self.members):
                 del self._routes[receiver]
+        if not self._writes:
+            with suppress(OSError):  # the next start deletes them
+                letters = (held for route in self._routes.values() for held in route.box.backlog.mails.values())
+                await self._senders.keep_only(held.sender for held in letters)
         await self._store.maintain()
 
     def _route(self, receiver: str) -> Route:
@@ -206,12 +217,14 @@ class Mail(Protocol):
             return ["invalid", "the member is starting or stopping"]
         try:
             match request.payload:
-                case ["offer", bytes() | None as skipped_in, bytes() | None as sealed]:
+                case ["offer", bytes() | None as skipped_in, bytes() | None as sealed, *_]:
                     return await self.inbox.receive(request.sender, skipped_in, sealed)
-                case ["check", str(receiver), list(serials)] if len(serials) <= MAX_CHECKED:
+                case ["check", str(receiver), list(serials), *_] if len(serials) <= MAX_CHECKED:
                     return [[self._state(request.sender, receiver, Serial.read(each))] for each in serials]
-                case ["put", str(receiver), serial, bytes(sealed)]:
+                case ["put", str(receiver), serial, bytes(sealed), *_]:
                     return await self._put(request.sender, receiver, Serial.read(serial), sealed)
+                case [str(kind), *_] if kind not in ("offer", "check", "put"):  # of a later release
+                    return ["invalid", "the member does not know this request"]
             raise ValueError("the request is not one of the mail protocol")
         except MailboxError as error:
             return ["full" if isinstance(error, MailboxFull) else "invalid", str(error)]
@@ -234,5 +247,13 @@ class Mail(Protocol):
             return ["unknown_recipient", "the hub does not list the receiver"]
         if self._store.is_handled(sender, serial):
             return ["handled"]
-        await self.finish(self._route(receiver).store(sender, serial, sealed))
+        await self.finish(self._hold(sender, receiver, serial, sealed))
         return ["stored"]
+
+    async def _hold(self, sender: str, receiver: str, serial: Serial, sealed: bytes) -> None:
+        try:
+            await self._senders.keep(sender)
+        except OSError as error:  # its text names the file, which is for the operator only
+            logger.warning("Mail of %s cannot be stored: %s", sender, error)
+            raise (MailboxFull if is_full(error) else MailboxError)("the hub cannot write to its folder") from error
+        await self._route(receiver).store(sender, serial, sealed)

@@ -40,11 +40,12 @@ from peercore.base.log_throttle import LogThrottle
 from peercore.base.logs import get_logger
 from peercore.base.waiting import is_set_within
 from peercore.mailbox.backlog import Mail as Held
-from peercore.mailbox.errors import REFUSALS, MailboxError, MailboxFull
+from peercore.mailbox.errors import REFUSALS, MailboxError, MailboxFull, NotAllowed
 from peercore.mailbox.server import DEFAULT_MAX_BYTES, DEFAULT_MAX_MESSAGES
 from peercore.mesh.mail.inbox import Inbox, is_in_handler
 from peercore.mesh.mail.letter import REQUEST_TYPE, SESSION_BYTES, Serial
 from peercore.mesh.mail.order import EPOCH_BYTES, Order
+from peercore.mesh.member_list import REMOVED
 from peercore.node.errors import NodeError, UnknownPeer
 
 if TYPE_CHECKING:
@@ -129,6 +130,9 @@ class Route:
             self._notify()
         try:
             held = await self._holder.finish(self._take_turn(call, serial, sealed))
+            if held is not None and (removal := self._removal_of(self._own_id)):  # it came during the turn
+                self._end(held, removal)
+                raise removal
             if held is None or (may_deadlock and self._holder.has_disk and self._is_reachable()):
                 return
             await call.wait(call.overdue_at - clock.monotonic(), lambda: self._is_reachable() and not held.is_stuck)
@@ -172,10 +176,20 @@ class Route:
     def drop_removed(self) -> None:
         """Drop the letters from and to removed members."""
         letters = list(self.box.backlog.mails.values())
-        removed = set(filter(self._members.is_removed, {self._receiver, *(held.sender for held in letters)}))
+        removals = {sender: self._removal_of(sender) for sender in {held.sender for held in letters}}
         for held in letters:
-            if removed & {held.sender, self._receiver}:
-                self._end(held, UnknownPeer("the message's sender or receiver was removed from the mesh"))
+            if removal := removals[held.sender]:
+                self._end(held, removal)
+
+    def _removal_of(self, sender: str) -> Exception | None:
+        """Return why a sender's letters can never arrive."""
+        if self._members.is_removed(sender):
+            return (
+                NotAllowed(REMOVED) if sender == self._own_id else UnknownPeer("its sender was removed from the mesh")
+            )
+        if self._members.is_removed(self._receiver):
+            return UnknownPeer("the message's receiver was removed from the mesh")
+        return None
 
     def _hubs(self) -> list[str]:
         if self._receiver == self._own_id or not self._protocol.running:
@@ -191,6 +205,8 @@ class Route:
         return member is not None and member.status == "alive" and is_unlinked and not self._hubs()
 
     def _is_living(self) -> bool:
+        if self._members.is_removed(self._own_id):
+            return False
         return self._protocol.running and (member := self._members.get(self._receiver)) is not None and member.is_living
 
     def _is_reachable(self) -> bool:
@@ -285,7 +301,7 @@ class Route:
         async def offer() -> None:
             with contextlib.suppress(*_FAILURES):
                 match await self._request(self._receiver, "offer", None, sealed):
-                    case ["handled", _]:
+                    case ["handled", _, *_]:
                         call.is_settled = True
             call.changed.set()
 
@@ -347,13 +363,13 @@ class Route:
             timer.cancel()
         self._is_stalled = False
         match response:
-            case ["handled", _] if held:
+            case ["handled", _, *_] if held:
                 self._end(held)
-            case ["refused", str(reason)] if held:
+            case ["refused", str(reason), *_] if held:
                 self._end(held, MailboxError(f"{self._name()} has refused the message: {reason[:300]!r}"))
-            case ["rewind", _] if self._order.skipped_in is not None:
+            case ["rewind", _, *_] if self._order.skipped_in is not None:
                 self._order.rewind()
-            case ["skip", bytes(epoch)] if len(epoch) == EPOCH_BYTES:
+            case ["skip", bytes(epoch), *_] if len(epoch) == EPOCH_BYTES:
                 if held:
                     self._order.skip(held, epoch)
                     self._release()
@@ -392,21 +408,25 @@ class Route:
             raise _refusal(states)
         for held, serial, known in zip(letters, serials, states, strict=True):
             state = known
-            if state == ["missing"]:
+            if _word(state) == "missing":
                 if not self._order.waits(held) or (sealed := await self.box.read(held)) is None:
                     continue
                 state = await self._request(hub, "put", self._receiver, serial, sealed)
-            if state == ["handled"]:
+            if _word(state) == "handled":
                 self._end(held)
-            elif state != ["stored"]:
+            elif _word(state) != "stored":
                 raise _refusal(state)
             self._order.placed(hub, held)
             self._refusals.pop(hub, None)
             self._settle(held)
 
 
+def _word(response: Any) -> Any:
+    return response[0] if type(response) is list and response else None
+
+
 def _refusal(response: Any) -> NodeError:
     match response:
-        case [str(reason), str(text)] if reason in REFUSALS:
+        case [str(reason), str(text), *_] if reason in REFUSALS:
             return REFUSALS[reason](text[:1000])
     return MailboxError("the member's response is not one of the mail protocol")

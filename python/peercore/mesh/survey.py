@@ -1,0 +1,160 @@
+"""Before an act that voids the admissions which its author does not know, the author asks the others for theirs."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from typing import Any
+
+from peercore.base import clock
+from peercore.members import Members
+from peercore.mesh.folder import Folder
+from peercore.mesh.member_list import NOTES, MemberList, logger
+from peercore.mesh.roster import Roster
+from peercore.mesh.roster_sync import RosterSync
+from peercore.mesh.statements import Admission, Invitation
+from peercore.node.errors import NodeError
+from peercore.node.message import Message
+from peercore.node.node import Node
+from peercore.node.protocol import Protocol
+from peercore.signed import fields
+
+_SURVEY = "peercore.mesh.2.survey"
+_FIRST_S, _OTHERS_S = 30.0, 10.0
+"""How long to wait for the first member, and after that for the other living ones."""
+_POLL_S, _RETRY_S = 0.02, 1.0
+_ANY_MEMBERS = 3
+_MAX_ADMISSIONS = 5000  # about 4 MB
+_BATCH = 64  # admissions that are checked without a pause
+
+
+class Survey(Protocol):
+    """Compares lists with the linked members and with those that can admit, and responds to the surveys of others."""
+
+    def __init__(self, node: Node, roster: Roster, members: MemberList, folder: Folder, sync: RosterSync) -> None:
+        super().__init__(node)
+        self._roster, self._members = roster, members
+        self._folder, self._sync, self._membership = folder, sync, Members.of(node)
+        self.claim(_SURVEY, self._on_survey)
+
+    def may_have_admitted(self, peer_id: str) -> bool:
+        """Return whether a member is an admin, or is or was a hub."""
+        member = self._members.get(peer_id)
+        has_admitted = (each.author == peer_id for each in self._roster.admissions())
+        return bool(member and (member.is_admin or member.is_hub)) or any(has_admitted)
+
+    def may_be_redeemed_elsewhere(self, invitation: Invitation) -> bool:
+        """Return whether another member may have admitted somebody with a ticket, without this one knowing."""
+        own_id = self._members.own.peer_id
+        if self._roster.is_revoked(invitation):
+            return False
+        if invitation.uses is None:
+            # Who has not been seen running may be a hub.
+            others = (each for each in self._members.values() if each.peer_id != own_id)
+            may_admit = (each.is_hub or not self._membership.get(each.peer_id) for each in others)
+            return invitation.inviter != own_id or any(may_admit)
+        users = {each.peer_id for each in self._roster.admissions() if invitation.id in each.sources}
+        return invitation.inviter != own_id and len(users) < invitation.uses
+
+    def may_have_runs(self, invitation: Invitation) -> bool:
+        """Return whether members without a folder may have come with a ticket, whose mail a hub may still hold."""
+        note = self._roster.notes.get((invitation.inviter, invitation.id))
+        return not self._roster.is_revoked(invitation) and (invitation.uses is None or bool(note and note.count))
+
+    async def own_admissions(self) -> list[Admission]:
+        """Return the admissions that this member knows, and that the comparison of lists leaves out."""
+        known = [each for each in self._roster.admissions() if each.id not in self._roster.shared]
+        with suppress(OSError):  # a removal must work on a bad disk too
+            known += await self._read([each for proof in (await self._folder.senders()).values() for each in proof])
+        return known
+
+    async def ask_hubs(self, target: str | None) -> list[Admission]:
+        """Return the further admissions that the living hubs know, for an act that needs no current list."""
+        hubs = [each.peer_id for each in self._members.values() if each.is_hub and each.is_living]
+        asking = [self.spawn(self._ask(each, is_trusted=each != target)) for each in hubs if each != self.node.peer_id]
+        try:
+            done = (await asyncio.wait(asking, timeout=_OTHERS_S))[0] if asking else set()
+            return [each for task in done if not task.cancelled() for each in task.result()]
+        finally:
+            for task in asking:
+                task.cancel()
+
+    async def run(self, target: str | None, *, force: bool) -> list[Admission]:
+        """Bring the roster up to date, and return the further admissions that the others know.
+
+        `target` is about to be removed, so it gets no say beyond the lists. Raises ConnectionError.
+        """
+        asking: dict[str, asyncio.Task[list[Admission]]] = {}
+        end, is_reached = clock.monotonic() + (_OTHERS_S if force else _FIRST_S), False
+        try:
+            while self.running and clock.monotonic() < end:
+                for peer_id in self._worth_asking() - asking.keys():
+                    asking[peer_id] = self.spawn(self._ask(peer_id, is_trusted=peer_id != target))
+                if not is_reached and any(task.done() and self._is_other(each) for each, task in asking.items()):
+                    end, is_reached = min(end, clock.monotonic() + _OTHERS_S), True
+                is_awaited = any(not task.done() and self._is_living(each) for each, task in asking.items())
+                if not is_awaited and (is_reached or force or not self._may_reach_anybody()):
+                    break
+                await asyncio.sleep(_POLL_S)
+            found = [each for task in asking.values() if task.done() and not task.cancelled() for each in task.result()]
+        finally:
+            for task in asking.values():
+                task.cancel()
+        if not (is_reached or force or self._sync.has_been_in_step):
+            raise ConnectionError(
+                "this member has reached no other since its start, so its list may be out of date, and whoever has "
+                "joined meanwhile through that member or ticket would be thrown out. Try again when another member "
+                "can be reached, or go on regardless with force=True (--force)"
+            )
+        if not is_reached:
+            logger.warning(
+                "No other member was reached. Whoever has joined unseen through that member or ticket is out."
+            )
+        return found
+
+    def _worth_asking(self) -> set[str]:
+        living = [each.peer_id for each in self._membership.all() if each.is_living]
+        members = [each for peer_id in living if (each := self._members.get(peer_id))]
+        linked = self.node.links
+        best = {each.peer_id for each in members if each.is_admin or each.is_hub or each.peer_id in linked}
+        if not any(map(self._is_other, best)):
+            best.update(sorted(each.peer_id for each in members if self._is_other(each.peer_id))[:_ANY_MEMBERS])
+        return best
+
+    def _is_other(self, peer_id: str) -> bool:
+        """A command asks its own running member too, but that knows no more than the folder."""
+        return peer_id != self._members.own.peer_id
+
+    def _is_living(self, peer_id: str) -> bool:
+        return (entry := self._membership.get(peer_id)) is not None and entry.is_living
+
+    def _may_reach_anybody(self) -> bool:
+        entries = (
+            self._membership.get(each.peer_id) for each in self._members.values() if self._is_other(each.peer_id)
+        )
+        return any(entry is None or not entry.is_gone for entry in entries)
+
+    async def _ask(self, peer_id: str, *, is_trusted: bool) -> list[Admission]:
+        while True:
+            with suppress(NodeError, OSError, ValueError, asyncio.TimeoutError):
+                await self._sync.reconcile(peer_id)
+                if not (is_trusted and self._members.understands(peer_id, NOTES)):
+                    return []
+                response = await self.node.request(peer_id, _SURVEY, None, timeout=_FIRST_S)
+                was_in_step, records = fields(response, bool, [bytes])
+                self._sync.has_been_in_step |= was_in_step
+                return await self._read(records[:_MAX_ADMISSIONS])
+            await asyncio.sleep(_RETRY_S)
+
+    async def _read(self, records: list[bytes]) -> list[Admission]:
+        found: list[Admission] = []
+        for start in range(0, len(records), _BATCH):
+            statements = self._roster.read_leniently(records[start : start + _BATCH])[0]
+            found += [each for each in statements if isinstance(each, Admission)]
+            await asyncio.sleep(0)
+        return [each for each in found if not (each.is_lasting or each.is_admin)]
+
+    async def _on_survey(self, message: Message) -> list[Any]:
+        asker = self._members.acting(message.sender)
+        records = [each.record for each in await self.own_admissions()] if asker and asker.is_admin else []
+        return [self._sync.has_been_in_step, records[-_MAX_ADMISSIONS:]]
