@@ -26,16 +26,15 @@ def fields(value: Any, *shapes: Any) -> list[Any]:
     """
     if type(value) is not list or len(value) < len(shapes):
         raise ValueError(f"expected an array of {len(shapes)} fields")
-    if len(value) > len(shapes):
-        value = value[: len(shapes)]
-    for number, (item, shape) in enumerate(zip(value, shapes, strict=True)):
+    known = value[: len(shapes)]
+    for number, (item, shape) in enumerate(zip(known, shapes, strict=True)):
         if type(shape) is list:
             fits = type(item) is list and all(type(each) is shape[0] for each in item)
         else:
             fits = type(item) is shape or (type(shape) is tuple and type(item) in shape)
         if not fits or (type(item) is int and not 0 <= item < 2**63):
             raise ValueError(f"field {number} has the wrong type or is out of range")
-    return value
+    return known
 
 
 def id_of(record: bytes) -> bytes:
