@@ -88,6 +88,7 @@ class Groups(Protocol):
         self.directory = None if directory is None else Path(user_path("directory", directory)).absolute()
         self.max_backlog_bytes = check_int("max_backlog_bytes", max_backlog_bytes)
         self.max_groups = check_int("max_groups", max_groups)
+        self.stop_deadline: float | None = None  # on `clock.monotonic`: until then handlers may finish at a stop
         self._groups: dict[bytes, Group] = {}  # also those that this node is no longer in
         self._store: Store | None = None
         self._presence = Presence(self, self._on_living)
@@ -323,7 +324,8 @@ class Groups(Protocol):
         self._intake.is_accepting = False
         handlers = {task for each in sessions for task in each.handling.tasks.values()} - {asyncio.current_task()}
         if handlers and self._intake.has_handler.is_set():
-            await asyncio.wait(handlers, timeout=SETTLE_S)
+            grace = SETTLE_S if self.stop_deadline is None else max(self.stop_deadline - clock.monotonic(), 0.0)
+            await asyncio.wait(handlers, timeout=grace)
         for session in sessions:
             session.replica.prune_copies()
             with contextlib.suppress(GroupError, NodeClosed):  # only cursors and copies, which others have too

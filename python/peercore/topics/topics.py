@@ -63,6 +63,7 @@ class Topics(Protocol):
 
     def __init__(self, node: Node, will: tuple[str, Any] | None = None) -> None:
         super().__init__(node)
+        self.stop_deadline: float | None = None  # on `clock.monotonic`: until then handlers may finish at a stop
         self._will = None if will is None else _encode_will(will)
         self._counts = Counter(dict.fromkeys(_COUNTERS.split(), 0))
         self._retained = Retained(clock.wall, self._counts)
@@ -218,7 +219,8 @@ class Topics(Protocol):
                 if (position := overlay.position + len(self._batch) + len(self._waiting)) > overlay.broadcast.confirmed:
                     await self._confirmation(position)
             if handlers := set(self._subscriptions.running.values()) - {asyncio.current_task()}:
-                await asyncio.wait(handlers, timeout=_GRACE_S)
+                grace = _GRACE_S if self.stop_deadline is None else max(self.stop_deadline - clock.monotonic(), 0.0)
+                await asyncio.wait(handlers, timeout=grace)
             self.on_stop()
             if self._farewells:  # until then frames may come, which the node would report as unhandled
                 self._all_gone = self._loop.create_future()
