@@ -37,6 +37,7 @@ from peercore.mesh.tasks.host import Host
 from peercore.mesh.tasks.store import JobStore
 from peercore.mesh.tasks.tasks import Tasks
 from peercore.mesh.ticket import Contacts, Ticket
+from peercore.mesh.topics import MeshTopics
 from peercore.mesh.wake.sleeper import Sleeper
 from peercore.mesh.wake.subscription import read_origins
 from peercore.mesh.wake.waker import Waker
@@ -175,7 +176,7 @@ class Mesh(Participant):
         self.mail = Mail(self.node, self.members, self.hubs, Senders(self._roster, home), home.part("mail"), hub)
         self._waker = Waker(self.node, self.mail, home.path and home.path / "wake.db", origins, hub)
         self._sleeper = Sleeper(self.node, self.mail, wake)
-        self.topics = Topics(self.node)
+        self.topics = MeshTopics(self.node, self.members)
         self.groups = MeshGroups(self.node, home.part("groups"), self.members, self.mail.find)
         self._spaces = Spaces(self.node, self.members, self._roster, home, space_quota)
         self._coupling = Coupling(self.node, self.members, home, half_life)

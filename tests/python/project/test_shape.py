@@ -229,7 +229,7 @@ MESH_LAYERS = [
     {"access", "senders"},
     {"member_list"},
     {"ticket", "uses"},
-    {"address_book", "coupling", "groups", "guard", "hubs", "knocking", "roster_sync"},
+    {"address_book", "coupling", "groups", "guard", "hubs", "knocking", "roster_sync", "topics"},
     {"door", "mail", "spaces", "survey", "tasks"},
     {"agents", "wake"},
     {"gateway", "participant", "servers"},
