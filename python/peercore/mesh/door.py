@@ -8,7 +8,7 @@ from typing import Any
 
 from peercore import cbor
 from peercore.base import clock
-from peercore.base.waiting import is_set_within
+from peercore.base.waiting import is_set_within, poll_until
 from peercore.members import Members
 from peercore.mesh.access import Access
 from peercore.mesh.errors import InvalidTicket
@@ -71,7 +71,7 @@ class Door(Protocol):
         if kind == JOIN and isinstance(content, bytes):
             application = Application.read(content)
             if application.invitation.uses is not None:
-                await self._wait_for_lists()
+                await self._wait_for_news(application.name)
             async with self._admitting:
                 return [ADMITTED, self._roster.proof_of(await self._admit(application))]
         if kind == IDENTIFY and isinstance(content, bytes):
@@ -99,11 +99,14 @@ class Door(Protocol):
             contacts = contacts_for(Members.of(self.node), invitation.inviter, hubs)
         return [self._members.proof, list(contacts.items())]
 
-    async def _wait_for_lists(self) -> None:
+    async def _wait_for_news(self, name: str) -> None:
         end = clock.monotonic() + _INFORMED_S
         await is_set_within(self.has_searched, _INFORMED_S)
         if not self._sync.has_been_in_step:
             await self._sync.settle(end - clock.monotonic())
+        # A run that has just crashed is suspect for a moment, and its successor should get its name.
+        if (run := self._members.get(name)) and not run.is_lasting:
+            await poll_until(lambda: run.status != "suspect", end - clock.monotonic())
 
     async def _admit(self, application: Application) -> Admission:
         roster, invitation = self._roster, application.invitation

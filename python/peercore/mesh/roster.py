@@ -32,8 +32,8 @@ class Roster:
         The latest note on each ticket, by its author and the ticket's id. Every member stores these too.
     members
         The admission of each member, by peer id.
-    on_rival_notes
-        Gets two notes on one ticket, and may return a third that replaces both.
+    on_note
+        Gets each note that arrives, and returns the one to take.
     watchers
         They are called with the peer ids whose membership may have changed, and with whether a removal is the cause.
     """
@@ -41,7 +41,7 @@ class Roster:
     def __init__(self, mesh_id: bytes = b"") -> None:
         self.mesh_id = mesh_id
         self.watchers: list[Callable[[set[str], bool], None]] = []
-        self.on_rival_notes: Callable[[TicketNote, TicketNote], TicketNote | None] = lambda one, other: None
+        self.on_note: Callable[[TicketNote], TicketNote] = lambda note: note
         self._clear()
 
     def _clear(self) -> None:
@@ -222,7 +222,7 @@ class Roster:
     def add(self, statements: Iterable[Statement | TicketNote]) -> None:
         """Take in those that hold. An admission must come after its basis."""
         listed = list(statements)
-        notes = [each for each in listed if isinstance(each, TicketNote)]
+        notes = [self.on_note(each) for each in listed if isinstance(each, TicketNote)]
         new = [each for each in listed if not isinstance(each, TicketNote) and each.id not in self.statements]
         # These may void earlier statements, and the result must not depend on which came first.
         if any(isinstance(each, Removal) or each.is_admin for each in new):
@@ -300,10 +300,10 @@ class Roster:
     def _take_note(self, note: TicketNote) -> set[str]:
         """Return whose names have changed."""
         key = note.author, note.ticket
-        if (known := self.notes.get(key)) == note or not self.holds(note):
+        if ((known := self.notes.get(key)) and (known.count, known.id) >= (note.count, note.id)) or not self.holds(
+            note
+        ):
             return set()
-        if known is not None:
-            note = self.on_rival_notes(known, note) or max(known, note, key=lambda each: (each.count, each.id))
         self.notes[key] = note
         self._digests.pop(True, None)
         return self.naming.add_note(note)

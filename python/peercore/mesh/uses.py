@@ -16,7 +16,7 @@ class Uses:
         self._identity, self._roster, self._folder = identity, roster, folder
         self._warned: dict[bytes, int] = {}  # by ticket: of how many uses
         roster.watchers.append(self._on_roster)
-        roster.on_rival_notes = self._on_rival_notes
+        roster.on_note = self._on_note
 
     async def is_used_up(self, invitation: Invitation, joiner: str) -> bool:
         """Return whether others than `joiner` have taken all uses. Raises OSError."""
@@ -44,18 +44,16 @@ class Uses:
         admissions = (each for each in self._roster.shared.values() if ticket in each.sources)
         return {each.peer_id: each.name for each in admissions if isinstance(each, Admission)}
 
-    def _on_rival_notes(self, one: TicketNote, other: TicketNote) -> TicketNote | None:
-        """Join two counts of which neither continues the other. One of them was made before a restore."""
-        if one.author != self._identity.peer_id:
-            return None
-        lower, higher = sorted((one, other), key=lambda each: each.count)
-        if not lower.users or lower.count <= higher.count - RECENT_USERS or lower.users[-1] in higher.users:
-            return None
-        joined = higher.with_users(
-            self._identity, higher.limit, [u for u in lower.users if u not in higher.users], None
-        )
-        self._check(joined.ticket, joined.limit, joined)
-        return joined
+    def _on_note(self, note: TicketNote) -> TicketNote:
+        """Add up two counts of which neither continues the other. One of them is from before a restore."""
+        if note.author != self._identity.peer_id or note.author not in self._roster.members:
+            return note
+        lower, higher = sorted((self._note(note.ticket) or note, note), key=lambda each: each.count)
+        if lower.users and lower.count > higher.count - RECENT_USERS and lower.users[-1] not in higher.users:
+            forgotten = [each for each in lower.users if each not in higher.users]
+            higher = higher.with_users(self._identity, higher.limit, forgotten, None)
+        self._check(higher.ticket, higher.limit, higher)
+        return higher
 
     def _on_roster(self, changed: set[str], is_removal: bool) -> None:
         own = (

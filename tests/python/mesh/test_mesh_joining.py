@@ -131,7 +131,7 @@ async def test_who_may_invite_and_remove(meshes):
             await act
     with pytest.raises(UnknownPeer, match="nobody"):
         await admin.remove("nobody")
-    await server.remove("admin", force=True)
+    await server.remove("admin")
     await until(lambda: list(plain.members) == ["plain", "second", "server"])
 
 

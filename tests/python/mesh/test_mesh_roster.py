@@ -3,6 +3,7 @@
 import itertools
 import random
 from contextlib import suppress
+from pathlib import Path
 
 import pytest
 from hypothesis import given
@@ -13,9 +14,12 @@ from peercore.errors import InvalidTicket, NotPermitted
 from peercore.mesh.access import Access
 from peercore.mesh.names import with_peer_id
 from peercore.mesh.roster import Roster
-from peercore.mesh.statements import Admission, Application, Invitation, Removal, read_statement
+from peercore.mesh.statements import Admission, Application, Invitation, Removal, TicketNote, read_statement
 from peercore.mesh.ticket import Ticket
 from peercore.signed import Format
+
+OLD_ADMISSION = Format("mesh admission", 1, (bytes, bytes, str, int))
+OLD_REMOVAL = Format("mesh removal", 1, (bytes, str, [bytes], [bytes]))
 
 
 class Person:
@@ -25,16 +29,21 @@ class Person:
         self.key, self.own, self.id, self.roster = key, own, key.peer_id, Roster(mesh_id)
         self.roster.add([*known, own])
 
-    def invite(self, admin=False, uses=1, work=0):
+    def invite(self, admin=False, uses=1, work=0, on_ticket=None):
         secret = Identity.create()
-        terms = self.roster.mesh_id, self.own.id, secret.public_key, None, admin, uses, 0, work
+        terms = self.roster.mesh_id, self.own.id, secret.public_key, on_ticket, admin, uses, 0, work
         return Ticket(Invitation.sign(self.key, *terms), secret, {self.id: ["tcp://192.0.2.1:7400"]})
 
-    def admit(self, name, ticket=None, lasting=True, **terms):
+    def admit(self, name, ticket=None, lasting=True, is_old=False, **terms):
         key, ticket = Identity.create(), ticket or self.invite(**terms)
         application = Application.sign(key, ticket.invitation, ticket.secret, name, lasting, 0)
         name = name if ticket.invitation.uses else with_peer_id(name, key.peer_id)
-        admission = Admission.sign(self.key, self.own, application, name, len(self.roster.shared))
+        serial, generation = len(self.roster.shared), self.roster.naming.next_generation(name, key.peer_id)
+        admission = Admission.sign(self.key, self.own, application, name, serial, generation)
+        if is_old:
+            admission = read_statement(
+                b"A" + OLD_ADMISSION.sign(self.key, self.own.id, application.record, name, serial)
+            )
         self.roster.add([admission])
         return Person(key, admission, self.roster.mesh_id, self.roster.statements.values())
 
@@ -43,7 +52,7 @@ class Person:
 
     def hear(self, *others):
         for other in others:
-            self.roster.add(other.roster.shared.values())
+            self.roster.add(other.roster.stored(with_notes=True).values())
         return sorted(name.partition("-")[0] for name in self.roster.names.values())
 
 
@@ -133,7 +142,9 @@ def test_rosters_agree_and_names_are_unique_after_any_history(seed):
     for _ in range(40):
         admin, other, act = chance.choice(people[:3]), chance.choice(people), chance.randrange(6)
         if act < 2:
-            people.append(admin.admit(chance.choice("ab")) if act else other.admit("a", chance.choice(fleets)))
+            name = chance.choice("ab")
+            terms = {"on_ticket": chance.choice((name, None)), "is_old": chance.random() < 0.3}
+            people.append(admin.admit(name, **terms) if act else other.admit("a", chance.choice(fleets)))
         elif act == 2 and other.id in admin.roster.members:
             with suppress(NotPermitted):
                 admin.remove(other)
@@ -146,6 +157,93 @@ def test_rosters_agree_and_names_are_unique_after_any_history(seed):
     names = founder.roster.names
     assert all((each.roster.names, each.roster.digest) == (names, founder.roster.digest) for each in people)
     assert len(set(names.values())) == len(names)
+
+
+@pytest.mark.parametrize(
+    ("by_founder", "by_admin", "founders_joiner_wins"),
+    [
+        ({}, {}, True),
+        ({}, {"on_ticket": "ann"}, False),
+        ({}, {"on_ticket": "ann", "lasting": False}, False),
+        ({"lasting": False}, {}, False),
+        ({"admin": True, "lasting": False}, {"on_ticket": "ann"}, True),
+        ({"is_old": True}, {"on_ticket": "ann"}, False),
+        ({"is_old": True}, {"on_ticket": "ann", "is_old": True}, True),
+        ({"is_old": True, "admin": True, "lasting": False}, {"is_old": True}, False),
+    ],
+)
+def test_who_wins_a_name_that_was_given_out_twice(by_founder, by_admin, founders_joiner_wins):
+    founder = found()
+    admin = founder.admit("admin", admin=True)
+    first, second = founder.admit("ann", **by_founder), admin.admit("ann", **by_admin)
+    founder.roster.add([second.own, admin.admit("founder", on_ticket="founder").own])
+    assert (
+        (founder.roster.names[first.id] == "ann") == founders_joiner_wins == (founder.roster.names[second.id] != "ann")
+    )
+    assert founder.roster.names[founder.id] == "founder"
+
+
+@pytest.mark.parametrize("is_old_removal", [False, True])
+def test_an_upgrade_renames_nobody_and_an_old_admin_can_still_hand_a_name_on(is_old_removal):
+    founder = found()
+    admin = founder.admit("admin", admin=True)
+    winner, loser = (each.admit("ann", on_ticket="ann", is_old=True) for each in (founder, admin))
+    founder.hear(admin)
+    if is_old_removal:
+        founder.roster.add([read_statement(b"R" + OLD_REMOVAL.sign(founder.key, founder.own.id, winner.id, [], []))])
+        assert founder.roster.names[loser.id] == "ann"
+    else:
+        founder.remove(winner)
+        assert founder.roster.names[loser.id] != "ann"
+        heir = founder.admit("ann", on_ticket="ann", is_old=True)
+        founder.remove(loser)
+        assert founder.roster.names[heir.id] == "ann"
+
+
+def test_a_removed_admin_cannot_take_a_name_away_with_a_note():
+    founder = found()
+    ann, admin = founder.admit("ann"), founder.admit("admin", admin=True)
+    known, late = (TicketNote.sign(admin.key, admin.own.id, name.encode(), name) for name in ("bob", "ann"))
+    founder.roster.add([known])
+    founder.remove(admin)
+    by_plain_member = TicketNote.sign(ann.key, ann.own.id, b"ticket", "cal")
+    founder.roster.add([late.with_users(admin.key, 1, ["ann 0"], (9, 0)), by_plain_member])
+    assert founder.roster.names[ann.id] == "ann"
+    assert founder.roster.guarded_names("") == {"founder", "ann", "admin", "bob"}
+
+
+def test_the_kept_sample_of_a_note_is_read():
+    note = read_statement((Path(__file__).parents[2] / "data/mesh/ticket_note_v1.bin").read_bytes())
+    assert (note.name, note.limit, note.count, note.users, note.generation, note.serial) == (
+        "cron",
+        9,
+        1,
+        ["cron 0"],
+        2,
+        5,
+    )
+
+
+@pytest.mark.parametrize(
+    "form",
+    [
+        "Here it is: {}. Have fun, and say when you are in",
+        "**{}**",
+        "_{}_thanks",
+        "\u200e{}\u200f",
+        '{{"name": "server", "ticket": "{}"}}',
+        "it begins with peercore1_ and is `{}`",
+        "<{0}|{0}>",
+        "peercore mesh up --join {} --name box",
+    ],
+)
+def test_a_ticket_is_found_in_a_chat(form):
+    ticket = found().invite()
+    text = ticket.text()
+    for written in (text, text.replace("_", "\\_"), f"{text[:70]}\u00ad{text[70:99]}\n&gt; {text[99:]}"):
+        assert Ticket.read(form.format(written)) == ticket
+    with pytest.raises(InvalidTicket, match="2 different tickets"):
+        Ticket.read(f"{form.format(text)} or {found().invite().text()}")
 
 
 def test_a_ticket_survives_mail_and_every_damage_is_named():
@@ -176,8 +274,8 @@ def test_the_envelope_binds_kind_and_version_and_skips_later_fields():
 def test_nothing_that_a_stranger_signs_or_shows_gets_it_in(content):
     key, access = Identity.create(), Access(found().roster)
     body = cbor.encode([1, key.public_key, content])
-    for kind in (b"founding", b"admission", b"removal"):
-        record = kind[:1].upper() + body + key.sign(b"peercore mesh %b\0%b" % (kind, body))
+    for tag, kind in ((b"F", b"founding"), (b"A", b"admission"), (b"R", b"removal"), (b"N", b"ticket note")):
+        record = tag + body + key.sign(b"peercore mesh %b\0%b" % (kind, body))
         with suppress(ValueError):
             access.roster.add([read_statement(record)])
         for credentials in (content, [[record], content], [content, None]):
