@@ -104,12 +104,13 @@ class SimulatedTeam(Team):
             return
         async with self._busy[seat]:
             member = self.members[seat]
-            backup = Path(f"{member.task.folder}.backup")
+            backup = Path(f"{member.task.folder}.backup-{self.counts[plan.RESTORE]}")
             member.disk.copy(Path(member.task.folder), backup)
             self._ledger.back_up(member.name, member.task.life)
             await last(share)
         async with self._fault(plan.RESTORE, seat):
-            if member is self.members[seat]:
+            # The founder may be alone in knowing of a removal, which a restore would undo.
+            if member is self.members[seat] and not (seat == FOUNDER and self._ledger.has_pending_removal()):
                 await member.kill()
                 self._ledger.restore(member.name, member.task.life - 1)
                 member.disk.restore(Path(member.task.folder), backup)
@@ -172,7 +173,7 @@ class SimulatedTeam(Team):
             self._ledger.fill_disk(member.name, member.task.life)
             await last(share)
             member.disk.is_full = False
-            self._ledger.free_disk(member.name, member.task.life)
+            self._ledger.free_disk(member.name, member.task.life, clock.monotonic())
 
     async def _slow_disk(self, seat: str, share: float) -> None:
         usual = (disk := self.members[seat].disk).sync_s

@@ -34,6 +34,8 @@ RECOVERY_S = 30.0
 """After the end of a fault, calls may fail for so long. Members retry a dead member every 15 s."""
 REPAIR_S = 120.0
 """Topics repair a loss for so long. A member that is out of touch for longer only has to count what it has missed."""
+SAVE_S = 5.0
+"""Once its disk has room again, a member needs so long to notice that, and to note which mail it has handled."""
 _TO_MANY, _ORDERED = (TOPIC, GROUP, EVENT), (MAIL, TOPIC, GROUP, EVENT)
 
 
@@ -93,6 +95,7 @@ class MeshLedger(Ledger):
         self._lives: dict[str, int] = {}  # the latest of each member
         self._active_until: dict[tuple[str, int], float] = {}  # by member and life: when it last began a message
         self._holders: defaultdict[str, list[tuple[str, int]]] = defaultdict(list)  # of each message of a topic
+        self._freed_at: dict[tuple[str, int], float] = {}  # by member and life: when its full disk last got room
         self._backups: dict[str, _Backup] = {}
         self._undone_in: dict[tuple[str, str], int] = {}  # what a restore took from its sender, and after which life
         self._beyond_repair: Counter[tuple[str, int]] = Counter()  # topics' messages, by who missed them in which life
@@ -119,7 +122,7 @@ class MeshLedger(Ledger):
 
     def crash(self, member: str, life: int) -> None:
         """Enter that a life was killed, once its whole journal is in."""
-        self._repeats[member].crash(life)
+        self._repeats[member].crash(life, is_saving=self._is_saving(member, life))
 
     def lose_power(self, member: str, life: int) -> None:
         """Enter that a life has ended by a loss of power."""
@@ -130,15 +133,19 @@ class MeshLedger(Ledger):
         """Enter that a disk is full. life: the present one, or else the next."""
         self._repeats[member].fill_disk(life)
 
-    def free_disk(self, member: str, life: int) -> None:
+    def free_disk(self, member: str, life: int, at: float) -> None:
         """Enter that a disk has room again. life: the present one, or else the next."""
         self._repeats[member].free_disk(life)
+        self._freed_at[member, life] = at
+
+    def _is_saving(self, member: str, life: int) -> bool:
+        return self._active_until.get((member, life), 0) < self._freed_at.get((member, life), -math.inf) + SAVE_S
 
     def back_up(self, member: str, life: int) -> None:
         """Enter that a running member's folder is copied now."""
         writes = self._writes[member]
         self._backups[member] = _Backup(set(self._accepted), writes.acknowledged, dict(writes.latest))
-        self._repeats[member].back_up(life)
+        self._repeats[member].back_up(life, is_saving=self._is_saving(member, life))
 
     def restore(self, member: str, life: int) -> None:
         """Enter that the backup has replaced the folder after this life. What only the folder got since is lost."""
@@ -154,6 +161,10 @@ class MeshLedger(Ledger):
         for way, copy in list(self._missing):
             if (way, copy.partition(">")[0]) in lost:
                 self._release(way, copy)
+
+    def has_pending_removal(self) -> bool:
+        """Whether somebody still lists a removed member."""
+        return any(map(self.who_lists, self._removed))
 
     def who_lists(self, member: str) -> list[str]:
         """Return those who take a member for one, by their last word."""

@@ -16,6 +16,7 @@ class Repeats:
         self._arrivals: list[tuple[int, Message]] = []  # each with the life in which it came
         self._excused: set[Message] = set()
         self._unsaved: dict[Message, int] | None = None  # while the disk is full: mail, and the life that handled it
+        self._saving: set[Message] = set()  # such mail of the present life, once there is room again
         self._backup: tuple[int, set[Message]] = 0, set()  # the number of arrivals before it, and what it lacks of them
 
     def arrive(self, life: int, message: Message) -> bool:
@@ -34,9 +35,11 @@ class Repeats:
         """Not even a crash repeats an acknowledged event."""
         self._excused.discard((EVENT, event))
 
-    def crash(self, life: int) -> None:
-        """A crash may come between a handler and the note that it has run."""
+    def crash(self, life: int, *, is_saving: bool) -> None:
+        """A crash may come between a handler and the note that it has run. is_saving: its disk was just freed."""
         self._excused |= self._latest(life)
+        if is_saving:
+            self._forget(self._saving)
 
     def lose_power(self) -> None:
         """A member notes without a sync which of a group's messages it has handled."""
@@ -49,12 +52,13 @@ class Repeats:
 
     def free_disk(self, life: int) -> None:
         """The life that runs now can save what it has handled. Those that have ended could not."""
-        self._excused -= {message for message, handled_in in self._unsaved.items() if handled_in == life}
+        self._saving = {message for message, handled_in in self._unsaved.items() if handled_in == life}
+        self._excused -= self._saving
         self._unsaved = None
 
-    def back_up(self, life: int) -> None:
+    def back_up(self, life: int, *, is_saving: bool) -> None:
         """A copy of a running member's folder is what a crash would leave."""
-        self._backup = len(self._arrivals), self._excused | self._latest(life)
+        self._backup = len(self._arrivals), self._excused | self._latest(life) | (self._saving if is_saving else set())
 
     def restore(self) -> None:
         """The folder knows of no arrival after its backup."""

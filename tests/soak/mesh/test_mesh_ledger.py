@@ -51,6 +51,7 @@ HANDLED, AGAIN = TWO_MAILS + arrived("mail", 1, 2), arrived("mail", 2, at="bea 1
 GROUP_AGAIN = TWO_IN_GROUP + arrived("group", 1, 2) + "{};" + arrived("group", 2, at="bea 1")
 EVENT_AGAIN = EVENT + arrived("event", 1, at="cal 0") + "{};" + arrived("event", 1, at="bea 1")
 FULL = "fill_disk bea 0;" + HANDLED
+FREED = FULL + "free_disk bea 0 9; bea 0 + topic bea.0.1 {} *; crash bea 0;"
 RAISED = "ann 0 + mail ann.0.1 100 bea; ann 0 ? mail ann.0.1 101 full;"
 VISITORS_MAIL = "visitor 0 + mail visitor.0.1 1 bea; visitor 0 = mail visitor.0.1 2;"
 BEAS_TASK = "bea 0 + task bea.0.1 1 bea; bea 0 = task bea.0.1 2;"
@@ -61,8 +62,10 @@ STORIES = {
     "mail twice more after one crash": (HANDLED + "crash bea 0;" + AGAIN + arrived("mail", 2, at="bea 2"), "again"),
     "mail again after a later life's crash": (HANDLED + "crash bea 1;" + arrived("mail", 2, at="bea 2"), "again"),
     "older mail again after a crash": (HANDLED + "crash bea 0;" + arrived("mail", 1, at="bea 1"), "again"),
-    "mail again after a stop on a full disk": (FULL + "free_disk bea 1;" + arrived("mail", 1, 2, at="bea 1"), ""),
-    "mail again, though the disk had room at the stop": (FULL + "free_disk bea 0;" + AGAIN, "again"),
+    "mail again after a stop on a full disk": (FULL + "free_disk bea 1 9;" + arrived("mail", 1, 2, at="bea 1"), ""),
+    "mail again, though the disk had room at the stop": (FULL + "free_disk bea 0 9;" + AGAIN, "again"),
+    "mail again after a crash just as the disk got room": (FREED.format(10) + arrived("mail", 1, at="bea 1"), ""),
+    "mail again after a crash long after that": (FREED.format(20) + arrived("mail", 1, at="bea 1"), "again"),
     "a group's last message again after a crash": (GROUP_AGAIN.format("crash bea 0"), ""),
     "a group's last message again after a clean restart": (GROUP_AGAIN.format(""), "again"),
     "an event again that was not acknowledged": (EVENT_AGAIN.format(""), ""),
