@@ -15,6 +15,7 @@ from waiting import until
 
 from peercore import Mesh
 from peercore.mesh.gateway import responses, server
+from peercore.mesh.member_list import REMOVED
 
 ORIGIN = "https://app.example"
 
@@ -163,3 +164,29 @@ async def test_up_prints_its_link_and_stops_quietly_with_a_stream_open(tmp_path,
         if up.returncode is None:
             up.kill()
             await up.wait()
+
+
+async def test_a_removal_ends_streams_and_calls_with_its_reason(mesh, meshes):
+    async def endless(method, params):
+        has_begun.set()
+        await asyncio.Event().wait()
+
+    async def slow_body():
+        await has_ended.wait()
+        yield json.dumps(call | {"method": "initialize"}).encode()
+
+    has_begun, has_ended, call = asyncio.Event(), asyncio.Event(), {"jsonrpc": "2.0", "id": 1, "method": "GetTask"}
+    mesh.register_agent("endless", endless)
+    async with serving(await meshes.join(mesh, "gone")) as http:
+        late = asyncio.create_task(http.post("/mcp", content=slow_body(), headers={"content-type": "application/json"}))
+        hello = await http.post("/mcp", json=call | {"method": "initialize"})
+        session = {"mcp-session-id": hello.headers["mcp-session-id"]}
+        async with http.stream("GET", "/topics") as topics, http.stream("GET", "/mcp", headers=session) as news:
+            calling = asyncio.create_task(http.post("/a2a/near/endless", json=call))
+            await has_begun.wait()
+            await mesh.remove("gone")
+            assert [each["error"] async for each in events_of(topics)] == [REMOVED]
+            await news.aread()
+        has_ended.set()
+        for response in (await calling, await late, await http.get("/topics")):
+            assert REMOVED in response.json()["error"]["message"]

@@ -227,3 +227,16 @@ async def test_a_servers_random_messages_break_no_call(far, call, monkeypatch):
             await far_end.send(json.dumps(junk(3), indent=1).encode()[: chance.choice([9, None, None])])
         await far_end.send(json.dumps({"id": 1, "result": {"tools": [junk(3) for _ in range(99)], "end": 1}}).encode())
         assert '"end"' in (await calling).text
+
+
+async def test_a_stateless_call_reaches_the_next_run_of_a_name_while_the_last_still_has_a_channel(meshes, far):
+    async def name_of_server():
+        return (await http.post("/mcp/old/who", **stateless("tools/list"))).json()["result"]["tools"][0]["name"]
+
+    for name in ("old", "new"):
+        (server := mcp_example.MCPServer(name)).tool(name=name)(lambda: "")
+        (await meshes.join(far, name)).register_agent("who", server)
+    async with serving(far) as http:
+        assert await name_of_server() == "old"
+        far.members._by_name["old"] = far.members["new"]
+        assert await name_of_server() == "new"

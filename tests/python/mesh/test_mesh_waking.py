@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+import math
 import os
 import ssl
 
@@ -269,3 +270,39 @@ async def test_a_handler_cannot_wait_for_itself(team, caplog):
     team.ann.on("note", lambda _: team.ann.catch_up())
     await team.hub.send("ann", "note")
     await until(lambda: "catch_up waits for the handlers" in caplog.text)
+
+
+async def test_a_removal_ends_a_catch_up_that_waits_for_the_spaces(team):
+    phone, has_begun = await team.wake(), asyncio.Event()
+    phone._spaces.sync = lambda: has_begun.set() or asyncio.Event().wait()
+    waiting = asyncio.create_task(phone.catch_up(math.inf))
+    await has_begun.wait()
+    await team.hub.remove("phone")
+    for call in (waiting, phone.catch_up()):
+        with pytest.raises(NotAllowed, match="removed"):
+            await call
+
+
+async def test_a_removed_hub_pushes_no_more(team):
+    other = await team.meshes.join(team.hub, "other", hub=True, push_origins=[team.service.origin])
+    await team.sleep(await team.wake())
+    other.mail.newest_due = lambda peer_id: "a letter"
+    await team.hub.remove("other")
+    await until(lambda: other.is_removed and is_quiet(other))
+    before = team.service.requests
+    other.mail.newest_due = lambda peer_id: "another letter"
+    other._waker._review(other.members["phone"].peer_id)
+    assert is_quiet(other)
+    assert team.service.requests == before
+
+
+async def test_a_later_releases_requests_and_fields_are_no_fault(team):
+    async def longer(hub, kind, *fields):
+        return [*await request(hub, kind, *([*each, 0] if type(each) is list else each for each in fields), 0), 0]
+
+    phone, hub = await team.wake(), team.hub.node.peer_id
+    request, phone._sleeper._request = phone._sleeper._request, longer
+    await phone.catch_up()
+    assert (await request(hub, "later"))[0] == "refused"
+    assert (count(team.hub, "subscriptions"), count(team.hub, "refused")) == (1, 0)
+    assert ((await request(hub, "due"))[0], count(team.hub, "refused")) == ("refused", 1)

@@ -64,5 +64,7 @@ def test_a_job_of_format_1_is_read_and_written():
     assert job.spec == Spec(b"\xa0", 5, 3, None, {"gpu": 1}, ["a"], True)
     assert (job.key(), job.deaths, job.allowed, job.placement) == (("b", 7, 3), [2], {"w"}, Placement("p", b"r", 3))
     assert (job.spec.encode(), job.record().state) == (spec, state)
+    later = JobState.read(Record("b", "A", b"\x89%b\0" % spec[1:], "running", b"\x89%b\x84apAr\3\0\0" % state[1:-6]))
+    assert (later.spec, later.record().state) == (job.spec, state), "appended fields are left out"
     with pytest.raises(ValueError, match="format 2"):
         JobState.read(Record("b", "A", b"\x81\x02"))

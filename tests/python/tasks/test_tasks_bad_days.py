@@ -112,3 +112,18 @@ async def test_a_worker_learns_no_scope_that_counts_at_another(team):
     await asyncio.gather(*(team.run(name, where=name) for name in "ab"))
     scopes = {each.tasks._worker._clients[team.boss.node.peer_id].scope[1] for each in workers}
     assert len(scopes - {team.tasks._store.scope}) == 2
+
+
+async def test_a_removed_submitters_jobs_in_postgresql_are_taken_over(team, queue_url, monkeypatch):
+    monkeypatch.setattr("peercore.mesh.tasks.store.store.ROUND_S", 0.02)
+    await team.worker()
+    gone, heir = [await team.meshes.join(team.boss, name, tasks_url=queue_url) for name in ("gone", "heir")]
+    first = await gone.tasks.submit(Step("a", True))
+    waiting = asyncio.create_task((last := await gone.tasks.submit(Step("b"), after=[first])).result())
+    await until(lambda: team.running)
+    await team.boss.remove("gone")
+    with pytest.raises(NotPermitted):
+        await waiting
+    await until(lambda: heir.tasks.get_stats()["running"])
+    team.gates["a"].set()
+    assert await (await heir.tasks.get(last.id)).result() == ["b", "worker", 1, ["a", "worker", 1]]

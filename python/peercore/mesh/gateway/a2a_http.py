@@ -46,6 +46,7 @@ class A2aEndpoint:
         except RpcError as error:
             return error_response(200, error, rpc.request_id_in(data))
         reply = self._replies.new(can_stream=call["method"] in _STREAMING_METHODS)
+        reply.error_for = lambda reason: error_json(call["id"], Interrupted(reason))
         reply.on_close = self._tasks.spawn(self._respond(request, call, reply)).cancel
         return reply
 
@@ -74,6 +75,8 @@ class A2aEndpoint:
                         reply.finish()
                     case {"result": _}:
                         reply.push(data)
+                    case {"method": _} as message if "id" not in message:
+                        pass  # a later release's notification
                     case _:
                         reply.finish(data)
 

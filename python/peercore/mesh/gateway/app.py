@@ -47,10 +47,10 @@ class Gateway:
         self, mesh: Backend, token: str, origins: str | Iterable[str], outage: Callable[[], str | None]
     ) -> None:
         self.token, self.guard = token, Guard(token, origins)
-        self._backend, self._replies, self._tasks = mesh, Replies(), TaskGroup()
+        self._backend, self._replies, self._tasks = mesh, Replies(outage), TaskGroup()
         self._outage, self._requests = outage, 0
         self._catalog = Catalog(mesh.agents)
-        self._mcp = McpEndpoint(self._open_session, self._replies, self._tasks)
+        self._mcp = McpEndpoint(self._open_session, mesh.members, self._replies, self._tasks)
         self._monitor = Monitor(mesh=mesh.owner)
         self._router = Router(self._routes(), default=_refuse_path, lifespan=self._lifespan)
         self._inner: ASGIApp = partial(_reporting_errors, self._route)  # within CORS, so that a page can read them
@@ -95,6 +95,16 @@ class Gateway:
         await self._tasks.stop()
         for reply in self._replies.open:
             reply.finish()
+
+    def interrupt(self, reason: str) -> None:
+        """End all open sessions, calls and streams at once, and tell their clients why.
+
+        :meta private:
+        """
+        self._mcp.close(reason)
+        for reply in list(self._replies.open):
+            reply.finish(reply.error_for(reason))
+        self._tasks.cancel()
 
     @asynccontextmanager
     async def _lifespan(self, _: object) -> AsyncIterator[None]:

@@ -10,18 +10,20 @@ from weakref import WeakSet
 
 from peercore.base.extras import needs_extra
 from peercore.mesh.gateway.backend import Backend
+from peercore.mesh.member_list import REMOVED, Member
 
 if TYPE_CHECKING:
     from peercore.mesh.gateway.app import Gateway
 
 
 class Gateways:
-    """Makes the gateways, and ends their streams when the member stops."""
+    """Makes the gateways, and ends their streams when the member stops or is removed."""
 
     def __init__(self, backend: Backend, folder: Path | None) -> None:
         self._backend, self._folder = backend, folder
         self._made: WeakSet[Gateway] = WeakSet()
         self._loop: asyncio.AbstractEventLoop | None = None
+        backend.members.watch(self._on_member)
 
     async def start(self) -> None:
         """Let the gateways take requests."""
@@ -42,9 +44,14 @@ class Gateways:
         self._made.add(gateway := Gateway(self._backend, find_token(token, self._folder), origins or (), self._outage))
         return gateway
 
+    def _on_member(self, member: Member) -> None:
+        if member.is_removed and member.peer_id == self._backend.node.peer_id:
+            for gateway in list(self._made):
+                gateway.interrupt(REMOVED)
+
     def _outage(self) -> str | None:
         if self._loop is None or not self._backend.is_running():
             return "the mesh is not running"
         if self._loop is not asyncio.get_running_loop():
             return "the ASGI server must run on the mesh's event loop"
-        return "this member was removed from the mesh" if self._backend.is_removed() else None
+        return REMOVED if self._backend.is_removed() else None

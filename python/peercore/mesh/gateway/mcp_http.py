@@ -21,6 +21,7 @@ from peercore.base.task_group import TaskGroup
 from peercore.mesh.gateway.mcp_channel import Channel, Json, SessionChannel
 from peercore.mesh.gateway.mcp_stateless import SharedChannel, check_request
 from peercore.mesh.gateway.responses import Replies, accepts_events, error_response, read_body
+from peercore.mesh.member_list import MemberList
 
 SESSION_HEADER, _VERSION_HEADER = "mcp-session-id", "mcp-protocol-version"
 MAX_SESSIONS = 80
@@ -42,8 +43,8 @@ OpenTarget = Callable[[Target, Callable[[str], object]], Awaitable[Stream]]
 class McpEndpoint:
     """Serves ``/mcp`` and the paths below it."""
 
-    def __init__(self, open_session: OpenTarget, replies: Replies, tasks: TaskGroup) -> None:
-        self._open_session, self._replies, self._tasks = open_session, replies, tasks
+    def __init__(self, open_session: OpenTarget, members: MemberList, replies: Replies, tasks: TaskGroup) -> None:
+        self._open_session, self._members, self._replies, self._tasks = open_session, members, replies, tasks
         self.counts: Counter[str] = Counter()  # of the calls that the mesh does not count as made
         self._sessions: dict[tuple[Target, str], SessionChannel] = {}
         self._shared: dict[Target, SharedChannel] = {}
@@ -108,9 +109,11 @@ class McpEndpoint:
         if message["method"] == "subscriptions/listen" and not accepts_events(request):
             raise HTTPException(406, "subscriptions/listen must accept text/event-stream")
         reply = self._replies.new(can_stream=accepts_events(request))
-        if target not in self._shared:
-            self._shared[target] = self._new_channel(SharedChannel, target, partial(self._shared.pop, target))
-        self._shared[target].request(message, request.headers, reply)
+        # A name may pass to the next run while the channel to an ended one is still open.
+        key = Target(member.peer_id, target.agent) if (member := self._members.get(target.member)) else target
+        if key not in self._shared:
+            self._shared[key] = self._new_channel(SharedChannel, target, partial(self._shared.pop, key))
+        self._shared[key].request(message, request.headers, reply)
         return reply
 
     def _session_of(self, request: Request, target: Target) -> SessionChannel:

@@ -75,14 +75,20 @@ def _as_event(message: bytes) -> bytes:
 
 
 class Replies:
-    """The open replies of a gateway. If too much is unread, the one that is furthest behind is dropped."""
+    """The open replies of a gateway. If too much is unread, the one that is furthest behind is dropped.
 
-    def __init__(self) -> None:
+    `outage` returns why the gateway serves nobody now. That can begin while a request's body is being read.
+    """
+
+    def __init__(self, outage: Callable[[], str | None] = lambda: None) -> None:
+        self._outage = outage
         self.open: set[Reply] = set()
         self.unread = 0
 
     def new(self, *, can_stream: bool = True) -> Reply:
         """Return a reply, which must be either sent or closed. Raises HTTPException."""
+        if reason := self._outage():
+            raise HTTPException(503, reason)
         if len(self.open) >= MAX_REPLIES:
             raise HTTPException(503, f"the gateway has {MAX_REPLIES} calls and streams open: wait for one to end")
         self.open.add(reply := Reply(self, can_stream))
@@ -100,12 +106,14 @@ class Reply(Response):
 
     It is plain JSON if its first message is its last and comes soon, which costs both ends much less than a stream.
     Otherwise it is a stream of server-sent events. `on_close` is called once, when it is sent or its client has gone.
+    `error_for` returns the last message of a response that is cut short for a reason.
     """
 
     def __init__(self, owner: Replies, can_stream: bool) -> None:
         self.status_code, self.raw_headers = 200, []
         self.can_stream, self.is_finished, self.unread = can_stream, False, 0
         self.on_close: Callable[[], object] = lambda: None
+        self.error_for: Callable[[str], bytes | None] = lambda reason: None
         self._owner, self._is_stream = owner, False
         self._messages: deque[bytes] = deque()
         self._changed = asyncio.Event()

@@ -42,6 +42,7 @@ class TopicsEndpoint:
         if request.method == "HEAD":
             return Response(media_type="text/event-stream")
         reply = self._replies.new()
+        reply.error_for = _last_event
         try:
             subscription = await self._topics.subscribe(wanted, lambda message: reply.push(self._event(message)))
         except BaseException:
@@ -58,6 +59,10 @@ class TopicsEndpoint:
             return json.dumps(event | {"payload": as_json(message.payload, allow_nan=False)}).encode()
         except (TypeError, ValueError, RecursionError) as error:
             return json.dumps(event | {"error": f"the payload has no JSON form: {error}"}).encode()
+
+
+def _last_event(reason: str) -> bytes:
+    return json.dumps({"topic": None, "payload": None, "sender": None, "error": reason}).encode()
 
 
 def _filter_of(request: Request) -> str:

@@ -8,7 +8,8 @@ idle     `is_ready`        a queued job suits the worker: "want" is sent
 wanting  `is_wanted`       the response to an "offer" leaves no job that suits the worker
 
 Nothing is sent twice. A gap in the frames' numbers, or a `RESET` of this session, begins a new session in "listing",
-and the list shows what was lost. When the worker's run ends, so do its session and its attempts.
+and the list shows what was lost. When the worker's run ends, so do its session and its attempts. A member that is
+removed has no sessions, and its jobs wait.
 """
 
 from __future__ import annotations
@@ -36,11 +37,13 @@ from peercore.mesh.tasks.wire import (
     Key,
     Session,
     Wire,
+    check_unknown,
     encode_exception,
     read_error,
     read_key,
 )
 
+_ITEMS = ("held", "ready", "offer", "report", "ping")
 _UNSERVED_S = 30.0
 """How long jobs wait without a suitable worker before the log says so. A worker that restarts is back sooner."""
 
@@ -102,14 +105,20 @@ class Dispatcher:
             self._membership.set_section(SUBMITTER_SECTION, True)
             sources: Any = self._members, self._membership
             self._unwatch = [each.watch(lambda changed: self.refresh(changed.peer_id)) for each in sources]
-            for member in self._members.values():
-                self.refresh(member.peer_id)
+            self.refresh_all()
+
+    def refresh_all(self) -> None:
+        """Call `refresh` for each peer id. Going by names would miss a run that shares its name with another."""
+        for peer_id in [self._wire.node.peer_id, *self.workers, *(each.peer_id for each in self._membership.all())]:
+            self.refresh(peer_id)
 
     def refresh(self, peer_id: str) -> None:
         """Follow a change of a member's status or record."""
         if not self._unwatch:
             return
-        member, worker = self._members.get(peer_id), self.workers.get(peer_id)
+        # To a removed member all workers would seem to die, and such deaths must not count against its jobs.
+        member = None if self._members.is_removed(self._wire.node.peer_id) else self._members.get(peer_id)
+        worker = self.workers.get(peer_id)
         entry = self._membership.own if peer_id == self._wire.node.peer_id else self._membership.get(peer_id)
         run, routes = _read_section(entry.sections.get(SECTION) if entry and member and member.is_living else None)
         if worker and worker.run != run:
@@ -145,7 +154,8 @@ class Dispatcher:
         for worker in self.workers.values():
             if worker.is_wanted or not worker.is_ready or worker.peer_id in self._submitter.placed:
                 worker.send("ping")
-        self._report_unserved(self._wire.loop.time())
+        if not self._members.own.is_removed:
+            self._report_unserved(self._wire.loop.time())
 
     def _report_unserved(self, now: float) -> None:
         """Warn once for each class of tasks. A forgotten `serve` or a misspelt name would otherwise just hang."""
@@ -201,18 +211,18 @@ class Dispatcher:
 
     def _on_item(self, worker: _Remote, item: Any) -> None:
         match item:
-            case ["report", key, str(status), float() | None as progress, bytes(outcome)] if 0 <= (progress or 0) <= 1:
-                self._submitter.on_report(worker.peer_id, read_key(key), progress, *_checked(status, outcome))
-            case ["offer", dict(slots), dict(amounts), bool(is_idle)]:
+            case ["report", key, str(status), float() | None as part, bytes(outcome), *_] if 0 <= (part or 0) <= 1:
+                self._submitter.on_report(worker.peer_id, read_key(key), part, *_checked(status, outcome))
+            case ["offer", dict(slots), dict(amounts), bool(is_idle), *_]:
                 self._on_offer(worker, Room(amounts_in(slots), amounts_in(amounts), is_idle))
-            case ["held", key, bool(is_done)] if len(worker.held) < 1_000_000:
+            case ["held", key, bool(is_done), *_] if len(worker.held) < 1_000_000:
                 worker.held[read_key(key)] = is_done
-            case ["ready"]:
+            case ["ready", *_]:
                 self._on_ready(worker)
-            case ["ping"]:
+            case ["ping", *_]:
                 pass
             case _:
-                raise ValueError("unknown or malformed item for a submitter")
+                check_unknown(item, _ITEMS)
 
     def _on_ready(self, worker: _Remote) -> None:
         held, worker.held = worker.held, {}
@@ -256,7 +266,7 @@ class Dispatcher:
 
 def _read_section(section: Any) -> tuple[bytes | None, list[str]]:
     match section:
-        case [bytes(run), list(routes)] if len(run) == 8:
+        case [bytes(run), list(routes), *_] if len(run) == 8:
             return run, [each for each in routes if isinstance(each, str)]
     return None, []
 

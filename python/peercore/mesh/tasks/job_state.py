@@ -29,6 +29,7 @@ from peercore.mesh.tasks.wire import Key, read_error
 FINAL = ("done", "failed", "cancelled")
 DEATHS_UNTIL_ALONE = 2
 _VERSION = 1
+_STATE_FIELDS = 8  # a later release that shares the store may append more
 
 
 class Spec(NamedTuple):
@@ -94,7 +95,7 @@ class JobState:
             version, *spec = cbor.decode(record.spec)
             if version != _VERSION:
                 raise ValueError(f"it has format {version}, and this release reads {_VERSION}")
-            job = cls(record.id, record.kind, Spec(*spec))
+            job = cls(record.id, record.kind, Spec(*spec[: len(Spec._fields)]))
             job.load(record)
         except (TypeError, ValueError) as error:
             raise ValueError(f"the job {record.id!r} cannot be read: {error}") from None
@@ -104,10 +105,10 @@ class JobState:
         """Take what can change from a record."""
         self.status, self.outcome, self.attempt = record.status, record.outcome, record.attempt
         self.worker, self.progress, self.is_final = record.worker, record.progress, record.status in FINAL
-        *history, allowed, placement = cbor.decode(record.state)
+        *history, allowed, placement = cbor.decode(record.state)[:_STATE_FIELDS]
         self.generation, self.failures, self.last_failed, self.deaths, self.delay, self.due_at = history
         self.allowed = None if allowed is None else frozenset(allowed)
-        self.placement = placement and Placement(*placement)
+        self.placement = placement and Placement(*placement[: len(Placement._fields)])
 
     def record(self, *, spec: bytes = b"", is_settled: bool = False) -> Record:
         """Return what the store keeps."""
@@ -152,7 +153,7 @@ class JobState:
                 self.listeners.remove(wake)
 
     def notify(self) -> None:
-        """Call the listeners once: the job is final, or the submitter stops."""
+        """Call the listeners once: the job is final, or the submitter stops or is removed."""
         listeners, self.listeners = self.listeners, []
         for listener in listeners:
             listener(self)

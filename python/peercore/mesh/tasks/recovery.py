@@ -40,7 +40,7 @@ class Recovery:
         self._submitter, self._host, self._wire = submitter, host, wire
         self._store, self._dispatcher = submitter.store, submitter.dispatcher
         self._foreign = submitter.foreign
-        self._adopted: list[JobState] = []
+        self._adopted: dict[JobState, int] = {}  # with their numbers, which change if they are lost and adopted again
         self._polling: asyncio.Task[None] | None = None
 
     def knows(self, kind: str) -> bool:
@@ -110,23 +110,23 @@ class Recovery:
             return
         if not self._adopted:
             self._wire.spawn(self._resume())
-        self._adopted.append(job)
+        self._adopted[job] = job.number
 
     async def _resume(self) -> None:
         """Queue adopted jobs once the workers have listed what they hold, since the store may not know of that."""
         await poll_until(self._host.is_running)
-        jobs, self._adopted = self._adopted, []
-        workers, clock = self._dispatcher.workers, self._wire.loop.time
+        jobs, self._adopted = self._adopted, {}
+        clock = self._wire.loop.time
         # The workers list their attempts only when a session begins, and earlier lists did not meet these jobs.
-        self._dispatcher.reopen(*workers)
+        self._dispatcher.reopen(*self._dispatcher.workers)
         self._dispatcher.activate()
         deadline = clock() + _ROLL_CALL_S
         await asyncio.sleep(_POLL_S)
         await poll_until(self._have_workers_reported, _ROLL_CALL_S, _POLL_S)
         with suppress(NodeClosed):
-            for job in jobs:
-                await self._connect(job)
-        while jobs := [each for each in jobs if each.placement and each.placement.peer_id not in workers]:
+            for job, number in jobs.items():
+                await self._connect(job, number)
+        while jobs := {job: number for job, number in jobs.items() if job.number == number and self._is_stranded(job)}:
             for job in jobs:
                 self._check_absent_worker(job, is_late=clock() > deadline)
             await asyncio.sleep(_POLL_S)
@@ -136,16 +136,23 @@ class Recovery:
         may_yet_dial = any(SECTION in each.sections and not each.addresses for each in silent)
         return not may_yet_dial and all(each.is_ready for each in self._dispatcher.workers.values())
 
+    def _is_stranded(self, job: JobState) -> bool:
+        return job.placement is not None and job.placement.peer_id not in self._dispatcher.workers
+
     def _check_absent_worker(self, job: JobState, is_late: bool) -> None:
         if job.placement and self._submitter.is_open:
             entry = Members.of(self._host.node).get(job.placement.peer_id)
-            if is_late or (entry and entry.is_gone):
+            if self._host.is_removed() or self._host.members.is_removed(job.placement.peer_id):
+                self._submitter.on_lost(job, has_died=False)
+            elif is_late or (entry and entry.is_gone):
                 self._submitter.on_lost(job, has_died=entry is None or entry.status != "left")
 
-    async def _connect(self, job: JobState) -> None:
+    async def _connect(self, job: JobState, number: int) -> None:
         while job in self._submitter.unfinished:
             try:
                 steps = await self.find(job.spec.after)
+                if job.number != number:  # it was adopted again, and a later `_resume` has it
+                    return
                 job.inputs = [steps[each] for each in job.spec.after]
             except NodeClosed:
                 raise

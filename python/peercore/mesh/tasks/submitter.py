@@ -84,14 +84,16 @@ class Submitter:
         self._timer: Timer | None = None
         self.is_open = True
         self.dispatcher = Dispatcher(self, wire, host.members)
+        self._was_removed, self._unwatch = host.is_removed(), host.members.watch(self._on_member)
 
     async def stop(self) -> None:
         """Store what is known, and wake all who wait for a job."""
         try:
-            if self._hooks:
+            if self._hooks and not self._host.is_removed():
                 await asyncio.wait(self._hooks, timeout=_HOOKS_GRACE_S)
         finally:
             self.is_open = False
+            self._unwatch()
             self.dispatcher.stop()
             self._save_changes()
             for hook in self._hooks:
@@ -102,6 +104,14 @@ class Submitter:
                 for job in [*self.jobs.values(), *self.foreign.values()]:
                     self._unqueue(job)
                     job.notify()
+
+    def _on_member(self, member: Member) -> None:
+        """End the waits at this member's removal. The jobs stay, for another member or a later admission."""
+        if member.peer_id == self._host.node.peer_id and member.is_removed != self._was_removed:
+            self._was_removed = member.is_removed
+            self.dispatcher.refresh_all()
+            for job in [*self.jobs.values(), *self.foreign.values()]:
+                job.notify()
 
     # -- taking jobs on
 
@@ -180,7 +190,9 @@ class Submitter:
     def _on_input(self, job: JobState, number: int, step: JobState) -> None:
         if not self.is_open or job.number != number:  # it was lost and taken over again
             return
-        if step.status == "done":
+        if not step.is_final:  # only the waits were ended
+            step.listeners.append(partial(self._on_input, job, number))
+        elif step.status == "done":
             job.missing_inputs -= 1
             self._schedule(job)
         else:
@@ -353,8 +365,11 @@ class Submitter:
             del self.jobs[job.id]
 
     async def _run_hook(self, job: JobState) -> None:
-        # After a restart, the application may import the class later.
-        await poll_until(lambda: self._host.is_running() and job.kind in CLASSES, interval=_ROUND_S)
+        def may_run() -> bool:
+            # After a restart, the application may import the class later.
+            return self._host.is_running() and not self._host.is_removed() and job.kind in CLASSES
+
+        await poll_until(may_run, interval=_ROUND_S)
         try:
             task = CLASSES[job.kind](**cbor.decode(job.spec.fields)) if job.task is None else job.task
             task.id, task.attempt = job.id, job.attempt
@@ -363,6 +378,8 @@ class Submitter:
             if inspect.isawaitable(called):
                 await called
         except Exception:
+            if self._host.is_removed():  # which may be the cause, so the hook is still due
+                return self.settle(job)
             logger.exception("The hook of the %s job %r failed", job.kind, job.id)
         if self.is_open and self.jobs.get(job.id) is job:
             del self.jobs[job.id]

@@ -14,7 +14,7 @@ from typing import Any
 from peercore.base.eager_task import start_eagerly
 from peercore.base.options import check_int, check_seconds, check_text
 from peercore.groups.errors import NotPermitted
-from peercore.mesh.member_list import Member
+from peercore.mesh.member_list import REMOVED, Member
 from peercore.mesh.tasks.base_task import BaseTask, fields_of, has_hooks, route_of
 from peercore.mesh.tasks.host import Host
 from peercore.mesh.tasks.job_state import FINAL, JobState, Spec
@@ -65,6 +65,8 @@ class Job:
             The job has failed for good, or was cancelled.
         NodeClosed
             The mesh has stopped. The job goes on after the next start.
+        NotPermitted
+            This member was removed from the mesh before the job ended. The job stays in the store.
         """
         await self._wait()
         if self._state.status != "done":
@@ -72,8 +74,15 @@ class Job:
         return self._state.result()
 
     async def cancel(self) -> bool:
-        """Cancel the job and its running attempt. Return whether the job ended as cancelled, once that is on disk."""
-        state = await self._current()
+        """Cancel the job and its running attempt. Return whether the job ended as cancelled, once that is on disk.
+
+        Raises
+        ------
+        NodeClosed, NotPermitted
+            As in `result`.
+        """
+        if not (state := await self._current()).is_final:
+            self._tasks._check_not_removed()
         if self._submitter.jobs.get(self.id) is state:
             self._submitter.cancel(state)
         elif not state.is_final:
@@ -90,6 +99,7 @@ class Job:
 
     async def _wait(self) -> None:
         while not (state := await self._current()).is_final:
+            self._tasks._check_not_removed()
             await state.changed()
 
     def __repr__(self) -> str:
@@ -217,8 +227,7 @@ class Tasks:
             This member was removed from the mesh.
         """
         submitter, recovery = self._running(), self._recovery
-        if self._host.is_removed():
-            raise NotPermitted("this member was removed from the mesh")
+        self._check_not_removed()
         if not isinstance(task, BaseTask):
             raise TypeError(f"submit takes an instance of a Task, not {task!r:.100}")
         fields = encode_within("the task's fields", fields_of(task), MAX_FIELDS_BYTES)
@@ -265,6 +274,7 @@ class Tasks:
         """Submit many tasks, and yield their results in the order of the tasks.
 
         The iterator raises the first failure. A failure, or closing the iterator, cancels the remaining submitted jobs.
+        If this member stops or is removed, those jobs stay in the store.
 
         Parameters
         ----------
@@ -290,7 +300,7 @@ class Tasks:
                 self._store.forget(ahead.popleft().result().id)
         finally:
             for submission in ahead:
-                submission.add_done_callback(_abandon)
+                submission.add_done_callback(self._abandon)
 
     def get_stats(self) -> dict[str, int]:
         """Return the gauges and counters of this member's jobs. ``working`` counts the attempts that run here."""
@@ -317,6 +327,17 @@ class Tasks:
         if asyncio._get_running_loop() is not self._wire.loop and self._wire.loop.is_running():
             raise RuntimeError("mesh.tasks belongs to the mesh's event loop: use asyncio.run_coroutine_threadsafe")
         return self._submitter
+
+    def _check_not_removed(self) -> None:
+        if self._host.is_removed():
+            raise NotPermitted(REMOVED)
+
+    def _abandon(self, submission: asyncio.Task[Job]) -> None:
+        if submission.cancelled() or submission.exception() or self._host.is_removed():
+            return
+        if (job := submission.result())._submitter.is_open:
+            job._submitter.cancel(job._state)
+            job._submitter.store.forget(job.id)
 
     def _announce(self) -> None:
         submitter = self._running()
@@ -349,9 +370,3 @@ def _check_id(job_id: str) -> str:
     if not 0 < len(job_id) <= 200 or not job_id.isprintable():
         raise ValueError(f"id must have 1 to 200 printable characters, not {job_id!r:.100}")
     return job_id
-
-
-def _abandon(submission: asyncio.Task[Job]) -> None:
-    if not submission.cancelled() and not submission.exception() and (job := submission.result())._submitter.is_open:
-        job._submitter.cancel(job._state)
-        job._submitter.store.forget(job.id)

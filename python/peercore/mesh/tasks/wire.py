@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import traceback
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from typing import Any
 
@@ -72,7 +72,7 @@ class Wire(Protocol):
 
     def _on_frame(self, peer_id: str, frame: Any) -> None:
         match frame:
-            case [int(direction), bytes(token), int(number), list(items)] if len(token) <= 8:
+            case [int(direction), bytes(token), int(number), list(items), *_] if len(token) <= 8:
                 if receiver := self.receivers.get(direction):
                     receiver(peer_id, token, number, items)
             case _:
@@ -130,10 +130,18 @@ class Session:
         self._items.clear()
 
 
+def check_unknown(item: Any, known: Collection[str]) -> None:
+    """Raise ValueError for an item that could not be read, unless it is of a later release's kind."""
+    match item:
+        case [str(name), *_] if name not in known:
+            return
+    raise ValueError("malformed item")
+
+
 def read_key(key: Any) -> Key:
     """Return a received key. Raises ValueError."""
     match key:
-        case [str(job_id), int(generation), int(attempt)] if len(job_id) <= 200:
+        case [str(job_id), int(generation), int(attempt), *_] if len(job_id) <= 200:
             if 0 <= generation < 2**32 and 0 < attempt < 2**62:
                 return job_id, generation, attempt
     raise ValueError("expected a job's id, its generation and an attempt's number")
@@ -157,7 +165,7 @@ def encode_exception(error: BaseException) -> bytes:
 def read_error(outcome: bytes) -> tuple[str, str, str]:
     """Return the type, text and traceback of a failure. Raises ValueError."""
     match cbor.decode(outcome):
-        case [str(kind), str(text), str(trace)]:
+        case [str(kind), str(text), str(trace), *_]:
             return kind, text, trace
     raise ValueError("expected an error's type, text and traceback")
 

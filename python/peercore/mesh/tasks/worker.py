@@ -12,7 +12,7 @@ An offer reserves nothing. Each "run" is checked against the room again, and is 
 
 Attempt  It is in                  It leaves when
 -------  ------------------------  --------------
-running  `working` and `_held`     its code ends, its time is up, or it is dropped or handed back
+running  `working` and `_held`     its code ends, its time is up, it is dropped or handed back, or the worker is removed
 ending   `working`, maybe `_held`  its code ends; until then it takes up its room
 kept     `_held`                   it is dropped, its submitter is removed, or `KEEP_S` has passed
 
@@ -38,8 +38,19 @@ from peercore.mesh.tasks.base_task import BaseTask
 from peercore.mesh.tasks.host import Host
 from peercore.mesh.tasks.room import Claim, Demand, Room, amounts_in, read_needs
 from peercore.mesh.tasks.store.table import KEEP_S
-from peercore.mesh.tasks.wire import RESET, SECTION, TO_SUBMITTER, TO_WORKER, Key, Session, Wire, read_key
+from peercore.mesh.tasks.wire import (
+    RESET,
+    SECTION,
+    TO_SUBMITTER,
+    TO_WORKER,
+    Key,
+    Session,
+    Wire,
+    check_unknown,
+    read_key,
+)
 
+_ITEMS = ("hello", "want", "run", "pass", "watch", "drop", "ping")
 _OFFER_S = 0.25
 """How long, beyond two round trips, the others wait for a submitter that does not respond to an offer."""
 _LAST_REPORTS_S = 2.0
@@ -120,6 +131,8 @@ class Worker:
 
     def _on_member(self, member: Member) -> None:
         client = self._clients.get(member.peer_id)
+        if member.peer_id == self._host.node.peer_id:
+            self._on_own_change(member)
         if member.is_removed:
             for scope, key in [each for each in self._held if each[0] == ("member", member.peer_id)]:
                 self._drop(scope, key)
@@ -128,6 +141,14 @@ class Worker:
             self._offer()
         elif not client and member.is_living and any(member.peer_id in each.watchers for each in self._held.values()):
             self._wire.post(member.peer_id, TO_SUBMITTER, b"", RESET, [])  # it may have no other reason to ask
+
+    def _on_own_change(self, own: Member) -> None:
+        if not own.is_removed:
+            self._on_new_room()  # a removal may have become void
+            return
+        # The sessions stay, so that a submitter that has yet to hear of the removal gets its jobs back.
+        for scope, key in [name for name, attempt in self._held.items() if attempt.status == "running"]:
+            self._drop(scope, key)
 
     def _on_frame(self, peer_id: str, token: bytes, number: int, items: list[Any]) -> None:
         if number == 0 and items and not self._greet(peer_id, token, items.pop(0)):
@@ -144,7 +165,7 @@ class Worker:
 
     def _greet(self, peer_id: str, token: bytes, hello: Any) -> bool:
         match hello:
-            case ["hello", bytes(run), str(shared)] if len(shared) <= 200:
+            case ["hello", bytes(run), str(shared), *_] if len(shared) <= 200:
                 if run != self._run or (member := self._host.members.acting(peer_id)) is None:
                     return False
             case _:
@@ -166,29 +187,29 @@ class Worker:
 
     def _on_item(self, client: _Client, item: Any) -> None:
         match item:
-            case ["run", key, str(route), dict(needs), bool(alone), float() | None as limit, bytes(data), list(inputs)]:
-                if limit is not None and not limit > 0:
-                    raise ValueError("a timeout must be above zero")
+            case ["run", key, str(route), dict(needs), bool(alone), limit, bytes(data), list(inputs), *_]:
+                if limit is not None and not (isinstance(limit, float) and limit > 0):
+                    raise ValueError("a timeout must be a float above zero")
                 self._start(client, read_key(key), Demand(route, read_needs(needs), alone), limit, data, inputs)
-            case ["drop", key]:
+            case ["drop", key, *_]:
                 self._drop(client.scope, read_key(key), client)
-            case ["want"]:
+            case ["want", *_]:
                 client.wants, client.has_seen_room = True, False
-            case ["pass", bool(wants), claim] if _is_claim(claim):
+            case ["pass", bool(wants), claim, *_] if _is_claim(claim):
                 client.wants, client.has_offer = wants, False
                 self._end_turn(client, claim)
-            case ["watch", key]:
+            case ["watch", key, *_]:
                 self._watch(client, read_key(key))
-            case ["ping"]:
+            case ["ping", *_]:
                 client.has_seen_room = False  # claims and the verdicts of `allow` change with time
                 client.ping()
             case _:
-                raise ValueError("unknown or malformed item for a worker")
+                check_unknown(item, _ITEMS)
 
     # -- offers
 
     def _room_for(self, client: _Client) -> Room:
-        if self._is_stopping or self._kept_bytes[client.member.peer_id] > _MAX_KEPT_BYTES:
+        if self._is_stopping or self._host.is_removed() or self._kept_bytes[client.member.peer_id] > _MAX_KEPT_BYTES:
             return Room({}, {})
         room = Room({}, amounts_in(self._host.members.own.labels))
         for route, service in self._services.items():

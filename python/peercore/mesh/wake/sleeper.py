@@ -8,13 +8,14 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
+from peercore.agents.interruption import Interruption
 from peercore.base import clock
 from peercore.base.attempts import Attempts
 from peercore.base.waiting import poll_until, wait_for
 from peercore.mailbox.errors import NotAllowed
 from peercore.members import Entry, Members
 from peercore.mesh.mail.inbox import is_in_handler
-from peercore.mesh.member_list import logger
+from peercore.mesh.member_list import REMOVED, Member, logger
 from peercore.mesh.wake.subscription import REQUEST_TYPE, SECTION, Subscription, signing_key_of
 from peercore.node.errors import NodeClosed, NodeError
 from peercore.node.protocol import Protocol
@@ -83,6 +84,23 @@ class Sleeper(Protocol):
         """As `Mesh.catch_up`."""
         if is_in_handler():
             raise RuntimeError("catch_up waits for the handlers of mail, so none of them can call it")
+        if self._members.own.is_removed:
+            raise NotAllowed(REMOVED)
+
+        def on_member(member: Member) -> None:
+            if member is self._members.own and member.is_removed:
+                wait.end_with(NotAllowed(REMOVED))
+
+        wait, unwatch = Interruption(), self._members.watch(on_member)
+        try:
+            await self._catch_up(timeout, sync_spaces)
+        except asyncio.CancelledError:
+            wait.check()
+            raise
+        finally:
+            unwatch()
+
+    async def _catch_up(self, timeout: float, sync_spaces: Callable[[], Awaitable[None]]) -> None:
         end = clock.monotonic() + timeout
         refusals = await self._visit_hubs(timeout)
         await self._mail.drain()
@@ -125,7 +143,10 @@ class Sleeper(Protocol):
             return None
         if fields is None:
             return f"the push_origins of {name} do not have {own.origin}"
-        return None if response == ["stored"] else f"{name} responds {response!r:.300}"
+        match response:
+            case ["stored", *_]:
+                return None
+        return f"{name} responds {response!r:.300}"
 
     async def _request(self, hub: str, *request: object) -> Any:
         return await self.node.request(hub, REQUEST_TYPE, request, timeout=_REQUEST_TIMEOUT_S)
@@ -140,8 +161,6 @@ class Sleeper(Protocol):
         def is_over() -> bool:
             if not self.running:
                 raise NodeClosed("the mesh has stopped")
-            if self._members.is_removed(self.node.peer_id):
-                raise NotAllowed("this member was removed from the mesh")
             for hub in self._hubs.keys() - visits:
                 visits[hub] = _Visit()
                 tasks.append(self.spawn(self._visit(hub, visits[hub])))
@@ -171,7 +190,7 @@ class Sleeper(Protocol):
                 if not visit.has_responded:
                     visit.refusal = await self._tell(hub, origins)
                 match await self._request(hub, "due", self._mail.inbox.epoch, through):
-                    case ["due", int() | None as through]:
+                    case ["due", int() | None as through, *_]:
                         visit.has_responded, visit.heard_at, visit.is_done = True, clock.monotonic(), through is None
                 if visit.is_done:
                     return

@@ -58,7 +58,7 @@ class Subscription:
     def read(cls, fields: object) -> Subscription:
         """Read untrusted `fields`. Raises ValueError."""
         match fields:
-            case [str(endpoint), bytes(p256dh), bytes(auth), bytes(key)]:
+            case [str(endpoint), bytes(p256dh), bytes(auth), bytes(key), *_]:
                 if (parts := _split(endpoint)) is None:
                     raise ValueError(
                         "a subscription's endpoint must be https://HOST[:PORT]/PATH or http://…, of at most "

@@ -102,10 +102,12 @@ class Waker(Protocol):
     async def _on_request(self, request: Any) -> list[Any]:
         try:
             match request.payload:
-                case ["subscribe", fields]:
+                case ["subscribe", fields, *_]:
                     return await self._subscribe(request.sender, None if fields is None else Subscription.read(fields))
-                case ["due", bytes(epoch), int() | None as through]:
+                case ["due", bytes(epoch), int() | None as through, *_]:
                     return ["due", self._mail.last_due(request.sender, epoch, through)]
+                case [str(kind), *_] if kind not in ("subscribe", "due"):  # of a later release, which is no fault
+                    return ["refused", "its release does not know the request"]
             raise ValueError("the request is not one of the wake protocol")
         except ValueError as error:
             self._counts["refused"] += 1
@@ -165,7 +167,9 @@ class Waker(Protocol):
         if subscriber and subscriber.pushed and member.is_living:  # what it leaves unhandled is worth another push
             subscriber.pushed = None
             self._save(member.peer_id)
-        self._review(member.peer_id)
+        # This hub's own removal may have become void.
+        for peer_id in list(self._subscribers) if member is self._members.own else [member.peer_id]:
+            self._review(peer_id)
 
     def _review(self, peer_id: str) -> None:
         if not self.running or (subscriber := self._subscribers.get(peer_id)) is None:
@@ -177,6 +181,8 @@ class Waker(Protocol):
 
     def _unannounced(self, peer_id: str, subscriber: _Subscriber) -> str | None:
         """Return the id of the newest letter, if it calls for a push."""
+        if self._members.own.is_removed:  # nobody could fetch it here
+            return None
         # A subscription outlasts a start without its origin, since its member could not give it again while it sleeps.
         if self._members[peer_id].is_living or subscriber.subscription.origin not in self._origins:
             return None

@@ -38,7 +38,7 @@ class Owner(Protocol):
         """Return whether this member can take over the jobs of a class."""
 
     def is_living(self, peer_id: str) -> bool:
-        """Return whether a peer is a living member. For this one that is false only after its removal."""
+        """Return whether a peer is a living member. For this one that is false only while it is removed."""
 
 
 class _Addition(NamedTuple):
@@ -205,9 +205,11 @@ class JobStore:
     # -- which jobs are this member's
 
     async def _watch(self) -> None:
-        while self._owner.is_living(self._table.owner):
+        while True:
             await asyncio.sleep(ROUND_S)
-            await self._try(self._round())
+            # A removed member stays silent, so that others take its jobs over. The removal may yet become void.
+            if self._owner.is_living(self._table.owner):
+                await self._try(self._round())
 
     async def _try(self, step: Awaitable[None]) -> None:
         try:
