@@ -40,6 +40,9 @@ class Frame:
         if not self.is_open:
             raise NodeClosed("stopped")
 
+    def check_member(self):
+        self.check_open()
+
     def check_write(self, growth):
         self.check_open()
 

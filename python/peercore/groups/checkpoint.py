@@ -73,7 +73,7 @@ def write_checkpoint(
 
 
 def _read_entry(entry: Any) -> Change:
-    record, *rest = fields(entry, bytes, (str, type(None)), int, int, bytes)
+    record, *rest = _exactly(entry, bytes, (str, type(None)), int, int, bytes)
     change = Change.read(record)
     change.old_role, change.depth, change.since, change.invitations = rest
     if change.old_role not in RANK:
@@ -82,4 +82,11 @@ def _read_entry(entry: Any) -> Change:
 
 
 def _read_depths(pairs: list[Any]) -> dict[str, int]:
-    return dict(fields(pair, str, int) for pair in pairs)
+    return dict(_exactly(pair, str, int) for pair in pairs)
+
+
+def _exactly(value: Any, *shapes: Any) -> list[Any]:
+    """As `fields`, but as strict as the record itself."""
+    if (known := fields(value, *shapes)) != value:
+        raise ValueError(f"expected an array of {len(shapes)} fields")
+    return known

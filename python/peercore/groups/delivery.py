@@ -16,6 +16,7 @@ from peercore.base.backoff import backoff_delay
 from peercore.base.log_throttle import LogThrottle
 from peercore.base.logs import get_logger
 from peercore.base.waiting import wait_for
+from peercore.groups.errors import NotPermitted
 from peercore.node.errors import LinkLost, NodeClosed, NodeError, VersionMismatch
 from peercore.outbox.memory import Entry, MemoryStore
 from peercore.outbox.outbox import Outbox, Settings
@@ -53,11 +54,12 @@ class Contact(Entry):
 class Delivery:
     """Calls `contact.exchange` until it returns False, which means that nothing is left to send.
 
-    It serves all groups of a node, and is open while their protocol runs.
+    It serves all groups of a node, and is open while their protocol runs. While `refusal` has a text, such as that
+    the node was removed from its mesh, no exchange begins and nothing waits for one.
     """
 
     def __init__(self) -> None:
-        self.is_open = False
+        self.is_open, self.refusal = False, ""
         self._throttle = LogThrottle(5, 60.0)
 
     def start(self) -> None:
@@ -70,16 +72,18 @@ class Delivery:
 
     def stop(self) -> None:
         """Cancel the attempts, and end the waits."""
-        self.is_open = False
+        self.is_open, self.refusal = False, ""
         self.outbox.abort()
         self.notify()
 
     def check_open(self) -> None:
-        """Raise NodeClosed unless it is open."""
+        """Raise NodeClosed unless it is open, and NotPermitted if it has a refusal."""
         if not self.is_open:
             raise NodeClosed(
                 "Groups is not running: start the mesh, or use `async with Groups(node)` on a started node"
             )
+        if self.refusal:
+            raise NotPermitted(self.refusal)
 
     def add(self, contact: Contact) -> None:
         """Contact a peer now, unless its back-off is running."""
@@ -101,7 +105,7 @@ class Delivery:
         """Wait for a condition that exchanges bring about, for at most `timeout` seconds. Returns whether it holds."""
         end, outbox = clock.monotonic() + timeout, self.outbox  # the wait ends with this run, even if another follows
         with contextlib.suppress(asyncio.TimeoutError):
-            while not (condition() or outbox.is_stopping):
+            while not (condition() or outbox.is_stopping or self.refusal):
                 await wait_for(self._progress.wait(), end - clock.monotonic())
         return condition()
 
@@ -111,7 +115,7 @@ class Delivery:
         self._progress = asyncio.Event()
 
     async def _attempt(self, contact: Contact) -> bool:
-        while contact.again:
+        while contact.again and not self.refusal:
             contact.again = False  # before the exchange, so that news during it cause another
             contact.again = await contact.exchange(contact) or contact.again
             contact.failures, contact.absent = 0, False

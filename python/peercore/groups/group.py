@@ -39,10 +39,11 @@ class Group:
     """A group of which this node is, or was, a member. `Groups.create`, `Groups.join` and `Groups.get` return it.
 
     A method that changes the group returns when the change is on disk and the reachable members have it, or after two
-    seconds. If the method raises `GroupError`, the change has not happened.
+    seconds. If the method raises `GroupError`, the change has not happened, unless this member was removed from its
+    mesh during that wait.
 
     The methods raise `NotAMember` once this node has left or was removed. They raise `NodeClosed` while `Groups` is not
-    running.
+    running, and `NotPermitted` while this member is removed from its mesh.
     """
 
     def __init__(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+from dataclasses import replace
 from typing import NamedTuple
 
 from peercore.base import randomness
@@ -50,8 +51,11 @@ def write_token(identity: Identity, history: History, role: str, expires: float,
     return _PREFIX + base64.urlsafe_b64encode(record).decode().rstrip("=")
 
 
-def read_token(token: str) -> Invitation:
-    """Return what a token says; white space in it is ignored. Raises InvalidToken, which does not quote it."""
+def read_token(token: str, *, is_strict: bool = False) -> Invitation:
+    """Return what a token says; white space in it is ignored. Raises InvalidToken, which does not quote it.
+
+    is_strict: refuse a later release's terms. The inviter must, because they may restrict whom the token admits.
+    """
     if not isinstance(token, str):
         raise TypeError(f"a token is the text that invite() returns, not a {type(token).__name__}")
     text = "".join(token.split()).removeprefix("\ufeff").removeprefix(_PREFIX)
@@ -59,7 +63,7 @@ def read_token(token: str) -> Invitation:
         record = base64.b64decode(text + "=" * (-len(text) % 4), b"-_", validate=True)
         if base64.urlsafe_b64encode(record).decode().rstrip("=") != text:
             raise ValueError("it is not base64url")
-        inviter, _, content = records.INVITATION.open(record)
+        inviter, _, content = replace(records.INVITATION, is_strict=is_strict).open(record)
     except ValueError as error:
         raise InvalidToken(f"the token is damaged ({error}): copy all of what invite() returned") from None
     del content[-2]  # the nonce

@@ -301,6 +301,14 @@ class Groups(Protocol):
             session.on_reachable(peer_id)
         self._delivery.notify()
 
+    def _set_refusal(self, refusal: str) -> None:
+        """End all waits and later calls with NotPermitted, until the text is empty or the protocol stops."""
+        if self._delivery.is_open and refusal != self._delivery.refusal:
+            self._delivery.refusal = refusal
+            self._delivery.notify()
+            for session in self._sessions():
+                session.on_refusal()
+
     async def find_addresses(self, peer_id: str) -> list[str]:
         seen = self._presence.archive.seen.get(peer_id)
         return list(seen.addresses) if seen and not self._presence.members.is_standing_by else []
@@ -467,6 +475,8 @@ class Groups(Protocol):
                 if (session := self._session_of(group_id)) is None or peer not in session.replica.roles:
                     raise GroupError("only members are told addresses")
                 return self._presence.records_of(session.replica.roles.keys() & wanted)
+            if kind != "sync":
+                raise GroupError(f"it does not know the request {kind!r:.50}: upgrade its peercore")
             request = Request.read(content)
             inviters = [each.inviter for each in self._joining if each.group == request.group]
             if (session := self._session_of(request.group)) is None:
@@ -487,7 +497,7 @@ class Groups(Protocol):
 
     async def _on_join(self, message: Any) -> str:
         try:
-            invitation, joiner = read_token(*fields([message.payload], str)), message.sender
+            invitation, joiner = read_token(*fields([message.payload], str), is_strict=True), message.sender
             if invitation.inviter != self.node.peer_id or (group := self.get(invitation.group.hex())) is None:
                 raise InvalidToken("the inviter is no longer in the group: ask another admin")
             session = group._session

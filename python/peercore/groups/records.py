@@ -5,20 +5,22 @@ from __future__ import annotations
 import hashlib
 from typing import Any, NamedTuple
 
-from peercore.signed import Format, fields
+from peercore.signed import Format, FromLaterRelease, fields
 
 VERSION = 2
 
 
-def _format(kind: str, *shapes: Any, added: tuple[Any, ...] = ()) -> Format:
+def _format(kind: str, *shapes: Any, added: tuple[Any, ...] = (), is_strict: bool = False) -> Format:
     """Return a format. `added` has the fields that version 2 has appended, which are None in a record of version 1."""
-    # Members of all releases must agree on which changes are valid, so none may accept a field that another refuses.
-    return Format(f"group {kind}", VERSION, (*shapes, *added), previous_fields=len(shapes), is_strict=True)
+    return Format(f"group {kind}", VERSION, (*shapes, *added), previous_fields=len(shapes), is_strict=is_strict)
 
 
 # docs/formats/groups.md names the fields.
-CHANGE = _format("change", [bytes], str, (str, type(None)), [bytes], added=(bytes, bytes, int, bytes, bytes))
-CHECKPOINT = _format("checkpoint", bytes, int, [list], [list], [list], [bytes])
+# Members of all releases must agree on which changes are valid, so none may accept a field that another refuses.
+CHANGE = _format(
+    "change", [bytes], str, (str, type(None)), [bytes], added=(bytes, bytes, int, bytes, bytes), is_strict=True
+)
+CHECKPOINT = _format("checkpoint", bytes, int, [list], [list], [list], [bytes], is_strict=True)
 INVITATION = _format("invitation", bytes, [bytes], str, float, [str], bytes, added=(int,))
 BATCH = _format("batch", bytes, bytes, bytes, int, int, bytes, int, bytes, added=(int, int, bytes, int, [str]))
 PROGRESS = _format("progress", bytes, bytes, int, [list])
@@ -67,9 +69,12 @@ class Progress(NamedTuple):
     behind: dict[str, int]  # recipient -> its cursor
 
     @classmethod
-    def read(cls, record: bytes) -> Progress:
-        """Return the report in a record."""
-        author, _, (group, stream, last, behind) = PROGRESS.open(record)
+    def read(cls, record: bytes) -> Progress | None:
+        """Return the report in a record, or None for one of a later version: messages arrive without it too."""
+        try:
+            author, _, (group, stream, last, behind) = PROGRESS.open(record)
+        except FromLaterRelease:
+            return None
         return cls(author, group, stream, last, dict(fields(each, str, int) for each in behind))
 
     def cursor_of(self, peer: str) -> int:

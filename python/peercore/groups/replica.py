@@ -188,7 +188,7 @@ class Replica:
 
         is_trusted: this node is no member, and has asked the peer to let it in. Raises ValueError or GroupError.
         """
-        if request.progress and (report := Progress.read(request.progress)).author == peer:
+        if request.progress and (report := Progress.read(request.progress)) and report.author == peer:
             self.copies.on_progress(report, request.progress)
         return self._merge(peer, request, is_trusted=is_trusted)
 
@@ -291,11 +291,8 @@ class Replica:
         if not self.is_in_sync(offer):  # it could pass them on to somebody who was removed before they were sent
             return [], "this member lacks changes of the member list"
         oldest = newest.oldest
-        if offer.progress and (report := Progress.read(offer.progress))[:3] == (
-            newest.author,
-            newest.group,
-            newest.stream,
-        ):
+        report = Progress.read(offer.progress) if offer.progress else None
+        if report and report[:3] == (newest.author, newest.group, newest.stream):
             oldest = max(oldest, report.cursor_of(self.me) + 1)
         return self._unpack(peer, newest.author, newest.stream, offer.pieces, oldest)
 

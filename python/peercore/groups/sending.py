@@ -87,6 +87,7 @@ class SendLog:
         self.sent = 0
         self.delivered = self.failed = 0  # messages times recipients
         self.on_wait: Callable[[], object] = lambda: None  # somebody waits for a receipt
+        self.on_wait_failed: Callable[[], object] = lambda: None  # the message is still pending; it may raise
         self._identity = identity
         self._group = group
         self._epoch = self._key = b""
@@ -273,7 +274,13 @@ class Receipt:
         return status | {peer: "failed" for peer, first in batch.failed.items() if first <= number}
 
     async def wait(self, timeout: float | None = None) -> dict[str, str]:
-        """Return `status` when nothing is pending, or after `timeout` seconds, or when the protocol has stopped."""
+        """Return `status` when nothing is pending, or after `timeout` seconds, or when the protocol has stopped.
+
+        Raises
+        ------
+        NotPermitted
+            The message is pending, and this member was removed from its mesh. The message stays stored.
+        """
         if timeout is not None:  # what is left until a deadline may be negative
             timeout = check_seconds("timeout", max(timeout, 0), allow_zero=True, allow_infinite=True)
         if (batch := self._batch).waiting:
@@ -281,6 +288,8 @@ class Receipt:
             self._log.on_wait()
             with contextlib.suppress(asyncio.TimeoutError):
                 await wait_for(done.wait(), None if timeout == math.inf else timeout)
+            if batch.waiting and "pending" in self.status.values():
+                self._log.on_wait_failed()
         return self.status
 
     def __repr__(self) -> str:

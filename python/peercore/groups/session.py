@@ -90,7 +90,7 @@ class Session:
         self._release_timer: asyncio.Handle | None = None
         self._released_at = float("-inf")
         self._room = WaitQueue()
-        self.log.on_wait = self._on_wait
+        self.log.on_wait, self.log.on_wait_failed = self._on_wait, self._check_refusal
         replica.on_forged = self._presence.on_forged
 
     @property
@@ -107,7 +107,7 @@ class Session:
         return not is_in_use and self._channel.linked.isdisjoint(replica.roles)
 
     def check_member(self) -> str:
-        """Return this node's role. Raises NodeClosed or NotAMember."""
+        """Return this node's role. Raises NodeClosed or NotPermitted."""
         self._delivery.check_open()
         if self.is_member and self._store is not None and self._store.is_closed:
             raise NodeClosed("this Group is from before Groups was closed: get it again with groups.get(id)")
@@ -134,6 +134,14 @@ class Session:
             self._release_timer.cancel()
             self._release_timer = None
         self.log.end_waits()
+
+    def on_refusal(self) -> None:
+        """End the waits for receipts when a refusal begins, and catch up with every member when it ends."""
+        if self._delivery.refusal:
+            self.log.end_waits()
+        else:
+            self._is_stale = True
+            self.announce()
 
     def tick(self) -> None:
         """Repair what gossip has missed, and free what is no longer needed."""
@@ -202,6 +210,7 @@ class Session:
         await self._delivery.until(is_settled, SETTLE_S)
         if self._delivery.is_open:
             await self._presence.save()
+        self._check_refusal()
 
     async def catch_up(self) -> None:
         """Hear from other members that can be reached. They may know that a right was taken away."""
@@ -421,11 +430,15 @@ class Session:
             self._release_timer = asyncio.get_running_loop().call_later(delay, self.release)
 
     def _on_wait(self) -> None:
-        if not self._delivery.is_open:
+        if not self._delivery.is_open or self._delivery.refusal:
             self.log.end_waits()
         elif self._release_timer is not None:
             self._release_timer.cancel()
             self._release_timer = asyncio.get_running_loop().call_soon(self.release)
+
+    def _check_refusal(self) -> None:
+        if self._delivery.refusal:
+            raise NotPermitted(f"{self._delivery.refusal}: the message or change is stored, but others may lack it")
 
     def _check_sender(self) -> None:
         if self.check_member() == VIEWER:

@@ -209,8 +209,7 @@ class Broadcast:
     def on_have(self, peer_id: str, offers: list[Any], now: float) -> None:
         """The neighbour tells what it can send."""
         for offer in offers[:_MAX_OFFERS]:
-            check_fields(offer, bytes, int, int)
-            stream_id, first, end = offer
+            stream_id, first, end = check_fields(offer, bytes, int, int)
             check_stream(stream_id)
             if stream_id == self._own_stream:
                 self._confirm(end if first < end else 0)
@@ -227,8 +226,7 @@ class Broadcast:
     def on_gone(self, peer_id: str, gaps: list[Any], now: float) -> None:
         """The neighbour tells what it cannot send."""
         for gap in gaps[:_MAX_OFFERS]:
-            check_fields(gap, bytes, int, int, float, float)
-            stream_id, first, end, first_age, last_age = gap
+            stream_id, first, end, first_age, last_age = check_fields(gap, bytes, int, int, float, float)
             check_stream(stream_id)
             known = self._streams.get(stream_id)
             if known and first < end and stream_id != self._own_stream:

@@ -119,8 +119,7 @@ class Neighbours:
 
     def on_bye(self, peer_id: str, fields: list[Any], now: float) -> None:
         """Act on "bye". Raises InvalidFrame."""
-        check_fields(fields, bytes, bool)
-        session, is_leaving = fields
+        session, is_leaving = check_fields(fields, bytes, bool)
         self._overlay.neighbour_down(peer_id, now)
         self.on_failure(peer_id, now)
         if is_leaving:

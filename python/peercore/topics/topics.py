@@ -126,6 +126,8 @@ class Topics(Protocol):
             There is no room for another retained message.
         NodeClosed
             The node is not running.
+        NotPermitted
+            This member was removed from its mesh.
         """
         if topic != self._checked_topic:
             check_name(topic)
@@ -166,6 +168,8 @@ class Topics(Protocol):
             An argument is invalid.
         NodeClosed
             The node is not running.
+        NotPermitted
+            This member was removed from its mesh.
         """
         check_filter(filter)
         check_handler(handler)
@@ -217,7 +221,8 @@ class Topics(Protocol):
             if overlay := self._overlay:
                 self._step()
                 if (position := overlay.position + len(self._batch) + len(self._waiting)) > overlay.broadcast.confirmed:
-                    await self._confirmation(position)
+                    with contextlib.suppress(NodeError):  # a mesh ends this wait when the member is removed
+                        await self._confirmation(position)
             if handlers := set(self._subscriptions.running.values()) - {asyncio.current_task()}:
                 grace = _GRACE_S if self.stop_deadline is None else max(self.stop_deadline - clock.monotonic(), 0.0)
                 await asyncio.wait(handlers, timeout=grace)
@@ -344,6 +349,17 @@ class Topics(Protocol):
             self._counts["unconfirmed"] += 1
             if self._counts["unconfirmed"] == 1 and self.node.peers:
                 logger.warning("No peer with topics has confirmed a message; more are only counted, as unconfirmed")
+
+    def _fail_waits(self, error: Callable[[], NodeError]) -> None:
+        """End all calls that wait. The messages that wait for room are not published."""
+        self._counts["unconfirmed"] += len(self._unconfirmed)
+        futures: list[asyncio.Future[Any]] = [each[1] for each in self._waiting]
+        for future in (*futures, *(each[2] for each in self._unconfirmed), *self._joins):
+            if not future.done():
+                future.set_exception(error())
+        for state in (self._waiting, self._unconfirmed, self._joins):
+            state.clear()
+        self._room, self._waiting_until = -1, math.inf
 
     async def _join(self) -> None:
         """Wait for a first neighbour, if there may be one."""

@@ -15,6 +15,7 @@ from peercore.topics.retained import Record, Retained
 from peercore.topics.wire import InvalidFrame, check_fields
 
 _RECORD_BYTES = 1000  # of the window for each, which bounds the time that checking their signatures takes at once
+_PLAIN_LENGTHS = 2, 3  # of a message that is not retained; the third field is left to later releases
 _MAX_EARLIER_BYTES = 4 << 20
 _EARLIER_QUIET_S = 1.0  # after which no more of the earlier batches are expected
 
@@ -76,7 +77,7 @@ class Unpacker:
                 return
             for message in messages:
                 published, size = entry.published, len(cbor.encode(message))
-                if len(message) != 2:
+                if len(message) not in _PLAIN_LENGTHS:
                     record = _record_in(entry, message)
                     message = [record.topic, cbor.decode(record.payload)]
                     self._merge(record, entry.arrived, pending_since)
@@ -90,7 +91,7 @@ class Unpacker:
                         # Its publisher has yet to learn what it must outbid, and may leave at our acknowledgement.
                         self._send_record_first(channel, record.topic, entry.arrived)
                     self._note_delivery(record, stored, published)
-                self._deliver(Delivery([message], sender, stream, size, published))
+                self._deliver(Delivery([message[:2]], sender, stream, size, published))
         except ValueError:
             self._counts["invalid"] += 1
 
@@ -111,9 +112,8 @@ class Unpacker:
 
     def on_retained(self, peer_id: str, fields: list[Any], now: float, pending_since: float) -> None:
         """The neighbour sends a retained message. pending_since: as for `Retained.outbid`."""
-        check_fields(fields, float, bytes, str, bytes, int, bytes)
-        age, public_key = fields[:2]
-        record = _record(fields[2:], public_key, now - age)
+        age, public_key, *message = check_fields(fields, float, bytes, str, bytes, int, bytes)
+        record = _record(message, public_key, now - age)
         record.is_late = age >= LOG_S
         if not self._retained.is_newer(record):
             return
@@ -137,7 +137,7 @@ class Unpacker:
         for entry in reversed(entries):
             try:
                 for message in reversed(_messages_in(entry)):
-                    if len(message) != 2:
+                    if len(message) not in _PLAIN_LENGTHS:
                         self._merge(record := _record_in(entry, message), now)
                         if record.repeats(self._awaited.get(record.topic)):  # it seemed younger when it came alone
                             self._deliver_awaited(record.topic)
@@ -209,8 +209,8 @@ def _messages_in(entry: Entry) -> list[list[Any]]:
 
 
 def _record_in(entry: Entry, message: list[Any]) -> Record:
-    check_fields(message, str, bytes, int, bytes)
-    return _record(message, entry.batch.stream[:PUBLIC_KEY_BYTES], entry.published)
+    known = check_fields(message, str, bytes, int, bytes)
+    return _record(known, entry.batch.stream[:PUBLIC_KEY_BYTES], entry.published)
 
 
 def _record(fields: list[Any], public_key: bytes, published: float) -> Record:

@@ -29,12 +29,16 @@ class InvalidFrame(ValueError):
     """A peer sent what the format does not allow."""
 
 
-def check_fields(fields: Any, *types: type) -> None:
-    """Raise InvalidFrame unless `fields` is a list of values of these types, with numbers from 0 to 2**63."""
-    if type(fields) is not list or tuple(map(type, fields)) != types:
+def check_fields(fields: Any, *types: type) -> list[Any]:
+    """Return a list's first values, without those that a later release has appended.
+
+    Raises InvalidFrame unless they are of these types, with numbers from 0 to 2**63.
+    """
+    if type(fields) is not list or tuple(map(type, known := fields[: len(types)])) != types:
         raise InvalidFrame(f"expected {', '.join(each.__name__ for each in types)}")
-    if not all(0 <= value < 1 << 63 for value in fields if type(value) in (int, float)):
+    if not all(0 <= value < 1 << 63 for value in known if type(value) in (int, float)):
         raise InvalidFrame("a number is out of range")
+    return known
 
 
 def encode_message(*fields: Any) -> bytes:
@@ -61,8 +65,7 @@ class Batch(NamedTuple):
     @classmethod
     def read(cls, fields: Any) -> Batch:
         """Return the batch in a frame's field. Raises InvalidFrame."""
-        check_fields(fields, bytes, int, int, bytes, bytes)
-        batch = cls(*fields)
+        batch = cls(*check_fields(fields, bytes, int, int, bytes, bytes))
         check_stream(batch.stream)
         if batch.end <= batch.first or len(batch.signature) != 64:
             raise InvalidFrame("a batch has no messages or no signature")

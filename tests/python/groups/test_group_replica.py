@@ -11,13 +11,14 @@ from nacl.secret import Aead
 from node_pairs import identity
 
 from peercore import cbor
-from peercore.groups import GroupError, NotPermitted, history, records
+from peercore.groups import GroupError, InvalidToken, NotPermitted, history, records
 from peercore.groups.history import History
 from peercore.groups.invitation import read_token, write_token
 from peercore.groups.records import Offer, OfferResponse, Request, Response
 from peercore.groups.replica import Replica, history_for, unknown_group
 from peercore.groups.sending import PIECE_BYTES, SendLog
 from peercore.sealing import unseal
+from peercore.signed import Forged
 from tests.python.groups.members import sign
 
 
@@ -121,6 +122,45 @@ def test_all_get_one_ciphertext_which_pynacl_opens_as_the_format_says():
     _, _, content = cbor.decode(piece.header[:-64])
     plain = Aead(key_in(ann.request(ben), ben)).decrypt(piece.data, cbor.encode([ann.id, *content[:6]]))
     assert cbor.decode(plain) == [cbor.encode("a secret")]
+
+
+def with_later_field(author, kind, record):
+    return sign(author.identity, kind, *cbor.decode(record[:-64])[2], "later")
+
+
+@pytest.mark.parametrize("version", [2, 3])
+def test_a_message_arrives_in_spite_of_what_a_later_release_adds(version):
+    ann, ben = group_of(2)
+    ann.send("x")
+    request = ann.request(ben)
+    (piece,), report = request.pieces, cbor.decode(ann.replica.log.progress()[:-64])[2]
+    request = request._replace(
+        pieces=[[with_later_field(ann, "batch", piece.header), *piece[1:], "later"]],
+        progress=sign(ann.identity, "progress", *report, "later", version=version),
+    )
+    ben.respond(ann.id, [*request, "later"])
+    assert ben.got == [(ann.id, "x")]
+
+
+def test_what_may_restrict_is_refused_with_a_later_field_but_is_no_forgery():
+    ann, _ = group_of(2)
+    own = ann.replica.history
+    checkpoint = own._with_checkpoint(ann.identity, 9).root.record
+    content = cbor.decode(checkpoint[:-64])[2]
+    content[2][0].append("later")
+    for record in (
+        with_later_field(ann, "change", own.records()[-1]),
+        with_later_field(ann, "checkpoint", checkpoint),
+        sign(ann.identity, "checkpoint", *content),
+    ):
+        with pytest.raises(ValueError, match="expected an array") as refusal:
+            History.of([own.first, record])
+        assert not isinstance(refusal.value, Forged)
+    record = base64.urlsafe_b64decode(write_token(ann.identity, own, "member", 1e12, []).removeprefix("group-") + "===")
+    token = base64.urlsafe_b64encode(with_later_field(ann, "invitation", record)).decode().rstrip("=")
+    assert read_token(token).inviter == ann.id
+    with pytest.raises(InvalidToken):
+        read_token(token, is_strict=True)
 
 
 def test_every_member_changes_its_key_when_it_learns_of_a_removal_or_an_addition():
@@ -350,11 +390,10 @@ def test_a_record_of_a_later_version_is_named():
         records.CHANGE.open(sign(identity(1), "change", version=3))
 
 
-def test_records_have_the_documented_envelope_and_no_unknown_field():
+def test_records_have_the_documented_envelope():
     ann, content = identity(1), [b"request", b"data"]
     assert records.RESPONSE.sign(ann, *content) == sign(ann, "response", *content)
-    with pytest.raises(ValueError, match="expected an array of 2 fields"):
-        records.RESPONSE.open(sign(ann, "response", *content, b"more"))
+    assert records.RESPONSE.open(sign(ann, "response", *content, b"more")).content == content
 
 
 @pytest.mark.parametrize("seed", [*range(6), *(pytest.param(n, marks=pytest.mark.slow) for n in range(6, 150))])

@@ -7,7 +7,7 @@ import pytest
 from waiting import until
 
 from peercore import Mesh
-from peercore.errors import NotAMember, UnknownPeer
+from peercore.errors import NotAMember, NotPermitted, UnknownPeer
 from peercore.groups.invitation import read_token
 from tests.python.groups.members import delivered
 
@@ -45,6 +45,10 @@ async def test_who_is_removed_from_the_mesh_neither_reads_nor_speaks_in_its_grou
     inboxes, removed = [inbox_of(each) for each in (server, ann, ben)], ben.node.peer_id
     await server.remove("ben")
     await until(lambda: "ben" not in ann.members)
+    await until(lambda: ben.is_removed)
+    with pytest.raises(NotPermitted, match="removed from the mesh"):
+        await ben.groups.get(team.id).send("refused")
+    ben.groups._set_refusal("")  # the others must not rely on its honesty
     theirs, ours = await ben.groups.get(team.id).send("theirs"), await team.send("ours")
     await until(lambda: inboxes[0])
     assert set((await theirs.wait(0.5)).values()) == {ours.status[removed]} == {"pending"}

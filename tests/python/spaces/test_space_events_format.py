@@ -2,6 +2,7 @@
 
 import random
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -9,8 +10,9 @@ from event_copies import SPACE_ID, Source, payloads, read
 
 from peercore import _core, cbor
 from peercore.errors import EventsPruned
-from peercore.mesh.spaces.event_batch import _HEADER, Batch
+from peercore.mesh.spaces.event_batch import _HEADER, Batch, Writer
 from peercore.mesh.spaces.part import Behind
+from peercore.signed import FromLaterRelease
 
 DATA = Path(__file__).parents[2] / "data" / "space_events"
 ODD_VALUES = [None, True, -1, 0, 1, 2**62, 2**63 - 1, 2**70, 0.5, "", b"", bytes(24), b"\xff" * 32, [], [[]], {}]
@@ -122,3 +124,31 @@ async def test_whatever_an_author_signs_the_others_go_on_and_agree(copies):
     await ben.fetch(ann)
     assert ben.history() == ann.history()
     assert len(ben.history()) > 20
+
+
+async def test_the_fields_of_a_later_release_are_skipped(copies):
+    ben, _ = await copies.some("ben", "ann")
+    ann = copies.identities["ann"]
+    header, body = Writer(SPACE_ID, ann, bytes(8)).sign([cbor.encode(["kind", [], "payload", "later"])], None, [], 1)
+    signed = cbor.encode([1, ann.public_key, [*_HEADER.open(header.record).content, "later"], "later"])
+    assert ben.take(cbor.encode([signed + ann.sign(_HEADER._signed_text(signed)), body, "later"]))
+    assert [each.payload for each in await read(ben.events(), 1)] == ["payload"]
+
+
+async def test_a_batch_of_a_later_version_does_not_hold_up_the_others_of_a_pull(copies):
+    ann, ben = await copies.some("ann", "ben")
+    await ben.write(1)
+    await ann.write(1)
+    await ann.pull(Source(ben))
+    cat, key = await copies.start("cat"), copies.identities["ann"].public_key
+
+    def with_later_batch(request, response):
+        if request[0] != "get" or Batch.open(SPACE_ID, response[0][1:]).header.key != key:
+            return response
+        place, record, body = response[0]
+        later = replace(_HEADER, version=2).sign(copies.identities["ann"], *_HEADER.open(record).content)
+        return [[place, later, body], *response[1:]]
+
+    with pytest.raises(FromLaterRelease):
+        await cat.pull(Source(ann, with_later_batch))
+    assert [each.author for each in cat.history()] == ["ben"]

@@ -147,7 +147,7 @@ async def test_a_void_admission_does_not_pass_for_a_member(meshes):
     other = await meshes.start(None, join=await admin.invite("ben"))
     await asyncio.gather(admin.stop(), other.stop())
     await ann.start()
-    await ann.remove("admin")
+    await ann.remove("admin", force=True)
     await meshes.join(ann, "ben")
     replica, key = (await ann.space("plan"))._replica, other.node.identity.public_key
     replica.authors.learn(key, cbor.encode(other.members.proof))

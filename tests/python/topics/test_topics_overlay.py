@@ -396,6 +396,25 @@ def test_the_kept_report_of_gone_messages_is_understood():
     assert (invalid, member.counts["lost"]) == (0, 7)
 
 
+def test_the_kinds_and_fields_of_a_later_release_are_skipped():
+    frames = cbor.decode(SAMPLE.read_bytes())
+    later = [["later", 1]]
+    for kind, *fields in frames + cbor.decode(GONE_SAMPLE.read_bytes()):
+        fields = [[*each, -1] if type(each) is list and each and kind != "digest" else each for each in fields]
+        later.append([kind, *fields] if kind in ("have", "gone") else [kind, *fields, -1])
+    member, invalid = replay(later)
+    assert invalid == 0
+    assert {message[1] for each in member.overlay.deliveries for message in each.messages} == {"live", "kept", "will"}
+
+
+def test_the_later_fields_of_a_message_are_skipped():
+    messages = [["plain", 1, "later"], ["retained", cbor.encode(2), 1, bytes(64), "later"]]
+    batch = wire.Batch.sign(Network(1).add().identity, bytes(8), 0, list(map(cbor.encode, messages)))
+    member, invalid = replay([cbor.decode(SAMPLE.read_bytes())[0], ["batch", 1, 0.0, list(batch), 0.0]])
+    delivered = [message for each in member.overlay.deliveries if not each.retained for message in each.messages]
+    assert (invalid + member.counts["invalid"], delivered[:2]) == (0, [["plain", 1], ["retained", 2]])
+
+
 _VALUES = st.recursive(
     st.none() | st.booleans() | st.integers() | st.floats() | st.text(max_size=3) | st.binary(max_size=64),
     lambda inner: st.lists(inner, max_size=5),

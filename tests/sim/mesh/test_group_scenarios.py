@@ -1,13 +1,15 @@
-"""Groups on bare nodes, where their timers matter."""
+"""Groups on bare nodes, where their timers matter, and the groups of a removed member."""
 
 import asyncio
 
 import pytest
 
+from peercore.base import clock
 from peercore.groups import BacklogFull, InvalidToken, gossip, protocol
 from peercore.groups.channel import Channel
 from peercore.node.errors import LinkLost
 from tests.python.groups.members import Member, delivered
+from tests.sim.mesh.removals import assert_refused, box_on_a_stale_ticket, make_void, tell_of_removal
 from tests.sim.mesh.scenario import Event, simulated, until
 
 
@@ -222,3 +224,67 @@ async def test_a_member_that_starts_refuses_one_that_was_removed_meanwhile(team,
     receipt = await cat.team.send("still here")
     ben = await team.restart(ben)
     assert (await delivered(receipt), ben.got) == (set(), [])
+
+
+@pytest.mark.parametrize(("grace", "finishes"), [(None, False), (20, True)])
+@simulated
+async def test_a_handler_may_finish_until_the_deadline_of_a_stop(team, grace, finishes):
+    ann, ben, steps = await start(team, 1), await start(team, 2), []
+
+    @ben.groups.on_message
+    async def slow(message):
+        steps.append("begun")
+        await asyncio.sleep(10)
+        steps.append("done")
+
+    await (await ann.create(ben)).send("x")
+    await until(lambda: steps)
+    ben.groups.stop_deadline = grace and clock.monotonic() + grace
+    await ben.groups.stop()
+    assert ("done" in steps) == finishes
+
+
+@simulated
+async def test_a_request_of_a_later_release_is_refused_and_costs_no_score(team):
+    ann, ben, reported = await start(team, 1), await start(team, 2), []
+    group = await ann.create(ben)
+    ben.groups._presence.members.on_invalid = reported.append
+    request = list(group._replica.request(ben.id, [], []))
+    ask = ann.groups._channel.request_directly
+    assert "does not know" in await ask(ben.id, "peercore.groups.2.sync", ["later", request], 5)
+    assert type(await ask(ben.id, "peercore.groups.2.sync", ["sync", [*request, "later"], "later"], 5)) is list
+    assert reported == []
+
+
+@simulated
+async def test_a_removal_from_the_mesh_ends_the_calls_that_wait_and_refuses_later_ones(team):
+    boss = await team.start("boss", create=True)
+    ann = await team.join(boss, "ann")
+    token, group = (await boss.groups.create("other")).invite(), await ann.groups.create("team", ["boss"])
+    ann.groups.max_backlog_bytes = 1
+    with team.frozen(boss):
+        receipt = await group.send("fills the backlog")
+        calls = receipt.wait(), group.send(1), group.send(2), group.add("boss", "admin"), ann.groups.join(token)
+        waits = [asyncio.create_task(each) for each in (*calls, group.add("nobody"))]
+        await asyncio.sleep(0.5)
+        assert not any(each.done() for each in waits)
+        tell_of_removal(boss, ann)
+        await assert_refused(*waits)
+    await assert_refused(receipt.wait(), group.send(3), group.leave(), ann.groups.create("new"), ann.groups.join(token))
+    assert (list(receipt.status.values()), len(group.members)) == (["pending"], 2)
+    await until(lambda: not group._session.contacts, within=300)
+
+
+@simulated
+async def test_a_void_member_delivers_its_stored_messages_when_it_has_joined_again(team):
+    hub, box, ticket = await box_on_a_stale_ticket(team)
+    group, got = await box.groups.create("team", ["hub"]), []
+    group_id = group.id
+    await group.send("stored")
+    boss = await make_void(team, hub, box, ticket)
+    await assert_refused(group.send("void"))
+    await assert_refused((await team.restart(box)).groups.get(group_id).send("started void"))
+    hub.groups.on_message(lambda message: got.append(message.payload))
+    box = await team.restart("box", join=await boss.invite())
+    await delivered(await box.groups.get(group_id).send("back"))
+    assert got == ["stored", "back"]

@@ -1,8 +1,12 @@
-"""Topics with subscribers that are slow, but must not count as stuck."""
+"""Topics with subscribers that are slow, but must not count as stuck, and topics at a stop or a removal."""
 
 import asyncio
 
+import pytest
+
+from peercore.base import clock
 from peercore.topics import backlog
+from tests.sim.mesh.removals import assert_refused, box_on_a_stale_ticket, make_void, tell_of_removal
 from tests.sim.mesh.scenario import Event, simulated, until
 
 
@@ -38,3 +42,49 @@ async def test_a_burst_beyond_all_buffers_waits_for_a_busy_subscriber_behind_a_f
     await publisher.stop()
     await until(lambda: len(got) + subscriber.topics.get_stats()["dropped"] == count)
     assert got == list(range(count))
+
+
+@pytest.mark.parametrize(("grace", "finishes"), [(None, False), (10, True)])
+@simulated
+async def test_a_handler_may_finish_until_the_deadline_of_a_stop(team, grace, finishes):
+    topics, done = (await team.start("ann", create=True)).topics, []
+
+    async def slow(message):
+        await asyncio.sleep(5)
+        done.append(message)
+
+    await topics.subscribe("t", slow)
+    await topics.publish("t", 1)
+    topics.stop_deadline = grace and clock.monotonic() + grace
+    await topics.stop()
+    assert bool(done) == finishes
+
+
+@simulated
+async def test_a_removal_ends_the_calls_that_wait_and_refuses_later_ones(team):
+    boss = await team.start("boss", create=True)
+    ann = await team.join(boss, "ann")
+    await ann.topics.publish("t", 0, qos=1)
+    with team.frozen(boss):
+        waits = [asyncio.create_task(ann.topics.publish("t", 1, qos=1))]
+        await asyncio.sleep(0.1)
+        ann.topics._overlay.broadcast.paused_until = clock.monotonic() + 60
+        waits.append(asyncio.create_task(ann.topics.publish("t", bytes(1 << 20))))
+        await asyncio.sleep(0.1)
+        assert not any(each.done() for each in waits)
+        tell_of_removal(boss, ann)
+        await assert_refused(ann.topics.publish("t", 2), *waits)
+    await assert_refused(ann.topics.publish("t", 3, retain=True), ann.topics.subscribe("t", print))
+    assert ann.topics.get_stats()["retained"] == 0
+
+
+@simulated
+async def test_a_void_member_is_refused_until_it_joins_again(team):
+    hub, box, ticket = await box_on_a_stale_ticket(team)
+    boss, got = await make_void(team, hub, box, ticket), []
+    await assert_refused(box.topics.publish("t", "void"))
+    await assert_refused((await team.restart(box)).topics.publish("t", "started void"))
+    await boss.topics.subscribe("t", lambda message: got.append(message.payload))
+    box = await team.restart("box", join=await boss.invite())
+    assert await box.topics.publish("t", "back", qos=1)
+    await until(lambda: got == ["back"])

@@ -2,26 +2,37 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from dataclasses import dataclass
 
 from peercore import cbor
 from peercore.identity import peer_id_of
 from peercore.mesh.names import with_peer_id
-from peercore.mesh.roster import Roster
+from peercore.mesh.roster import MAX_PROOF_LENGTH, Roster
 from peercore.mesh.spaces.definition import Definition
 from peercore.mesh.spaces.store import Store
+from peercore.mesh.statements import Admission
+from peercore.signed import FromLaterRelease, fields
 
 _KEY_BYTES = 32
 
 
-class _Author(NamedTuple):
+@dataclass(slots=True)
+class _Author:
     peer_id: str
-    admitted_as: str
+    admitted_as: list[str]  # one that has joined again, after its admission became void, may have several names
     name: str
+
+    def admission_for(self, space: Definition) -> str | None:
+        """Return the name in an admission that lets it write to a space."""
+        # The right to write follows from the admission alone, so that all copies decide alike and for good.
+        for name in self.admitted_as:
+            if space.is_open_to(name) or space.is_open_to(with_peer_id(name, self.peer_id)):
+                return name
+        return None
 
 
 class Authors:
-    """Keeps each author's admission, because the roster forgets some, and passes it on with what the author wrote."""
+    """Keeps each author's admissions, because the roster forgets some, and passes them on with what it wrote."""
 
     def __init__(self, roster: Roster, store: Store) -> None:
         self._roster, self._store = roster, store
@@ -29,47 +40,86 @@ class Authors:
 
     async def load(self) -> None:
         """Read those on disk."""
-        rows = await self._store.database.read("SELECT key, admitted_as, name FROM authors")
-        self._known = {key: _Author(peer_id_of(key), *names) for key, *names in rows}
+        read = self._store.database.read
+        rows = await read("SELECT key, admitted_as, name FROM authors")
+        known = {key: _Author(peer_id_of(key), [admitted_as], name) for key, admitted_as, name in rows}
+        if await read("SELECT 1 FROM sqlite_master WHERE name = 'further_admissions'"):
+            query = "SELECT key, further.admitted_as FROM further_admissions AS further JOIN authors USING (key)"
+            for key, admitted_as in await read(query):
+                known[key].admitted_as.append(admitted_as)
+        self._known = known
+        for key in known:
+            self.follow_name(key)
 
     def name_of(self, key: bytes, space: Definition) -> str | None:
         """As `Frame.name_of`."""
-        if (author := self._known.get(key) or self._from_roster(key)) is None:
-            return None
-        # The right to write follows from the admission alone, so that all copies decide alike and for good.
-        if space.is_open_to(author.admitted_as) or space.is_open_to(with_peer_id(author.admitted_as, author.peer_id)):
-            return self._roster.names.get(author.peer_id, author.name)
-        return None
+        if (author := self._known.get(key)) is None or not author.admission_for(space):
+            author = self._from_roster(key)
+            if author is None or not author.admission_for(space):
+                return None
+        return self._roster.names.get(author.peer_id, author.name)
 
-    async def proof_of(self, key: bytes) -> bytes:
-        """Return what `learn` needs on another member. Raises ValueError for an unknown key."""
-        if key not in self._known:
+    def follow_name(self, key: bytes) -> bool:
+        """Keep a member's new name, and return whether it has one.
+
+        Otherwise what the loser of a clash has written would pass for the winner's once the loser has gone.
+        """
+        if (author := self._known.get(key)) is None or self._roster.names.get(author.peer_id) in (None, author.name):
+            return False
+        author.name = self._roster.names[author.peer_id]
+        self._store.put("names", key, author.name)
+        return True
+
+    async def proof_of(self, key: bytes, space: Definition) -> bytes:
+        """Return what `learn` needs on another holder of a space. Raises ValueError for an unknown key."""
+        if (author := self._known.get(key)) is None:
             raise ValueError("the proof of an unknown author was requested")
-        if (row := self._store.unsaved.get(("authors", key))) is None:
-            (row,) = await self._store.database.read("SELECT proof FROM authors WHERE key = ?", key)
+        table, column, value = "authors", "key", key
+        if (name := author.admission_for(space)) and name != author.admitted_as[0]:
+            table, column, value = "further_admissions", "id", key + name.encode()
+        if (row := self._store.unsaved.get((table, value))) is None:
+            (row,) = await self._store.database.read(f"SELECT proof FROM {table} WHERE {column} = ?", value)
         return bytes(row[-1])
 
     def learn(self, key: bytes, proof: bytes) -> None:
         """Take an author that was admitted once. This gives it no access. Raises ValueError."""
-        if key in self._known:
-            return
-        admissions = self._roster.read_proof(peer_id_of(key), cbor.decode(proof))
+        (records,) = fields([cbor.decode(proof)], [bytes])
+        admissions = self._read_proof(key, records)
         without_removals, own = Roster(self._roster.mesh_id), admissions[-1]
         without_removals.add(admissions)
         if own.id not in without_removals.statements:
             raise ValueError(f"the proof of the author {own.name!r} does not hold")
-        # A removed admin can still sign admissions. They must not pass for those of other members.
-        is_void = own.id not in self._roster.statements and self._roster.removal_against(admissions)
-        is_clash = is_void and any(each.name == own.name for each in self._roster.admissions())
-        name = with_peer_id(own.name, own.peer_id) if is_clash else own.name
-        self._add(key, _Author(own.peer_id, own.name, name), proof)
+        self._add(own, self._roster.names.get(own.peer_id) or self._name_of_former(admissions), proof)
+
+    def _read_proof(self, key: bytes, records: list[bytes]) -> list[Admission]:
+        try:
+            return self._roster.read_proof(peer_id_of(key), records)
+        except ValueError:
+            if len(self._roster.read(some := records[:MAX_PROOF_LENGTH])) < len(some):
+                raise FromLaterRelease("the proof of an author is of a later release: upgrade peercore") from None
+            raise
+
+    def _name_of_former(self, admissions: list[Admission]) -> str:
+        """Return the name of an author that is no member here. It must not pass for another member."""
+        roster, own = self._roster, admissions[-1]
+        if (removal := roster.removal_against(admissions)) is None:
+            return roster.naming.name_of_absent(own)
+        if own.id in roster.statements:
+            is_clash = removal.peer_id == own.peer_id and removal.name not in (None, own.name)
+        else:  # a removed admin can still sign admissions
+            is_clash = any(each.name == own.name and each.peer_id != own.peer_id for each in roster.admissions())
+        return with_peer_id(own.name, own.peer_id) if is_clash else own.name
 
     def _from_roster(self, key: bytes) -> _Author | None:
         if len(key) == _KEY_BYTES and (admission := self._roster.members.get(peer_id := peer_id_of(key))):
-            proof = cbor.encode(self._roster.proof_of(admission))
-            self._add(key, _Author(peer_id, admission.name, self._roster.names[peer_id]), proof)
+            self._add(admission, self._roster.names[peer_id], cbor.encode(self._roster.proof_of(admission)))
         return self._known.get(key)
 
-    def _add(self, key: bytes, author: _Author, proof: bytes) -> None:
-        self._known[key] = author
-        self._store.put("authors", key, author.admitted_as, author.name, proof)
+    def _add(self, admission: Admission, name: str, proof: bytes) -> None:
+        key, admitted_as = admission.public_key, admission.name
+        if (author := self._known.get(key)) is None:
+            self._known[key] = _Author(admission.peer_id, [admitted_as], name)
+            self._store.put("authors", key, admitted_as, name, proof)
+        elif admitted_as not in author.admitted_as:
+            author.admitted_as.append(admitted_as)
+            self._store.put("further_admissions", key + admitted_as.encode(), key, admitted_as, proof)

@@ -17,6 +17,7 @@ from peercore.mesh.spaces.part import MAX_MESSAGE_BYTES
 from peercore.node.errors import NodeError
 from peercore.node.ordered import OrderedStream
 from peercore.node.protocol import Protocol
+from peercore.signed import FromLaterRelease
 
 MESSAGE_TYPE = "peercore.spaces.1"
 WINDOW_BYTES = 8 << 20
@@ -39,7 +40,10 @@ class _Peer:
 
 
 class Channel:
-    """The callbacks get the sender's id first. The first two raise ValueError for what `on_invalid` is to get."""
+    """The callbacks get the sender's id first. The first two raise ValueError for what `on_invalid` is to get.
+
+    While `is_suspended`, all requests fail at once.
+    """
 
     def __init__(
         self,
@@ -49,6 +53,7 @@ class Channel:
         on_invalid: Callable[[str, ValueError], None],
     ) -> None:
         self._protocol, self._on_notice, self._on_request, self.on_invalid = protocol, on_notice, on_request, on_invalid
+        self.is_suspended = False
         limit = MAX_MESSAGE_BYTES + _MAX_ENVELOPE_BYTES
         self._stream = OrderedStream(protocol, MESSAGE_TYPE, self._on_message, max_bytes=limit, on_invalid=on_invalid)
         self._peers: defaultdict[str, _Peer] = defaultdict(_Peer)
@@ -72,6 +77,8 @@ class Channel:
 
     async def request(self, peer_id: str, *request: object, may_last: bool = False) -> Any:
         """Dial if need be, and return the response. Raises Gone, or ConnectionError if the peer reports a failure."""
+        if self.is_suspended:
+            raise Gone("this member asks nobody while it is removed")
         requests, number = self._peers[peer_id].requests, next(self._numbers)
         response = requests[number] = asyncio.get_running_loop().create_future()
         try:
@@ -83,9 +90,9 @@ class Channel:
         finally:
             del requests[number]
         match response.done() and response.result():
-            case ["result", result]:
+            case ["result", result, *_]:
                 return result
-            case ["failure", str(cause)]:
+            case ["failure", str(cause), *_]:
                 raise ConnectionError(printable(cause[:500]))
         raise Gone(f"the peer {peer_id} has gone")
 
@@ -126,15 +133,17 @@ class Channel:
 
     def _on_message(self, peer_id: str, message: Any) -> None:
         match message:
-            case ["request", int(number), list()] if self._serving[peer_id] >= _MAX_REQUESTS:
+            case ["request", int(number), list(), *_] if self._serving[peer_id] >= _MAX_REQUESTS:
                 self.tell(peer_id, "response", number, "failure", f"{_MAX_REQUESTS} requests are running already")
-            case ["request", int(number), list(request)]:
+            case ["request", int(number), list(request), *_]:
                 self._serving[peer_id] += 1
                 self._protocol.spawn(self._respond(peer_id, number, request))
             case ["response", int(number), *outcome]:
                 peer = self._peers.get(peer_id)
                 if peer and (response := peer.requests.get(number)) and not response.done():
                     response.set_result(outcome)
+            case [str(kind), *_] if kind not in ("request", "response"):
+                pass  # of a later release
             case _:
                 self._on_notice(peer_id, message)
 
@@ -146,9 +155,9 @@ class Channel:
             self.tell(peer_id, "response", number, "gone")
         except Exception as error:
             self.tell(peer_id, "response", number, "failure", str(error))
-            if isinstance(error, ValueError):
-                self.on_invalid(peer_id, error)
-            elif not isinstance(error, OSError):
+            if not isinstance(error, ValueError | OSError):
                 raise
+            if isinstance(error, ValueError) and not isinstance(error, FromLaterRelease):
+                self.on_invalid(peer_id, error)
         finally:
             self._serving -= Counter([peer_id])

@@ -79,12 +79,15 @@ class CommandServer(Protocol):
             self._end_watch(peer_id)
             self._watches[peer_id] = _Watch(space)
             self.spawn(self._expire(peer_id, self._watches[peer_id]))
+        space._replica.check_member()
         return {**await self._watches[peer_id].take(), "is_new": is_new}
 
     async def _sync(self, space: Space, has_written: bool) -> str | None:
         """Return what the command should warn of, if anything."""
         try:
             await space.sync()
+        except NotPermitted:
+            raise
         except OSError as error:  # another member's full disk must not fail the command
             return f"Not all reachable members are up to date: {error}"
         own = self._members.own
@@ -99,7 +102,7 @@ class CommandServer(Protocol):
         if self._members.acting(message.sender) is not self._members.own:
             return ["refused", "only a member's own commands act for it"]
         try:
-            return ["result", await self.run(message.sender, *message.payload)]
+            return ["result", await self.run(message.sender, *message.payload[:4])]
         except NodeClosed:
             return ["stopping", None]
         except (ValueError, TypeError, OSError, NotPermitted) as error:
@@ -141,7 +144,7 @@ class CommandClient(Protocol):
                 if await self._acquire():
                     return await self._server.run(self.node.peer_id, *request)
                 if self._members.own.is_living:
-                    outcome, value = await self._ask_member(request)
+                    outcome, value, *_ = await self._ask_member(request)
                     if outcome == "result":
                         return value
                     if outcome == "refused":

@@ -76,7 +76,7 @@ class Header(NamedTuple):
     @classmethod
     def read(cls, record: bytes) -> Header:
         """Parse a record that has been checked."""
-        _, key, (_, chain, last, depth, before, parents, body_hash, *_) = cbor.decode(record[:-64])
+        _, key, (_, chain, last, depth, before, parents, body_hash, *_), *_ = cbor.decode(record[:-64])
         previous = None if before is None else Ref.parse(before)
         ref, first = Ref.parse([chain, last, id_of(record)]), previous.seq + 1 if previous else 1
         return cls(record, key, ref, first, depth, previous, [Ref.parse(each) for each in parents], body_hash)
@@ -161,6 +161,6 @@ def _check_item(item: bytes) -> None:
     if len(item) > MAX_ITEM_BYTES:
         raise ValueError(f"the event has {len(item):,} bytes, and the limit is {MAX_ITEM_BYTES:,} (1 MiB)")
     value = cbor.decode(item)  # `fields` or a match statement would take several times as long as this does
-    kind, names, _ = value if type(value) is list and len(value) == 3 else (None, None, None)
+    kind, names = (value[0], value[1]) if type(value) is list and len(value) >= 3 else (None, None)
     if type(kind) is not str or type(names) is not list or (names and any(type(name) is not str for name in names)):
         raise ValueError("expected an event's kind, addressees and payload")

@@ -22,7 +22,7 @@ from peercore.mesh.spaces.event_batch import Batch, Header, Ref
 from peercore.mesh.spaces.event_log import EventLog
 from peercore.mesh.spaces.event_store import MAX_BATCHES, PLACE, EventStore, Range, Update
 from peercore.mesh.spaces.part import Source
-from peercore.signed import fields
+from peercore.signed import FromLaterRelease, fields
 
 _MAX_TIPS = 4096  # of a response
 _MAX_RANGES = 100  # of a request, so that the largest proofs fit into its response
@@ -32,21 +32,23 @@ _MAX_CHAINS = 1 << 20  # of a pull
 async def respond(log: EventLog, request: Any) -> Any:
     """Return the response to a request of a `Pull`."""
     match request:
-        case ["tips", list(digests), bytes(after)]:
+        case ["tips", list(digests), bytes(after), *_]:
             tips = [ref for ref in log.tips.unlike(digests) if _order_of(ref) > after]
             return sorted(tips, key=_order_of)[:_MAX_TIPS]
-        case ["locate", value]:
+        case ["locate", value, *_]:
             ranges = _ranges(value)
             return await log.query(lambda store: store.locate(ranges))
-        case ["holes", value, bytes(blocked)]:
+        case ["holes", value, bytes(blocked), *_]:
             ranges = _ranges(value)
             return await log.query(lambda store: store.holes(ranges, blocked))
-        case ["list", bytes(first), bytes(last)]:
+        case ["list", bytes(first), bytes(last), *_]:
             return await log.query(lambda store: store.between(first, last))
-        case ["get", value]:
+        case ["get", value, *_]:
             places = _array(value, bytes, MAX_BATCHES)
             return await log.query(lambda store: store.at(places))
-    raise ValueError("the request for events is unknown or malformed")
+        case [str(kind), *_] if kind not in ("tips", "locate", "holes", "list", "get"):
+            raise FromLaterRelease("this release does not know the request for events")
+    raise ValueError("the request for events is malformed")
 
 
 class Pull:
@@ -55,6 +57,7 @@ class Pull:
     def __init__(self, log: EventLog, source: Source) -> None:
         self._log, self._source = log, source
         self._tips: list[Ref] = []  # the source's, where they differ
+        self._skipped: FromLaterRelease | None = None
 
     async def run(self) -> None:
         """Raises ValueError for bad responses, and what the source and the disk raise."""
@@ -69,6 +72,8 @@ class Pull:
                 await self._log.update(partial(Update.skip, holes=holes))
                 await self._fetch_lacking()
         await self._fetch_branches()
+        if self._skipped is not None:
+            raise self._skipped
 
     async def _compare_tips(self) -> None:
         digests, after = list(self._log.tips.digests), b""
@@ -122,7 +127,12 @@ class Pull:
         return await self._log.query(lambda store: [place for place, ref in listed if store.wants(ref)])
 
     async def _store(self, piece: list[Any], by_number: bool) -> bool:
-        batches = [Batch.open(self._log.frame.space_id, row[1:]) for row in piece]
+        batches = []
+        for row in piece:
+            try:
+                batches.append(Batch.open(self._log.frame.space_id, row[1:]))
+            except FromLaterRelease as error:
+                self._skipped = error
         # A signature proves only a key. Nothing is stored until that key is known to have the right to write.
         await self._check_authors(batch.header for batch in batches)
         return await self._log.update(lambda store: all(store.add(each, by_number=by_number) for each in batches))

@@ -43,7 +43,7 @@ class Event:
     def __init__(self, header: Header, batch_place: bytes, author: str, seq: int, item: bytes) -> None:
         self._header, self._batch_place, self.author, self.seq = header, batch_place, author, seq
         self._reader: EventReader | None = None
-        self.kind, self.to, self.payload = cbor.decode(item)
+        self.kind, self.to, self.payload = cbor.decode(item)[:3]
 
     @property
     def id(self) -> str:
@@ -114,7 +114,7 @@ class EventReader:
     """The async iterator that `Space.events`, `Space.inbox` and `Space.outbox` return.
 
     It holds only a part of the log in memory. You can go on using it after a cancelled wait or an error, and you need
-    not close it.
+    not close it. A removed member gets the stored events, and then `NotPermitted` in place of a wait for more.
     """
 
     def __init__(self, log: EventLog, consumer: str | None, wanted: Filter) -> None:
@@ -159,7 +159,8 @@ class EventReader:
         if piece:
             self._ready.extend(self._filter.apply(events_after(self._log.frame, piece, after)))
             self._place = piece[-1].place
-        else:
+        elif not self._is_closed:
+            self._log.frame.check_member()
             await changed.wait()
 
     def _register(self, store: EventStore) -> bytes:

@@ -132,6 +132,10 @@ class Events:
         self._appender.close()
         self._log.wake_readers()
 
+    def wake_readers(self) -> None:
+        """Let those that wait check whether they still may."""
+        self._log.wake_readers()
+
     def _own_name(self) -> str:
         return self._frame.name_of(self._frame.identity.public_key) or ""
 

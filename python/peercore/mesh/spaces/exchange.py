@@ -29,8 +29,9 @@ from peercore.base import randomness
 from peercore.base.attempts import Attempts
 from peercore.mesh.spaces.authors import Authors
 from peercore.mesh.spaces.channel import Channel, Gone
+from peercore.mesh.spaces.definition import Definition
 from peercore.mesh.spaces.part import Behind, Part
-from peercore.signed import fields
+from peercore.signed import FromLaterRelease, fields
 
 _MAX_FORWARDED_BYTES = 16 << 10
 """Several members may forward the same news. Larger news is therefore left to a pull, which fetches it once."""
@@ -46,6 +47,7 @@ class Copy(Protocol):
     """What an exchange uses of its `Replica`."""
 
     tag: bytes
+    definition: Definition
     parts: list[Part]
     channel: Channel
     authors: Authors
@@ -105,43 +107,54 @@ class Exchange:
             raise failure
 
     def on_notice(self, peer_id: str, notice: list[Any]) -> None:
-        """Take news or digests."""
+        """Take news or digests. The kinds, parts and fields of later releases are skipped."""
         match notice:
-            case ["news", int(part), bytes(news), told] if 0 <= part < len(self._parts):
+            case ["news", int(part), bytes(news), told, *_] if 0 <= part < len(self._parts):
                 fields([told], [str])
                 try:
                     if self._parts[part].take(news):
                         self.publish(part, news, told)
                 except Behind:
                     self.pull_soon(peer_id, part)
-            case ["digests", list(theirs), bool(is_reply)]:
-                ours = self._digests()
+            case ["digests", list(theirs), bool(is_reply), *_]:
+                ours, theirs = self._digests(), theirs[: len(self._parts)]
                 for part, (own, other) in enumerate(zip(ours, theirs, strict=True)):
                     if own != other:
                         self.pull_soon(peer_id, part)
                 # A digest does not say who is ahead, so both sides pull.
                 if ours != theirs and not is_reply:
                     self._channel.tell(peer_id, self._tag, "digests", ours, True)
-            case _:
+            case _ if not self._is_later(notice, ("news",), ("digests",)):
                 raise ValueError("expected news or digests")
 
     async def respond(self, peer_id: str, request: list[Any]) -> Any:
         """Return the response to a request."""
         match request:
-            case ["summary", int(part)] if 0 <= part < len(self._parts):
+            case ["summary", int(part), *_] if 0 <= part < len(self._parts):
                 return self._parts[part].summary()
-            case ["pull", int(part), wanted] if 0 <= part < len(self._parts):
+            case ["pull", int(part), wanted, *_] if 0 <= part < len(self._parts):
                 return await self._channel.when_ready(peer_id, partial(self._parts[part].respond, wanted))
-            case ["authors", list(keys)] if len(keys) <= _MAX_PROOFS:
+            case ["authors", list(keys), *_] if len(keys) <= _MAX_PROOFS:
                 fields([keys], [bytes])
-                return [await self._replica.authors.proof_of(key) for key in keys]
-            case ["sync", bytes(wave), told] if len(wave) == 8:
+                return [await self._replica.authors.proof_of(key, self._replica.definition) for key in keys]
+            case ["sync", bytes(wave), told, *_] if len(wave) == 8:
                 fields([told], [str])
                 await self._pull_all(peer_id)
                 if wave not in self._waves:
                     await self.sync(wave, told)
                 return None
+        if self._is_later(request, ("summary", "pull"), ("authors", "sync")):
+            raise FromLaterRelease("this release does not know the request, or the part that it names")
         raise ValueError("expected a request for a summary, a pull, authors or a sync")
+
+    def _is_later(self, message: list[Any], kinds_with_part: tuple[str, ...], other_kinds: tuple[str, ...]) -> bool:
+        """Return whether a message has a kind or a part that only a later release knows."""
+        match message:
+            case [str(kind), int(part), *_] if kind in kinds_with_part:
+                return part >= len(self._parts)
+            case [str(kind), *_]:
+                return kind not in (*kinds_with_part, *other_kinds)
+        return False
 
     def _remaining(self, told: Iterable[str]) -> tuple[list[str], list[str]]:
         """Return the partners that were not told, and the list for them to go by."""

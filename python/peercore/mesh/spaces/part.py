@@ -60,8 +60,11 @@ class Frame(Protocol):
     def check_open(self) -> None:
         """Raise NodeClosed once the mesh has stopped, and RuntimeError on another thread than its loop's."""
 
+    def check_member(self) -> None:
+        """As `check_open`. Raise NotPermitted while this member is removed, or the space is not open to its name."""
+
     def check_write(self, growth: int) -> None:
-        """As `check_open`. Raise NotPermitted after a removal, and ValueError if `growth` bytes pass the quota."""
+        """As `check_member`. Raise ValueError if `growth` bytes pass the quota."""
 
     def set_size(self, size: int) -> None:
         """Say how many bytes the part holds now."""

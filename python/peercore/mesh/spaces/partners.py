@@ -11,6 +11,7 @@ partner      `holders`, `partners`    the link closes
 
 A hub is missing even before it is a holder, because the greeting makes it take a copy. A peer is unknown again when it
 dies, stops its spaces or begins a new run. It is no holder of a space that is not open to its present name.
+While this member is removed, all peers are unknown. A space that is no longer open to this member has no holders.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from contextlib import suppress
 from peercore.base import randomness
 from peercore.base.attempts import Attempts
 from peercore.members import Entry, Members
-from peercore.mesh.member_list import MemberList
+from peercore.mesh.member_list import Member, MemberList
 from peercore.mesh.spaces.channel import Channel
 from peercore.mesh.spaces.definition import TAG_BYTES
 from peercore.mesh.spaces.replica import Replica
@@ -76,7 +77,9 @@ class Partners(Protocol):
 
     def on_start(self) -> None:
         """Follow the records and the names of the members."""
-        self._watches = [each.watch(lambda it: self._refresh(it.peer_id)) for each in (self._membership, self._members)]
+        self._watches = [self._membership.watch(lambda it: self._refresh(it.peer_id))]
+        self._watches.append(self._members.watch(self._on_member))
+        self._own_name, self._channel.is_suspended = self._standing()
         self.announce([])
 
     def on_stop(self) -> None:
@@ -106,8 +109,8 @@ class Partners(Protocol):
             self._refresh(entry.peer_id, new)
 
     def may_hold(self, peer_id: str, replica: Replica) -> bool:
-        """Return whether a peer is, or acts for, a member to which the space is open."""
-        return (member := self._members.acting(peer_id)) is not None and replica.definition.is_open_to(member.name)
+        """Return whether a space is open both to this member, and to the one that a peer is or acts for."""
+        return _is_shared(replica, self._members.acting(peer_id))
 
     def is_announced(self, tag: bytes) -> bool:
         """Return whether any peer's record has a space's tag."""
@@ -136,7 +139,26 @@ class Partners(Protocol):
         self._is_record_due = False
         self._membership.set_section(SECTION, self._run + b"".join(self._replicas))
 
+    def _standing(self) -> tuple[str, bool]:
+        """Return this member's name, and whether it is removed."""
+        own = self._members.own
+        return own.name, self._members.is_removed(own.peer_id)
+
+    def _on_member(self, member: Member) -> None:
+        self._refresh(member.peer_id)
+        if member is self._members.own and self._standing() != (self._own_name, self._channel.is_suspended):
+            self._own_name, self._channel.is_suspended = self._standing()
+            for replica in self._replicas.values():
+                replica.review()
+            if self._channel.is_suspended:
+                self._channel.close()
+            for peer_id in sorted({*self._runs, *self._linked, *(each.peer_id for each in self._membership.all())}):
+                self._refresh(peer_id)
+
     def _refresh(self, peer_id: str, replicas: list[Replica] | None = None) -> None:
+        if self._channel.is_suspended:
+            self._forget(peer_id)
+            return
         entry = self._membership.get(peer_id)
         if entry is None or not entry.is_living or type(section := entry.sections.get(SECTION)) is not bytes:
             # A linked peer that has greeted ahead of its first record stays a holder.
@@ -152,7 +174,7 @@ class Partners(Protocol):
             self._hubs.add(peer_id)
         tags = section if replicas and len(replicas) == 1 else _tags_in(section)  # one search needs no index
         for replica in self._replicas.values() if replicas is None else replicas:
-            if member is None or not replica.definition.is_open_to(member.name):
+            if not _is_shared(replica, member):
                 _drop(peer_id, replica)
             elif replica.tag in tags or peer_id in replica.holders:
                 self.add_holder(peer_id, replica)
@@ -210,6 +232,10 @@ class Partners(Protocol):
         if peer_id in self._runs and peer_id not in self._linked:
             self._unreachable.add(peer_id)
         self._review_soon()
+
+
+def _is_shared(replica: Replica, member: Member | None) -> bool:
+    return member is not None and not replica.refusal and replica.definition.is_open_to(member.name)
 
 
 def _tags_in(section: bytes) -> set[bytes]:

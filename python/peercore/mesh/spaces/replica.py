@@ -12,6 +12,7 @@ from typing import Any
 from peercore.base.fork import reset_after_fork
 from peercore.groups.errors import NotPermitted
 from peercore.identity import Identity
+from peercore.mesh.member_list import REMOVED
 from peercore.mesh.roster import Roster
 from peercore.mesh.spaces import events, state
 from peercore.mesh.spaces.authors import Authors
@@ -50,16 +51,19 @@ class Shared:
 
 
 class Replica:
-    """`holders` are the living peers that are known to have a copy too, and may have one."""
+    """`holders` are the living peers that are known to have a copy too, and may have one.
+
+    `refusal` says why this member may only read its copy for now, and is usually empty.
+    """
 
     def __init__(self, shared: Shared, number: int, definition: Definition) -> None:
         self.number, self.definition, self.id = number, definition, definition.id_in(shared.roster.mesh_id)
         self.tag = self.id[:TAG_BYTES]
         self.authors, self.channel = shared.authors, shared.channel
         self.count, self.spawn, self.call_later = shared.count, shared.protocol.spawn, shared.protocol.call_later
-        self._connect = shared.connect
+        self._connect, self._roster, self._own_id = shared.connect, shared.roster, shared.identity.peer_id
         self.holders: set[str] = set()
-        self.is_open = True
+        self.is_open, self.refusal = True, self._find_refusal()
         self._thread = threading.get_ident()
         self.state, self.events = state.State(_Frame(shared, self, 0)), events.Events(_Frame(shared, self, 1))
         self.parts: list[Part] = [self.state, self.events]
@@ -78,6 +82,31 @@ class Replica:
     async def connect(self) -> None:
         """As `Partners.connect`."""
         await self._connect(self)
+
+    async def sync(self) -> None:
+        """As `Space.sync`."""
+        self.check_member()
+        await self.connect()
+        self.check_member()
+        try:
+            await self.exchange.sync()
+        except ConnectionError:
+            self.check_member()
+            raise
+        self.check_member()
+
+    def review(self) -> None:
+        """Follow a change of this member's name or membership."""
+        if (refusal := self._find_refusal()) != self.refusal:
+            self.refusal = refusal
+            self.events.wake_readers()
+
+    def _find_refusal(self) -> str:
+        if (name := self._roster.names.get(self._own_id)) is None:
+            return f"{REMOVED}, and may only read its spaces"
+        if not self.definition.is_open_to(name):
+            return f"this member is now called {name!r}, which the private space {self.definition.name!r} does not list"
+        return ""
 
     async def flush(self) -> None:
         """Flush each part, also if another fails. Raises OSError."""
@@ -101,21 +130,27 @@ class Replica:
         if threading.get_ident() != self._thread:
             raise RuntimeError("a space belongs to the thread and process of its mesh: use it in an async function")
 
+    def check_member(self) -> None:
+        """As `Frame.check_member`."""
+        self.check_open()
+        if self.refusal:
+            raise NotPermitted(self.refusal)
+
 
 class _Frame:
     def __init__(self, shared: Shared, replica: Replica, part: int) -> None:
         self.space_id, self.number, self.identity = replica.id, replica.number, shared.identity
-        self.name_of, self.check_open = replica.name_of, replica.check_open
+        self.name_of, self.check_open, self.check_member = replica.name_of, replica.check_open, replica.check_member
         self.transact, self.spawn, self.count = shared.store.transact, shared.protocol.spawn, shared.count
-        self._shared, self._replica, self._part, self._own_id = shared, replica, part, shared.identity.peer_id
+        self._shared, self._replica, self._part = shared, replica, part
 
     def check_write(self, growth: int) -> None:
         self.check_open()
         shared = self._shared
         if shared.is_stopping:
             raise NodeClosed("this space takes no more changes, because its mesh is stopping")
-        if self._own_id not in shared.roster.members:
-            raise NotPermitted("this member was removed from the mesh, and may only read its spaces")
+        if self._replica.refusal:
+            raise NotPermitted(self._replica.refusal)
         if growth > 0 and shared.size + growth > shared.quota:
             raise ValueError(
                 f"this member's spaces hold {shared.size} bytes, and {growth} more would pass its space_quota of "

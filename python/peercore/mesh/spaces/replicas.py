@@ -9,8 +9,9 @@ from typing import Any
 from peercore import cbor
 from peercore.base.attempts import Attempts
 from peercore.base.log_throttle import LogThrottle
+from peercore.groups.errors import NotPermitted
 from peercore.mesh.folder import Folder
-from peercore.mesh.member_list import MemberList, logger
+from peercore.mesh.member_list import REMOVED, Member, MemberList, logger
 from peercore.mesh.roster import Roster
 from peercore.mesh.spaces.authors import Authors
 from peercore.mesh.spaces.channel import Channel, Gone
@@ -22,7 +23,7 @@ from peercore.mesh.spaces.store import Store
 from peercore.node.errors import NodeClosed
 from peercore.node.node import Node
 from peercore.node.protocol import Protocol
-from peercore.signed import fields
+from peercore.signed import FromLaterRelease, fields
 
 MAX_SPACES = 4096
 _LOCK_TIMEOUT_S = 10.0
@@ -50,6 +51,14 @@ class Replicas(Protocol):
     def is_stopping(self) -> bool:
         """Whether `stop` has been called."""
         return self._shared.is_stopping
+
+    def on_start(self) -> None:
+        """Follow the names of the authors."""
+        self._stop_watching = self._members.watch(self._on_member)
+
+    def on_stop(self) -> None:
+        """Undo `on_start`."""
+        self._stop_watching()
 
     async def start(self) -> None:
         """Serve the spaces in the folder. If it cannot be used now, the rest of the member runs all the same."""
@@ -107,19 +116,19 @@ class Replicas(Protocol):
         """Set and store for how many seconds a space's events are kept."""
         replica.events.set_keep(keep)
         self.store.put("spaces", replica.number, cbor.encode(replica.definition), keep)
-        with suppress(OSError):  # the next flush or append tries again, and reports it
-            await self.store.save()
+        await self._save()
 
     async def sync(self) -> None:
         """Bring all spaces in step with the reachable members. Raises OSError."""
 
         async def sync(replica: Replica) -> None:
-            await replica.connect()
-            replica.check_open()
-            await replica.exchange.sync()
+            with suppress(NotPermitted):  # a space that has closed to this member must not fail the others
+                await replica.sync()
 
         for failure in filter(None, await asyncio.gather(*map(sync, self._by_tag.values()), return_exceptions=True)):
             raise failure
+        if self._members.is_removed(self.identity.peer_id):
+            raise NotPermitted(REMOVED)
 
     def get_stats(self) -> dict[str, int]:
         """Return the counters and gauges. Safe from any thread."""
@@ -134,6 +143,14 @@ class Replicas(Protocol):
             for each in self._by_tag.values()
             if self.partners.may_hold(peer_id, each)
         ]
+
+    async def _save(self) -> None:
+        with suppress(OSError):  # the next flush or append tries again, and reports it
+            await self.store.save()
+
+    def _on_member(self, member: Member) -> None:
+        if self.authors.follow_name(member.public_key):
+            self.spawn(self._save())
 
     async def _resume(self) -> None:
         async with self._changing:
@@ -171,6 +188,8 @@ class Replicas(Protocol):
     def _serve(self, replicas: list[Replica]) -> None:
         self._check_running()
         assert self._lock.is_taken, "one process at a time serves a folder's spaces"
+        for replica in replicas:
+            replica.review()  # this member may have been removed or renamed while they were loaded
         self._by_tag.update({each.tag: each for each in replicas})
         self.partners.announce(replicas)
 
@@ -196,6 +215,8 @@ class Replicas(Protocol):
     async def _on_request(self, peer_id: str, request: list[Any]) -> Any:
         if request[0] == "hello":
             return await self._on_hello(peer_id, _read_definition(request[1:]))
+        if type(request[0]) is str:
+            raise FromLaterRelease("this release does not know the request")
         if (replica := self._replica_for(peer_id, request)) is None:
             raise Gone
         return await replica.exchange.respond(peer_id, request[1:])
@@ -204,16 +225,19 @@ class Replicas(Protocol):
         own, sender, replica = self._members.own, self._members.acting(peer_id), self._find(definition)
         if sender is None or not (definition.is_open_to(sender.name) and definition.is_open_to(own.name)):
             raise Gone
-        if replica is None and own.is_hub:
+        if replica is None and own.is_hub and not own.is_removed:
             try:
                 replica = await self.hold(definition)
             except (OSError, ValueError) as error:
                 self._warn("This hub cannot keep a copy of a new space: %s", error)
-        if replica is None:
+        if replica is None or replica.refusal:
             raise Gone
         self.partners.add_holder(peer_id, replica)
 
     def _on_invalid(self, peer_id: str, error: ValueError) -> None:
+        if isinstance(error, FromLaterRelease):
+            self._warn("The peer %s has sent data for a space that only a later release reads: %s", peer_id, error)
+            return
         self._shared.count("invalid")
         self._members.lower_score(peer_id)
         self._warn("The peer %s has sent damaged or forged data for a space: %.200r", peer_id, str(error))

@@ -150,12 +150,10 @@ class Space:
         ------
         OSError
             This member or a reachable member could not store what it lacks, for example on a full disk.
+        NotPermitted
+            This member was removed from the mesh, or has lost the name that the private space lists.
         """
-        self._replica.check_open()
-        await self._replica.connect()
-        self._replica.check_open()
-        await self._replica.exchange.sync()
-        self._replica.check_open()
+        await self._replica.sync()
 
     def __repr__(self) -> str:
         return f"<Space {self.name!r}{'' if self.members is None else ' of ' + ', '.join(self.members)}>"

@@ -19,6 +19,8 @@ _TABLES = (
     "spaces (number INTEGER PRIMARY KEY, definition BLOB NOT NULL, keep REAL)",
     "authors (key BLOB PRIMARY KEY, admitted_as TEXT NOT NULL, name TEXT NOT NULL, proof BLOB NOT NULL)",
 )
+# It is made with its first row and without a new version, so that 0.7.0 can still open the file.
+_FURTHER_ADMISSIONS = "further_admissions (id BLOB PRIMARY KEY, key BLOB, admitted_as TEXT, proof BLOB)"
 
 
 class Store:
@@ -40,7 +42,10 @@ class Store:
         return self.database.path is not None and self.database.path.exists()
 
     def put(self, table: str, *row: object) -> None:
-        """Have a row written with each transaction that writes, until one succeeds."""
+        """Have a row written with each transaction that writes, until one succeeds.
+
+        The table "names" stands for the columns `key` and `name` of an existing row of "authors".
+        """
         self.unsaved[table, row[0]] = row
 
     def transact(self, work: Callable[[sqlite3.Connection], _Result]) -> asyncio.Future[_Result]:
@@ -74,4 +79,9 @@ class Store:
 
 def _replace(rows: _Rows, db: sqlite3.Connection) -> None:
     for (table, _), row in rows.items():
-        db.execute(f"REPLACE INTO {table} VALUES ({', '.join('?' * len(row))})", row)
+        if table == "further_admissions":
+            db.execute(f"CREATE TABLE IF NOT EXISTS {_FURTHER_ADMISSIONS}")
+        if table == "names":
+            db.execute("UPDATE authors SET name = ?2 WHERE key = ?1", row)
+        else:
+            db.execute(f"REPLACE INTO {table} VALUES ({', '.join('?' * len(row))})", row)

@@ -72,7 +72,6 @@ async def test_abandoned_snapshots_are_dropped(ann, monkeypatch):
     [
         {"space": bytes(32)},
         {"signer": "cat"},
-        {"collection": "x"},
         {"collection": "m" * 2000},
         {"collection": "c", "value": cbor.encode("1")},
         {"key": b"\xff"},
@@ -87,7 +86,7 @@ async def test_signed_nonsense_is_refused(ben, fault):
         (batch,) = store.write(collection, {key: value}, 0)
         return batch.writer + batch.record
 
-    with pytest.raises(ValueError, match=r"signature|type|limit|integer|utf-8|too large|byte"):
+    with pytest.raises(ValueError, match=r"signature|limit|integer|utf-8|too large|byte"):
         ben.take(news(**fault))
     assert ben.take(news())
     assert not ben.take(news())

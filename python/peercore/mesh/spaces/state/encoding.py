@@ -6,14 +6,16 @@ from peercore import cbor
 from peercore._core import StateBatch
 from peercore.base import clock
 from peercore.mesh.spaces.part import MAX_ITEM_BYTES
+from peercore.signed import FromLaterRelease
 
 MAP, SET, COUNTER = "m", "s", "c"
-"""A collection of the store is one of these letters and then the name."""
+"""A collection of the store is one of these letters and then the name. Other letters are kept but not shown."""
 TYPE_NAMES = {MAP: "map", SET: "set", COUNTER: "counter"}
 
 START_BYTES, WRITER_BYTES = 8, 40
 """A writer's id is a random start and then its public key."""
 MAX_NAME_BYTES, MAX_KEY_BYTES = 1 << 10, 64 << 10
+_VERSION = 1  # the first byte of a record
 
 
 def now_ms() -> int:
@@ -39,6 +41,13 @@ def encode_value(value: object) -> bytes:
     return encoded
 
 
+def read_batch(writer: bytes, record: bytes) -> StateBatch:
+    """Return the batch in another's record. Raises ValueError."""
+    if record and record[0] > _VERSION:
+        raise FromLaterRelease(f"the changes have version {record[0]}, and this release reads version {_VERSION}")
+    return StateBatch(writer, record)
+
+
 def check_batch(batch: StateBatch, space_id: bytes) -> int:
     """Return the number of writes in another's batch. Raises ValueError if it is forged, or a read would fail."""
     if not batch.verify(space_id):
@@ -46,11 +55,9 @@ def check_batch(batch: StateBatch, space_id: bytes) -> int:
     writes = batch.writes()
     for collection in {write[0] for write in writes}:
         checked_size("name", collection[1:], MAX_NAME_BYTES)
-        if collection[0] not in TYPE_NAMES:
-            raise ValueError("a change is of an unknown type")
     for collection, key, value in writes:
         if len(key.encode()) > MAX_KEY_BYTES or len(value) > MAX_ITEM_BYTES:
             raise ValueError("the key or the value of a change is too large")
-        if type(cbor.decode(value)) is not int and collection[0] == COUNTER:
+        if collection[0] in TYPE_NAMES and type(cbor.decode(value)) is not int and collection[0] == COUNTER:
             raise ValueError("the value of a counter is not an integer")
     return len(writes)

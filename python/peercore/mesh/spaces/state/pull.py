@@ -12,7 +12,7 @@ from typing import Any
 from peercore._core import DotStore, StateBatch, digest_of_numbers
 from peercore.mesh.spaces.part import Source
 from peercore.mesh.spaces.state import snapshots
-from peercore.mesh.spaces.state.encoding import START_BYTES, WRITER_BYTES, check_batch
+from peercore.mesh.spaces.state.encoding import START_BYTES, WRITER_BYTES, check_batch, read_batch
 from peercore.mesh.spaces.state.snapshots import SAME, SPLIT, Snapshot, digest_of_writers, edges_in
 from peercore.signed import fields
 
@@ -142,7 +142,7 @@ class Pull:
         if not records:
             raise ValueError("the source claims dots that their writer has not signed")
         for record in records:
-            batch = StateBatch(writer.id, record)
+            batch = read_batch(writer.id, record)
             if batch.first < seq or batch.end > writer.seen:
                 raise ValueError("a writer's batches overlap, or are out of order")
             writer.new_writes += check_batch(batch, self._space_id)

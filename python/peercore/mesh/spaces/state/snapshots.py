@@ -22,6 +22,7 @@ TOKEN_BYTES = 8
 ALL_WRITERS = 1 << 56
 """The end of the range of writers. A writer's position is the number in the first 7 bytes of its id."""
 
+_FIELD_COUNTS = {WRITERS: 4, EDGES: 5, BATCHES: 3}
 _RESPONSE_BYTES = 256 << 10
 _SIGNATURE_COST_BYTES = 1024  # bounds the time for which one response keeps the other side busy
 _MAX_SNAPSHOTS, _IDLE_S = 64, 60.0
@@ -50,7 +51,9 @@ class Snapshot:
         return results
 
     def _result_of(self, query: list[Any], room: int) -> Any:
-        match fields(query, *[int] * len(query)):
+        if (count := _FIELD_COUNTS.get(fields(query, int)[0])) is None:
+            return None  # of a later release
+        match fields(query, *[int] * count):
             case [kind, first, end, digest] if kind == WRITERS:
                 return self._compare_writers(first, end, digest)
             case [kind, index, first, end, digest] if kind == EDGES and index < len(self.writers):

@@ -67,7 +67,8 @@ class State:
         """As `Space.names`."""
         self._frame.check_open()
         self._commit()
-        return dict(sorted((each[1:], TYPE_NAMES[each[0]]) for each in self._store.collections()))
+        known = (each for each in self._store.collections() if each[0] in TYPE_NAMES)
+        return dict(sorted((each[1:], TYPE_NAMES[each[0]]) for each in known))
 
     def on_change(self, handler: _Handler) -> _Handler:
         """As `Space.on_change`."""
@@ -172,7 +173,7 @@ class State:
 
     def take(self, news: bytes) -> bool:
         """As `Part.take`."""
-        batch = StateBatch(news[:WRITER_BYTES], news[WRITER_BYTES:])
+        batch = encoding.read_batch(news[:WRITER_BYTES], news[WRITER_BYTES:])
         if batch.first < self._store.seen(batch.writer):
             return False
         encoding.check_batch(batch, self._frame.space_id)
@@ -262,7 +263,7 @@ class State:
         for collection, key, value, writer in changes:
             if collection[0] == COUNTER:
                 counters[collection] = authors.get(writer)
-            else:
+            elif collection[0] in TYPE_NAMES:
                 reported.append((collection, key, value, authors.get(writer)))
         reported += [(each, None, cbor.encode(self.total(each)), author) for each, author in counters.items()]
         for subscription in self._subscriptions:
