@@ -34,6 +34,7 @@ class Entry:
     is_gone: bool
     is_living: bool
     is_forgotten: bool = False
+    is_refusing: bool = False
 
 
 class View:

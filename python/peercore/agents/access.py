@@ -79,6 +79,6 @@ def delegate(identity: Identity, node_id: str) -> list[bytes]:
 def principal_of(node_id: str, delegation: object) -> str:
     """Return the peer id in whose name a node calls: its own, unless the delegation is valid."""
     match delegation:
-        case [bytes(key), bytes(signature)] if Identity.verify(key, _DELEGATION + node_id.encode(), signature):
+        case [bytes(key), bytes(signature), *_] if Identity.verify(key, _DELEGATION + node_id.encode(), signature):
             return peer_id_of(key)
     return node_id

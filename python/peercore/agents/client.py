@@ -26,7 +26,6 @@ from peercore.node.node import Node
 from peercore.node.ordered import OrderedStream
 from peercore.node.protocol import Protocol
 
-_STALE = [rpc.STALE, b"null"]
 _JOIN_WAIT_S = 10.0
 _FRESH_S = 0.2
 """A node that was silent for longer gets a hello first: a call sent to a dead node cannot be told from one that ran."""
@@ -69,6 +68,8 @@ class Client(Protocol):
         self.proves_user = node.network_key is None
         self.explain: Callable[[str], str | None] = lambda node_id: None
         """Returns why a node is out of reach, if the owner knows better than the link."""
+        self.refusal: str | None = None
+        """Why no call can be made at all, while there is such a reason."""
         self._members, self._name_of, self._on_fault = Members.of(node), name_of, on_fault
         self._callees: dict[str, _Callee] = {}
         self._numbers = itertools.count(int.from_bytes(randomness.token(6), "big"))  # not those of a predecessor
@@ -101,11 +102,16 @@ class Client(Protocol):
         """Return whether the node accepts a hello in time."""
         if node_id == self.node.peer_id:
             return True
-        if self._absence(node_id):
+        if self.refusal or self._absence(node_id):
             return False
         greeted = self._hello(node_id)[1]
         await asyncio.wait([greeted], timeout=timeout)
         return greeted.done() and greeted.result() is None
+
+    def check(self) -> None:
+        """Raise Refused if there is a `refusal`."""
+        if self.refusal:
+            raise Refused(rpc.INVALID_REQUEST, self.refusal)
 
     def is_stopping(self, node_id: str) -> bool:
         """Return whether the link to a node leads to a process that has said that it stops."""
@@ -161,6 +167,11 @@ class Client(Protocol):
             for call in callee.calls:
                 call.end_with(LinkLost("it is gone"))
 
+    def end_all(self) -> None:
+        """End the calls and sessions with all nodes."""
+        for node_id in list(self._callees):
+            self.on_gone(node_id)
+
     async def _request(self, node_id: str, callee: _Callee, message_type: str, payload: list[Any]) -> Any:
         callee.calls.add(call := Interruption())
         try:
@@ -171,7 +182,7 @@ class Client(Protocol):
                 if message_type == rpc.CALL:
                     callee.sender.post([payload[1], 0, CANCEL, None])
                 raise
-            if response == _STALE:
+            if type(response) is list and response[:1] == [rpc.STALE]:
                 callee.fresh_until = 0.0
                 raise Interrupted(f"the node {callee.name} was restarted or lost during the call")
             if callee.fresh_until:
@@ -179,8 +190,9 @@ class Client(Protocol):
             return rpc.unpack(response, callee.name)
         except NodeError as error:
             raise self._failure(node_id, callee.name, error) from None
-        except Interrupted:
-            self._on_fault(node_id)
+        except Interrupted as error:
+            if not isinstance(error, rpc.NotUnderstood):
+                self._on_fault(node_id)
             raise
         except rpc.Stopping:
             callee.fresh_until, callee.is_stopping = 0.0, True
@@ -196,7 +208,8 @@ class Client(Protocol):
             return Refused(rpc.INVALID_PARAMS, f"the params cannot be sent: {cause}")
         if isinstance(error, RequestFailed):
             return Interrupted(f"the node {name} has ended the call: {cause}")
-        self._on_fault(node_id)
+        if not self.refusal:
+            self._on_fault(node_id)
         return Interrupted(f"the node {name} was lost during the call: {cause}")
 
     def _lost(self, node_id: str, callee: _Callee) -> Refused:
@@ -212,8 +225,9 @@ class Client(Protocol):
 
     async def _greeted(self, node_id: str) -> _Callee:
         if self._absence(node_id):  # it may just have restarted, or this node has
-            await self._members.joined(_JOIN_WAIT_S)
-            await wait_until(lambda: not self._absence(node_id))
+            await wait_until(lambda: self.refusal or not self._members.is_joining, _JOIN_WAIT_S)
+            await wait_until(lambda: self.refusal or not self._absence(node_id))
+            self.check()
             if absence := self._absence(node_id):
                 raise absence
         if (callee := self._callees.get(node_id)) and callee.is_replaced and not callee.streams:
@@ -256,6 +270,7 @@ class Client(Protocol):
     def _hello(self, node_id: str) -> tuple[_Callee, asyncio.Future[Refused | None]]:
         if not self.running:
             raise _stopped()
+        self.check()
         callee = self._callees.get(node_id)
         if callee is None:
             run = entry.run if (entry := self._members.get(node_id)) else None
@@ -319,7 +334,7 @@ class Client(Protocol):
     def on_frame(self, node_id: str, frame: object) -> None:
         """Take a called node's frame, which is untrusted."""
         match frame:
-            case [int(number), int(sequence), int(kind), value] if callee := self._callees.get(node_id):
+            case [int(number), int(sequence), int(kind), value, *_] if callee := self._callees.get(node_id):
                 if stream := callee.streams.get(number):
                     stream.on_frame(sequence, kind, value)
 

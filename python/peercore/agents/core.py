@@ -96,23 +96,34 @@ class Agents(Protocol):
             return name in self.directory.offers.get(node_id, ())
 
         await wait_until(lambda: not is_offered() or not self.client.is_stopping(node_id), self._give_up_after)
+        self.client.check()
         return is_offered()
 
     async def wait_for_news(self, condition: Callable[[], object]) -> None:
         """Wait briefly for a condition, and for longer while this node joins or an agent of any node starts."""
 
+        def is_over() -> object:
+            return self.client.refusal or condition()
+
         def is_settled() -> object:
-            return condition() or not (self.members.is_joining or self.directory.starting)
+            return is_over() or not (self.members.is_joining or self.directory.starting)
 
         end = clock.monotonic() + START_WAIT_S
         await wait_until(is_settled, START_WAIT_S)
-        await wait_until(condition)
+        await wait_until(is_over)
         await wait_until(is_settled, end - clock.monotonic())  # the news may have been that an agent starts
 
     def end_work(self, node_id: str) -> None:
         """End the calls and sessions with a node, in both directions."""
         self.client.on_gone(node_id)
         self.server.drop(node_id)
+
+    def set_refusal(self, reason: str | None) -> None:
+        """End all calls, sessions and waits, and refuse new ones for this reason. None lifts the refusal."""
+        self.client.refusal = self.server.refusal = reason
+        if reason:
+            self.client.end_all()
+            self.server.drop_all(reason)
 
     def get_stats(self) -> dict[str, int]:
         """As `P2PNode.get_stats`, without `peers`."""
@@ -136,15 +147,21 @@ class Agents(Protocol):
         if up:
             self.balancer.trust(peer_id)
         elif (entry := self.members.get(peer_id)) and entry.is_gone:
-            self._on_member(entry)
+            self._end_soon(entry)
 
     def _on_member(self, entry: Entry) -> None:
-        def end_if_gone() -> None:
-            if entry.is_gone and entry.peer_id not in self.node.links:  # responses may follow a node's farewell
-                self.end_work(entry.peer_id)
-
         self.client.on_member(entry)
         if entry.status == "alive":
             self.balancer.trust(entry.peer_id)
-        elif entry.is_gone and self.running:
-            self.call_later(0, end_if_gone)  # after the callers whose responses have just arrived
+        elif entry.is_gone and entry.is_refusing:
+            self._end_if_gone(entry)  # now, since the entry may be about to show the next run
+        elif entry.is_gone:
+            self._end_soon(entry)
+
+    def _end_soon(self, entry: Entry) -> None:
+        if self.running:
+            self.call_later(0, lambda: self._end_if_gone(entry))  # after the callers whose responses have just arrived
+
+    def _end_if_gone(self, entry: Entry) -> None:
+        if entry.is_gone and entry.peer_id not in self.node.links:  # responses may follow a node's farewell
+            self.end_work(entry.peer_id)

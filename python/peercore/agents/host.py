@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import os
 import sys
 from collections.abc import Callable, Iterable
@@ -30,6 +31,7 @@ NODE = "node"
 START_WAIT_S = 5.0
 _DRAIN_S = 2.0
 """For running calls, when their agent is withdrawn."""
+_IDLE_CHECK_S = 0.05
 
 
 class Host(Protocol):
@@ -49,6 +51,7 @@ class Host(Protocol):
     def on_start(self) -> None:
         """Start the agents, and name them in the node's record before any other node sees it."""
         self._server.is_open = self._server.was_open = True
+        self._server.is_draining = False
         for agent in self._agents.values():
             self._run(agent)
         self._announce()
@@ -58,13 +61,26 @@ class Host(Protocol):
         self._server.is_open = False
         self._runs.clear()
 
-    async def close(self) -> None:
-        """Withdraw the agents, give running calls two seconds, and end all processes."""
+    def drain(self) -> None:
+        """Take no more calls from other nodes, and tell them so. What runs goes on until `close`."""
+        if self._server.is_open and not self.has_outlived_its_loop:
+            self._server.is_draining = True
+            self._publish({}, False, {})
+            self._server.close_idle_sessions()
+            self.every(_IDLE_CHECK_S, self._server.close_idle_sessions)
+
+    async def drained(self, timeout: float) -> None:
+        """Wait until no call runs, apart from the one that may be stopping this node."""
+        caller = asyncio.current_task()
+        await wait_until(lambda: self.has_outlived_its_loop or not self._server.is_busy(caller), timeout)
+
+    async def close(self, deadline: float = math.inf) -> None:
+        """Withdraw the agents, give running calls two seconds or until an earlier `deadline`, and end all processes."""
         if self._server.is_open and not self.has_outlived_its_loop:
             self._server.is_open = False
             self._announce()
             for agent in list(self._runs):
-                self._withdraw(agent)
+                self._withdraw(agent, deadline)
         if ending := self._ending.others():
             await asyncio.wait(ending)
 
@@ -125,10 +141,10 @@ class Host(Protocol):
         self.call_later(START_WAIT_S + 0.1, self._announce_soon)  # so that nobody goes on waiting for one that hangs
         self._announce_soon()
 
-    def _withdraw(self, agent: Agent) -> None:
+    def _withdraw(self, agent: Agent, deadline: float = math.inf) -> None:
         async def end(run: asyncio.Task[None], calls: set[asyncio.Task[Any]]) -> None:
             if calls:
-                await asyncio.wait(calls, timeout=_DRAIN_S)
+                await asyncio.wait(calls, timeout=min(_DRAIN_S, max(deadline - clock.monotonic(), 0.0)))
             for tasks in (calls | agent.sessions.keys(), {run}):
                 for task in tasks:
                     task.cancel()
@@ -155,7 +171,8 @@ class Host(Protocol):
         before = (known.offers.get(own_id), own_id in known.starting, known.details.get(own_id))
         if (offers, is_starting, details) != before:
             self._directory.put(own_id, offers, is_starting, details)
-            self._publish(dict(offers), is_starting, details)
+            if not self._server.is_draining:
+                self._publish(dict(offers), is_starting, details)
 
     def _publish(self, offers: Offers, is_starting: bool, details: dict[str, Details]) -> None:
         """Put the agents into the node's record, without the largest if they do not all fit."""

@@ -71,6 +71,10 @@ class Interrupted(RpcError):
 
 
 # The two classes of timeouts are one from CPython 3.11 on.
+class NotUnderstood(Interrupted):
+    """The response is of a kind that a later release has added, which is not its sender's fault."""
+
+
 class TimedOut(Interrupted, *dict.fromkeys((TimeoutError, asyncio.TimeoutError))):  # type: ignore[misc]
     """The caller's time has run out."""
 
@@ -212,9 +216,11 @@ def unsendable(problem: ValueError) -> Interrupted:
 
 
 def unpack(response: Any, node_id: str) -> Any:
-    """Return the result in a response on a link. Raises RpcError, and Interrupted only if it is malformed."""
+    """Return the result in a response on a link. Raises RpcError, and Interrupted only if it cannot be read."""
     try:
-        status, body = response
+        status, body, *_ = response
+        if type(response) is list and type(status) is int and status > STOPPING:
+            raise NotUnderstood(f"the node {node_id} sent a response of the unknown kind {status}: upgrade peercore")
         value = decode(body)
     except (TypeError, ValueError):
         status = value = None

@@ -78,11 +78,16 @@ class Server(Protocol):
         super().__init__(node)
         self.agents: dict[str, Agent] = {}
         self.is_open = self.was_open = False
+        self.is_draining = False
+        """Whether other nodes' calls may only finish. This node's own are still taken, for its running work."""
+        self.refusal: str | None = None
+        """Why no call is taken at all, while there is such a reason."""
         self.counts = dict.fromkeys(_COUNTERS, 0)
         self.on_success: Callable[[str], object] | None = None  # gets the peer id of a call's other end
         self._allow, self._give_up_after, self._name_of = allow, give_up_after, name_of
         self._callers: dict[str, Caller] = {}
         self._quotas: weakref.WeakValueDictionary[str, Quota] = weakref.WeakValueDictionary()
+        self._sessions: dict[Session, Caller] = {}
         self._own = Caller(node.peer_id, Quota(1 << 30))
         self.claim(rpc.HELLO, self._on_hello)
         self.claim(rpc.CALL, self._on_call)
@@ -103,7 +108,8 @@ class Server(Protocol):
         finally:
             task.cancel()
         if task.cancelled():
-            raise Interrupted(f"the call to the agent {name!r} was cancelled")
+            why = f": {self.refusal}" if self.refusal else ""
+            raise Interrupted(f"the call to the agent {name!r} was cancelled{why}")
         return rpc.unpack(task.result(), self.node.peer_id)
 
     def open(self, name: str) -> Stream:
@@ -116,7 +122,7 @@ class Server(Protocol):
 
     def _on_hello(self, message: Message) -> list[Any]:
         match message.payload:
-            case [rpc.VERSION, bytes(nonce), delegation] if len(nonce) == 8:
+            case [rpc.VERSION, bytes(nonce), delegation, *_] if len(nonce) == 8:
                 pass
             case [rpc.OLD_VERSION, *_]:
                 return rpc.pack_error(rpc.too_old(message.sender))
@@ -162,10 +168,30 @@ class Server(Protocol):
         if caller := self._callers.pop(link, None):
             if caller.deadline:
                 caller.deadline.cancel()
-            for task in list(caller.calls.values()):
-                task.cancel()
-            for stream in list(caller.streams.values()):
-                stream.close(f"the node {self.name} has ended the session", tell=link in self.node.links)
+            self._end_work(caller, f"the node {self.name} has ended the session", tell=link in self.node.links)
+
+    def drop_all(self, reason: str) -> None:
+        """End all calls and sessions, also this node's own."""
+        for link in list(self._callers):
+            self.drop(link)
+        self._end_work(self._own, reason, tell=True)
+
+    def _end_work(self, caller: Caller, reason: str, tell: bool) -> None:
+        for task in list(caller.calls.values()):
+            task.cancel()
+        for stream in list(caller.streams.values()):
+            stream.close(reason, tell=tell)
+
+    def close_idle_sessions(self) -> None:
+        """Let the clients of other nodes keep their next request for another provider."""
+        for session, caller in list(self._sessions.items()):
+            if caller is not self._own and not session.is_busy:
+                session.close(f"the node {self.name} was stopped")
+
+    def is_busy(self, but_for: object) -> bool:
+        """Return whether a call or a session's request runs, apart from one task."""
+        has_calls = any(agent.work - {but_for} for agent in self.agents.values())
+        return has_calls or any(session.is_busy for session in self._sessions)
 
     def on_start(self) -> None:
         """The agents may start later than the node."""
@@ -176,14 +202,18 @@ class Server(Protocol):
         for link in list(self._callers):
             self.drop(link)
 
-    def _find(self, caller: Caller, name: str) -> Agent:
-        """Return an agent that the caller may call now. Raises Refused."""
+    def _find(self, caller: Caller, name: str, is_request: bool = True) -> Agent:
+        """Return an agent that the caller may call now, or send another message. Raises Refused."""
+        if self.refusal:
+            raise Refused(rpc.INVALID_REQUEST, f"the node {self.name} takes no calls: {self.refusal}")
         agent = self.agents.get(name)
         if caller is not self._own:
             if not permits(self._allow, caller.peer_id):
                 raise self._denied(caller.peer_id, f"the node {self.name}")
             if agent and agent.allow and not permits(agent.allow, caller.peer_id):
                 raise self._denied(caller.peer_id, f"the agent {name!r}")
+            if self.is_draining and is_request:
+                raise rpc.Stopping(rpc.INTERNAL_ERROR, f"the node {self.name} is stopping")
         if not self.is_open:
             refusal = rpc.Stopping if self.was_open else Refused
             raise refusal(rpc.INTERNAL_ERROR, f"the node {self.name} is not running")
@@ -203,7 +233,7 @@ class Server(Protocol):
 
     def _on_call(self, message: Message) -> Any:
         match message.payload:
-            case [token, number, name, method, body] if type(name) is type(method) is str and type(body) is bytes:
+            case [token, number, name, method, body, *_] if type(name) is type(method) is str and type(body) is bytes:
                 if caller := self._admit(message.sender, token, number):
                     return self._run_call(caller, number, name, method, body, message)
         return _STALE
@@ -266,7 +296,7 @@ class Server(Protocol):
 
     def _on_open(self, message: Message) -> list[Any]:
         match message.payload:
-            case [token, number, str(name)] if caller := self._admit(message.sender, token, number):
+            case [token, number, str(name), *_] if caller := self._admit(message.sender, token, number):
                 try:
                     self._start_session(caller, number, name, Stream(number, caller.sender))
                 except Refused as error:
@@ -298,6 +328,7 @@ class Server(Protocol):
             stream.on_close = lambda: None
             stream.close(f"the agent {name!r} has ended the session")
             session.end()
+            del self._sessions[session]
             del agent.sessions[task]
             caller.quota.free_sessions += 1
             del caller.streams[number]
@@ -305,7 +336,7 @@ class Server(Protocol):
         task = self.spawn(serve())
         task.add_done_callback(on_done)
         stream.on_close = partial(task.get_loop().call_later, _CLOSE_GRACE_S, task.cancel)
-        agent.sessions[task] = stream
+        agent.sessions[task], self._sessions[session] = stream, caller
         caller.quota.free_sessions -= 1
         caller.streams[number] = stream
 
@@ -317,7 +348,7 @@ class Server(Protocol):
         """Take a caller's frame, which is untrusted."""
         caller = self._callers.get(link)
         match frame:
-            case [int(number), int(sequence), int(kind), value]:
+            case [int(number), int(sequence), int(kind), value, *_]:
                 if caller and (stream := caller.streams.get(number)):
                     stream.on_frame(sequence, kind, value)
                 elif kind == MESSAGE and not self.frames.is_congested(link):

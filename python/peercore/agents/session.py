@@ -55,21 +55,26 @@ def _busy() -> Refused:
 class Session:
     """JSON-RPC messages from and to one client. Its requests count as calls until their response or cancellation.
 
-    `check` raises Refused once the client may not call any more. `is_away` returns whether its link is down.
-    `counts` gets the outcome of each request.
+    ``check(is_request)`` raises Refused once the client may not send such a message any more. `is_away` returns whether
+    its link is down. `counts` gets the outcome of each request.
     """
 
     def __init__(
         self,
         stream: Stream,
         quota: Quota,
-        check: Callable[[], object],
+        check: Callable[[bool], object],
         is_away: Callable[[], bool],
         counts: dict[str, int],
     ) -> None:
         self.is_away, self.close = is_away, stream.close
         self._stream, self._quota, self._check, self._counts = stream, quota, check, counts
-        self._running: set[Any] = set()
+        self._running: dict[Any, str] = {}  # the method of each request
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether a request runs that will end by itself, which a subscription does not."""
+        return any(method != "subscriptions/listen" for method in self._running.values())
 
     async def receive(self) -> tuple[dict[str, Any], bytes]:
         """Return the next admitted message, parsed and as it came; refuse the others. Raises StreamClosed."""
@@ -77,10 +82,10 @@ class Session:
             data = await self._stream.receive()
             try:
                 message = rpc.read_message(data)
-                self._check()
+                self._check("method" in message and "id" in message)
                 match message:
-                    case {"method": _, "id": request_id}:
-                        self._admit(request_id)
+                    case {"method": method, "id": request_id}:
+                        self._admit(request_id, method)
                     case {"method": "notifications/cancelled", "params": {"requestId": cancelled}}:
                         self._release(rpc.find_id(cancelled, self._running))
                 return message, data
@@ -122,16 +127,16 @@ class Session:
         for request_id in list(self._running):
             self._release(request_id)
 
-    def _admit(self, request_id: Any) -> None:
+    def _admit(self, request_id: Any, method: str) -> None:
         if request_id in self._running:
             raise Refused(rpc.INVALID_REQUEST, f"a request with the id {request_id!r:.100} is running already")
         if not self._quota.free_calls:  # waiting would hold up the cancellations and responses behind it
             raise _busy()
         self._quota.free_calls -= 1
-        self._running.add(request_id)
+        self._running[request_id] = method
 
     def _release(self, request_id: Any, outcome: str = "calls_cancelled") -> None:
         if rpc.is_id(request_id) and request_id in self._running:
-            self._running.remove(request_id)
+            del self._running[request_id]
             self._counts[outcome] += 1
             self._quota.end_call()

@@ -119,6 +119,8 @@ class Stream:
 
     def on_frame(self, sequence: int, kind: int, value: object) -> None:
         """Take a frame of the other end, which is untrusted."""
+        if kind > LEAVE and not sequence:  # of a later release, and like a cancellation no part of the stream
+            return
         self._frames_received += 1
         if self._closed is not None:
             return
@@ -131,7 +133,7 @@ class Stream:
             self._writable.set()
         elif kind == MESSAGE and isinstance(value, bytes):
             self._on_message(value)
-        else:
+        elif kind <= LEAVE:  # a later release's kind is skipped
             self.close("the session got a malformed frame")
 
     def _on_message(self, message: bytes) -> None:

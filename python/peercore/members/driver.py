@@ -20,15 +20,18 @@ from peercore.members.view import View
 from peercore.node.errors import NodeError
 from peercore.node.ordered import OrderedStream
 from peercore.node.protocol import Protocol
+from peercore.signed import FromLaterRelease
 
 FRAMES, PROBE = "members.1", "members.probe"
 
 _TICK_S = 0.25
 _REFRESH_S = 1.0
 _PROBE_DEADLINE_S = 5.0
+_REFUSAL_TICKS = 13
+"""Three whole seconds of refusal prove a death. They are counted in ticks, so a blocked loop proves nothing."""
 _STATUSES = ("dead", "alive", "alive", "suspect", "suspect", "dead", "dead", "left")
 """What protocols see of the decider's: remembered, alive, doubted, suspect, lost, dead, gone, left."""
-_REMEMBERED, _GONE = 0, 6
+_REMEMBERED, _REFUSING, _LEFT = 0, 6, 7
 
 
 class Callbacks:
@@ -95,6 +98,7 @@ class Driver:
         self._protocol, self._shared, self._stream, self._sections = protocol, shared, stream, sections
         self._own, self._subscribers = shared.own, shared.subscribers
         self.entries: dict[str, Entry] = {}
+        self._refusals: dict[str, int] = {}  # the ticks until each refusing member counts as gone
         self.invalid = 0
         self._rank, self._version, self._run = clock.wall_ns(), 0, randomness.token(records.RUN_BYTES)
         self._addresses = records.fitting(shared.own_addresses())
@@ -172,7 +176,10 @@ class Driver:
 
     def open(self, signed: bytes) -> Record | None:
         """Return a record, or None if it is not accepted. Raises ValueError."""
-        record = records.verify(signed)
+        try:
+            record = records.verify(signed)
+        except FromLaterRelease:
+            return None
         is_own = record.peer_id == self._own.peer_id
         return record if is_own or self._shared.accepts(record.peer_id, record.sections) else None
 
@@ -200,6 +207,10 @@ class Driver:
         self.joiner.tick()
         self.links.tick()
         self.dial_back.tick()
+        for peer_id in sorted(self._refusals.keys() - self.links.linked):  # one with a link is about to refute
+            self._refusals[peer_id] -= 1
+        for peer_id in [peer_id for peer_id, ticks in self._refusals.items() if ticks <= 0]:
+            self._confirm_death(peer_id)
 
     def _refresh(self) -> None:
         self.announce()
@@ -265,6 +276,9 @@ class Driver:
         """Bring an entry up to date, and tell the watchers if they can see a change."""
         if self._has_left or peer_id == self._own.peer_id:
             return
+        found = self.core.find(peer_id) if peer_id in self._refusals else None
+        if found and found[0].run != self.entries[peer_id].run:
+            self._confirm_death(peer_id)
         entry = self.entries.get(peer_id)
         if found := self.core.find(peer_id):
             record, code = found
@@ -273,19 +287,34 @@ class Driver:
             has_left |= entry is not None and (entry.status, entry.run) == ("left", record.run)
             status = "left" if code == _REMEMBERED and has_left else _STATUSES[code]
             entry = self.entries[peer_id] = entry or Entry(peer_id, record.public_key)
-            if (entry.signed, entry.status, entry.is_gone) == (record.signed, status, code >= _GONE):
+            is_refusing = code == _REFUSING
+            is_gone = code == _LEFT or (is_refusing and entry.is_gone and entry.run == record.run)
+            state = status, is_refusing, is_gone
+            if entry.signed == record.signed and (entry.status, entry.is_refusing, entry.is_gone) == state:
                 return
             if entry.signed and entry.addresses != record.addresses:
                 self.links.on_moved(record, entry)
             entry.show(record)
-            entry.status, entry.is_gone = status, code >= _GONE
+            entry.status, entry.is_refusing, entry.is_gone = state
         elif entry:
             del self.entries[peer_id]
             entry.status, entry.is_forgotten = "left" if entry.is_living else entry.status, True
         else:
             return
-        assert entry.is_forgotten == (peer_id not in self.entries)
+        self._tell(entry)
+
+    def _confirm_death(self, peer_id: str) -> None:
+        if peer_id in self._refusals and not self._has_left:  # a watcher may have changed either
+            self.entries[peer_id].is_gone = True
+            self._tell(self.entries[peer_id])
+
+    def _tell(self, entry: Entry) -> None:
+        assert entry.is_forgotten == (entry.peer_id not in self.entries)
         assert not (entry.is_living and (entry.is_gone or entry.is_forgotten))
+        if entry.is_refusing and not (entry.is_gone or entry.is_forgotten):
+            self._refusals.setdefault(entry.peer_id, _REFUSAL_TICKS)
+        else:
+            self._refusals.pop(entry.peer_id, None)
         self.joiner.on_entry(entry)
         self.links.on_entry(entry)
         self.dial_back.on_entry(entry)

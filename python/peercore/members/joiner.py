@@ -156,7 +156,7 @@ class Joiner:
         self.forget(entry.peer_id)
         if entry.is_living or not entry.addresses:
             return
-        if entry.is_gone:  # its process has only just ended, so an attempt now would be wasted
+        if entry.is_gone or entry.is_refusing:  # it has only just left or refused, so an attempt now would be wasted
             candidate.attempts, candidate.tried_at = candidate.attempts + 1, clock.monotonic()
         if not entry.is_forgotten:
             self._absent[entry.peer_id] = candidate

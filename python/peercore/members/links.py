@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import ipaddress
 from collections.abc import Iterable
 from contextlib import suppress
 
+from peercore.base import routes
 from peercore.base.logs import get_logger
-from peercore.base.url import scheme_of
+from peercore.base.url import parse_url, scheme_of
 from peercore.members.records import Entry, Record
 from peercore.members.view import View
 from peercore.node.errors import NodeError
@@ -18,8 +20,11 @@ logger = get_logger("peercore.members")
 LINK_FAILURES = (NodeError, OSError, asyncio.TimeoutError)
 DIRECT_SCHEMES = ("tcp", "tls", "unix")
 
-_REDIAL_DELAYS_S = (0.03, 0.2, 0.8)
-"""The first lets a dying process close its listener too, and a newer run with this node's key make itself known."""
+_REDIAL_DELAYS_S = (0.03, 0.2, 0.8, 1.0, 1.0)
+"""The first lets a dying process close its listener too, and a newer run with this node's key make itself known.
+
+The last shows whether a refusal has lasted three seconds.
+"""
 _MAX_CHECKED_ADDRESSES = 8
 
 
@@ -62,7 +67,7 @@ class Links:
         if not up and (entry := self._view.entries.get(peer_id)):
             self.on_entry(entry)
             if peer_id in self._view.neighbours:
-                # A broken link proves nothing. Only a refusal at each address shows that the process has ended.
+                # A broken link proves nothing. Only a refusal at each address suggests that the process has ended.
                 addresses = self._unrefused[peer_id] = self._telling_addresses(entry)
                 self._protocol.spawn(self._redial(entry, addresses))
 
@@ -114,16 +119,32 @@ class Links:
             return set()
         # QUIC belongs to the same process as the others, and firewalls often drop its refusals.
         addresses = {each for each in entry.addresses if scheme_of(each) != "quic"}
+        # One listener serves IPv4 and IPv6, and an address to which this host has no route would never refuse.
+        addresses = set(filter(_has_route, addresses)) if any("://[" in each for each in addresses) else addresses
+        if _are_local(addresses) and not _are_local(entry.addresses):
+            return set()
         can_tell = all(scheme_of(each) in (*DIRECT_SCHEMES, "relay") for each in addresses)
         return addresses if can_tell and len(addresses) <= _MAX_CHECKED_ADDRESSES else set()
 
-    async def _redial(self, entry: Entry, addresses: set[str]) -> None:
+    async def _redial(self, entry: Entry, unrefused: set[str]) -> None:
+        telling = set(unrefused)
         for delay in _REDIAL_DELAYS_S:
             await asyncio.sleep(delay)
-            if entry.peer_id not in self.linked and entry.status == "suspect" and not self._view.core.rival():
-                for address in list(addresses):
-                    with suppress(ValueError, NodeError):
-                        self._protocol.dial_nowait(address, entry.peer_id)
+            if entry.peer_id in self.linked or entry.is_gone or self._view.core.rival():
+                continue
+            for address in sorted(telling if entry.is_refusing else unrefused if entry.status == "suspect" else ()):
+                with suppress(ValueError, NodeError):
+                    self._protocol.dial_nowait(address, entry.peer_id)
+
+
+def _has_route(address: str) -> bool:
+    try:
+        routes.source_toward(str(ipaddress.ip_address(parse_url(address).host)))
+    except ValueError:  # a name, or a path
+        return True
+    except OSError:
+        return False
+    return True
 
 
 def _are_local(addresses: Iterable[str]) -> bool:

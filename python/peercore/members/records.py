@@ -49,8 +49,11 @@ class Entry:
         ``"alive"``, ``"suspect"``, ``"dead"`` or ``"left"``.
     rtt
         The round-trip time in seconds, or None if no link has measured it.
+    is_refusing
+        Whether the member is dead because its addresses refuse connections. Firewalls refuse too, so it may still run.
     is_gone
-        Whether the member's process is known to have ended. It is False for a member that is only silent.
+        Whether the member's process is known to have ended: it has left, its addresses have refused connections for
+        three seconds, or they have refused and its next run has appeared. It is False for a member that is only silent.
     is_forgotten
         Whether the membership has dropped this entry. The callbacks of `Members.watch` see True in their last call for
         the entry.
@@ -66,6 +69,7 @@ class Entry:
     rtt: float | None = None
     is_gone: bool = False
     is_forgotten: bool = False
+    is_refusing: bool = False
 
     @property
     def is_living(self) -> bool:

@@ -19,6 +19,8 @@ HANDOVER_S = 1.0
 _GRACE_S = 0.5
 """The older run keeps its links for so long. A peer that knows of the newer one closes them between two requests."""
 _CHECK_S = 0.25
+_LATE_FRAMES_S = 60.0
+"""The last frames of a run that has ended can reach a slow peer for so long, until that peer gives their link up."""
 _ADVICE = "Unless this is a rolling restart, give each node an identity of its own"
 
 
@@ -38,7 +40,8 @@ class Twins:
         self._protocol, self._view, self._links, self._peer_id = protocol, view, links, view.own.peer_id
         self._standing_by: asyncio.Task[None] | None = None
         self._blind_attempts = Attempts(10.0, 60.0)
-        self._has_warned = self._has_looked = False
+        self._has_warned = self._has_looked = self._is_reported = False
+        self._started_at = clock.monotonic()
         self._dial_at = self._release_at = 0.0
 
     def open_link(self, peer_id: str) -> None:
@@ -50,7 +53,8 @@ class Twins:
 
     def check(self) -> None:
         """Act on what the decider knows of other runs."""
-        if self._view.core.has_twin():
+        was_reported, self._is_reported = self._is_reported, self._view.core.has_twin()
+        if self._is_reported and not was_reported and not self._is_plain_restart():
             self._warn_of_older()
         if not self._has_looked and (predecessor := self._view.core.predecessor()):
             self._has_looked = True
@@ -67,6 +71,15 @@ class Twins:
             self._links.forget_addresses(peer_id)  # or the node would redial for what is queued
             if clock.monotonic() >= self._release_at or peer_id not in self._links.linked:
                 self._protocol.release_link(peer_id)
+
+    def _is_plain_restart(self) -> bool:
+        """Return whether the older run has ended, although a peer has taken its late frames for a sign of life."""
+        if clock.monotonic() > self._started_at + _LATE_FRAMES_S:
+            return False
+        if (predecessor := self._view.core.predecessor()) is None:  # peers send the record of one that may live
+            return True
+        listeners = {each for each in predecessor.addresses if scheme_of(each) != "relay"}
+        return bool(listeners) and listeners <= set(self._view.own.addresses)
 
     def _warn_of_older(self) -> None:
         if not self._has_warned:

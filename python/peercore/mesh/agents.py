@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import math
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import AbstractAsyncContextManager
 from functools import partial
@@ -18,6 +19,7 @@ from peercore.agents.rpc import Refused, RpcError, Unreachable
 from peercore.agents.stream import Stream
 from peercore.base.monitored import monitored
 from peercore.base.options import check_seconds
+from peercore.mesh.member_list import REMOVED
 from peercore.mesh.spaces.space import Space
 from peercore.node.connector import Allow
 from peercore.node.node import Node
@@ -44,6 +46,7 @@ class MeshAgents:
         self._core.client.delegation, self._core.client.proves_user = delegation, False
         self.host = self._core.host
         self.host.launch = Launch()
+        self.stop_deadline = math.inf  # on `clock.monotonic`: at a stop, calls end then at the latest
         self._core.client.explain = self._removal
         self._weights: dict[str | None, Callable[[str], float]] = {None: lambda peer_id: 0.0}  # by `prefer`
         member_list.watch(self._on_member)
@@ -60,11 +63,12 @@ class MeshAgents:
     async def start(self) -> None:
         """Start the agents."""
         self._core.host.attach()
+        self._on_member(self._members.own)
 
     async def stop(self) -> None:
         """Withdraw the agents, give running calls two seconds, and end all processes."""
         try:
-            await self._core.host.close()
+            await self._core.host.close(self.stop_deadline)
         finally:
             self._core.host.detach()
 
@@ -173,6 +177,7 @@ class MeshAgents:
     async def spread(self, agent: str, members: list[str], request: Callable[[str, str], Awaitable[Any]]) -> Any:
         """Return ``request(member, target)`` for the agent of one of the members, chosen and counted as in `call`."""
         core = self._core
+        core.client.check()
 
         async def ask(peer_id: str, name: str) -> Any:
             core.balancer.add_load(peer_id, 1)
@@ -218,6 +223,7 @@ class MeshAgents:
 
     def _resolve(self, target: object, where: Where) -> list[tuple[str, str]]:
         """Return peer id and name of the agents that a target may mean. Raises Refused."""
+        self._core.client.check()
         if not isinstance(target, str) or not target or not target.isprintable():
             raise Refused(rpc.INVALID_REQUEST, f'a target is "member:agent", a name or a capability: {target!r:.200}')
         if where is not None and (not callable(where) or inspect.iscoroutinefunction(where)):
@@ -250,13 +256,12 @@ class MeshAgents:
         return (member.has_low_score, member.region != self._members.own.region) if member else (True, True)
 
     def _on_member(self, member: Member) -> None:
-        if self._core.host.running and member is self._members.own and self._members.is_removed(member.peer_id):
-            for entry in self._core.members.all():
-                self._core.end_work(entry.peer_id)
+        if self._core.host.running and member is self._members.own:  # a removal can become void
+            self._core.set_refusal(REMOVED if self._members.is_removed(member.peer_id) else None)
 
     def _removal(self, peer_id: str) -> str | None:
         if self._members.is_removed(self._members.own.peer_id):
-            return "this member was removed from the mesh"
+            return REMOVED
         return "it was removed from the mesh" if self._members.is_removed(peer_id) else None
 
     def _is_member(self, peer_id: str) -> bool:

@@ -6,13 +6,16 @@ import asyncio
 import copy
 import os
 import re
+import socket
 from collections import Counter
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import AbstractAsyncContextManager, suppress
+from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar, overload
 
 from peercore import cbor
+from peercore.base import clock
 from peercore.base.monitored import monitored
 from peercore.base.options import check_seconds, check_text, read_flag
 from peercore.base.url import parse_url, scheme_of
@@ -45,6 +48,7 @@ from peercore.node.arguments import check_handler, read_addresses
 from peercore.node.connector import Allow
 from peercore.node.errors import UnknownPeer
 from peercore.node.handlers import Handler
+from peercore.node.protocol import Protocol
 from peercore.topics import Topics
 from peercore.transports.addresses import is_wildcard, public_form
 
@@ -59,7 +63,25 @@ _Handler = TypeVar("_Handler", bound=Handler)
 
 _MAX_DESCRIPTION_BYTES = 4096
 _PORT = re.compile(r"([\w+.-]+://[^/]*:)(\d+)(/.*|)")
+_MAX_LEADING_IPV4, _MAX_LEADING_IPV6 = 4, 2
 _WITH_OWN_PORT = ("tcp", "tls", "quic", "ws", "wss")  # a port other than 0 of another scheme may be a broker's
+
+
+class _Everywhere(str):
+    """The default of ``listen``. Unlike the same text from a caller, it includes IPv6."""
+
+
+_EVERYWHERE = _Everywhere("tcp://0.0.0.0:0")
+
+
+@dataclass(frozen=True)
+class _AtStop:
+    """A part that only takes a step at its place in the order of stopping."""
+
+    stop: Callable[[], Awaitable[None]]
+
+    async def start(self) -> None:
+        pass
 
 
 @monitored
@@ -82,9 +104,10 @@ class Mesh(Participant):
     name
         This member's name, if the folder is new and the ticket sets no name. The default is the host's name.
     listen
-        The address or addresses to listen on, as for a `Node`. With None, the member only dials. If the first address
-        has port 0, the member takes the port that it had last time. With the extra ``quic``, the member also listens on
-        QUIC at the port of each TCP address, unless you list a QUIC address yourself.
+        The address or addresses to listen on, as for a `Node`. By default the member listens on all interfaces, also on
+        IPv6 where the host has it. With None, the member only dials. By default, or if the first address has port 0,
+        the member takes the port that it had last time. With the extra ``quic``, the member also listens on QUIC at the
+        port of each TCP address, unless you list a QUIC address yourself.
     advertise
         Addresses at which others reach this member from outside, such as a port that Docker publishes.
     hub
@@ -107,6 +130,10 @@ class Mesh(Participant):
         message waits for this member.
     push_origins
         The push services to which this hub may post, such as ``["https://ntfy.example"]``.
+    grace
+        The seconds in which running calls and the handlers of messages, topics and groups may finish at a stop. They
+        all share this period, in which the member takes no new calls. By default each kind gets a few seconds in turn.
+        Tasks have the ``grace`` of `Tasks.serve`.
     **options
         Further options for the `Node`. Its option ``allow`` is not accepted.
 
@@ -147,7 +174,7 @@ class Mesh(Participant):
         create: bool = False,
         join: str | None = None,
         name: str | None = None,
-        listen: str | Iterable[str] | None = "tcp://0.0.0.0:0",
+        listen: str | Iterable[str] | None = _EVERYWHERE,
         advertise: str | Iterable[str] | None = None,
         hub: bool = False,
         region: str | None = None,
@@ -157,16 +184,19 @@ class Mesh(Participant):
         tasks_url: str | None = None,
         wake: Mapping[str, Any] | None = None,
         push_origins: str | Iterable[str] | None = None,
+        grace: float | None = None,
         **options: Any,
     ) -> None:
         self._may_found, hub = read_flag("create", create), read_flag("hub", hub)
         self._listen = [] if listen is None else read_addresses(listen)
+        self._adds_ipv6 = isinstance(listen, _Everywhere)
         self._advertise = _read_advertise(advertise)
         if not self._listen and (hub or self._advertise):
             raise ValueError(f"{'a hub' if hub else 'a member with advertise='} must listen, but listen is {listen}")
         ticket, description = None if join is None else Ticket.read(join), _describe(region, labels)
         half_life = check_seconds("coupling_half_life", coupling_half_life, allow_infinite=True)
         origins = read_origins(push_origins)
+        grace = None if grace is None else check_seconds("grace", grace, allow_zero=True, allow_infinite=True)
         home = Folder(folder, may_be_new=self._may_found or ticket is not None)
         super().__init__(home, home.identity, ticket, name, options)
         self._section = description
@@ -191,7 +221,10 @@ class Mesh(Participant):
         # Parts stop in reverse order. Agents and handlers may use the spaces, and running tasks all before them.
         self._parts = [self._spaces, CommandServer(self.node, self.members, self._spaces), self._coupling, self.agents]
         self._parts += [self._door, self.hubs, self.topics, self.groups, self.mail, self._waker, self._sleeper]
-        self._parts += [self._overview, self.tasks, self._gateways, self._servers]
+        last: list[Any] = [self.tasks, self._gateways, self._servers]
+        if grace is not None:  # the period runs beside that of the tasks, and while all that a call may use still works
+            last = [_AtStop(self._wait_for_running), *last, _AtStop(partial(self._begin_grace, grace))]
+        self._parts += [self._overview, *last]
         self._presence: dict[str, Any] = {}
 
     @property
@@ -199,6 +232,8 @@ class Mesh(Participant):
         """The addresses at which the other members are told to reach this member."""
         # Tickets and peers keep only the first few, and QUIC mostly repeats the hosts of TCP.
         own = sorted(self._membership.advertised_addresses(), key=lambda each: each.startswith("quic:"))
+        if self._adds_ipv6:
+            own = _ipv4_first(own)
         return list(dict.fromkeys(self._advertise + own))
 
     @property
@@ -492,6 +527,16 @@ class Mesh(Participant):
                 await self._folder.set(port=int(bound[2]))
 
     async def _listen_at(self, addresses: list[str]) -> None:
+        if self._adds_ipv6 and _has_dual_stack():
+            with suppress(OSError):  # the port may be free for IPv4 alone
+                return await self._listen_only_at([addresses[0].replace("0.0.0.0", "[::]")])
+        await self._listen_only_at(addresses)
+        if self._adds_ipv6:
+            with suppress(OSError):  # it works where a listener on [::] takes no IPv4
+                async with Protocol(self.node) as protocol:
+                    protocol.add_listener(self.node.addresses[0].replace("0.0.0.0", "[::]"))
+
+    async def _listen_only_at(self, addresses: list[str]) -> None:
         schemes = set(map(scheme_of, addresses))
         self._door.set_listen(addresses, with_quic="tcp" in schemes and "quic" not in schemes)
         await self.node.start()
@@ -509,8 +554,39 @@ class Mesh(Participant):
         self._door.has_searched.set()
         await self.hubs.first_attempts()
 
+    # -- the stop
+
+    async def _begin_grace(self, seconds: float) -> None:
+        end = self.agents.stop_deadline = clock.monotonic() + seconds
+        self.mail.stop_deadline = self.topics.stop_deadline = self.groups.stop_deadline = end
+        self.agents.host.drain()
+
+    async def _wait_for_running(self) -> None:
+        if self.running:  # or the start has failed, and no period has begun
+            await self.mail.close_inbox()
+            await self.agents.host.drained(self.agents.stop_deadline - clock.monotonic())
+
     def __repr__(self) -> str:
         return f"<Mesh {self.name}, one of {len(self.members)}>" if self.running else "<Mesh, not running>"
+
+
+def _has_dual_stack() -> bool:
+    """Return whether the host has IPv6, and a listener on [::] takes IPv4 too."""
+    with suppress(OSError), socket.socket(socket.AF_INET6) as probe:
+        return not probe.getsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY)
+    return False
+
+
+def _ipv4_first(addresses: list[str]) -> list[str]:
+    """Keep IPv6 from crowding out IPv4: a host often has many temporary addresses, and ::1 adds nothing."""
+    ipv6 = [each for each in addresses if each.startswith(("tcp://[", "quic://["))]
+    others = [each for each in addresses if each not in ipv6]
+    ipv6 = [each for each in ipv6 if "://[::1]:" not in each]
+    # Two go before the loopback address, which is the last of TCP, and among the first that a ticket keeps.
+    leading = [each for each in ipv6 if each.startswith("tcp:")][:_MAX_LEADING_IPV6]
+    first = others[:_MAX_LEADING_IPV4]
+    at = next((index for index, each in enumerate(first) if each.startswith("tcp://127.")), len(first))
+    return [*others[:at], *leading, *others[at:], *(each for each in ipv6 if each not in leading)]
 
 
 def _read_advertise(given: str | Iterable[str] | None) -> list[str]:

@@ -62,6 +62,8 @@ class Participant:
         self._access = Access(self._roster)
         options = NODE_DEFAULTS | options
         self.node = Node(identity, None, allow=self._access.admits, **options)
+        # Peers send these while this member starts or stops, for what its last run had, or from a later release.
+        self.node._handlers.quiet_prefixes = ("peercore.",)
         self._membership = Members.of(self.node)
         self.members = MemberList(self._access, self._membership)
         self.agents = MeshAgents(self.node, self.members, options["give_up_after"], self._delegation)
@@ -108,7 +110,8 @@ class Participant:
     async def stop(self) -> None:
         """Tell the other members that this member leaves, and release the folder.
 
-        Running calls get two seconds to finish. You can call this method at any time.
+        Running calls get two seconds to finish, unless the option ``grace`` sets another time. You can call this method
+        at any time.
         """
         if self._starting is not None:
             self._starting.end_with(NodeClosed("the mesh was stopped while it started"))

@@ -63,6 +63,7 @@ class Handlers:
         self.context = copy_context()  # in which the node was started; each call gets its own copy
         self.counts = {"handlers_failed": 0, "messages_unhandled": 0}
         self._warned_types: set[str] = set()
+        self.quiet_prefixes: tuple[str, ...] = ()  # of the types for which a missing handler is nobody's mistake
         self.core: _core.Node | None = None
         self._running: set[asyncio.Task[None]] = set()
         self._late = TaskGroup()  # responses that wait for room
@@ -328,7 +329,9 @@ class Handlers:
     def _note_unhandled(self, message: Any) -> None:
         """Count it, and log its type once: the sender only learns that the message arrived."""
         self.counts["messages_unhandled"] += 1
-        if message.type not in self._warned_types and len(self._warned_types) < _MAX_WARNINGS:
+        if message.type.startswith(self.quiet_prefixes):
+            logger.debug("There is no handler for %.300r", message, extra=_log_fields(message))
+        elif message.type not in self._warned_types and len(self._warned_types) < _MAX_WARNINGS:
             self._warned_types.add(message.type)
             logger.warning("There is no handler for %.300s", repr(message), extra=_log_fields(message))
 

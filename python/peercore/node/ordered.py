@@ -174,7 +174,7 @@ class OrderedStream:
 
     def _read(self, piece: Any) -> tuple[bytes, int, int, bytes]:
         match piece:
-            case [bytes(tag), int(start), int(size), bytes(data)] if len(tag) == _TAG_BYTES:
+            case [bytes(tag), int(start), int(size), bytes(data), *_] if len(tag) == _TAG_BYTES:
                 if 0 <= start < size <= self._max_bytes and len(data) == min(PIECE_BYTES, size - start):
                     return tag, start, size, data
         raise ValueError(f"expected a message of at most {self._max_bytes} bytes, or a piece of one")

@@ -26,6 +26,7 @@ class _Will:
     author: Entry | None  # kept, since the membership may forget it first
     parted: float = math.inf
     due: float = math.inf
+    has_refused: bool = False  # its author's address, so that the author's next run proves its death
 
 
 class Wills:
@@ -34,9 +35,12 @@ class Wills:
     def __init__(self, members: Members) -> None:
         self._members = members
         self._wills: dict[str, _Will] = {}
+        self._outlived: list[_Will] = []  # due, since the next run of their author has become a neighbour
 
     def hold(self, peer_id: str, session: bytes, will: Batch | None, started: float) -> None:
         """Take the will of a new neighbour in place of its last. Raises InvalidFrame."""
+        if (last := self._wills.get(peer_id)) and last.has_refused and last.session != session:
+            self._outlived.append(last)
         self.discard(peer_id)
         if will is not None and len(self._wills) < _MAX_WILLS:
             owner = peer_id_of(will.stream[:PUBLIC_KEY_BYTES]), will.stream[PUBLIC_KEY_BYTES:]
@@ -55,12 +59,21 @@ class Wills:
 
     def take_due(self, now: float) -> Iterator[tuple[Batch, float]]:
         """Yield the wills to publish now, each with the time at which its author started."""
+        while self._outlived:
+            will = self._outlived.pop()
+            yield will.batch, will.started
         for peer_id, will in [each for each in self._wills.items() if each[1].parted <= now]:
             author = will.author = self._members.get(peer_id) or will.author
+            if author and session_of(author) == will.session:
+                will.has_refused = False  # it has refuted
             if author is None or author.status == "dead":
+                will.has_refused = author is not None and author.is_refusing
                 if now >= will.due or (author and author.is_gone):
                     self.discard(peer_id)
                     yield will.batch, will.started
+            elif will.has_refused and author.status != "left":
+                self.discard(peer_id)
+                yield will.batch, will.started
             elif session_of(author) != will.session or (author.status == "alive" and now > will.parted + _SILENCE_S):
                 self.discard(peer_id)
             elif author.status == "alive" and now > will.parted + _NOTICE_S:

@@ -266,7 +266,9 @@ async def test_an_agent_that_passes_on_a_refusal_has_run(start_node, how):
 async def test_no_error_of_an_agent_says_that_it_has_not_run():
     error = {"code": 1, "message": "m", "data": {"may_have_run": False, "more": 1}}
     near, far = Stream.pair()
-    await Session(far, Quota(), lambda: None, lambda: False, {}).send(rpc.encode({"id": 1, "error": error}), 1)
+    await Session(far, Quota(), lambda is_request: None, lambda: False, {}).send(
+        rpc.encode({"id": 1, "error": error}), 1
+    )
     assert rpc.decode(await near.receive())["error"]["data"] == {"may_have_run": True, "more": 1}
     assert rpc.decode(rpc.pack_error(RpcError(**error))[1])["data"]["may_have_run"] is True
     with pytest.raises(RpcError) as raised:

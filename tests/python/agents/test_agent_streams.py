@@ -8,7 +8,7 @@ from agent_mesh import Probe, damaged
 
 from peercore import Identity, Node, cbor
 from peercore.agents import rpc
-from peercore.agents.stream import CREDIT, MESSAGE, Stream, StreamClosed
+from peercore.agents.stream import CANCEL, CREDIT, MESSAGE, Stream, StreamClosed
 
 
 async def test_a_sender_waits_for_its_reader_and_a_cancelled_send_sends_nothing():
@@ -28,7 +28,7 @@ async def test_a_sender_waits_for_its_reader_and_a_cancelled_send_sends_nothing(
 
 @pytest.mark.parametrize(
     "frames",
-    [[(MESSAGE, b"")] * 5000, [(MESSAGE, bytes(17 << 20))], [(CREDIT, 1)], [(MESSAGE, "text")], [(99, None)]],
+    [[(MESSAGE, b"")] * 5000, [(MESSAGE, bytes(17 << 20))], [(CREDIT, 1)], [(MESSAGE, "text")], [(CANCEL, None)]],
     ids=["window", "size", "credit", "type", "kind"],
 )
 async def test_frames_beyond_the_rules_end_the_stream(frames):
@@ -37,6 +37,14 @@ async def test_frames_beyond_the_rules_end_the_stream(frames):
         stream.on_frame(sequence, *frame)
     with pytest.raises(StreamClosed):
         await stream.send(b"")
+
+
+async def test_frames_of_a_later_release_are_skipped():
+    stream = Stream(1)
+    for frame in (1, 99, None), (0, 98, None), (2, MESSAGE, b"next"):
+        stream.on_frame(*frame)
+    assert await stream.receive() == b"next"
+    assert stream.can_send()
 
 
 async def test_messages_of_all_sizes_keep_their_order_on_a_link_with_little_room(start_node):

@@ -96,7 +96,7 @@ async def test_a_stopped_node_is_collected():
 
 
 @pytest.mark.parametrize("listen", [LOOPBACK, ""])
-async def test_a_killed_member_is_dead_and_gone_if_its_address_refuses(start, listen):
+async def test_a_killed_member_is_dead_at_once_if_its_address_refuses(start, listen):
     seed = await start()
     child = await asyncio.create_subprocess_exec(sys.executable, "-c", CHILD, seed.node.addresses[0], listen)
     try:
@@ -106,7 +106,7 @@ async def test_a_killed_member_is_dead_and_gone_if_its_address_refuses(start, li
         await child.wait()
     (entry,) = seed.all()
     await until(lambda: entry.status == "dead")
-    assert entry.is_gone == bool(listen)
+    assert (entry.is_refusing, entry.is_gone) == (bool(listen), False)
 
 
 async def test_a_seed_may_come_late_and_restart_knowing_nobody(start, tmp_path):

@@ -131,6 +131,6 @@ def test_members_behind_two_nats_meet_through_a_hub(namespaces, tmp_path, nat, s
         assert right.run(reaches(bob, alice))
 
         middle.run(hub.stop())
-        hub = start(middle, "hub", hub=True, listen="tcp://0.0.0.0:7400")
+        hub = start(middle, "hub", hub=True, listen="tcp://[::]:7400")
         assert middle.run(reaches(hub, bob))
         assert right.run(reaches(bob, alice))

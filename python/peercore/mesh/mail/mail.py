@@ -62,6 +62,7 @@ class Mail(Protocol):
         self._routes: dict[str, Route] = {}
         self._lookups: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         self._writes = TaskGroup()
+        self.stop_deadline: float | None = None  # on `clock.monotonic`: until then handlers may finish at a stop
         self.claim(REQUEST_TYPE, self._on_request)
 
     async def send(self, name: str, message_type: str, payload: Any = None) -> None:
@@ -109,6 +110,11 @@ class Mail(Protocol):
         """Wait briefly for the letters that are on their way from here."""
         await asyncio.gather(*(route.drain() for route in self._routes.values()))
 
+    async def close_inbox(self) -> None:
+        """Take no more letters, and wait for the running handlers. Sending goes on."""
+        deadline = self.stop_deadline
+        await self.inbox.close(_STOP_TIMEOUT_S if deadline is None else max(deadline - clock.monotonic(), 0.0))
+
     async def __aenter__(self: _Self) -> _Self:
         if self.running:
             self.attach()  # raises, before the open store is touched
@@ -131,7 +137,7 @@ class Mail(Protocol):
 
     async def __aexit__(self, *exception: object) -> None:
         try:
-            await self.inbox.close(_STOP_TIMEOUT_S)
+            await self.close_inbox()
             await self.drain()
         finally:
             await super().__aexit__(*exception)

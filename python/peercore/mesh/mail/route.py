@@ -46,7 +46,7 @@ from peercore.mesh.mail.inbox import Inbox, is_in_handler
 from peercore.mesh.mail.letter import REQUEST_TYPE, SESSION_BYTES, Serial
 from peercore.mesh.mail.order import EPOCH_BYTES, Order
 from peercore.mesh.member_list import REMOVED
-from peercore.node.errors import NodeError, UnknownPeer
+from peercore.node.errors import NodeError, RequestFailed, UnknownPeer
 
 if TYPE_CHECKING:
     from peercore.mesh.hubs import Hubs
@@ -350,7 +350,8 @@ class Route:
                 self._stall()
                 if not attempt.failures and self._needs_hub():
                     self._warn("waits, because that member is alive but cannot be reached without a hub", error)
-                elif attempt.failures == _QUIET_FAILURES:
+                # A member that starts or stops has no handler for the request, and logs any other failure itself.
+                elif attempt.failures == _QUIET_FAILURES and not isinstance(error, RequestFailed):
                     self._warn("waits", error)
             if not self.box.backlog.mails:
                 return
