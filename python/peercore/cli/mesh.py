@@ -8,7 +8,7 @@ import re
 import shlex
 import sys
 from functools import partial
-from typing import Annotated, Any, Optional
+from typing import Annotated, Any
 
 import typer
 from typer.core import TyperGroup
@@ -23,13 +23,17 @@ from peercore.cli.failures import reported
 from peercore.cli.mesh_http import Http, Origins, serving_http
 from peercore.cli.mesh_options import (
     Advertise,
+    Ephemeral,
+    Force,
     Home,
     Join,
     Listen,
     Name,
+    Seconds,
     Text,
     Texts,
     argument,
+    not_negative,
     open_mesh,
     option,
     positive,
@@ -49,7 +53,7 @@ from peercore.mesh.ticket import Ticket
 from peercore.mesh.wake.subscription import read_origin
 
 _TICKET = re.compile(r"""[\s"']*peercore\d+_\w{60}""", re.IGNORECASE)
-_MEMBER_FIELDS = ("name", "peer_id", "status", "region", "labels", "presence", "rtt", "score", "is_admin", "is_hub")
+_MEMBER_FIELDS = "name peer_id status region labels presence rtt score is_admin is_hub version"
 _EPILOG = f"""\
 Each command acts for one member, whose key and state are in the folder that --home names. Only one `up` or `worker` can
 run on a folder at a time. Any number of the other commands can use the folder at once, whether or not the member is
@@ -155,7 +159,17 @@ def up(
     roots: agent.PassRoots = None,
     http: Http = None,
     origin: Origins = None,
+    grace: Annotated[
+        Seconds,
+        option(
+            "SECONDS",
+            "How many seconds running calls get to finish after Ctrl-C or SIGTERM. Meanwhile the member takes no new "
+            "calls. Default: 2.",
+            not_negative,
+        ),
+    ] = None,
     home: Home = None,
+    ephemeral: Ephemeral = False,
     network_key: NetworkKey = None,
 ) -> None:
     """Run this member until Ctrl-C or SIGTERM.
@@ -165,7 +179,7 @@ def up(
     """
     servers = _servers_in(serve or [])
     options: dict[str, Any] = {"create": create, "advertise": advertise or None, "hub": hub, "region": region}
-    options["push_origins"] = push_origin
+    options |= {"push_origins": push_origin, "grace": grace, "ephemeral": ephemeral}
     options |= stun_and_turn(stun, turn, None)
     mesh = open_mesh(Mesh, home, join, network_key, name=name, **options | ({"listen": listen} if listen else {}))
 
@@ -186,7 +200,10 @@ def invite(
     name: Annotated[
         Text,
         argument(
-            "[NAME]", "The name of the new member. Default: the new member chooses its name.", checked_by(check_name)
+            "[NAME]",
+            "The name of the new member. A removed member's name hands that member's rights on. Default: the new "
+            "member chooses its name.",
+            checked_by(check_name),
         ),
     ] = None,
     admin: Annotated[
@@ -242,6 +259,7 @@ def revoke(
     tickets: Annotated[
         list[str], argument("TICKET...", "The tickets to revoke. Give - to read one ticket from stdin.")
     ],
+    force: Force = False,
     join: Join = None,
     home: Home = None,
     network_key: NetworkKey = None,
@@ -251,11 +269,11 @@ def revoke(
     Members that have already joined with these tickets stay in the mesh.
     """
     with reported("", ValueError):
-        texts = [Ticket.read(sys.stdin.read() if each == "-" else each).text() for each in tickets]
+        texts = [Ticket.read(_read_stdin() if each == "-" else each).text() for each in tickets]
 
     async def act(mesh: DelegatedMesh) -> None:
         for text in texts:
-            await mesh.revoke(text)
+            await mesh.revoke(text, force=force)
 
     run_delegate(open_mesh(DelegatedMesh, home, join, network_key), act)
 
@@ -268,12 +286,13 @@ def members(
     home: Home = None,
     network_key: NetworkKey = None,
 ) -> None:
-    """List the members, with their status."""
+    """List the members, with their status and their release of peercore."""
 
     async def act(mesh: DelegatedMesh) -> None:
         _warn_if_alone(mesh)
         if as_json:
-            print_json([{field: getattr(each, field) for field in _MEMBER_FIELDS} for each in mesh.members.values()])
+            fields = _MEMBER_FIELDS.split()
+            print_json([{field: getattr(each, field) for field in fields} for each in mesh.members.values()])
         else:
             _print_table(list(mesh.members.values()))
 
@@ -283,15 +302,24 @@ def members(
 @app.command()
 def remove(
     name: Annotated[str, argument("NAME", "The member's name or peer id.")],
+    keep_ticket: Annotated[
+        bool,
+        typer.Option(
+            "--keep-ticket", help="Leave the ticket with which the member joined valid, such as that of a fleet."
+        ),
+    ] = False,
+    force: Force = False,
     join: Join = None,
     home: Home = None,
     network_key: NetworkKey = None,
 ) -> None:
     """Remove a member permanently.
 
-    The command also revokes the ticket with which that member joined. Only an admin may remove members.
+    Without --keep-ticket, the command also revokes the ticket with which that member joined. Only an admin may remove
+    members.
     """
-    run_delegate(open_mesh(DelegatedMesh, home, join, network_key), lambda mesh: mesh.remove(name))
+    delegate = open_mesh(DelegatedMesh, home, join, network_key)
+    run_delegate(delegate, lambda mesh: mesh.remove(name, revoke=not keep_ticket, force=force))
 
 
 @app.command()
@@ -317,7 +345,7 @@ def call(
     method: agent.Method,
     params: agent.Params = "{}",
     timeout: Annotated[
-        Optional[float],  # noqa: UP045
+        Seconds,
         option("SECONDS", "How many seconds to wait for the result. Default: no limit.", positive),
     ] = None,
     join: Join = None,
@@ -395,14 +423,20 @@ def _servers_in(given: list[str]) -> dict[str, list[str]]:
     return servers
 
 
+def _read_stdin() -> str:
+    """Return the input without what is not ASCII, since the text around a ticket may have any encoding."""
+    return sys.stdin.buffer.read().replace(b"\0", b"").decode("ascii", "ignore")
+
+
 def _warn_if_alone(mesh: DelegatedMesh) -> None:
     if not any(member.is_living for member in mesh.members.values()):
         logger.warning("No running member was reached, so this is only what the folder knows.")
 
 
 def _print_table(listed: list[Member]) -> None:
-    rows = [("NAME", "STATUS", "ROLES", "REGION", "PEER ID")]
+    rows = [("NAME", "STATUS", "ROLES", "REGION", "PEER ID", "RELEASE")]
     for each in listed:
         roles = ",".join(role for role, has_it in (("admin", each.is_admin), ("hub", each.is_hub)) if has_it)
-        rows.append((each.name, each.status, roles or "-", printable(each.region or "-")[:40], each.peer_id))
+        region, release = (printable(text or "-")[:40] for text in (each.region, each.version))
+        rows.append((each.name, each.status, roles or "-", region, each.peer_id, release))
     typer.echo(table_of(rows))

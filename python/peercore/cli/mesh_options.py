@@ -41,9 +41,17 @@ def positive(seconds: float | None) -> float | None:
     return seconds
 
 
+def not_negative(seconds: float | None) -> float | None:
+    """Check a duration that may be 0. Raises typer.BadParameter."""
+    if seconds is not None and not seconds >= 0:
+        raise typer.BadParameter(f"expected 0 seconds or more, not {seconds}")
+    return seconds
+
+
 # Optional[...]: where an old typer meets Python 3.10, it does not know `str | None`.
 Text = Optional[str]  # noqa: UP045
 Texts = Optional[list[str]]  # noqa: UP045
+Seconds = Optional[float]  # noqa: UP045
 Home = Annotated[
     Optional[Path],  # noqa: UP045
     option(
@@ -71,8 +79,8 @@ Listen = Annotated[
     Texts,
     option(
         "ADDRESS",
-        "An address to listen on, such as tcp://0.0.0.0:7400. Can be repeated. Default: all IPv4 interfaces, "
-        "at a port that the member's folder remembers.",
+        "An address to listen on, such as tcp://0.0.0.0:7400. Can be repeated. Default: all interfaces, with "
+        "IPv4 and IPv6, at a port that the member's folder remembers.",
         ADDRESSES,
     ),
 ]
@@ -85,16 +93,45 @@ Advertise = Annotated[
         ADDRESSES,
     ),
 ]
+Ephemeral = Annotated[
+    bool,
+    typer.Option(
+        "--ephemeral",
+        help="Run without a folder. The member keeps nothing, and needs a ticket at every start. The other members "
+        "forget it soon after it has gone.",
+    ),
+]
+Force = Annotated[
+    bool,
+    typer.Option(
+        "--force",
+        help="Go on even if no other member can be reached. Members that this one has not heard of may then have to "
+        "join again.",
+    ),
+]
 
 
 def open_mesh(
-    kind: type[_Kind], home: Path | None, join: str | None, network_key: Path | None, **options: Any
+    kind: type[_Kind],
+    home: Path | None,
+    join: str | None,
+    network_key: Path | None,
+    *,
+    ephemeral: bool = False,
+    **options: Any,
 ) -> _Kind:
     """Return the folder's member or a delegate of it, not yet started."""
     ticket = unquoted(os.environ.pop("PEERCORE_TICKET", "")) or None  # taken out, so that no server inherits it
+    ticket = ticket if join is None else join
+    if ephemeral and home is not None:
+        raise typer.BadParameter("it runs without a folder, so leave out --home", param_hint="--ephemeral")
+    if ephemeral and (ticket is not None) == bool(options.get("create")):
+        either = "either --create or " if "create" in options else ""
+        raise typer.BadParameter(f"it needs {either}a ticket in --join or PEERCORE_TICKET", param_hint="--ephemeral")
     with reported("", ValueError):
         key = network_key_in(network_key)
-        return kind(home or default_home(), join=ticket if join is None else join, network_key=key, **options)
+        folder: Any = None if ephemeral else home or default_home()
+        return kind(folder, join=ticket, network_key=key, **options)
 
 
 def default_home() -> str:

@@ -13,6 +13,7 @@ import typer
 
 from peercore.cli.mesh_options import (
     Advertise,
+    Ephemeral,
     Home,
     Join,
     Listen,
@@ -42,7 +43,9 @@ def worker(
     grace: Annotated[
         float,
         typer.Option(
-            min=0, metavar="SECONDS", help="How many seconds running tasks get to finish after Ctrl-C or SIGTERM."
+            min=0,
+            metavar="SECONDS",
+            help="How many seconds running tasks, calls and handlers get to finish after Ctrl-C or SIGTERM.",
         ),
     ] = 30,
     label: Annotated[
@@ -66,6 +69,7 @@ def worker(
     join: Join = None,
     name: Name = None,
     home: Home = None,
+    ephemeral: Ephemeral = False,
     network_key: NetworkKey = None,
 ) -> None:
     """Run this member as a worker for the tasks of a module.
@@ -75,7 +79,7 @@ def worker(
     """
     labels, kinds = dict(map(_label_in, label or [])), _task_classes(module)
     options: dict[str, Any] = {"name": name, "labels": labels, "advertise": advertise or None, "region": region}
-    options |= stun_and_turn(stun, turn, None)
+    options |= stun_and_turn(stun, turn, None) | {"grace": grace, "ephemeral": ephemeral}
     mesh = open_mesh(Mesh, home, join, network_key, **options | ({"listen": listen} if listen else {}))
 
     async def run() -> None:

@@ -11,7 +11,7 @@ from agent_mesh import next_json
 from mesh_commands import MESH, ending, error_of, output_of, own_folders, run, started  # noqa: F401
 from waiting import SAFETY_S, until
 
-from peercore import cli
+from peercore import Mesh, __version__, cli
 from peercore.mesh.errors import InvalidTicket
 from peercore.mesh.ticket import Ticket
 
@@ -220,3 +220,43 @@ def test_the_folder_is_the_option_or_the_variable_or_in_the_state_folder(tmp_pat
         monkeypatch.setenv(variable, value)
         assert f"{tmp_path}/{folder} belongs to no mesh" in refusal_of("ls", capsys)[1]
     assert f"{tmp_path}/given belongs to no mesh" in refusal_of("ls --home given", capsys)[1]
+
+
+async def test_an_ephemeral_member_joins_with_a_pasted_ticket_and_writes_nothing(meshes, monkeypatch, tmp_path):
+    server = await meshes.found()
+    monkeypatch.setenv("PEERCORE_TICKET", f"Ann: here it is, `{await server.invite('edge')}`. Have fun!")
+    before = set(tmp_path.iterdir())
+    async with started(f"{UP} --ephemeral --grace 30") as edge:
+        assert (await next_json(edge))["name"] == "edge"
+        await until(lambda: "edge" in server.members)
+        assert not server.members["edge"].is_lasting
+        edge.terminate()
+        assert await ending(edge) == (0, "", "")
+    assert set(tmp_path.iterdir()) == before
+
+
+@pytest.mark.parametrize(
+    ("line", "text"),
+    [
+        ("up --ephemeral --create --home here", "leave out --home"),
+        ("up --ephemeral", "either --create or a ticket"),
+        ("up --create --grace -1", "0 seconds or more"),
+    ],
+)
+def test_options_that_contradict_are_wrong_usage(line, text, capsys, tmp_path):
+    code, errors = refusal_of(line, capsys)
+    assert (code, text in errors, list(tmp_path.iterdir())) == (2, True, [])
+
+
+async def test_members_shows_the_release_and_a_removal_can_keep_the_ticket(meshes):
+    server = await meshes.found()
+    fleet, admin = await server.invite(uses=None), await server.invite("ops", admin=True)
+    async with Mesh("one", join=fleet, listen=None) as one:
+        listed = json.loads(await output_of(f"members --json --join {admin}"))
+        assert {each["name"]: each["version"] for each in listed}["server"] == __version__
+        assert await output_of(f"remove {one.name} --keep-ticket --force") == ""
+        await until(lambda: one.is_removed)
+    async with Mesh(None, join=fleet, listen=None):
+        assert await output_of("revoke - --force", stdin=f"Ann → me: “{fleet}”") == ""
+    with pytest.raises(InvalidTicket, match="revoked"):
+        await Mesh(None, join=fleet, listen=None).start()
