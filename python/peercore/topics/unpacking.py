@@ -160,13 +160,16 @@ class Unpacker:
         """Note whether a batch leaves subscribers with a value that `stored` has replaced.
 
         A later message of the same publisher is still to come, unless subscribers have already got it: as missed, or
-        in the stream of a later run, which can overtake that of an earlier one.
+        in the stream of a later run, which can overtake that of an earlier one, or as retained, if a pause of this
+        node has made the earlier message look younger.
         """
         if record.repeats(stored):
             if published >= self._outdated.get(record.topic, math.inf):
                 del self._outdated[record.topic]
-        elif stored and (stored.public_key != record.public_key or stored.is_late or stored.is_delivered):
-            self._outdated[record.topic] = max(published, self._outdated.get(record.topic, published))
+        elif stored:
+            has_come = stored.is_late or stored.is_delivered or stored.live_until < published
+            if has_come or stored.public_key != record.public_key:
+                self._outdated[record.topic] = max(published, self._outdated.get(record.topic, published))
 
     def _correct_outdated(self) -> None:
         """Repeat the retained messages after which subscribers have got an older one."""

@@ -219,3 +219,20 @@ async def test_catch_up_passes_over_a_silent_hub(team):
     await ben.catch_up()
     assert asked
     assert team.now - begun < sleeper._SILENCE_S + 1
+
+
+@simulated
+async def test_a_hub_that_is_restored_in_a_moment_gets_the_earlier_mail_again(team):
+    ann = await team.start("ann", create=True)
+    hub = await team.join(ann, "hub", hub=True)
+    await (await team.join(ann, "bob")).stop()
+    await asyncio.sleep(2)
+    backup = team.back_up(hub)
+    await ann.send("bob", "note", 1)
+    await team.kill(hub)
+    await team.restore(hub, backup)
+    await team.restart(hub)
+    await ann.send("bob", "note", 2)
+    await ann.stop()
+    got = collect(await team.restart("bob"))
+    await until(lambda: got == [1, 2])

@@ -154,6 +154,11 @@ class Mail(Protocol):
         """Stop following the member list."""
         self._unwatch()
 
+    def on_link(self, peer_id: str, up: bool) -> None:
+        """As `Protocol.on_link`."""
+        for route in () if up else self._routes.values():
+            route.on_link_lost(peer_id)
+
     async def finish(self, write: Coroutine[Any, Any, _Result]) -> _Result:
         """Complete a write even if the caller is cancelled. A row that no backlog knows would arrive out of order."""
         return await asyncio.shield(self._writes.spawn(write))

@@ -95,6 +95,12 @@ class Order:
         assert self._placed.get(hub, 0) < mail.number <= self._released, "a hub gets released letters, in order"
         self._placed[hub] = mail.number
 
+    def has_placed_at(self, hub: str) -> bool:
+        """Return whether a hub is taken to have a letter that still waits."""
+        return any(
+            mail.number <= self._placed.get(hub, 0) for mail in itertools.islice(self._backlog.mails.values(), 1)
+        )
+
     def forget(self, hub: str) -> None:
         """Assume nothing about what a hub has."""
         self._placed.pop(hub, None)

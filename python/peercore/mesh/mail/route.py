@@ -173,6 +173,12 @@ class Route:
         self._advance()
         self._notify()
 
+    def on_link_lost(self, peer_id: str) -> None:
+        """Ask a hub again what it has. It may be back with a restored folder before anybody takes it for dead."""
+        if self._order.has_placed_at(peer_id):
+            self._forget(peer_id)
+            self._advance()
+
     def drop_removed(self) -> None:
         """Drop the letters from and to removed members."""
         letters = list(self.box.backlog.mails.values())
