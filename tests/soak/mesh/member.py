@@ -24,6 +24,7 @@ from typing import Any
 from peercore import Mesh
 from peercore.base import clock
 from peercore.groups import Group
+from peercore.errors import NotPermitted
 from peercore.spaces import Change, Space
 from tests.soak.journal import ANSWER, ARRIVED, WRONG, obey, tell
 from tests.soak.mesh.holdings import heap_bytes, trim_heap
@@ -128,7 +129,11 @@ class Member:
     async def _read_events(self) -> None:
         reader = self.space.events(consumer="soak")
         while True:
-            event = await _with_room(partial(anext, reader))
+            try:
+                event = await _with_room(partial(anext, reader))
+            except NotPermitted:
+                assert self.mesh.is_removed
+                return await asyncio.Future()
             tell(ARRIVED, EVENT, checked(event.payload, event.author))
             await _with_room(event.ack)
             tell(ACKNOWLEDGED, EVENT, event.payload["id"])

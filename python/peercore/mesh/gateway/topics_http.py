@@ -11,6 +11,7 @@ from starlette.responses import Response
 from peercore.agents import rpc
 from peercore.base.json_form import as_json
 from peercore.base.task_group import TaskGroup
+from peercore.groups.errors import NotPermitted
 from peercore.mesh.gateway.responses import Replies, read_body
 from peercore.mesh.member_list import MemberList
 from peercore.node.errors import MessageTooLarge
@@ -34,6 +35,8 @@ class TopicsEndpoint:
             await self._topics.publish(request.path_params["name"], payload)
         except (MessageTooLarge, ValueError) as error:
             raise HTTPException(413 if isinstance(error, MessageTooLarge) else 400, str(error)) from None
+        except NotPermitted as error:  # the member was removed meanwhile
+            raise HTTPException(503, str(error)) from None
         return Response(status_code=204)
 
     async def subscribe(self, request: Request) -> Response:
