@@ -105,13 +105,18 @@ class MeshAgents:
         return {
             member.name: {name: list(capabilities) for name, capabilities in offers.items()}
             for peer_id, offers in self._core.directory.offers.items()
-            if offers and (member := self._members.get(peer_id))
+            if offers and (member := self._named(peer_id))
         }
 
     def details(self) -> dict[str, dict[str, Details]]:
         """Return the agents as `offers` does, each with its details."""
         known = self._core.directory.details
-        return {member.name: each for peer_id, each in known.items() if each and (member := self._members.get(peer_id))}
+        return {member.name: each for peer_id, each in known.items() if each and (member := self._named(peer_id))}
+
+    def _named(self, peer_id: str) -> Member | None:
+        """Return a member, unless its name leads to another run of its ticket."""
+        member = self._members.get(peer_id)
+        return member if member and self._members[member.name] is member else None
 
     def watch(self, callback: Callable[[], object]) -> Callable[[], None]:
         """Call back whenever `offers` or `details` may have changed. Return the function that ends this."""

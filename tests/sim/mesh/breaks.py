@@ -39,7 +39,7 @@ class Break(NamedTuple):
 BREAKS = {
     "commits-are-not-synced": Break("base/database.py", "synchronous = FULL", "synchronous = OFF", (POWER,)),
     "a-changed-record-is-not-newer": Break("members/driver.py", "self._version += 1", "self._version = 1"),
-    "removals-do-not-spread": Break("mesh/roster_sync.py", "[0][:_BATCH]))", "[0][:0]))", (REPLACE,)),
+    "removals-do-not-spread": Break("mesh/roster_sync.py", "[0][:_BATCH])\n", "[0][:0])\n", (REPLACE,)),
     "allow-admits-everybody": Break("agents/access.py", "return bool(allowed)", "return True"),
     "mail-is-handled-again": Break("mesh/mail/order.py", "if is_repeat:", "if False:", (CUT,)),
     "newest-mail-goes-first": Break(
@@ -54,7 +54,7 @@ BREAKS = {
     "groups-reverse-a-batch": Break("groups/handling.py", " in messages:\n", " in messages[::-1]:\n", (CUT,)),
     "spaces-compare-no-digests": Break("mesh/spaces/exchange.py", "if own != other:", "if False:", (CUT,)),
     "consumers-forget-their-place": Break("mesh/spaces/event_reader.py", "AND acked < ?3", "AND 0", (RESTART,)),
-    "stored-jobs-are-not-resumed": Break("mesh/tasks/recovery.py", "self._adopted.append(job)", "pass", (KILL,)),
+    "stored-jobs-are-not-resumed": Break("mesh/tasks/recovery.py", "self._adopted[job] = job.number", "pass", (KILL,)),
     "jobs-stay-with-a-lost-worker": Break(
         "mesh/tasks/dispatcher.py", "for job in self._submitter.running_at(peer_id):", "for job in ():", (REPLACE,)
     ),

@@ -13,6 +13,8 @@ from functools import partial
 from typing import Any
 
 from peercore.base.url import parse_url
+from peercore.members import Members, links, twins
+from peercore.pool import error_import, errors
 from peercore.transports import Stream, Transport, schemes
 from peercore.transports.stream import respond_now
 from tests.sim.mesh.world import Loop, World, running_loop
@@ -42,6 +44,7 @@ class Port:
     loop: Loop
     is_up: bool = True
     ends: dict[End, None] = field(default_factory=dict)
+    refused_at: set[str] = field(default_factory=set)  # the addresses whose last dial was refused
 
 
 class Network:
@@ -58,6 +61,7 @@ class Network:
         self._refusing: Counter[str] = Counter()
         self._free_at: dict[str, float] = {}
         schemes.BUILT_IN["sim"] = f"{__name__}:SimTransport"
+        _let_refusals_count()
 
     def plug_in(self, host: str, loop: Loop) -> Port:
         """Return the port of a new process."""
@@ -246,12 +250,29 @@ class SimTransport(Transport):
 
     async def dial(self, address: str, peer_id: str) -> Stream:
         (network, port), url = _place(), parse_url(address)
-        return await network.connect(port, url.host, url.port)
+        port.refused_at.discard(address)
+        try:
+            return await network.connect(port, url.host, url.port)
+        except ConnectionRefusedError:
+            port.refused_at.add(address)
+            raise
 
     async def close(self) -> None:
         listeners = _place()[0].listeners
         for key in [key for key, transport in listeners.items() if transport is self]:
             del listeners[key]
+
+
+def _let_refusals_count() -> None:
+    """The core takes an unknown scheme for a broker's, whose refusal says nothing about a peer, unlike TCP's."""
+    report = Members.on_dial_failed
+
+    def on_dial_failed(members: Members, peer_id: str, address: str, cause: str) -> None:
+        report(members, peer_id, address, "gone" if address in _place()[1].refused_at else cause)
+
+    Members.on_dial_failed = on_dial_failed
+    links.DIRECT_SCHEMES = twins.DIRECT_SCHEMES = ("sim",)
+    error_import._imported = errors  # or a thread would import them
 
 
 def _place() -> tuple[Network, Port]:

@@ -10,21 +10,12 @@ import pytest
 from peercore import Identity, Node
 from peercore.agents import RpcError, rpc
 from peercore.agents.stream import StreamClosed
-from peercore.members import Members, joiner, links, records
+from peercore.members import Members, records
 from peercore.mesh.member_list import REMOVED
 from peercore.mesh.ticket import Ticket
 from peercore.topics import Topics
 from tests.sim.mesh.removals import box_on_a_stale_ticket, make_void, tell_of_removal
 from tests.sim.mesh.scenario import simulated, until
-
-
-@pytest.fixture
-def refusals_count(monkeypatch):
-    """Let a failed dial count as a refusal of TCP does. The node takes an unknown scheme for a broker's."""
-    report = Members.on_dial_failed
-    monkeypatch.setattr(joiner, "import_errors", lambda: asyncio.sleep(0))  # which needs a thread
-    monkeypatch.setattr(links, "DIRECT_SCHEMES", ("sim",))
-    monkeypatch.setattr(Members, "on_dial_failed", lambda self, peer_id, at, _: report(self, peer_id, at, "gone"))
 
 
 def sleeper(name, outcomes=None):
@@ -63,7 +54,6 @@ def request(seconds, number=1):
 
 @pytest.mark.parametrize("refusal_s", [0.5, 1.5, 2.8])
 @pytest.mark.parametrize("others", [[], ["cat"]], ids=["two", "three"])
-@pytest.mark.usefixtures("refusals_count")
 @simulated
 async def test_calls_in_both_directions_and_sessions_outlast_a_short_refusal(team, others, refusal_s):
     ann, bob, *_ = await start_team(team, "bob", *others)
@@ -79,7 +69,6 @@ async def test_calls_in_both_directions_and_sessions_outlast_a_short_refusal(tea
 
 
 @pytest.mark.parametrize("next_run", [None, "same address", "no address"])
-@pytest.mark.usefixtures("refusals_count")
 @simulated
 async def test_a_killed_members_calls_end_after_three_seconds_or_at_its_next_run(team, next_run):
     ann, _, _ = await start_team(team, "bob", "cat", grace=0)  # or the kill would wait for the call
@@ -107,7 +96,6 @@ class WithWill:
 
 
 @pytest.mark.parametrize(("fault", "due_s"), [("refusal", None), ("kill", (3, 4)), ("restart", (1, 2.9))])
-@pytest.mark.usefixtures("refusals_count")
 @simulated
 async def test_a_will_needs_more_than_a_refusal(team, fault, due_s):
     async def start(host, **options):

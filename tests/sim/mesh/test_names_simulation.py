@@ -1,4 +1,4 @@
-"""Three admins invite, remove and restart at random, between partitions. A judge checks the rules on names and removal."""
+"""Three admins invite, remove and restart at random, between partitions. A judge checks who has which name."""
 
 import asyncio
 import os

@@ -23,8 +23,8 @@ from typing import Any
 
 from peercore import Mesh
 from peercore.base import clock
-from peercore.groups import Group
 from peercore.errors import NotPermitted
+from peercore.groups import Group
 from peercore.spaces import Change, Space
 from tests.soak.journal import ANSWER, ARRIVED, WRONG, obey, tell
 from tests.soak.mesh.holdings import heap_bytes, trim_heap
