@@ -76,8 +76,16 @@ class Format:
         body = cbor.encode([self.version, identity.public_key, fields(list(content), *self.shapes)])
         return body + identity.sign(self._signed_text(body))
 
-    def open(self, record: bytes) -> Opened:
-        """Check a record, and return what it says. Raises `Forged` only if nothing but its signature is wrong."""
+    def open(self, record: bytes, was_checked: bool = False) -> Opened:
+        """Check a record, and return what it says. Raises `Forged` only if nothing but its signature is wrong.
+
+        `was_checked` says that these very bytes have passed before, so that they only need to be decoded.
+        """
+        if was_checked:
+            version, public_key, content = cbor.decode(record[:-_SIGNATURE_BYTES])
+            if version == self.version and len(content) == len(self.shapes):
+                return Opened(_core.sha256(public_key).hex(), public_key, content)
+            return self.read_unchecked(record)
         opened = self.read_unchecked(record)
         if not self._is_signed_by(opened.public_key, record):
             raise Forged(f"the signature of the {self.kind} is wrong")

@@ -15,6 +15,8 @@ from peercore.members.members import Members
 from peercore.members.records import Entry
 from peercore.node.errors import NodeError
 
+_REFUSALS = (TypeError, ValueError, NodeError)
+
 
 class Sighting(NamedTuple):
     """What is stored of one member."""
@@ -64,15 +66,20 @@ class Archive:
         """Take what the file has. What an earlier run could not write is newer, and stays."""
         self.seen = {peer_id: each for peer_id, each in {**saved, **self._unsaved}.items() if each is not None}
 
-    def start(self) -> None:
-        """List the lasting members, look for all where they were last seen, and follow their changes."""
+    def start(self, was_checked: Callable[[bytes], bool] = lambda record: False) -> None:
+        """List the lasting members, look for all where they were last seen, and follow their changes.
+
+        `was_checked` returns whether a stored record needs no further check of its signature.
+        """
         self.stop()
         self._lock = asyncio.Lock()  # the loop may be another
-        self._cancels = [self._members.keep(self._lasts), self._members.watch(self.note)]
+        self._cancels = [self._members.keep(self._lasts)]
         for peer_id, seen in list(self.seen.items()):
             self._learn_addresses(peer_id, seen)
             if self._lasts(peer_id) and peer_id != self._members.own.peer_id:
-                self.remember(seen.record, seen.has_left)
+                with suppress(*_REFUSALS):
+                    self._members.remember(seen.record, seen.has_left, was_checked=was_checked(seen.record))
+        self._cancels.append(self._members.watch(self.note))
         # This comes last, or an older record that another archive has restored would replace a newer one here.
         for entry in self._members.all():
             self.note(entry)
@@ -102,7 +109,7 @@ class Archive:
 
         A record that is damaged or not accepted is skipped. Its member brings a new one when it is back.
         """
-        with suppress(TypeError, ValueError, NodeError):
+        with suppress(*_REFUSALS):
             self.note(self._members.remember(record, has_left))
 
     async def save(self, write: Write) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import weakref
 from collections.abc import Callable
 from contextlib import suppress
@@ -29,6 +30,10 @@ _REFRESH_S = 1.0
 _PROBE_DEADLINE_S = 5.0
 _REFUSAL_TICKS = 13
 """Three whole seconds of refusal prove a death. They are counted in ticks, so a blocked loop proves nothing."""
+_SHELVE_FROM = 64
+"""In a longer list, kept members that have left are taken out of the decider, which walks its table at each tick."""
+_SHELVED_CHECKS = 8
+"""Of how many shelved members each refresh asks whether they are still kept."""
 _STATUSES = ("dead", "alive", "alive", "suspect", "suspect", "dead", "dead", "left")
 """What protocols see of the decider's: remembered, alive, doubted, suspect, lost, dead, gone, left."""
 _REMEMBERED, _REFUSING, _LEFT = 0, 6, 7
@@ -49,15 +54,24 @@ class Callbacks:
         self._functions[cancel] = function
         return cancel
 
-    def __call__(self, *arguments: object) -> bool:
-        """Return whether any has returned something true."""
-        results = []
+    def __call__(self, *arguments: object) -> None:
+        """Call all, except those that an earlier one removes."""
         for key, function in list(self._functions.items()):
             try:
-                results.append(key in self._functions and function(*arguments))
+                if key in self._functions:
+                    function(*arguments)
             except Exception:
                 logger.exception("A callback of the membership failed")
-        return any(results)
+
+    def any_accepts(self, peer_id: str) -> bool:
+        """Return whether any returns something true for a peer."""
+        for function in tuple(self._functions.values()):
+            try:
+                if function(peer_id):
+                    return True
+            except Exception:
+                logger.exception("A callback of the membership failed")
+        return False
 
 
 @dataclass
@@ -97,6 +111,8 @@ class Driver:
     def __init__(self, protocol: Protocol, shared: Shared, stream: OrderedStream, sections: dict[str, Any]) -> None:
         self._protocol, self._shared, self._stream, self._sections = protocol, shared, stream, sections
         self._own, self._subscribers = shared.own, shared.subscribers
+        self._is_kept = shared.subscribers.keepers.any_accepts
+        self._shelved: dict[str, tuple[Record, int]] = {}  # listed and retried, but unknown to the decider
         self.entries: dict[str, Entry] = {}
         self._refusals: dict[str, int] = {}  # the ticks until each refusing member counts as gone
         self.invalid = 0
@@ -107,7 +123,7 @@ class Driver:
         view = View(self.core, shared.own, self.entries, shared.neighbours, self._flush_soon)
         self.decider = view.decider
         self.links = Links(protocol, view)
-        self.joiner = Joiner(protocol, view, self.links, self.keeps)
+        self.joiner = Joiner(protocol, view, self.links, self._is_kept)
         self.dial_back = DialBack(protocol, view, self.links.linked, shared.set_dial_requests)
         self._twins = Twins(protocol, view, self.links)
         self._is_busy = self._is_flush_due = self._has_left = False
@@ -144,7 +160,11 @@ class Driver:
         if peer_id == self._own.peer_id:
             return self._own
         if self._shared.accepts(peer_id, record.sections):
-            self.decider().remember(record)
+            shelved = self._shelved.get(peer_id)
+            if has_left and peer_id not in self.entries and self._may_shelve(peer_id) and not self.core.find(peer_id):
+                self._shelved[peer_id] = record, _REMEMBERED
+            elif shelved is None or (record.rank, record.version) > (shelved[0].rank, shelved[0].version):
+                self.decider().remember(record)
             self._update(peer_id, has_left)
         if peer_id not in self.entries:
             raise ValueError(f"the record of {peer_id} is not accepted")
@@ -154,15 +174,36 @@ class Driver:
         """See `Members.expel`."""
         if entry := self.entries.get(peer_id):
             entry.status, entry.is_gone = "left", True
+        self._shelved.pop(peer_id, None)
         self.decider().expel(peer_id)
         self._update(peer_id)
         self.joiner.forget(peer_id)
 
+    def _may_shelve(self, peer_id: str) -> bool:
+        return len(self.entries) >= _SHELVE_FROM and self._is_kept(peer_id)
+
+    def _check_shelved(self) -> None:
+        for peer_id in list(itertools.islice(self._shelved, _SHELVED_CHECKS)):
+            if (found := self._shelved.pop(peer_id, None)) and self._is_kept(peer_id):
+                self._shelved[peer_id] = found
+            else:
+                self._update(peer_id)
+
+    def _find(self, peer_id: str) -> tuple[Record, int] | None:
+        """Return a member's record, and the decider's status of it."""
+        if found := self.core.find(peer_id):
+            self._shelved.pop(peer_id, None)
+        return found or self._shelved.get(peer_id)
+
     # -- called by the decider
 
     def keeps(self, peer_id: str) -> bool:
-        """Return whether a protocol wants a member listed although it does not live."""
-        return self._subscribers.keepers(peer_id)
+        """Return whether the decider is to keep a member that does not live."""
+        entry = self.entries.get(peer_id)
+        if entry and entry.status == "left" and self._may_shelve(peer_id) and (found := self.core.find(peer_id)):
+            self._shelved[peer_id] = found
+            return False
+        return self._is_kept(peer_id)
 
     def sign(self, rival: int = 0) -> Record:
         """Return this node's next record, with a rank above `rival`."""
@@ -214,6 +255,7 @@ class Driver:
 
     def _refresh(self) -> None:
         self.announce()
+        self._check_shelved()
         for peer_id, measured in self._protocol.node.links.items():
             if entry := self.entries.get(peer_id):
                 entry.rtt = self.core.round_trip(peer_id) or measured or entry.rtt
@@ -280,7 +322,7 @@ class Driver:
         if found and found[0].run != self.entries[peer_id].run:
             self._confirm_death(peer_id)
         entry = self.entries.get(peer_id)
-        if found := self.core.find(peer_id):
+        if found := self._find(peer_id):
             record, code = found
             assert record.peer_id == peer_id
             # The decider does not know how a remembered member has ended, so the entry keeps that for its run.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import heapq
+import itertools
 import math
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -26,6 +27,8 @@ _FIRST_RETRY_S, _MAX_RETRY_ALONE_S, _MAX_RETRY_S = 0.25, 1.5, 15.0
 _RETRY_SPACING_S = 1.0
 """Between any two retries of a node that has neighbours, however many members are absent."""
 _MAX_FIRST_GREETINGS = 8
+_MAX_HASTY_GREETINGS = 16
+"""After so many, absent members are greeted only at ticks, and not whenever somebody waits for the first attempts."""
 _TAKEOVER_ATTEMPTS = 3
 _MAX_HINTS = 16
 _SUGGESTION_ATTEMPTS = 4
@@ -39,10 +42,40 @@ class _Candidate:
     tried_at: float = -math.inf
     max_attempts: float = math.inf
     addresses: list[str] = field(default_factory=list)
+    has_left: bool = False
+
+
+class _Absent:
+    """The members that are listed but not living. They wait in queues, so that a tick need not look at them all."""
+
+    def __init__(self) -> None:
+        self.candidates: dict[str, _Candidate] = {}
+        # By whether they have left, and whether they have been tried. Each is in the order of the last attempts.
+        self._queues: dict[tuple[bool, bool], dict[str, _Candidate]] = {
+            (has_left, was_tried): {} for has_left in (False, True) for was_tried in (False, True)
+        }
+
+    def put(self, peer_id: str, candidate: _Candidate) -> None:
+        """Put a member that is not here at the end of its queue."""
+        self.candidates[peer_id] = self._queues[candidate.has_left, candidate.attempts > 0][peer_id] = candidate
+
+    def pop(self, peer_id: str) -> _Candidate | None:
+        if candidate := self.candidates.pop(peer_id, None):
+            for queue in self._queues.values():
+                queue.pop(peer_id, None)
+        return candidate
+
+    def first(
+        self, count: int, is_due: Callable[[str, _Candidate], bool], *, also_tried: bool
+    ) -> dict[str, _Candidate]:
+        """Return the first `count` of each queue that are due."""
+        queues = [queue for (_, was_tried), queue in self._queues.items() if also_tried or not was_tried]
+        due = ((each for each in queue.items() if is_due(*each)) for queue in queues if queue)
+        return {peer_id: candidate for each in due for peer_id, candidate in itertools.islice(each, count)}
 
 
 class Joiner:
-    """Greets the peers through which one run may join. ``keeps(peer_id)`` is as `Driver.keeps`.
+    """Greets the peers through which one run may join. ``keeps(peer_id)`` says whether an absent one is wanted.
 
     A seed has a task of its own. Any other peer is a candidate in one or more of these states:
 
@@ -63,13 +96,15 @@ class Joiner:
         self._seeds: dict[str, tuple[asyncio.Task[None], asyncio.Future[bool]]] = {}
         self._outcomes: dict[str, asyncio.Future[bool]] = {}
         self._peers: dict[str, _Candidate] = {}  # added or linked
-        self._absent: dict[str, _Candidate] = {}  # listed, but not living
+        self._absent = _Absent()
         self._lost: dict[str, _Candidate] = {}  # the last that were forgotten after falling silent
         self._suggested: dict[str, _Candidate] = {}
         self._linked = set(self._protocol.node.links)  # without those that have dialled since: they greet by themselves
         self._unanswered: dict[str, float] = {}  # greeted on their present link, and when
         self._first: set[str] = set()
         self._retried_at = -math.inf
+        self._left_must_wait = True
+        self._greetings = 0
         self._started_at = clock.monotonic()
         self._callers: set[str] = set()  # they have dialled this node, and have yet to become neighbours
 
@@ -147,19 +182,21 @@ class Joiner:
 
     def forget(self, peer_id: str) -> None:
         """Stop trying a peer, unless the application has named it."""
-        for candidates in (self._absent, self._lost, self._suggested):
-            candidates.pop(peer_id, None)
+        self._absent.pop(peer_id)
+        self._lost.pop(peer_id, None)
+        self._suggested.pop(peer_id, None)
 
     def on_entry(self, entry: Entry) -> None:
         """A member that is dead may only be cut off, and one that has left may be unable to dial when it is back."""
-        candidate = self._absent.get(entry.peer_id) or _Candidate()
+        candidate = self._absent.pop(entry.peer_id) or _Candidate()
         self.forget(entry.peer_id)
         if entry.is_living or not entry.addresses:
             return
         if entry.is_gone or entry.is_refusing:  # it has only just left or refused, so an attempt now would be wasted
             candidate.attempts, candidate.tried_at = candidate.attempts + 1, clock.monotonic()
+        candidate.has_left = entry.status == "left"
         if not entry.is_forgotten:
-            self._absent[entry.peer_id] = candidate
+            self._absent.put(entry.peer_id, candidate)
         elif entry.status == "dead" and not entry.is_gone:
             candidate.addresses = entry.addresses
             _put(self._lost, entry.peer_id, candidate)
@@ -201,29 +238,39 @@ class Joiner:
 
     def has_first_attempts(self) -> bool:
         """Return whether a way in is being tried for the first time, and may yet succeed."""
-        self.tick()
+        self.tick(with_absent=self._greetings < _MAX_HASTY_GREETINGS)
         now = clock.monotonic()
         if self._callers and now < self._started_at + _RESPONSE_S:  # their dials may have returned before the start
             return True
         is_awaited = (now < self._unanswered.get(peer_id, now) + _RESPONSE_S for peer_id in self._first)
         return any(is_awaited) or not all(first.done() for _, first in self._seeds.values())
 
-    def tick(self) -> None:
+    def tick(self, *, with_absent: bool = True) -> None:
         """Greet some new candidates, and one of those that have failed."""
         named = self._protocol.added_peers() | self._linked
         self._peers = {peer_id: self._peers.get(peer_id) or _Candidate() for peer_id in named}
-        # A peer in several states gets the schedule of the last, which has the strongest reason to try it.
-        candidates = self._lost | self._absent | self._suggested | self._peers
         now, is_alone = clock.monotonic(), not self._view.neighbours
         may_retry = now >= self._retried_at + (_FIRST_RETRY_S / 2 if is_alone else _RETRY_SPACING_S)
+        absent = {}
+        if with_absent and (is_alone or may_retry):
+            absent = self._absent.first(
+                _MAX_FIRST_GREETINGS if is_alone else 1, self._is_absent_due, also_tried=may_retry
+            )
+        # A peer in several states gets the schedule of the last, which has the strongest reason to try it.
+        candidates = self._lost | absent | self._suggested | self._peers
         due = [key for key, each in candidates.items() if (may_retry or not each.attempts) and self._is_due(key, each)]
-        for peer_id in heapq.nsmallest(_MAX_FIRST_GREETINGS, due, key=lambda key: candidates[key].tried_at):
+        # Those that have left get every other retry at most, or thousands of them would delay the end of a partition.
+        order = {key: (self._left_must_wait and candidates[key].has_left, candidates[key].tried_at) for key in due}
+        for peer_id in heapq.nsmallest(_MAX_FIRST_GREETINGS, due, key=order.__getitem__):
             candidate = candidates[peer_id]
             if not candidate.attempts and (is_alone or peer_id in named):
                 self._greet(peer_id, candidate)
             elif may_retry:
-                may_retry, self._retried_at = False, now
+                may_retry, self._retried_at, self._left_must_wait = False, now, candidate.has_left
                 self._greet(peer_id, candidate)
+
+    def _is_absent_due(self, peer_id: str, candidate: _Candidate) -> bool:
+        return peer_id not in self._suggested and peer_id not in self._peers and self._is_due(peer_id, candidate)
 
     def _is_due(self, peer_id: str, candidate: _Candidate) -> bool:
         if peer_id in self._unanswered or not self._view.core.is_worth_greeting(peer_id):
@@ -240,11 +287,15 @@ class Joiner:
     def _greet(self, peer_id: str, candidate: _Candidate) -> None:
         self._protocol.learn_addresses(peer_id, candidate.addresses)
         self._view.decider().greet(peer_id, False)
+        self._greetings += 1
         if not candidate.attempts and self._view.core.is_in_contact(peer_id):
             self._first.add(peer_id)
         if peer_id in self._links.linked:
             self._unanswered[peer_id] = clock.monotonic()
         candidate.attempts, candidate.tried_at = candidate.attempts + 1, clock.monotonic()
+        if self._absent.candidates.get(peer_id) is candidate:
+            self._absent.pop(peer_id)
+            self._absent.put(peer_id, candidate)
 
 
 def _put(candidates: dict[str, _Candidate], peer_id: str, candidate: _Candidate) -> None:

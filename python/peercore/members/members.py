@@ -155,7 +155,7 @@ class Members(Protocol):
         """
         return self._subscribers.keepers.add(predicate)
 
-    def remember(self, signed: bytes, has_left: bool = False) -> Entry:
+    def remember(self, signed: bytes, has_left: bool = False, *, was_checked: bool = False) -> Entry:
         """Add a signed record that comes from a file or a third party, and return the entry of its node.
 
         Parameters
@@ -165,6 +165,8 @@ class Members(Protocol):
         has_left
             A node that was not listed has the status ``"dead"`` until there is news of it. With True, its status is
             ``"left"`` instead. Its ``is_gone`` stays False, because the node may have started again.
+        was_checked
+            Skip the check of the signature. Pass True only for the very bytes that an `Entry` has held before.
 
         Raises
         ------
@@ -173,7 +175,7 @@ class Members(Protocol):
         NodeClosed
             The membership is not running.
         """
-        return self._require_driver().remember(records.verify(signed), has_left)
+        return self._require_driver().remember(records.verify(signed, was_checked), has_left)
 
     def expel(self, peer_id: str) -> None:
         """Forget a member at once. The watchers see its status as ``"left"``.

@@ -96,6 +96,8 @@ def checked_copy(sections: dict[str, Any]) -> dict[str, Any]:
 def fitting(addresses: list[str]) -> list[str]:
     """Return the addresses that a record has room for. Those at relays stay, since they may be the only way."""
     short = [each for each in dict.fromkeys(addresses) if len(each.encode()) <= _MAX_ADDRESS_BYTES]
+    if len(short) <= _MAX_ADDRESSES:
+        return short
     kept = sorted(short, key=lambda each: not each.startswith("relay"))[:_MAX_ADDRESSES]
     return [each for each in short if each in kept]
 
@@ -108,11 +110,11 @@ def sign(
     return Record(identity.peer_id, identity.public_key, *content, _FORMAT.sign(identity, *content))
 
 
-def verify(signed: bytes) -> Record:
-    """Return what a record says. Raises ValueError if it is forged, malformed or too large."""
+def verify(signed: bytes, was_checked: bool = False) -> Record:
+    """Return what a record says. Raises ValueError if it is forged, malformed or too large. See `Format.open`."""
     if len(signed) > MAX_RECORD_BYTES:
         raise ValueError(f"a member's record has at most {MAX_RECORD_BYTES} bytes, not {len(signed)}")
-    peer_id, public_key, (rank, version, run, addresses, sections) = _FORMAT.open(signed)
+    peer_id, public_key, (rank, version, run, addresses, sections) = _FORMAT.open(signed, was_checked)
     if version >= 2**32 or len(run) != RUN_BYTES or len(addresses) > _MAX_ADDRESSES:
         raise ValueError("the version, the run or the number of addresses in a member's record is out of range")
     return Record(peer_id, public_key, rank, version, run, fitting(addresses), sections, signed)

@@ -53,7 +53,7 @@ class Access:
 
     def visitors(self) -> set[str]:
         """Return the delegates and the members without a folder."""
-        return {*self.delegates, *(peer_id for peer_id, each in self.roster.members.items() if not each.is_lasting)}
+        return {*self.delegates, *self.roster.without_folder}
 
     def forget(self, visitors: Collection[str]) -> None:
         """Forget visitors that have gone. One that was only cut off shows its credentials again."""

@@ -10,6 +10,7 @@ from peercore.base import randomness
 from peercore.base.log_throttle import LogThrottle
 from peercore.members import Entry, Members
 from peercore.members.archive import Archive, Sighting
+from peercore.mesh.checked import CheckedRows
 from peercore.mesh.folder import Folder
 from peercore.mesh.member_list import logger
 from peercore.mesh.roster import Roster
@@ -33,25 +34,37 @@ class AddressBook(Protocol):
         super().__init__(node)
         self._roster, self._folder, self._members = roster, folder, Members.of(node)
         self._archive = Archive(self._members, self._describe, self._lasts)
+        self._checked = CheckedRows(folder, "checked_records")
+        self._verified: dict[str, bytes] = {}  # the archive also keeps the rows that are damaged
         self._throttle = LogThrottle(1, 60.0)
         self.claim(_ABSENT, self._on_absent)
 
     async def __aenter__(self) -> AddressBook:
+        await self._checked.load()
         rows = await self._folder.records()
         self._archive.load({peer_id: Sighting(record, has_left=bool(has_left)) for peer_id, record, has_left in rows})
-        self._archive.start()
+        self._archive.start(self._checked.has)
         self.attach()
         self.every(_SAVE_S, self.save)
+        self.spawn(self._save_checked())
         return self
 
     async def __aexit__(self, *exception: object) -> None:
         await super().__aexit__(*exception)
         self._archive.stop()
         await self.save()
+        await self._save_checked()
+
+    async def _save_checked(self) -> None:
+        await self._checked.save(self._verified.values())
 
     def contacts(self, first: str, hints: Contacts) -> Contacts:
-        """Return the known addresses of the others, with those in `hints`: of the peer `first`, then of the hubs."""
-        entries = sorted(self._members.all(), key=lambda each: (each.peer_id != first, "hub" not in each.sections))
+        """Return the known addresses of the others, with those in `hints`: of the peer `first`, then of the hubs.
+
+        Those that have left come last, since a search tries only so many addresses.
+        """
+        entries = self._members.all()
+        entries.sort(key=lambda each: (each.peer_id != first, "hub" not in each.sections, each.status == "left"))
         known = {each.peer_id: each.addresses for each in entries}
         # A hint's own member may be unknown or removed, and another may listen at its address.
         others = [each for each in known | hints if each in hints or each in self._roster.members]
@@ -77,8 +90,10 @@ class AddressBook(Protocol):
             asked = randomness.source.sample(absent, min(len(absent), _MAX_ASKED))
             with suppress(NodeError, OSError, ValueError, asyncio.TimeoutError):
                 response = await self.node.request(min(self._members.neighbours), _ABSENT, asked, timeout=_ASK_S)
+                known = {(entry.signed, entry.status == "left") for entry in map(self._members.get, asked) if entry}
                 for sighting in fields([response], list)[0][:_MAX_ASKED]:
-                    self._archive.remember(*fields(sighting, bytes, bool))
+                    if (seen := tuple(fields(sighting, bytes, bool))) not in known:
+                        self._archive.remember(*seen)
 
     def _on_absent(self, message: Message) -> list[tuple[bytes, bool]]:
         entries = list(filter(None, map(self._members.get, fields([message.payload], [str])[0][:_MAX_ASKED])))
@@ -90,7 +105,12 @@ class AddressBook(Protocol):
         return peer_id in self._roster.members and self._roster.members[peer_id].is_lasting
 
     def _describe(self, entry: Entry) -> Sighting | None:
-        return Sighting(entry.signed, has_left=entry.status == "left") if self._lasts(entry.peer_id) else None
+        if not self._lasts(entry.peer_id):
+            self._verified.pop(entry.peer_id, None)
+            return None
+        self._verified[entry.peer_id] = entry.signed
+        return Sighting(entry.signed, has_left=entry.status == "left")
 
     async def _write(self, changed: dict[str, Sighting | None]) -> None:
         await self._folder.set_records({key: seen and (seen.record, seen.has_left) for key, seen in changed.items()})
+        self._checked.count_new(len(changed))

@@ -173,13 +173,18 @@ class MemberList(Mapping[str, Member]):
             member._deficit = 1.0 - member.score * _PENALTY, clock.monotonic()
 
     def set_own(self, proof: list[Admission]) -> None:
-        """Say which member this is."""
+        """Say which member this is. `list_the_rest` must follow."""
         self._own_id = None
         self.proof = [each.record for each in proof]
-        for peer_id in list(self._roster.members):
+        for peer_id in [proof[-1].peer_id, *self._by_id]:
             self.refresh(peer_id)
         self.own = self._by_id.get(proof[-1].peer_id) or self._describe(proof[-1], None)
         self._own_id = self.own.peer_id
+
+    def list_the_rest(self) -> None:
+        """List the members whose records have not listed them. Before those, each would be described twice."""
+        for peer_id in [each for each in self._roster.members if each not in self._by_id]:
+            self.refresh(peer_id)
 
     def refresh(self, peer_id: str) -> None:
         """Bring one member up to date, and tell the watchers if it has changed."""
@@ -200,13 +205,14 @@ class MemberList(Mapping[str, Member]):
         elif known and known.name != now.name:
             self._index(known.name, peer_id, None)
         member = self._by_id[peer_id] = known or now
-        vars(member).update(vars(now), _deficit=member._deficit)
+        if known:
+            vars(known).update(vars(now), _deficit=known._deficit)
         self._index(member.name, peer_id, member)
         if has_changed:
             self._tell(member)
 
     def _on_roster(self, changed: set[str], is_removal: bool) -> None:
-        for peer_id in changed:
+        for peer_id in changed if self._own_id is not None else ():  # the start is about to list them all
             self.refresh(peer_id)
 
     def _index(self, name: str, peer_id: str, member: Member | None) -> None:
@@ -216,7 +222,9 @@ class MemberList(Mapping[str, Member]):
             del runs[peer_id]
         else:
             runs[peer_id] = member
-        if runs:
+        if len(runs) == 1:
+            (self._by_name[name],) = runs.values()
+        elif runs:
             self._by_name[name] = max(
                 reversed(runs.values()), key=lambda each: (each.status == "alive", each.is_living)
             )

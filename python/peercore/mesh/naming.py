@@ -98,7 +98,7 @@ class Naming:
 
     def _settle(self, name: str) -> set[str]:
         members = self._members.get(name, {})
-        if len(members) < 2 and name not in self._removed and name not in self._tickets:
+        if not members or (len(members) == 1 and name not in self._removed and name not in self._tickets):
             names = dict.fromkeys(members, name)
         else:
             claims = {peer_id: self._claim(each) for peer_id, each in sorted(members.items())}

@@ -195,6 +195,7 @@ class Participant:
     async def _start_parts(self, stack: AsyncExitStack) -> None:
         for protocol in (self._guard, self._sync, self._survey, self._address_book):
             await stack.enter_async_context(protocol)
+        self.members.list_the_rest()
         stack.push_async_callback(self.node.stop)  # those serve until the last link has closed
         for part in self._parts:
             await part.start()

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import bisect
 import hashlib
+import itertools
 from collections.abc import Callable, Collection, Iterable
 
 from peercore.groups.errors import NotPermitted
@@ -14,7 +16,13 @@ from peercore.signed import FromLaterRelease, fields, id_of
 MAX_STATEMENTS = 100_000
 """Beyond so many no admission is taken. A removal always is."""
 MAX_PROOF_LENGTH = 16
+BUCKETS, BUCKET_HASH_BYTES = 32, 8
 _MAX_VOID = 10_000  # whoever has a revoked ticket can sign any number
+
+
+def bucket_of(statement_id: bytes) -> int:
+    """Return the number of the range of ids that has this one."""
+    return statement_id[0] * BUCKETS >> 8
 
 
 class Roster:
@@ -32,6 +40,8 @@ class Roster:
         The latest note on each ticket, by its author and the ticket's id. Every member stores these too.
     members
         The admission of each member, by peer id.
+    without_folder
+        The peer ids of those members that have no folder.
     on_note
         Gets each note that arrives, and returns the one to take.
     watchers
@@ -48,7 +58,9 @@ class Roster:
         self.statements: dict[bytes, Statement] = {}
         self.shared: dict[bytes, Statement] = {}
         self.members: dict[str, Admission] = {}
+        self.without_folder: set[str] = set()
         self.notes: dict[tuple[str, bytes], TicketNote] = {}
+        self._notes_by_id: dict[bytes, TicketNote] = {}
         self.naming = Naming("")
         self._void: dict[bytes, Admission] = {}  # admissions that a removal has not listed
         self._void_peers: set[str] = set()
@@ -69,17 +81,22 @@ class Roster:
 
     @property
     def digest(self) -> bytes:
-        """A hash of all that every member stores."""
+        """The hashes of all that every member stores, one for each bucket."""
         return self.digest_of(with_notes=True)
 
     def stored(self, *, with_notes: bool) -> dict[bytes, Statement | TicketNote]:
         """Return what every member stores, by id, and each after its basis. 0.7.0 knows no notes."""
-        return {**self.shared, **{each.id: each for each in (self.notes.values() if with_notes else ())}}
+        return {**self.shared, **self._notes_by_id} if with_notes else {**self.shared}
+
+    def find_stored(self, statement_id: bytes) -> Statement | TicketNote | None:
+        """Return one of `stored`."""
+        return self.shared.get(statement_id) or self._notes_by_id.get(statement_id)
 
     def digest_of(self, *, with_notes: bool) -> bytes:
-        """Return a hash of `stored`."""
+        """Return `digest`, or without the notes the one hash that 0.7.0 compares."""
         if with_notes not in self._digests:
-            self._digests[with_notes] = hashlib.sha256(b"".join(sorted(self.stored(with_notes=with_notes)))).digest()
+            ids = sorted([*self.shared, *(self._notes_by_id if with_notes else ())])
+            self._digests[with_notes] = _bucket_hashes(ids) if with_notes else hashlib.sha256(b"".join(ids)).digest()
         return self._digests[with_notes]
 
     def admissions(self) -> list[Admission]:
@@ -126,7 +143,8 @@ class Roster:
         statements, errors = [], []
         for record in records:
             try:
-                statements.append(self.statements.get(id_of(record)) or read_statement(record))
+                known = self.statements.get(statement_id := id_of(record)) or self._notes_by_id.get(statement_id)
+                statements.append(known or read_statement(record))
             except FromLaterRelease:
                 continue
             except ValueError as error:
@@ -161,7 +179,7 @@ class Roster:
             invitation is not None
             and (invitation.mesh_id, invitation.inviter) == (self.mesh_id, admin.peer_id)
             and (by_founder or not invitation.is_admin)
-            and len(self.proof_of(statement)) <= MAX_PROOF_LENGTH
+            and (author.id == admin.id == self.mesh_id or len(self.proof_of(statement)) <= MAX_PROOF_LENGTH)
             and len(self.statements) < MAX_STATEMENTS
         )
 
@@ -292,6 +310,8 @@ class Roster:
             self.members[peer_id] = min(both, key=lambda each: (not each.is_admin, old_rank_of(each, self.founder)))
         elif not self.is_banned(peer_id):
             self.members[peer_id] = statement
+        if isinstance(statement, Admission) and self.members.get(statement.peer_id) is statement:
+            (self.without_folder.discard if statement.is_lasting else self.without_folder.add)(statement.peer_id)
         if isinstance(statement, Removal) or statement.is_lasting or statement.is_admin:
             self._collect(statement, self.shared)
             self._digests = {}
@@ -300,11 +320,12 @@ class Roster:
     def _take_note(self, note: TicketNote) -> set[str]:
         """Return whose names have changed."""
         key = note.author, note.ticket
-        if ((known := self.notes.get(key)) and (known.count, known.id) >= (note.count, note.id)) or not self.holds(
-            note
-        ):
+        known = self.notes.get(key)
+        if (known and (known.count, known.id) >= (note.count, note.id)) or not self.holds(note):
             return set()
-        self.notes[key] = note
+        if known:
+            del self._notes_by_id[known.id]
+        self.notes[key] = self._notes_by_id[note.id] = note
         self._digests.pop(True, None)
         return self.naming.add_note(note)
 
@@ -318,6 +339,8 @@ class Roster:
             self.naming.add_member(admission)
 
     def _voiding(self, statement: Statement | TicketNote) -> list[Removal]:
+        if self._removals.keys().isdisjoint(statement.sources):
+            return []
         concerns_admin = not isinstance(statement, Admission) or statement.is_admin
         return [each for each in self._removals_of(statement.sources, concerns_admin) if statement.id not in each.kept]
 
@@ -334,3 +357,9 @@ class Roster:
     def _tell(self, changed: set[str], is_removal: bool) -> None:
         for watcher in list(self.watchers):
             watcher(changed, is_removal)
+
+
+def _bucket_hashes(sorted_ids: list[bytes]) -> bytes:
+    starts = [bisect.bisect_left(sorted_ids, bytes([(number << 8) // BUCKETS])) for number in range(BUCKETS)]
+    buckets = (b"".join(sorted_ids[start:end]) for start, end in itertools.pairwise([*starts, len(sorted_ids)]))
+    return b"".join(hashlib.sha256(each).digest()[:BUCKET_HASH_BYTES] for each in buckets)

@@ -14,25 +14,26 @@ A link that closes makes the peer unlinked from any state, because it may return
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable
+import itertools
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
-from functools import partial
 from typing import Any
 
 from peercore.base.log_throttle import LogThrottle
 from peercore.members import Entry, Members
+from peercore.mesh.checked import CheckedRows
 from peercore.mesh.folder import Folder
 from peercore.mesh.member_list import NOTES, MemberList, logger
-from peercore.mesh.roster import Roster
-from peercore.mesh.statements import Admission, TicketNote
+from peercore.mesh.roster import BUCKET_HASH_BYTES, BUCKETS, Roster, bucket_of
+from peercore.mesh.statements import Admission, Statement, TicketNote, read_statement
 from peercore.node.errors import NodeError
 from peercore.node.message import Message
 from peercore.node.node import Node
 from peercore.node.protocol import Protocol
-from peercore.signed import fields, id_of
+from peercore.signed import FromLaterRelease, fields, id_of
 
-_COMPARE = {False: "peercore.mesh.1.compare", True: "peercore.mesh.2.compare"}
-"""By whether the notes on tickets take part. 0.7.0 would drop a whole batch that has one."""
+_COMPARE_ALL, _COMPARE_BUCKETS = "peercore.mesh.1.compare", "peercore.mesh.2.compare"
+"""The notes on tickets take part only in the second. 0.7.0 would drop a whole batch that has one."""
 _EXCHANGE = "peercore.mesh.1.exchange"
 _BATCH = 128  # statements; checking them holds up the loop for about 40 ms
 _TICK_S = 1.0
@@ -53,6 +54,7 @@ class RosterSync(Protocol):
         super().__init__(node)
         self._roster, self._folder, self._member_list = roster, folder, member_list
         self._stored: set[bytes] = set()
+        self._checked = CheckedRows(folder, "checked_statements")
         self._stored_digest = self._digest_at_tick = b""
         self._told: dict[str, bytes] = {}  # by linked peer: the digest of a roster of which it has all
         self._telling: dict[str, asyncio.Task[None]] = {}
@@ -61,17 +63,17 @@ class RosterSync(Protocol):
         self._throttle = LogThrottle(1, 60.0)
         roster.watchers.append(self._on_change)
         Members.of(node).watch(self._on_entry)
-        for with_notes, request_type in _COMPARE.items():
-            self.claim(request_type, partial(self._on_compare, with_notes))
+        self.claim(_COMPARE_ALL, self._on_compare_all)
+        self.claim(_COMPARE_BUCKETS, self._on_compare_buckets)
         self.claim(_EXCHANGE, self._on_exchange)
 
-    async def load(self, proof: Iterable[Admission] = ()) -> None:
+    async def load(self, proof: Sequence[Admission] = ()) -> None:
         """Take in what is new in the folder; at the start together with this member's proof. Raises OSError."""
+        if proof:
+            await self._checked.load()
         news, roster, identity = await self._folder.news(), self._roster, self._folder.identity
         try:
-            if any(id_of(record) != stored_id for stored_id, record in news.statements):
-                raise ValueError("it does not match its id")
-            statements = roster.read(record for _, record in news.statements)
+            statements = [each for row in news.statements if (each := self._read_row(*row))]
         except (TypeError, ValueError) as error:  # it may be a removal, so it must not be skipped
             raise self._folder.unusable(f"a statement is damaged: {error}") from None
         self._stored.update(each.id for each in statements)
@@ -80,11 +82,20 @@ class RosterSync(Protocol):
             unnoted = [each for each in news.names if (own.peer_id, each[0]) not in roster.notes]
             roster.add([TicketNote.sign(identity, own.id, *each) for each in unnoted])
 
+    def _read_row(self, stored_id: bytes, record: bytes) -> Statement | TicketNote | None:
+        if not (was_checked := self._checked.has(stored_id + record)) and id_of(record) != stored_id:
+            raise ValueError("it does not match its id")
+        try:
+            return self._roster.find_stored(stored_id) or read_statement(record, was_checked)
+        except FromLaterRelease:
+            return None
+
     async def save(self) -> None:
         """Write what the folder lacks. Raises OSError."""
         if (digest := self._roster.digest) != self._stored_digest:
             due = self._roster.stored(with_notes=True)
-            await self._folder.add_statements(each for each in due.values() if each.id not in self._stored)
+            if new := [each for statement_id, each in due.items() if statement_id not in self._stored]:
+                await self._folder.add_statements(new)
             self._stored, self._stored_digest = set(due), digest
 
     async def compare_again(self) -> None:
@@ -114,10 +125,16 @@ class RosterSync(Protocol):
         self.has_compared = asyncio.Event()
         self._told, self._telling, self._lack_notes, self.has_been_in_step = {}, {}, set(), False
         self.every(_TICK_S, self._tick)
+        self.spawn(self._save_checked())
 
     async def __aexit__(self, *exception: object) -> None:
         await super().__aexit__(*exception)
         await self._follow_folder()
+        await self._save_checked()
+
+    async def _save_checked(self) -> None:
+        stored = itertools.chain(self._roster.shared.values(), self._roster.notes.values())
+        await self._checked.save(each.id + each.record for each in stored)
 
     def on_link(self, peer_id: str, up: bool) -> None:
         """Either side may have been away."""
@@ -176,9 +193,10 @@ class RosterSync(Protocol):
     async def reconcile(self, peer_id: str) -> bool:
         """Compare with a peer once, and return whether that covered the notes. Raises as a request does."""
         with_notes = self._member_list.understands(peer_id, NOTES)
-        digest = self._roster.digest_of(with_notes=with_notes)
-        if (theirs := await self.node.request(peer_id, _COMPARE[with_notes], digest, priority="critical")) is not None:
-            known, own = set(fields([theirs], [bytes])[0]), self._roster.stored(with_notes=with_notes)
+        request = _COMPARE_BUCKETS if with_notes else _COMPARE_ALL, self._roster.digest_of(with_notes=with_notes)
+        if (response := await self.node.request(peer_id, *request, priority="critical")) is not None:
+            buckets, theirs = fields(response if with_notes else [list(range(BUCKETS)), response], [int], [bytes])
+            known, own = set(theirs), self._stored_in(buckets, with_notes=with_notes)
             # Both lists keep their rosters' order, so that no batch comes before the one with its basis.
             offered = [each.record for each in own.values() if each.id not in known]
             wanted = [each for each in theirs if each not in own]
@@ -190,20 +208,37 @@ class RosterSync(Protocol):
         self.has_been_in_step |= other is not None and other.peer_id != self._folder.identity.peer_id
         return with_notes
 
-    def _on_compare(self, with_notes: bool, message: Message) -> list[bytes] | None:
-        is_equal = message.payload == self._roster.digest_of(with_notes=with_notes)
-        return None if is_equal else list(self._roster.stored(with_notes=with_notes))
+    def _on_compare_all(self, message: Message) -> list[bytes] | None:
+        is_equal = message.payload == self._roster.digest_of(with_notes=False)
+        return None if is_equal else list(self._roster.stored(with_notes=False))
+
+    def _on_compare_buckets(self, message: Message) -> list[Any] | None:
+        """Every link compares after every change, so whole lists would make a join cost the square of the members."""
+        own, theirs = self._roster.digest, message.payload if type(message.payload) is bytes else b""
+        if own == theirs:
+            if self._told.get(message.sender):  # this saves the comparison in the other direction
+                self._told[message.sender] = own
+            return None
+        spans = (slice(at, at + BUCKET_HASH_BYTES) for at in range(0, len(own), BUCKET_HASH_BYTES))
+        buckets = [number for number, span in enumerate(spans) if own[span] != theirs[span]]
+        return [buckets, list(self._stored_in(buckets, with_notes=True))]
+
+    def _stored_in(self, buckets: list[int], *, with_notes: bool) -> dict[bytes, Statement | TicketNote]:
+        chosen = set(buckets)
+        return {
+            key: each for key, each in self._roster.stored(with_notes=with_notes).items() if bucket_of(key) in chosen
+        }
 
     def _on_exchange(self, message: Message) -> list[bytes]:
         try:
             offered, wanted = fields(message.payload, list, [bytes])
             # This comes first, since an offered note may replace one that its author has yet to see.
-            stored = self._roster.stored(with_notes=True) if wanted else {}
+            found = [self._roster.find_stored(each) for each in dict.fromkeys(wanted[:_BATCH])]
             self._take(offered)
         except ValueError:
             self._member_list.lower_score(message.sender)
             return []
-        return [stored[each].record for each in dict.fromkeys(wanted[:_BATCH]) if each in stored]
+        return [each.record for each in found if each]
 
     def _take(self, records: Any) -> None:
         statements, errors = self._roster.read_leniently(fields([records], [bytes])[0][:_BATCH])

@@ -1,6 +1,7 @@
 """The signed statements that decide who is a member (docs/formats/mesh.md).
 
-Reading one checks all that needs no other statement, and raises ValueError. The roster checks the rest.
+Reading one checks all that needs no other statement, and raises ValueError. The roster checks the rest. With
+`was_checked`, the same bytes have been read before, and their signatures are not verified again.
 """
 
 from __future__ import annotations
@@ -8,6 +9,7 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Iterable
 from dataclasses import dataclass
+from typing import NamedTuple
 
 from peercore.base import randomness
 from peercore.identity import Identity
@@ -29,8 +31,7 @@ _NOTE = Format("mesh ticket note", 1, (bytes, bytes, (str, _NONE), (int, _NONE),
 _FOUNDING_TAG, _ADMISSION_TAG, _REMOVAL_TAG, _NOTE_TAG = b"F", b"A", b"R", b"N"
 
 
-@dataclass(frozen=True)
-class Invitation:
+class Invitation(NamedTuple):
     """The public half of a ticket: an admin's terms for whoever has the secret of `ticket_key`."""
 
     id: bytes
@@ -51,10 +52,12 @@ class Invitation:
         return cls.read(_INVITATION.sign(identity, *terms))
 
     @classmethod
-    def read(cls, record: bytes) -> Invitation:
+    def read(cls, record: bytes, was_checked: bool = False) -> Invitation:
         """Return the invitation in a record."""
-        inviter, _, terms = _INVITATION.open(record)
+        inviter, _, terms = _INVITATION.open(record, was_checked)
         invitation = cls(id_of(record), record, inviter, *terms)
+        if was_checked:
+            return invitation
         if invitation.name is not None:
             check_name(invitation.name)
         if invitation.work > MAX_WORK:
@@ -75,8 +78,7 @@ class Invitation:
         return b"peercore mesh ticket\0" + self.id + public_key
 
 
-@dataclass(frozen=True)
-class Application:
+class Application(NamedTuple):
     """A request to join, by one who has shown the ticket's secret and its work."""
 
     record: bytes
@@ -95,19 +97,18 @@ class Application:
         return cls.read(_APPLICATION.sign(identity, invitation.record, claim, name, is_lasting, nonce))
 
     @classmethod
-    def read(cls, record: bytes) -> Application:
+    def read(cls, record: bytes, was_checked: bool = False) -> Application:
         """Return the application in a record."""
-        peer_id, public_key, (terms, claim, name, is_lasting, nonce) = _APPLICATION.open(record)
-        invitation = Invitation.read(terms)
-        if not Identity.verify(invitation.ticket_key, invitation.claim_for(public_key), claim):
+        peer_id, public_key, (terms, claim, name, is_lasting, nonce) = _APPLICATION.open(record, was_checked)
+        invitation = Invitation.read(terms, was_checked)
+        if not (was_checked or Identity.verify(invitation.ticket_key, invitation.claim_for(public_key), claim)):
             raise ValueError("the joiner does not have the ticket's secret")
-        if invitation.find_work(public_key, [nonce]) is None:
+        if not was_checked and invitation.find_work(public_key, [nonce]) is None:
             raise ValueError(f"the joiner has not shown {invitation.work} bits of work")
         return cls(record, peer_id, public_key, invitation, invitation.name or check_name(name), is_lasting)
 
 
-@dataclass(frozen=True)
-class Admission:
+class Admission(NamedTuple):
     """A key is a member under a name. The founder's has no invitation, and its id is that of the mesh."""
 
     id: bytes
@@ -156,15 +157,15 @@ class Admission:
         return cls.read(_ADMISSION_TAG + _ADMISSION.sign(identity, *content))
 
     @classmethod
-    def read(cls, record: bytes) -> Admission:
+    def read(cls, record: bytes, was_checked: bool = False) -> Admission:
         """Return the admission in a record."""
         if len(record) > _MAX_ADMISSION_BYTES or record[:1] not in (_FOUNDING_TAG, _ADMISSION_TAG):
             raise ValueError(f"expected an admission of at most {_MAX_ADMISSION_BYTES} bytes")
         if record[:1] == _FOUNDING_TAG:
-            founder, public_key, (_, name) = _FOUNDING.open(record[1:])
+            founder, public_key, (_, name) = _FOUNDING.open(record[1:], was_checked)
             return cls(id_of(record), record, founder, (), founder, public_key, check_name(name))
-        author, _, (own, applied, name, serial, generation) = _ADMISSION.open(record[1:])
-        joiner = Application.read(applied)
+        author, _, (own, applied, name, serial, generation) = _ADMISSION.open(record[1:], was_checked)
+        joiner = Application.read(applied, was_checked)
         invitation = joiner.invitation
         if invitation.uses is not None and author != invitation.inviter:
             raise ValueError("a counted ticket is redeemed only at its inviter")
@@ -174,8 +175,7 @@ class Admission:
         return cls(id_of(record), record, author, (own, invitation.inviter_admission), *about)
 
 
-@dataclass(frozen=True)
-class Removal:
+class Removal(NamedTuple):
     """Ends a member, tickets, or both. Of the statements that came about through them, only those in `kept` stay."""
 
     id: bytes
@@ -208,9 +208,9 @@ class Removal:
         return cls.read(_REMOVAL_TAG + _REMOVAL.sign(identity, own.id, peer_id, tickets, kept, name, serial))
 
     @classmethod
-    def read(cls, record: bytes) -> Removal:
+    def read(cls, record: bytes, was_checked: bool = False) -> Removal:
         """Return the removal in a record."""
-        author, _, (own, peer_id, tickets, kept, name, serial) = _REMOVAL.open(record[1:])
+        author, _, (own, peer_id, tickets, kept, name, serial) = _REMOVAL.open(record[1:], was_checked)
         return cls(id_of(record), record, author, (own,), peer_id, tuple(tickets), frozenset(kept), name, serial or 0)
 
 
@@ -258,11 +258,11 @@ class TicketNote:
         return cls.read(_NOTE_TAG + _NOTE.sign(identity, own, ticket, name, None, 0, [], None, 0))
 
     @classmethod
-    def read(cls, record: bytes) -> TicketNote:
+    def read(cls, record: bytes, was_checked: bool = False) -> TicketNote:
         """Return the note in a record."""
         if len(record) > _MAX_NOTE_BYTES:
             raise ValueError(f"a note on a ticket has at most {_MAX_NOTE_BYTES} bytes")
-        author, _, (own, *content) = _NOTE.open(record[1:])
+        author, _, (own, *content) = _NOTE.open(record[1:], was_checked)
         return cls(id_of(record), record, author, (own,), *content)
 
 
@@ -276,8 +276,8 @@ _READERS: dict[bytes, type[Statement | TicketNote]] = {
 }
 
 
-def read_statement(record: bytes) -> Statement | TicketNote:
+def read_statement(record: bytes, was_checked: bool = False) -> Statement | TicketNote:
     """Return what a record says. Raises `FromLaterRelease` for an unknown kind or version."""
     if (reader := _READERS.get(record[:1])) is None:
         raise FromLaterRelease(f"a statement of the unknown kind {record[:1]!r}")
-    return reader.read(record)
+    return reader.read(record, was_checked)

@@ -1,0 +1,117 @@
+"""What one more join costs a mesh of real members, which all run on one event loop and have folders."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import os
+import resource
+import time
+from collections.abc import AsyncIterator, Sequence
+from pathlib import Path
+from statistics import median
+from typing import NamedTuple
+
+from benchmarks.mesh.past import OPTIONS
+from peercore import Mesh
+from peercore.base.waiting import poll_until
+from peercore.bench.rounds import ResultsDiffer
+
+_TIMEOUT_S = 120.0
+_AT_ONCE = 10
+"""Joiners between the measured sizes."""
+
+
+class Join(NamedTuple):
+    """Medians. A join begins with `invite`, and the totals cover the comparisons of lists that follow it."""
+
+    members: int
+    wall_ms: float  # until every member lists the newcomer as alive
+    cpu_ms: float
+    total_cpu_ms: float  # these two are without what the idle mesh needs in the same time
+    total_bytes: float
+    idle_cpu_ms: float  # of all members in a second
+    refutations: int  # of doubts and suspicions during the rounds, which are all false
+    threads: int
+    descriptors: int
+
+
+class _Crowd:
+    def __init__(self, root: Path) -> None:
+        self.members: list[Mesh] = []
+        self._root, self._numbers = root, itertools.count()
+
+    async def add(self) -> None:
+        """Return when every member lists one more."""
+        name = f"member-{next(self._numbers)}"
+        ticket = await self.members[0].invite(name) if self.members else None
+        await (member := Mesh(self._root / name, create=not ticket, join=ticket, name=name, **OPTIONS)).start()
+        self.members.append(member)
+        unaware = list(self.members)
+
+        def is_known() -> bool:
+            while unaware and name in unaware[-1].members and unaware[-1].members[name].status == "alive":
+                unaware.pop()
+            return not unaware
+
+        await poll_until(is_known, _TIMEOUT_S)
+        if unaware:
+            raise ResultsDiffer(f"{unaware[-1].name} does not list {name} as alive after {_TIMEOUT_S} s")
+
+    def refutations(self) -> int:
+        """Return how often members have had to show that they live."""
+        return sum(each.get_stats()["members_refutations"] for each in self.members)
+
+    def read(self) -> tuple[float, float, int]:
+        """Return the wall clock, the CPU time and the bytes that all members have sent on their links."""
+        return time.perf_counter(), time.process_time(), sum(m.node.get_stats()["bytes_sent"] for m in self.members)
+
+    async def settle(self, window_s: float) -> None:
+        """Wait until all have the same statements, and then for the comparisons that confirm it."""
+
+        def is_in_step() -> bool:
+            return len({each._roster.digest for each in self.members}) == 1
+
+        await poll_until(is_in_step, _TIMEOUT_S, interval=0.25)
+        if not is_in_step():
+            raise ResultsDiffer(f"the members' lists still differ after {_TIMEOUT_S} s")
+        await asyncio.sleep(window_s)
+
+    async def measure(self, window_s: float) -> tuple[float, ...]:
+        """Return the figures of `Join` for one idle window, and one that begins with a join."""
+        rested = self.read()
+        await asyncio.sleep(window_s)
+        begun = self.read()
+        await self.add()
+        wall, cpu = time.perf_counter() - begun[0], time.process_time() - begun[1]
+        await self.settle(window_s)
+        ended = self.read()
+        idle_cpu, idle_bytes = ((begun[at] - rested[at]) / (begun[0] - rested[0]) for at in (1, 2))
+        seconds, total_cpu, sent = (after - before for before, after in zip(begun, ended, strict=True))
+        return (
+            wall * 1e3,
+            cpu * 1e3,
+            (total_cpu - idle_cpu * seconds) * 1e3,
+            sent - idle_bytes * seconds,
+            idle_cpu * 1e3,
+        )
+
+
+async def joins(root: Path, sizes: Sequence[int], rounds: int, window_s: float) -> AsyncIterator[Join]:
+    """Grow one mesh, and measure `rounds` joins around each of the sizes."""
+    _, limit = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (limit, limit))  # the usual 1,024 descriptors are too few
+    crowd = _Crowd(root)
+    try:
+        await crowd.add()
+        for size in sizes:
+            while (lacking := size - rounds // 2 - len(crowd.members)) > 0:
+                await asyncio.gather(*(crowd.add() for _ in range(min(lacking, _AT_ONCE))))
+            await crowd.settle(window_s)
+            refuted = crowd.refutations()
+            samples = [await crowd.measure(window_s) for _ in range(rounds)]
+            wall, cpu, total_cpu, sent, idle = map(median, zip(*samples, strict=True))
+            threads, descriptors = (len(os.listdir(f"/proc/self/{each}")) for each in ("task", "fd"))
+            yield Join(size, wall, cpu, total_cpu, sent, idle, crowd.refutations() - refuted, threads, descriptors)
+    finally:
+        await asyncio.gather(*(each.stop() for each in crowd.members))
