@@ -354,10 +354,11 @@ class Route:
                     attempt.succeeded()
             except _FAILURES as error:
                 self._stall()
-                if not attempt.failures and self._needs_hub():
-                    self._warn("waits, because that member is alive but cannot be reached without a hub", error)
                 # A member that starts or stops has no handler for the request, and logs any other failure itself.
-                elif attempt.failures == _QUIET_FAILURES and not isinstance(error, RequestFailed):
+                has_responded = isinstance(error, RequestFailed)
+                if not attempt.failures and not has_responded and self._needs_hub():
+                    self._warn("waits, because that member is alive but cannot be reached without a hub", error)
+                elif attempt.failures == _QUIET_FAILURES and not has_responded:
                     self._warn("waits", error)
             if not self.box.backlog.mails:
                 return
