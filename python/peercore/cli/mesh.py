@@ -181,7 +181,8 @@ def up(
     options: dict[str, Any] = {"create": create, "advertise": advertise or None, "hub": hub, "region": region}
     options |= {"push_origins": push_origin, "grace": grace, "ephemeral": ephemeral}
     options |= stun_and_turn(stun, turn, None)
-    mesh = open_mesh(Mesh, home, join, network_key, name=name, **options | ({"listen": listen} if listen else {}))
+    options |= {"listen": listen} if listen else {}
+    mesh = open_mesh(Mesh, home, join, network_key, name=name, **options)
 
     async def run() -> None:
         for agent_name, command in servers.items():

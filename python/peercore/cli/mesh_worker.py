@@ -80,7 +80,8 @@ def worker(
     labels, kinds = dict(map(_label_in, label or [])), _task_classes(module)
     options: dict[str, Any] = {"name": name, "labels": labels, "advertise": advertise or None, "region": region}
     options |= stun_and_turn(stun, turn, None) | {"grace": grace, "ephemeral": ephemeral}
-    mesh = open_mesh(Mesh, home, join, network_key, **options | ({"listen": listen} if listen else {}))
+    options |= {"listen": listen} if listen else {}
+    mesh = open_mesh(Mesh, home, join, network_key, **options)
 
     async def run() -> None:
         for kind in kinds:

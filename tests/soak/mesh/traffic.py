@@ -11,7 +11,7 @@ from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Any
 
 from peercore.base import clock
-from peercore.errors import MailboxFull, RpcError, TaskFailed
+from peercore.errors import MailboxFull, NotPermitted, RpcError, TaskFailed
 from peercore.tasks import Task
 from tests.soak.journal import ACCEPTED, ARRIVED, REFUSED, SENDING, UNSURE, WRONG, tell
 from tests.soak.mesh.ledger import NO_RIGHT, RUNNING
@@ -126,7 +126,10 @@ class Traffic:
                 under_way.add(each)
                 each.add_done_callback(under_way.discard)
                 if number % _BEAT_EVERY == 0 and part.name != VISITOR:
-                    await self._member.beat()
+                    try:
+                        await self._member.beat()
+                    except NotPermitted:
+                        assert self._mesh.is_removed
         finally:
             if under_way:
                 await asyncio.wait(under_way)
@@ -142,7 +145,7 @@ class Traffic:
 
     async def _send(self, way: str, to: str, message: Message) -> None:
         tell(SENDING, way, message["id"], clock.monotonic(), to)
-        must_raise = self._mesh.is_removed and way in (MAIL, WRITE, EVENT, TASK)
+        must_raise = self._mesh.is_removed and way in (MAIL, TOPIC, GROUP, WRITE, EVENT, TASK)
         try:
             mark, *words = await self._ways[way](to, message)
         except Exception as error:
