@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import itertools
 import os
 import resource
 import time
@@ -18,8 +17,6 @@ from peercore.base.waiting import poll_until
 from peercore.bench.rounds import ResultsDiffer
 
 _TIMEOUT_S = 120.0
-_AT_ONCE = 10
-"""Joiners between the measured sizes."""
 
 
 class Join(NamedTuple):
@@ -39,11 +36,11 @@ class Join(NamedTuple):
 class _Crowd:
     def __init__(self, root: Path) -> None:
         self.members: list[Mesh] = []
-        self._root, self._numbers = root, itertools.count()
+        self._root = root
 
     async def add(self) -> None:
         """Return when every member lists one more."""
-        name = f"member-{next(self._numbers)}"
+        name = f"member-{len(self.members)}"
         ticket = await self.members[0].invite(name) if self.members else None
         await (member := Mesh(self._root / name, create=not ticket, join=ticket, name=name, **OPTIONS)).start()
         self.members.append(member)
@@ -103,10 +100,10 @@ async def joins(root: Path, sizes: Sequence[int], rounds: int, window_s: float) 
     resource.setrlimit(resource.RLIMIT_NOFILE, (limit, limit))  # the usual 1,024 descriptors are too few
     crowd = _Crowd(root)
     try:
-        await crowd.add()
         for size in sizes:
-            while (lacking := size - rounds // 2 - len(crowd.members)) > 0:
-                await asyncio.gather(*(crowd.add() for _ in range(min(lacking, _AT_ONCE))))
+            # One at a time, since the work of many joins at once starves the loop that all members share here.
+            while len(crowd.members) < size - rounds // 2:
+                await crowd.add()
             await crowd.settle(window_s)
             refuted = crowd.refutations()
             samples = [await crowd.measure(window_s) for _ in range(rounds)]

@@ -77,8 +77,10 @@ class Archive:
         for peer_id, seen in list(self.seen.items()):
             self._learn_addresses(peer_id, seen)
             if self._lasts(peer_id) and peer_id != self._members.own.peer_id:
-                with suppress(*_REFUSALS):
+                try:
                     self._members.remember(seen.record, seen.has_left, was_checked=was_checked(seen.record))
+                except _REFUSALS:  # as in `remember`
+                    continue
         self._cancels.append(self._members.watch(self.note))
         # This comes last, or an older record that another archive has restored would replace a newer one here.
         for entry in self._members.all():

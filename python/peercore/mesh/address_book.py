@@ -12,6 +12,7 @@ from peercore.members import Entry, Members
 from peercore.members.archive import Archive, Sighting
 from peercore.mesh.checked import CheckedRows
 from peercore.mesh.folder import Folder
+from peercore.mesh.knocking import MAX_ATTEMPTS
 from peercore.mesh.member_list import logger
 from peercore.mesh.roster import Roster
 from peercore.mesh.ticket import Contacts
@@ -65,7 +66,8 @@ class AddressBook(Protocol):
         """
         entries = self._members.all()
         entries.sort(key=lambda each: (each.peer_id != first, "hub" not in each.sections, each.status == "left"))
-        known = {each.peer_id: each.addresses for each in entries}
+        listening = (each for each in entries if each.addresses)
+        known = {each.peer_id: each.addresses for each in itertools.islice(listening, MAX_ATTEMPTS)}
         # A hint's own member may be unknown or removed, and another may listen at its address.
         others = [each for each in known | hints if each in hints or each in self._roster.members]
         others = [each for each in others if each != self.node.peer_id]
@@ -102,7 +104,7 @@ class AddressBook(Protocol):
         return [(each.signed, each.status == "left") for each in fitting]
 
     def _lasts(self, peer_id: str) -> bool:
-        return peer_id in self._roster.members and self._roster.members[peer_id].is_lasting
+        return (admission := self._roster.members.get(peer_id)) is not None and admission.is_lasting
 
     def _describe(self, entry: Entry) -> Sighting | None:
         if not self._lasts(entry.peer_id):

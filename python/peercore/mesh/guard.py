@@ -29,8 +29,10 @@ class Guard(Protocol):
         self._on_roster({self._own_id}, is_removal=True)
 
     def _accepts(self, peer_id: str, sections: dict[str, Any]) -> bool:
+        if self._access.admits(peer_id):
+            return True
         match sections.get(SECTION):
-            case {"credentials": credentials} if not self._access.admits(peer_id):
+            case {"credentials": credentials}:
                 try:
                     self._access.take(peer_id, credentials)
                 except ValueError:

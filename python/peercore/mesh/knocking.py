@@ -34,7 +34,7 @@ ADMITTED, INVALID, REMOVED, UNAVAILABLE = "admitted", "invalid ticket", "removed
 
 _HEAD_START_S = 0.1
 """Of each address before the next is tried too."""
-_MAX_ATTEMPTS = 256
+MAX_ATTEMPTS = 256
 _MAX_CAUSES_SHOWN = 4
 _PAUSE_S = 1.0
 """Between two knocks at a peer that goes on refusing the link."""
@@ -186,7 +186,7 @@ class Knocker(Protocol):
 async def _first_of(contacts: Contacts, attempt: Callable[[str, str], Coroutine[Any, Any, _Result]]) -> _Result:
     """Return the first result of ``attempt(peer_id, address)``. Raises InvalidTicket at once, or ConnectionError."""
     rounds = itertools.zip_longest(*([(peer_id, each) for each in all_] for peer_id, all_ in contacts.items()))
-    waiting = [way for ways in rounds for way in ways if way][:_MAX_ATTEMPTS]
+    waiting = [way for ways in rounds for way in ways if way][:MAX_ATTEMPTS]
     causes: list[str] = []
 
     async def outcome_of(target: tuple[str, str]) -> list[_Result] | None:

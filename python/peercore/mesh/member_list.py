@@ -199,7 +199,7 @@ class MemberList(Mapping[str, Member]):
                 self._tell(known)
             return
         now = self._describe(admission, entry)
-        has_changed = now != known and bool(known or entry)  # a newcomer is reported when it is seen running
+        has_changed = now != known if known else entry is not None  # a newcomer is reported when it is seen running
         if known is None and peer_id == self._own_id:  # a removal has become void, and programs hold `own`
             known, has_changed = self.own, True
         elif known and known.name != now.name:
@@ -234,7 +234,7 @@ class MemberList(Mapping[str, Member]):
     def _entry_of(self, peer_id: str) -> Entry | None:
         if not self._members.running:
             return None
-        entry = self._members.own if peer_id == self._members.node.peer_id else self._members.get(peer_id)
+        entry = self._members.own if peer_id == self._members.own.peer_id else self._members.get(peer_id)
         return None if entry is None or entry.is_forgotten else entry
 
     def _describe(self, admission: Admission, entry: Entry | None) -> Member:
@@ -244,12 +244,11 @@ class MemberList(Mapping[str, Member]):
         member.is_removed = self.is_removed(admission.peer_id)
         if entry is not None:
             member.status, member.is_hub = entry.status, entry.sections.get("hub") is True
-            match entry.sections.get(SECTION):
-                case {"region": str() | None as region, "labels": dict(labels)}:
+            if type(about := entry.sections.get(SECTION)) is dict:
+                region, labels, version = about.get("region"), about.get("labels"), about.get("version")
+                if type(labels) is dict and (region is None or type(region) is str):
                     member.region, member.labels = region, labels
-            match entry.sections.get(SECTION):
-                case {"version": str(version)}:
-                    member.version = version
+                member.version = version if type(version) is str else None
             if type(presence := entry.sections.get(PRESENCE)) is dict:
                 member.presence = presence
         return member

@@ -331,7 +331,7 @@ class Roster:
 
     def _name_all(self) -> None:
         self.naming = Naming(self.founder if self.statements else "")
-        for each in self.admissions():
+        for each in self.admissions() if self._removals else ():
             for removal in self._removals.get(each.peer_id, ()):
                 if removal.name == each.name and each.id in self.shared:
                     self.naming.add_removed(each, removal.serial)
@@ -339,7 +339,7 @@ class Roster:
             self.naming.add_member(admission)
 
     def _voiding(self, statement: Statement | TicketNote) -> list[Removal]:
-        if self._removals.keys().isdisjoint(statement.sources):
+        if not self._removals or self._removals.keys().isdisjoint(statement.sources):
             return []
         concerns_admin = not isinstance(statement, Admission) or statement.is_admin
         return [each for each in self._removals_of(statement.sources, concerns_admin) if statement.id not in each.kept]

@@ -86,7 +86,7 @@ class RosterSync(Protocol):
         if not (was_checked := self._checked.has(stored_id + record)) and id_of(record) != stored_id:
             raise ValueError("it does not match its id")
         try:
-            return self._roster.find_stored(stored_id) or read_statement(record, was_checked)
+            return self._roster.find_stored(stored_id) or read_statement(record, stored_id if was_checked else b"")
         except FromLaterRelease:
             return None
 

@@ -1,7 +1,7 @@
 """The signed statements that decide who is a member (docs/formats/mesh.md).
 
 Reading one checks all that needs no other statement, and raises ValueError. The roster checks the rest. With
-`was_checked`, the same bytes have been read before, and their signatures are not verified again.
+`was_checked`, or a `checked_id`, the same bytes have been read before, and their signatures are not verified again.
 """
 
 from __future__ import annotations
@@ -157,8 +157,9 @@ class Admission(NamedTuple):
         return cls.read(_ADMISSION_TAG + _ADMISSION.sign(identity, *content))
 
     @classmethod
-    def read(cls, record: bytes, was_checked: bool = False) -> Admission:
+    def read(cls, record: bytes, checked_id: bytes = b"") -> Admission:
         """Return the admission in a record."""
+        was_checked = bool(checked_id)
         if len(record) > _MAX_ADMISSION_BYTES or record[:1] not in (_FOUNDING_TAG, _ADMISSION_TAG):
             raise ValueError(f"expected an admission of at most {_MAX_ADMISSION_BYTES} bytes")
         if record[:1] == _FOUNDING_TAG:
@@ -171,8 +172,10 @@ class Admission(NamedTuple):
             raise ValueError("a counted ticket is redeemed only at its inviter")
         if invitation.uses is None and name != with_peer_id(joiner.name, joiner.peer_id):
             raise ValueError("the name of a fleet's member must end in the start of its peer id")
-        about = joiner.peer_id, joiner.public_key, check_name(name), invitation, joiner.is_lasting, serial, generation
-        return cls(id_of(record), record, author, (own, invitation.inviter_admission), *about)
+        if not was_checked:
+            check_name(name)
+        about = joiner.peer_id, joiner.public_key, name, invitation, joiner.is_lasting, serial, generation
+        return cls(checked_id or id_of(record), record, author, (own, invitation.inviter_admission), *about)
 
 
 class Removal(NamedTuple):
@@ -208,13 +211,14 @@ class Removal(NamedTuple):
         return cls.read(_REMOVAL_TAG + _REMOVAL.sign(identity, own.id, peer_id, tickets, kept, name, serial))
 
     @classmethod
-    def read(cls, record: bytes, was_checked: bool = False) -> Removal:
+    def read(cls, record: bytes, checked_id: bytes = b"") -> Removal:
         """Return the removal in a record."""
-        author, _, (own, peer_id, tickets, kept, name, serial) = _REMOVAL.open(record[1:], was_checked)
-        return cls(id_of(record), record, author, (own,), peer_id, tuple(tickets), frozenset(kept), name, serial or 0)
+        author, _, (own, peer_id, tickets, kept, name, serial) = _REMOVAL.open(record[1:], bool(checked_id))
+        about = peer_id, tuple(tickets), frozenset(kept), name, serial or 0
+        return cls(checked_id or id_of(record), record, author, (own,), *about)
 
 
-@dataclass(frozen=True)
+@dataclass(slots=True)  # a frozen one takes several times as long to make, and a start reads thousands
 class TicketNote:
     """What an admin tells the others of one of its tickets. A note with a higher count replaces it."""
 
@@ -258,12 +262,12 @@ class TicketNote:
         return cls.read(_NOTE_TAG + _NOTE.sign(identity, own, ticket, name, None, 0, [], None, 0))
 
     @classmethod
-    def read(cls, record: bytes, was_checked: bool = False) -> TicketNote:
+    def read(cls, record: bytes, checked_id: bytes = b"") -> TicketNote:
         """Return the note in a record."""
         if len(record) > _MAX_NOTE_BYTES:
             raise ValueError(f"a note on a ticket has at most {_MAX_NOTE_BYTES} bytes")
-        author, _, (own, *content) = _NOTE.open(record[1:], was_checked)
-        return cls(id_of(record), record, author, (own,), *content)
+        author, _, (own, *content) = _NOTE.open(record[1:], bool(checked_id))
+        return cls(checked_id or id_of(record), record, author, (own,), *content)
 
 
 Statement = Admission | Removal
@@ -276,8 +280,8 @@ _READERS: dict[bytes, type[Statement | TicketNote]] = {
 }
 
 
-def read_statement(record: bytes, was_checked: bool = False) -> Statement | TicketNote:
+def read_statement(record: bytes, checked_id: bytes = b"") -> Statement | TicketNote:
     """Return what a record says. Raises `FromLaterRelease` for an unknown kind or version."""
     if (reader := _READERS.get(record[:1])) is None:
         raise FromLaterRelease(f"a statement of the unknown kind {record[:1]!r}")
-    return reader.read(record, was_checked)
+    return reader.read(record, checked_id)
