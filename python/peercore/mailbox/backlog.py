@@ -5,6 +5,7 @@ from __future__ import annotations
 import itertools
 import math
 from collections import OrderedDict
+from collections.abc import Container, Iterable
 from dataclasses import dataclass, field
 
 from peercore.base.backoff import backoff_delay
@@ -92,12 +93,17 @@ class Backlog:
         if not (lane.waiting or lane.passed):
             del self._lanes[mail.sender]
 
-    def next(self, now: float) -> Mail | None:
-        """Return the message to deliver. If there is none, there may be one at `next_round`."""
+    def next(self, now: float, busy: Container[str] = ()) -> Mail | None:
+        """Return the message to deliver, but none of a `busy` sender. Else there may be one at `next_round`."""
         for lane in self._lanes.values():
             lane.schedule(now)
-        heads = [(max(head.number, lane.turn), head) for lane in self._lanes.values() if (head := lane.head)]
+        lanes = (lane for sender, lane in self._lanes.items() if sender not in busy)
+        heads = [(max(head.number, lane.turn), head) for lane in lanes if (head := lane.head)]
         return min(heads, key=lambda each: each[0])[1] if heads else None
+
+    def waiting_from(self, sender: str) -> Iterable[Mail]:
+        """Return a sender's messages in order, without those that this round has passed over."""
+        return self._lanes[sender].waiting.values() if sender in self._lanes else ()
 
     @property
     def next_round(self) -> float:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+from functools import lru_cache
 from pathlib import Path
 from typing import Any, Protocol
 
@@ -53,16 +54,20 @@ class ReplayGuard:
 
     def has_seen(self, sender: str, letter: Numbered) -> bool:
         """Whether this letter is known to have been handled."""
-        session = f"{sender}/{letter.session.hex()}"
-        if int.from_bytes(self.blocks.get(_block_key(sender, letter), b""), "little") >> letter.number % _BLOCK & 1:
+        key, bit = place_of(sender, letter)
+        if int.from_bytes(self.blocks.get(key, b""), "little") >> bit & 1:
             return True
+        if not self.marks:
+            return False
+        session = f"{sender}/{letter.session.hex()}"
         return letter.number <= self.marks.get(session, (-1, 0.0))[0] and (
             f"{session}/{letter.number}" not in self.marks
         )
 
     def add(self, sender: str, letter: Numbered) -> list[bytes]:
         """Note a letter that was handled. The result is that of `merge`."""
-        return self.merge(_block_key(sender, letter), 1 << letter.number % _BLOCK)
+        key, bit = place_of(sender, letter)
+        return self.merge(key, 1 << bit)
 
     def merge(self, key: bytes, bits: int) -> list[bytes]:
         """Set bits in a block. Return its key, and that of a block which was forgotten to make room."""
@@ -96,9 +101,15 @@ class ReplayGuard:
                 raise ValueError("it has the fields of neither version 1 nor version 2")
 
 
-def _block_key(sender: str, letter: Numbered) -> bytes:
+def place_of(sender: str, letter: Numbered) -> tuple[bytes, int]:
+    """Return the key of a letter's block, and its bit there."""
+    return _block_key(sender, letter.session, letter.number // _BLOCK), letter.number % _BLOCK
+
+
+@lru_cache(maxsize=64)
+def _block_key(sender: str, session: bytes, block: int) -> bytes:
     """Return a short key, since the whole file is written after each message."""
-    return hashlib.sha256(f"{sender}/{letter.session.hex()}/{letter.number // _BLOCK}".encode()).digest()[:8]
+    return hashlib.sha256(f"{sender}/{session.hex()}/{block}".encode()).digest()[:8]
 
 
 def _marks(table: Any) -> dict[str, tuple[int, float]]:

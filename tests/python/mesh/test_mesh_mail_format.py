@@ -26,7 +26,7 @@ async def test_the_kept_samples_open(tmp_path, files):
         store = Store(tmp_path)
         (entry,) = await store.open()
         assert (entry.receiver, entry.sender, Serial.of(entry.id)) == (BEN.peer_id, ANN.peer_id, LETTER.serial)
-        assert await store.read(entry.number) == SEALED
+        assert await store.read([entry.number]) == {entry.number: SEALED}
         assert store.is_handled(ANN.peer_id, LETTER.serial)
         assert not store.is_handled(ANN.peer_id, LETTER.serial._replace(number=8))
         await store.close()

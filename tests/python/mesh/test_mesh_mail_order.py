@@ -6,7 +6,7 @@ from functools import partial
 import pytest
 
 from peercore.mailbox.backlog import Backlog, Mail
-from peercore.mesh.mail.order import Order, verdict
+from peercore.mesh.mail.order import Order
 
 
 class Holder:
@@ -46,12 +46,14 @@ class World:
             self.network.append(lambda: self.network.append(partial(respond, serve())))
 
     def receive(self, skipped_in, letter):
-        has_handler = letter is not None and letter[0] in self.handlers
-        word = verdict(skipped_in, self.epoch, is_repeat=letter in self.handled, has_handler=has_handler)
-        if word is None:
+        if skipped_in not in (None, self.epoch):
+            return "rewind", self.epoch
+        if letter not in self.handled:
+            if letter is None or letter[0] not in self.handlers:
+                return "skip", self.epoch
             assert letter == next(each for each in self.sent if each[0] in self.handlers and each not in self.handled)
             self.handled.append(letter)
-        return word or "handled", self.epoch
+        return "handled", self.epoch
 
     def offer(self):
         def on_response(response):

@@ -19,6 +19,7 @@ from peercore.base import clock
 from peercore.mailbox import replays
 from peercore.mailbox.errors import MailboxFull
 from peercore.mailbox.replays import ReplayGuard
+from peercore.mesh.mail import journal
 from peercore.mesh.mail import store as store_module
 from peercore.mesh.mail.box import Box
 from peercore.mesh.mail.letter import Serial
@@ -88,7 +89,8 @@ def rows(folder, query):
 
 async def check_content(store, entries, letters=OLD, marks=(0, 2, 3, 1030)):
     assert [(each.receiver, Serial.of(each.id).number, each.expires) for each in entries] == letters
-    assert [await store.read(each.number) for each in entries] == [envelope(number) for _, number, _ in letters]
+    envelopes = await store.read([each.number for each in entries])
+    assert [envelopes[each.number] for each in entries] == [envelope(number) for _, number, _ in letters]
     assert handled(store) == list(marks)
 
 
@@ -164,7 +166,7 @@ async def test_a_member_that_has_started_on_a_full_disk_migrates_when_there_is_r
         folder = write_old_folder(disk.folder / "mail")
         disk.fill()
         async with opened(folder) as (store, entries):
-            new = "ben", "ann", serial(20).message_id("ann"), YEAR_2100, envelope(20)
+            new = "ben", "ann", YEAR_2100, [(serial(20).message_id("ann"), envelope(20))]
             with pytest.raises(OSError, match="full") as refusal:
                 await store.add(*new)
             assert is_full(refusal.value)
@@ -184,7 +186,7 @@ async def test_an_old_queue_that_has_filled_the_disk_goes_when_its_letters_are_d
             for entry in entries:
                 store.end(entry.number)
             await store.maintain()
-            await store.add("ben", "ann", "id", YEAR_2100, b"new")
+            await store.add("ben", "ann", YEAR_2100, [("id", b"new")])
 
 
 async def test_what_the_old_release_adds_to_a_migrated_folder_is_merged(tmp_path):
@@ -222,7 +224,7 @@ async def test_unreadable_and_expired_letters_end_and_are_counted(tmp_path, monk
         box = Box(store, "ben", counts := Counter())
         for entry in entries:
             box.adopt(entry)
-        assert [await box.read(held) for held in list(box.backlog.mails.values())] == [None, None]
+        assert await box.read(list(box.backlog.mails.values())) == []
     assert counts == {"found": 2, "expired": 1, "dead": 1}
     assert rows(tmp_path, "SELECT sealed, dead IS NOT NULL FROM letters") == [("[]", 1)]
 
@@ -263,20 +265,47 @@ async def test_a_disk_that_mail_has_filled_gets_free_as_the_mail_is_delivered(tm
         async with opened(disk.folder) as (store, _):
             boxes = [Box(store, receiver, Counter()) for receiver in ("ben", "cal")]
             for box, letter in zip(boxes, (bytes(size), bytes(20_000)), strict=True):
-                puts = (box.put("ann", str(number), letter, 100, QUOTA) for number in range((2 << 20) // 9000))
+                puts = (box.put("ann", [(str(number), letter)], 100, QUOTA) for number in range((2 << 20) // 9000))
                 outcomes = await asyncio.gather(*puts, return_exceptions=True)
             assert isinstance(outcomes[-1], MailboxFull)
             for held in list(boxes[0].backlog.mails.values()):
                 boxes[0].end(held, "delivered")
                 await store.flush()
-            await boxes[0].put("ann", "new", bytes(20_000), 100, QUOTA)
+            await boxes[0].put("ann", [("new", bytes(20_000))], 100, QUOTA)
         assert rows(disk.folder, "SELECT id FROM letters WHERE receiver = 'ben'") == [("new",)]
 
 
 async def test_another_senders_letters_without_a_handler_take_no_quota():
     async with opened(None) as (store, _):
         box = Box(store, "ben", Counter())
-        (await box.put("ann", "1", b"x", 100, (1, 10))).is_stuck = True
+        (await box.put("ann", [("1", b"x"), ("2", b"y")], 100, (1, 10)))[-1].is_stuck = True
         with pytest.raises(MailboxFull, match="quota"):
-            await box.put("ann", "2", b"y", 100, (1, 10))
-        assert await box.read(await box.put("cal", "3", b"z", 100, (1, 10))) == b"z"
+            await box.put("ann", [("2", b"y")], 100, (1, 10))
+        assert (await box.read(await box.put("cal", [("3", b"z")], 100, (1, 10))))[0][1] == b"z"
+
+
+async def test_marks_outlive_a_kill_while_their_ring_goes_round(tmp_path):
+    (folder := tmp_path / "running").mkdir()
+    store, flushes, count = Store(folder), 0, 2 * journal.SLOTS + 100
+    await store.open()
+    for number in range(count):
+        if not store.note_received("ann", serial(number)):
+            flushes += 1
+            await store.flush()
+    assert flushes == 5
+    killed = Store(shutil.copytree(folder, tmp_path / "killed"))
+    await store.close()
+    await killed.open()
+    assert [number for number in range(count + 1) if not killed.is_handled("ann", serial(number))] == [count]
+    await killed.close()
+
+
+def test_the_kept_ring_is_read_and_no_damage_makes_a_mark(tmp_path):
+    sample = (OLD_QUEUE.parent / "version_1/handled.ring").read_bytes()
+    marks = [(b"blockkey", 7), (b"otherkey", 1023)]
+    (tmp_path / "handled.ring").write_bytes(sample)
+    assert journal.Journal(tmp_path).read() == marks
+    for place in range(16, 32):
+        for damaged in (sample[:place], sample[:place] + bytes([sample[place] ^ 1]) + sample[place + 1 :]):
+            (tmp_path / "handled.ring").write_bytes(damaged)
+            assert journal.Journal(tmp_path).read() == marks[:1]

@@ -41,10 +41,14 @@ BREAKS = {
     "a-changed-record-is-not-newer": Break("members/driver.py", "self._version += 1", "self._version = 1"),
     "removals-do-not-spread": Break("mesh/roster_sync.py", "[0][:_BATCH])\n", "[0][:0])\n", (REPLACE,)),
     "allow-admits-everybody": Break("agents/access.py", "return bool(allowed)", "return True"),
-    "mail-is-handled-again": Break("mesh/mail/order.py", "if is_repeat:", "if False:", (CUT,)),
+    "mail-is-handled-again": Break("mesh/mail/store.py", "self._guard.has_seen(sender, serial)", "False", (CUT,)),
     "newest-mail-goes-first": Break(
-        "mesh/mail/order.py", "self._backlog.next(_NOW)", "next(reversed(self._backlog.mails.values()), None)", (CUT,)
+        "mesh/mail/order.py",
+        "self._backlog.waiting_from(sender)",
+        "[*self._backlog.waiting_from(sender)][::-1]",
+        (CUT,),
     ),
+    "latest-marks-are-not-read": Break("mesh/mail/store.py", "in Journal(folder).read():", "in ():", (KILL, CUT)),
     "stored-mail-is-not-found": Break("mesh/mail/mail.py", "for entry in entries:", "for entry in ():", (ROLL,)),
     "topics-repair-nothing": Break("topics/broadcast.py", "if entry.batch.first >= fields[1]:", "if False:", (CUT,)),
     "older-retained-messages-win": Break("topics/retained.py", ".signature) > (last", ".signature) < (last"),

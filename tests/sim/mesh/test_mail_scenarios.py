@@ -2,11 +2,15 @@
 
 import asyncio
 import random
+from contextlib import ExitStack
+from contextvars import ContextVar
 
 import pytest
 
+from peercore import cbor
 from peercore.errors import MessageTooLarge, NodeClosed, UnknownPeer
 from peercore.mesh.mail import mail, route
+from peercore.mesh.mail.letter import BATCH_TYPE
 from peercore.mesh.wake import sleeper
 from peercore.mesh.wake.subscription import REQUEST_TYPE
 from tests.sim.mesh.scenario import Event, simulated, until
@@ -236,3 +240,117 @@ async def test_a_hub_that_is_restored_in_a_moment_gets_the_earlier_mail_again(te
     await ann.stop()
     got = collect(await team.restart("bob"))
     await until(lambda: got == [1, 2])
+
+
+# -- batches
+
+
+async def hub_and_absent_bob(team):
+    hub = await team.start("hub", create=True, hub=True)
+    await (await team.join(hub, "bob")).stop()
+    return hub
+
+
+@pytest.mark.parametrize("size", [10, 100_000], ids=["unstored", "several batches"])
+@simulated
+async def test_no_send_waits_for_a_later_handler(team, size):
+    ann = await team.start("ann", create=True)
+    bob, got = await team.join(ann, "bob"), []
+    bob.on("note", lambda message: got.append(message.payload[0]))
+    bob.on("slow", lambda message: asyncio.sleep(2.5))
+
+    async def timed(number, kind):
+        await ann.send("bob", kind, [number, bytes(size)])
+        return round(team.now - begun)
+
+    begun, kinds = team.now, ["note", "note", "unknown", "note", "slow", "note"]
+    assert await asyncio.gather(*map(timed, range(6), kinds)) == [0, 0, 0, 0, 3, 3]
+    assert got == [0, 1, 3, 5]
+
+
+@simulated
+async def test_a_long_burst_is_not_stored_while_it_moves(team):
+    ann = await team.start("ann", create=True)
+    (await team.join(ann, "bob")).on("note", lambda message: asyncio.sleep(0.01))
+    await send_all(ann, "bob", range(1200))
+    assert team.now > 12
+    assert count(ann, "stored") == 0
+
+
+@pytest.mark.parametrize("through_hub", [False, True])
+@simulated
+async def test_a_kill_within_a_batch_repeats_only_the_running_message(team, through_hub):
+    ann, got = await team.join(await hub_and_absent_bob(team), "ann"), []
+
+    async def handle(message):
+        got.append(message.payload)
+        if len(got) == 1:  # no confirmation gets out, so only the receiver's own marks prevent repeats
+            faults.enter_context(team.network.dropping(["bob"], ["ann", "hub"]))
+        if len(got) == 51:
+            await asyncio.sleep(1)
+
+    if through_hub:
+        await send_all(ann, "bob", range(100))
+    (await team.restart("bob")).on("note", handle)
+    with ExitStack() as faults:
+        await sees(ann, "bob")
+        sending = asyncio.ensure_future(send_all(ann, "bob", () if through_hub else range(100)))
+        await until(lambda: len(got) == 51)
+        await team.kill("bob")
+    after = collect(await team.restart("bob"))
+    await sending
+    await until(lambda: 99 in after)
+    assert after == list(range(50, 100))
+
+
+@simulated
+async def test_a_handler_that_is_set_within_a_batch_gets_its_messages_in_order(team):
+    ann = await team.start("ann", create=True)
+    bob, got = await team.join(ann, "bob"), []
+    bob.on("switch", lambda message: bob.on("note", lambda note: got.append(note.payload)))
+    await asyncio.gather(*(ann.send("bob", kind, n) for n, kind in enumerate(["note", "switch", "note"])))
+    await until(lambda: got == [0, 2])
+
+
+@simulated
+async def test_each_handler_has_a_task_and_a_context_of_its_own(team):
+    ann, variable, seen = await team.start("ann", create=True), ContextVar("request", default=None), []
+
+    @(await team.join(ann, "bob")).on("note")
+    def handle(message):
+        seen.append((variable.get(), asyncio.current_task()))
+        variable.set(message.payload)
+
+    await send_all(ann, "bob", range(3))
+    assert [value for value, _ in seen] == [None] * 3
+    assert len({task for _, task in seen}) == 3
+
+
+@simulated
+async def test_a_slow_handler_holds_up_no_other_senders_mail_at_a_hub(team):
+    hub = await hub_and_absent_bob(team)
+    for name, kinds in (("ann", ["slow", "note"]), ("cal", ["note", "late"])):
+        sender = await team.join(hub, name)
+        for kind in kinds:
+            await sender.send("bob", kind, name)
+        await sender.stop()
+    bob = await team.restart("bob")
+    bob.on("slow", lambda message: asyncio.sleep(50))
+    got = collect(bob)
+    await until(lambda: got == ["cal"], within=5)
+    await hub.send("bob", "note", "hub")
+    assert got == ["cal", "hub"]
+    late = collect(bob, "late")
+    await until(lambda: late, within=5)
+    await until(lambda: got == ["cal", "hub", "ann"])
+
+
+@simulated
+async def test_a_letter_without_a_seal_counts_only_as_from_the_links_peer(team):
+    ann = await team.start("ann", create=True)
+    bob, cal = await team.join(ann, "bob"), await team.join(ann, "cal")
+    got, item = collect(bob), [bytes(16), "note", cbor.encode("forged")]
+    offer = ["offer", 0, None, ann.node.peer_id, [item, 7, [b"short", b"x"]]]
+    _, verdicts, _ = await cal.node.request(bob.node.peer_id, BATCH_TYPE, offer)
+    assert [each[0] for each in verdicts] == ["refused"] * 3
+    assert got == []

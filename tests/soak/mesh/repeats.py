@@ -42,8 +42,8 @@ class Repeats:
             self._forget(self._saving)
 
     def lose_power(self) -> None:
-        """A member notes without a sync which of a group's messages it has handled."""
-        self._forget({message for _, message in self._arrivals if message[0] == GROUP})
+        """A member notes without a sync which mail and which of a group's messages it has handled."""
+        self._forget({message for _, message in self._arrivals if message[0] in (MAIL, GROUP)})
 
     def fill_disk(self, life: int) -> None:
         """The notes of the mail that was handled last may still be on their way to the disk."""

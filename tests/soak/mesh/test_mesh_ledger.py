@@ -87,7 +87,7 @@ STORIES = {
     ),
     "mail again after a loss of power": (
         TWO_MAILS + arrived("mail", 1, 2) + "lose_power bea 0;" + arrived("mail", 1, at="bea 1"),
-        "order",
+        "",
     ),
     "mail lost that was sent after the backup": ("back_up ann 0;" + TWO_MAILS + "restore ann 0", ""),
     "mail lost that was sent before the backup": (MAIL_1 + "back_up ann 0; restore ann 0", "lost"),

@@ -5,6 +5,9 @@ from __future__ import annotations
 import asyncio
 import math
 from collections import Counter
+from collections.abc import Sequence
+from contextlib import suppress
+from itertools import takewhile
 from typing import Literal
 
 from peercore.base import clock
@@ -39,34 +42,39 @@ class Box:
         self._hold(Held(entry.id, entry.sender, entry.size, clock.uptime() + left), entry.number)
         self._counts["found"] += 1
 
-    async def put(self, sender: str, message_id: str, sealed: bytes, ttl: float, quota: tuple[int, int]) -> Held:
-        """Store a letter, unless it waits already. quota: in letters and bytes. Raises MailboxFull and OSError."""
+    async def put(
+        self, sender: str, letters: Sequence[tuple[str, bytes]], ttl: float, quota: tuple[int, int]
+    ) -> list[Held]:
+        """Store the first letters, as many as there is room for, and return them. One may wait already.
+
+        Each letter is its id and its envelope. quota: in letters and bytes. Raises MailboxFull and OSError.
+        """
         async with self._lock:
-            if message_id in self._rows:
-                return self.backlog.mails[message_id]
             self.expire()
-            held = Held(message_id, sender, len(sealed), clock.uptime() + ttl)
-            self._check_quota(held, *quota)
+            if held := [self.backlog.mails[key] for key, _ in takewhile(lambda each: each[0] in self._rows, letters)]:
+                return held
+            new = self._fitting(sender, letters, ttl, quota)
+            if len(new) > 1:
+                with suppress(OSError):  # there may be room for fewer
+                    return await self._add(new, letters, ttl)
             try:
-                number = await self._store.add(self._receiver, sender, message_id, clock.wall() + ttl, sealed)
+                return await self._add(new[:1], letters, ttl)
             except OSError as error:
                 if is_full(error):
                     raise MailboxFull("the message cannot be stored: the disk is full") from error
                 raise
-            self._hold(held, number)
-            self._counts["stored"] += 1
-            return held
 
-    async def read(self, held: Held) -> bytes | None:
-        """Return a letter's envelope; None if the letter has ended instead. Raises OSError."""
-        if held.expires <= clock.uptime():
-            self.end(held, "expired")
-        if self.backlog.mails.get(held.id) is not held:
-            return None
-        if isinstance(sealed := await self._store.read(self._rows[held.id]), bytes):
-            return sealed
-        self.end(held, "purged" if sealed is None else "dead")
-        return None
+    async def read(self, letters: Sequence[Held]) -> list[tuple[Held, bytes]]:
+        """Return letters with their envelopes, without those that have ended instead. Raises OSError."""
+        self.expire()
+        rows = {held: self._rows[held.id] for held in letters if self.backlog.mails.get(held.id) is held}
+        envelopes, found = await self._store.read(list(rows.values())), []
+        for held, number in rows.items():
+            if isinstance(sealed := envelopes.get(number), bytes):
+                found.append((held, sealed))
+            else:
+                self.end(held, "purged" if sealed is None else "dead")
+        return found
 
     def end(self, held: Held, end: End) -> None:
         """Take a letter out of the backlog, if it is there. Its row follows with the store's next `flush`."""
@@ -91,13 +99,31 @@ class Box:
         self.backlog.add(held)
         assert len(self._rows) == len(self.backlog.mails)
 
-    def _check_quota(self, new: Held, max_count: int, max_bytes: int) -> None:
-        count, size = len(self.backlog.mails) + 1, self.backlog.bytes + new.size
-        if count > max_count or size > max_bytes:
+    async def _add(self, new: list[Held], letters: Sequence[tuple[str, bytes]], ttl: float) -> list[Held]:
+        numbers = await self._store.add(self._receiver, new[0].sender, clock.wall() + ttl, letters[: len(new)])
+        for held, number in zip(new, numbers, strict=True):
+            self._hold(held, number)
+        self._counts["stored"] += len(new)
+        return new
+
+    def _fitting(
+        self, sender: str, letters: Sequence[tuple[str, bytes]], ttl: float, quota: tuple[int, int]
+    ) -> list[Held]:
+        """Return the first letters that are new and within the quota. Raises MailboxFull if there is none."""
+        (count, size), mails = quota, self.backlog.mails
+        count, size = count - len(mails), size - self.backlog.bytes
+        if count < len(letters) or size < sum(len(sealed) for _, sealed in letters):
             # Another sender's letters that have no handler may wait for ever, so they must not lock this sender out.
-            stuck = [held.size for held in self.backlog.mails.values() if held.is_stuck and held.sender != new.sender]
-            if count - len(stuck) > max_count or size - sum(stuck) > max_bytes:
-                raise MailboxFull(
-                    f"{count - 1} messages of {self.backlog.bytes} bytes wait for {self._receiver}, "
-                    f"and its quota is {max_count} of {max_bytes}: send again when it has collected some"
-                )
+            stuck = [held.size for held in mails.values() if held.is_stuck and held.sender != sender]
+            count, size = count + len(stuck), size + sum(stuck)
+        new: dict[str, Held] = {}
+        for key, sealed in letters[: max(count, 0)]:
+            if (size := size - len(sealed)) < 0 or key in self._rows or key in new:
+                break
+            new[key] = Held(key, sender, len(sealed), clock.uptime() + ttl)
+        if not new:
+            raise MailboxFull(
+                f"{len(mails)} messages of {self.backlog.bytes} bytes wait for {self._receiver}, "
+                f"and its quota is {quota[0]} of {quota[1]}: send again when it has collected some"
+            )
+        return list(new.values())

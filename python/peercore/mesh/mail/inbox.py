@@ -3,13 +3,13 @@
 ======== ============================================== ==========================================================
 State    The offered letter                             Next
 ======== ============================================== ==========================================================
-offered  is opened, and its sender is looked up         queued; or refused, if it is forged or from no member
-queued   waits for the earlier offers from its sender   running; or a response by `order.verdict` or for a stop
+queued   waits for the earlier ones from its sender     opened; or left out, if its batch is given up or ends early
+opened   has a known sender, type and payload           running; or it is a repeat, or skipped, or refused
 running  is with its handler                            noted, also after an exception; gone, if it is cancelled
-noted    has its mark in memory, and waits for the disk confirmed, also if the mark cannot be written yet
+noted    has a mark that outlives this process          confirmed, before the batch waits or after `_SLICE_S`
 ======== ============================================== ==========================================================
 
-A sender's next letter stays queued until this one is confirmed. So a crash repeats at most one letter of each sender.
+A sender's next letter stays queued until this one is noted. So a crash repeats at most one letter of each sender.
 """
 
 from __future__ import annotations
@@ -19,17 +19,19 @@ import inspect
 from collections import Counter
 from collections.abc import Callable
 from contextvars import ContextVar
+from dataclasses import dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING, Any
 from weakref import WeakValueDictionary
 
 from peercore import cbor
-from peercore.base import randomness
+from peercore.base import clock, randomness
+from peercore.base.eager_task import start_eagerly
 from peercore.base.log_throttle import LogThrottle
 from peercore.base.logs import get_logger
 from peercore.mailbox.envelope import MailMessage
-from peercore.mesh.mail.letter import Serial, open_letter
-from peercore.mesh.mail.order import EPOCH_BYTES, verdict
+from peercore.mesh.mail.letter import Letter, Serial, open_letter
+from peercore.mesh.mail.order import EPOCH_BYTES
 from peercore.node.handlers import DEFAULT_TYPE, Handler
 
 if TYPE_CHECKING:
@@ -41,12 +43,31 @@ logger = get_logger("peercore.mesh")
 
 _GRACE_PERIOD_S = 5.0  # many programs set their handlers just after the start
 _SLOW_HANDLER_S = 60.0
+_SLICE_S = 0.005  # a batch keeps the loop for so long at a time
 _HANDLER: ContextVar[asyncio.Task[Any] | None] = ContextVar("mail handler", default=None)
 
 
 def is_in_handler() -> bool:
     """Return whether the caller is a running handler, or a task that one has started."""
     return (task := _HANDLER.get()) is not None and not task.done()
+
+
+@dataclass(eq=False)
+class _Batch:
+    """One offer. `report` gets the place of the first verdict that it has not had yet, and the verdicts from there."""
+
+    holder: str
+    sender: str
+    skipped_in: bytes | None
+    report: Callable[[int, list[Any]], object]
+    verdicts: list[Any] = field(default_factory=list)
+    reported: int = 0
+    is_given_up: bool = False  # by its holder
+
+    def confirm(self) -> None:
+        if self.reported < len(self.verdicts) and not self.is_given_up:
+            start, self.reported = self.reported, len(self.verdicts)
+            self.report(start, self.verdicts[start:])
 
 
 class Inbox:
@@ -58,22 +79,24 @@ class Inbox:
         self._handlers: dict[str, Handler] = {}
         self.epoch = randomness.token(EPOCH_BYTES)
         self._senders: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
-        self._responses: dict[asyncio.Task[Any], asyncio.Future[list[Any]]] = {}  # by the task that makes each
-        self._running: set[str] = set()  # the senders whose letter is with its handler
+        self._batches: dict[_Batch, tuple[asyncio.Task[Any], asyncio.Future[Any]]] = {}  # with task and response
+        self._running: dict[str, tuple[asyncio.Task[Any] | None, _Batch]] = {}  # each sender's handler, and its batch
+        self._stopper: asyncio.Task[Any] | None = None  # the task that has called `close`
         self._is_open = False
         self._throttle = LogThrottle(10, 60.0)
 
     def open(self) -> None:
         """Take letters. The store must be open, or a repeat would pass for a new letter."""
-        self._is_open = True
+        self._is_open, self._stopper = True, None
 
     async def close(self, timeout: float) -> None:
         """Take no more letters, and give the running handlers `timeout` seconds."""
-        self._is_open = False
-        caller = asyncio.current_task()
-        if caller in self._responses:  # a handler stops the mesh, whose node would wait for this response
-            self._responses[caller].cancel()
-        if tasks := [task for task in self._responses if task is not caller]:
+        self._is_open, self._stopper = False, asyncio.current_task()
+        own = next((batch for task, batch in self._running.values() if task is self._stopper), None)
+        if own in self._batches:  # a handler stops the mesh, whose node would wait for this response
+            own.confirm()
+            self._batches[own][1].cancel()
+        if tasks := [task for batch, (task, _) in self._batches.items() if batch is not own]:
             await asyncio.wait(tasks, timeout=timeout)
 
     def assign(self, message_type: str, handler: Handler) -> None:
@@ -81,67 +104,138 @@ class Inbox:
         self._handlers[message_type] = handler
         self.epoch = randomness.token(EPOCH_BYTES)  # tells the holders to offer what they have passed over
 
-    async def receive(self, holder: str, skipped_in: bytes | None, sealed: bytes | None) -> list[Any]:
-        """Return the response to an offer. One without a letter asks whether the handlers have changed."""
+    async def receive(
+        self, holder: str, skipped_in: bytes | None, sender: str, items: list[Any], report: Callable[..., object]
+    ) -> list[Any]:
+        """Return the response to an offer of one sender's letters."""
+        batch = _Batch(holder, sender, skipped_in, report)
+        # A handler outlives a request that is given up, so that a lost link does not make it run twice.
+        work = self._protocol.spawn(self._take_all(batch, items))
+        self._batches[batch] = work, (response := asyncio.shield(work))
+        work.add_done_callback(lambda _: self._batches.pop(batch))
+        try:
+            return ["taken", batch.verdicts, await response]
+        finally:
+            batch.is_given_up = True
+
+    async def receive_one(self, holder: str, skipped_in: bytes | None, sealed: bytes | None) -> Any:
+        """Return the response to an offer as 0.7.0 makes it. One without a letter asks for a change of handlers."""
         if sealed is None:
-            return [verdict(skipped_in, self.epoch, is_repeat=False, has_handler=False), self.epoch]
+            return ["skip" if skipped_in in (None, self.epoch) else "rewind", self.epoch]
         try:
             sender, letter = open_letter(self._protocol.node.identity, sealed)
-            payload = cbor.decode(letter.payload)
         except ValueError as error:
-            self._counts["invalid"] += 1
-            self._warn("A message that %s has delivered is refused: %s", holder, error)
-            return ["refused", str(error)]
-        member = self._members.get(sender)
-        name = self._members.name_in(sender, letter.proof) if member is None else member.name
-        if name is None or self._members.is_removed(sender):
+            return self._refuse(holder, error)
+        _, verdicts, ending = await self.receive(holder, skipped_in, sender, [letter], lambda *_: None)
+        return ending if not verdicts else ["handled", self.epoch] if verdicts[0] is True else verdicts[0]
+
+    async def _take_all(self, batch: _Batch, items: list[Any]) -> list[Any] | None:
+        """Return the response that ends the batch early, if any."""
+        async with self._senders.setdefault(batch.sender, asyncio.Lock()):
+            if earlier := self._running.get(batch.sender, (None,))[0]:  # it has stopped the mesh, and started it again
+                await asyncio.wait([earlier])
+            pause_at = clock.monotonic() + _SLICE_S
+            for item in items:
+                if batch.is_given_up or not self._is_open:
+                    return ["invalid", "the receiver is stopping"]
+                if batch.skipped_in not in (None, self.epoch):
+                    return ["rewind", self.epoch]
+                if isinstance(outcome := self._take(batch, item), asyncio.Task):
+                    outcome = await self._wait_for(batch, outcome)
+                batch.verdicts.append(outcome)
+                if clock.monotonic() > pause_at and item is not items[-1]:
+                    batch.confirm()
+                    await asyncio.sleep(0)
+                    pause_at = clock.monotonic() + _SLICE_S
+        return None
+
+    def _take(self, batch: _Batch, item: Any) -> Any:
+        """Return the verdict on a letter, or the task of a handler that has yet to end."""
+        sender = batch.sender
+        try:
+            letter = self._open(batch, item)
+            payload = None if letter is None else cbor.decode(letter.payload)
+        except ValueError as error:
+            return self._refuse(batch.holder, error)
+        if letter is None:
+            self._counts["repeats"] += 1
+            return True
+        member = self._members.acting(sender)
+        name = member.name if member and member.peer_id == sender else self._members.name_in(sender, letter.proof)
+        if name is None:
             self._counts["dropped"] += 1
             return ["refused", "its sender is no member"]
+        if (handler := self._handlers.get(letter.type) or self._handlers.get(DEFAULT_TYPE)) is None:
+            self._counts["unhandled"] += 1
+            self._protocol.call_later(_GRACE_PERIOD_S, partial(self._warn_if_unhandled, letter.type))
+            batch.skipped_in = self.epoch  # after a new handler, no later letter of the batch may overtake this one
+            return ["skip", self.epoch]
         message = MailMessage(name, letter.type, payload, letter.serial.message_id(sender))
-        # The handler outlives a request that is given up, so that a lost link does not make it run twice.
-        work = self._protocol.spawn(self._take(sender, letter.serial, message, skipped_in))
-        response = self._responses[work] = asyncio.shield(work)
-        work.add_done_callback(self._responses.pop)
-        return await response
+        task = start_eagerly(self._handle(batch, letter.serial, handler, message))
+        return task.result() if task.done() else task
 
-    async def _take(self, sender: str, serial: Serial, message: MailMessage, skipped_in: bytes | None) -> list[Any]:
-        async with self._senders.setdefault(sender, asyncio.Lock()):
-            if not self._is_open:
-                return ["invalid", "the receiver is stopping"]
-            handler = self._handlers.get(message.type, self._handlers.get(DEFAULT_TYPE))
-            is_repeat = self._store.is_handled(sender, serial)
-            word = verdict(skipped_in, self.epoch, is_repeat=is_repeat, has_handler=handler is not None)
-            if word == "handled":
-                self._counts["repeats"] += 1
-            elif word == "skip":
-                self._counts["unhandled"] += 1
-                self._protocol.call_later(_GRACE_PERIOD_S, partial(self._warn_if_unhandled, message.type))
-            elif word is None and handler is not None:
-                await self._run(sender, handler, message)
-                self._counts["received"] += 1
-                self.on_success(sender)
-                self._store.note_handled(sender, serial)
-                await self._store.flush()  # before the response, on which the holder deletes its copy
-            return [word or "handled", self.epoch]
+    def _open(self, batch: _Batch, item: Any) -> Letter | None:
+        """Return a letter, or None for a repeat. Raises ValueError."""
+        match item:
+            case Letter():
+                letter = item
+            case [serial, str(message_type), bytes(payload), *_] if batch.holder == batch.sender:
+                letter = Letter(Serial.read(serial), message_type, payload, [])
+            case [serial, bytes(sealed), *_]:
+                if self._store.is_handled(batch.sender, Serial.read(serial)):  # which saves opening it
+                    return None
+                sender, letter = open_letter(self._protocol.node.identity, sealed)
+                if sender != batch.sender:
+                    raise ValueError("the letter is signed by another sender")
+            case _:
+                raise ValueError("a letter is sealed, unless it comes from its sender")
+        return None if self._store.is_handled(batch.sender, letter.serial) else letter
 
-    async def _run(self, sender: str, handler: Handler, message: MailMessage) -> None:
+    async def _wait_for(self, batch: _Batch, task: asyncio.Task[bool]) -> bool:
+        batch.confirm()
+        try:
+            return await asyncio.shield(task)
+        except asyncio.CancelledError:
+            if task is not self._stopper:
+                task.cancel()
+                await asyncio.wait([task])
+            raise
+
+    async def _handle(self, batch: _Batch, serial: Serial, handler: Handler, message: MailMessage) -> bool:
+        sender = batch.sender
         assert sender not in self._running, "the letters of one sender are handled one at a time"
-        self._running.add(sender)
+        _HANDLER.set(task := asyncio.current_task())
+        self._running[sender] = task, batch
+        try:
+            try:
+                if (result := handler(message)) is not None and inspect.isawaitable(result):
+                    await self._with_warning(result, message)
+            except asyncio.CancelledError:
+                self._warn("The handler of %.300r was cancelled, so the message will come again", message)
+                raise
+            except Exception:
+                self._counts["handlers_failed"] += 1
+                logger.exception("The handler of %.300r failed", message)
+            self._counts["received"] += 1
+            self.on_success(sender)
+            if not self._store.note_received(sender, serial):
+                await self._store.flush()
+        finally:
+            del self._running[sender]
+        return True
+
+    async def _with_warning(self, handling: Any, message: MailMessage) -> None:
         text = "The handler of %.300r has not returned for %g s, and later mail waits for it"
         warning = asyncio.get_running_loop().call_later(_SLOW_HANDLER_S, self._warn, text, message, _SLOW_HANDLER_S)
-        _HANDLER.set(asyncio.current_task())
         try:
-            if inspect.isawaitable(result := handler(message)):
-                await result
-        except asyncio.CancelledError:
-            self._warn("The handler of %.300r was cancelled, so the message will come again", message)
-            raise
-        except Exception:
-            self._counts["handlers_failed"] += 1
-            logger.exception("The handler of %.300r failed", message)
+            await handling
         finally:
             warning.cancel()
-            self._running.remove(sender)
+
+    def _refuse(self, holder: str, error: ValueError) -> list[str]:
+        self._counts["invalid"] += 1
+        self._warn("A message that %s has delivered is refused: %s", holder, error)
+        return ["refused", str(error)]
 
     def _warn_if_unhandled(self, message_type: str) -> None:
         if self._handlers.keys().isdisjoint((message_type, DEFAULT_TYPE)):

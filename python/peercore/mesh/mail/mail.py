@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from functools import partial
+from itertools import takewhile
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar, overload
 from weakref import WeakValueDictionary
@@ -18,20 +19,24 @@ from peercore.base.task_group import TaskGroup
 from peercore.base.waiting import is_set_within
 from peercore.mailbox.errors import MailboxError, MailboxFull, NotAllowed
 from peercore.mesh.mail.box import Box
+from peercore.mesh.mail.channel import Channel
 from peercore.mesh.mail.inbox import Inbox
-from peercore.mesh.mail.letter import REQUEST_TYPE, Letter, Serial, check_size, seal_letter
+from peercore.mesh.mail.letter import BATCH_TYPE, MAX_BATCH, PROGRESS_TYPE, REQUEST_TYPE, Serial, check_size
 from peercore.mesh.mail.route import MAX_CHECKED, Holder, Route
 from peercore.mesh.mail.store import Store, is_full
 from peercore.mesh.member_list import REMOVED, logger
 from peercore.node.arguments import check_handler
-from peercore.node.errors import NodeClosed, UnknownPeer
+from peercore.node.errors import NodeClosed, NodeError, UnknownPeer
 from peercore.node.protocol import Protocol
+from peercore.signed import fields
 
 if TYPE_CHECKING:
+    from peercore.mailbox.backlog import Mail as Held
     from peercore.mesh.hubs import Hubs
     from peercore.mesh.member_list import Member, MemberList
     from peercore.mesh.senders import Senders
     from peercore.node.handlers import Handler
+    from peercore.node.message import Message
     from peercore.node.node import Node
 
 _Self = TypeVar("_Self", bound="Mail")
@@ -56,23 +61,24 @@ class Mail(Protocol):
         self._store, self._senders, self._is_hub = Store(folder), senders, is_hub
         self.inbox = Inbox(self, member_list, self._store, self._counts)
         self.on_stored: Callable[[str], object] = lambda receiver: None
+        self._writes, channel = TaskGroup(), Channel(self, member_list, self.inbox)
         self._holder = Holder(
-            self, member_list, hubs, self.inbox, self._store, self.has_disk, self.finish, lambda to: self.on_stored(to)
+            self, member_list, hubs, channel, self._store, self.has_disk, self._writes, lambda to: self.on_stored(to)
         )
         self._routes: dict[str, Route] = {}
         self._lookups: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
-        self._writes = TaskGroup()
+        self._searches = 0  # calls of `find` that are under way
         self.stop_deadline: float | None = None  # on `clock.monotonic`: until then handlers may finish at a stop
-        self.claim(REQUEST_TYPE, self._on_request)
+        self.claim(REQUEST_TYPE, partial(self._on_request, self._respond))
+        self.claim(BATCH_TYPE, partial(self._on_request, self._respond_to_batch))
 
     async def send(self, name: str, message_type: str, payload: Any = None) -> None:
         """As `Mesh.send`."""
         check_text(name=name, message_type=message_type)
         encoded = cbor.encode(payload)
-        member = await self.find(name)
-        route = self._route(member.peer_id)
-        letter = Letter(next(route.serials), message_type, encoded, self.members.proof)
-        await route.send(letter.serial, seal_letter(self.node.identity, member.public_key, letter))
+        is_plain = self.running and not self._searches and not self.members.own.is_removed
+        member = (is_plain and self.members.get(name)) or await self.find(name)
+        await self._route(member.peer_id).send(member.public_key, message_type, encoded)
         self._counts["sent"] += 1
         self.inbox.on_success(member.peer_id)
 
@@ -165,6 +171,13 @@ class Mail(Protocol):
 
     async def find(self, name: str) -> Member:
         """Return a member, after a short wait if it may only just have joined. Raises as `send` does."""
+        self._searches += 1
+        try:
+            return await self._find(name)
+        finally:
+            self._searches -= 1
+
+    async def _find(self, name: str) -> Member:
         end = clock.monotonic() + _NEWS_TIMEOUT_S
         async with self._lookups.setdefault(name, asyncio.Lock()):  # no later send overtakes one that waits here
             while self.running:
@@ -223,20 +236,11 @@ class Mail(Protocol):
 
     # -- requests
 
-    async def _on_request(self, request: Any) -> list[Any]:
+    async def _on_request(self, respond: Callable[[str, Any], Awaitable[Any]], request: Message) -> Any:
         if not self.running:
             return ["invalid", "the member is starting or stopping"]
         try:
-            match request.payload:
-                case ["offer", bytes() | None as skipped_in, bytes() | None as sealed, *_]:
-                    return await self.inbox.receive(request.sender, skipped_in, sealed)
-                case ["check", str(receiver), list(serials), *_] if len(serials) <= MAX_CHECKED:
-                    return [[self._state(request.sender, receiver, Serial.read(each))] for each in serials]
-                case ["put", str(receiver), serial, bytes(sealed), *_]:
-                    return await self._put(request.sender, receiver, Serial.read(serial), sealed)
-                case [str(kind), *_] if kind not in ("offer", "check", "put"):  # of a later release
-                    return ["invalid", "the member does not know this request"]
-            raise ValueError("the request is not one of the mail protocol")
+            return await respond(request.sender, request.payload)
         except MailboxError as error:
             return ["full" if isinstance(error, MailboxFull) else "invalid", str(error)]
         except ValueError as error:
@@ -244,27 +248,59 @@ class Mail(Protocol):
             self.members.lower_score(request.sender)
             return ["invalid", str(error)]
 
+    async def _respond(self, peer_id: str, request: Any) -> Any:
+        match request:
+            case ["offer", bytes() | None as skipped_in, bytes() | None as sealed, *_]:
+                return await self.inbox.receive_one(peer_id, skipped_in, sealed)
+            case ["check", str(receiver), list(serials), *_] if len(serials) <= MAX_CHECKED:
+                return [[self._state(peer_id, receiver, Serial.read(each))] for each in serials]
+            case ["put", str(receiver), serial, bytes(sealed), *_]:
+                return (await self._put(peer_id, receiver, [[serial, sealed]]))[0]
+        return _unknown(request, "offer", "check", "put")
+
+    async def _respond_to_batch(self, peer_id: str, request: Any) -> Any:
+        def report(start: int, verdicts: list[Any]) -> None:
+            with suppress(NodeError):  # the response has them too
+                self.send_nowait(peer_id, PROGRESS_TYPE, [number, start, verdicts])
+
+        match request:
+            case ["offer", int(number), bytes() | None as skipped_in, str(sender), list(items), *_]:
+                return await self.inbox.receive(peer_id, skipped_in, sender, items[:MAX_BATCH], report)
+            case ["put", str(receiver), [_, *_] as items, *_]:
+                return ["taken", await self._put(peer_id, receiver, list(items[:MAX_BATCH]))]
+        return _unknown(request, "offer", "put")
+
     def _state(self, sender: str, receiver: str, serial: Serial) -> str:
         if self._store.is_handled(sender, serial):
             return "handled"
         route = self._routes.get(receiver)
         return "stored" if route is not None and serial.message_id(sender) in route.box.backlog.mails else "missing"
 
-    async def _put(self, sender: str, receiver: str, serial: Serial, sealed: bytes) -> list[str]:
-        check_size(sealed)
+    async def _put(self, sender: str, receiver: str, items: list[Any]) -> list[list[str]]:
+        """Return the responses to the first letters, and at least to one."""
+        letters = [(Serial.read(serial), sealed) for serial, sealed in (fields(each, bytes, bytes) for each in items)]
+        for _, sealed in letters:
+            check_size(sealed)
         if not (self._is_hub and self.has_disk):
-            return ["not_allowed", f"{self.members.own.name} is no hub with a folder"]
+            return [["not_allowed", f"{self.members.own.name} is no hub with a folder"]]
         if (member := self.members.get(receiver)) is None or member.peer_id != receiver:
-            return ["unknown_recipient", "the hub does not list the receiver"]
-        if self._store.is_handled(sender, serial):
-            return ["handled"]
-        await self.finish(self._hold(sender, receiver, serial, sealed))
-        return ["stored"]
+            return [["unknown_recipient", "the hub does not list the receiver"]]
+        if handled := list(takewhile(lambda each: self._store.is_handled(sender, each[0]), letters)):
+            return [["handled"]] * len(handled)
+        return [["stored"]] * len(await self.finish(self._hold(sender, receiver, letters)))
 
-    async def _hold(self, sender: str, receiver: str, serial: Serial, sealed: bytes) -> None:
+    async def _hold(self, sender: str, receiver: str, letters: list[tuple[Serial, bytes]]) -> list[Held]:
         try:
             await self._senders.keep(sender)
         except OSError as error:  # its text names the file, which is for the operator only
             logger.warning("Mail of %s cannot be stored: %s", sender, error)
             raise (MailboxFull if is_full(error) else MailboxError)("the hub cannot write to its folder") from error
-        await self._route(receiver).store(sender, serial, sealed)
+        return await self._route(receiver).store(sender, letters)
+
+
+def _unknown(request: Any, *kinds: str) -> list[str]:
+    """Return the response to a later release's request. Raises ValueError for a malformed one."""
+    match request:
+        case [str(kind), *_] if kind not in kinds:
+            return ["invalid", "the member does not know this request"]
+    raise ValueError("the request is not one of the mail protocol")

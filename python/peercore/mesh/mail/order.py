@@ -1,8 +1,8 @@
 """Which letter goes where next. No loop, no clock, no store.
 
 A sender keeps each letter until it is handled, and gives a hub a letter only after all earlier ones that it keeps. So
-whoever holds a letter also holds every earlier one that is not handled yet. Each holder offers its letters one at a
-time, and the receiver ignores repeats. The receiver therefore never sees a gap, and never waits for a lost hub.
+whoever holds a letter also holds every earlier one that is not handled yet. Each holder offers a sender's letters in
+order, and the receiver ignores repeats. The receiver therefore never sees a gap, and never waits for a lost hub.
 
 A letter has one state towards the receiver. A holder's own letter has another towards each hub.
 
@@ -20,23 +20,12 @@ hub      placed   is on the hub's disk               lacking, by `forget`
 from __future__ import annotations
 
 import itertools
+from collections.abc import Container, Iterable
 
 from peercore.mailbox.backlog import Backlog, Mail
 
 EPOCH_BYTES = 8
 _NOW = 0.0  # the backlog's clock stands still, since only a new handler makes a skipped letter due again
-
-
-def verdict(skipped_in: object, epoch: bytes, *, is_repeat: bool, has_handler: bool) -> str | None:
-    """Return a receiver's response to a letter, or None if its handler is to run.
-
-    `epoch` names the receiver's present set of handlers, and `skipped_in` is `Order.skipped_in` of the holder.
-    """
-    if skipped_in not in (None, epoch):
-        return "rewind"
-    if is_repeat:
-        return "handled"
-    return None if has_handler else "skip"
 
 
 class Order:
@@ -49,9 +38,13 @@ class Order:
         self._released = 0  # own letters up to this number go to hubs
         self._placed: dict[str, int] = {}  # each hub has them up to this number
 
-    def next(self) -> Mail | None:
-        """Return the letter to offer to the receiver."""
-        return self._backlog.next(_NOW)
+    def next(self, busy: Container[str] = ()) -> Mail | None:
+        """Return the letter to offer to the receiver, but none of a sender whose offer is under way."""
+        return self._backlog.next(_NOW, busy)
+
+    def due_from(self, sender: str) -> Iterable[Mail]:
+        """Return a sender's letters that are to be offered, in order."""
+        return self._backlog.waiting_from(sender)
 
     def waits(self, mail: Mail) -> bool:
         """Return whether a letter is still held."""
@@ -59,7 +52,10 @@ class Order:
 
     def skip(self, mail: Mail, epoch: bytes) -> None:
         """Pass over a letter that has no handler, until `rewind`."""
-        if self.waits(mail):  # it may have expired, or a hub may have delivered it, during the offer
+        if self.skipped_in not in (None, epoch):  # the offers of two senders have met different handlers
+            self.rewind()
+        # It may have expired, or a hub may have delivered it, during the offer.
+        if self.waits(mail) and mail.number not in self._skipped:
             self._backlog.failed(mail, _NOW, has_handler=False)
             self.skipped_in = epoch
             self._skipped.add(mail.number)
@@ -80,6 +76,10 @@ class Order:
         """Let all own letters so far go to hubs."""
         if self._backlog.mails:
             self._released = max(self._released, next(reversed(self._backlog.mails.values())).number)
+
+    def is_released(self, mail: Mail) -> bool:
+        """Return whether `release` has covered a letter."""
+        return mail.number <= self._released
 
     def lacking_at(self, hub: str) -> list[Mail]:
         """Return the letters to give to a hub, each after the one before it is `placed` or has ended."""

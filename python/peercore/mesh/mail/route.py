@@ -5,8 +5,9 @@ A call of `send` goes down these states, and returns as soon as it is settled.
 ========== ======================================== ===============================================================
 State      The call waits for                       It goes on
 ========== ======================================== ===============================================================
-queued     the earlier calls to store their letters when it has its turn
-unstored   the handler, if no letter is ahead       after 3 s, after any other response, or if the receiver is lost
+queued     the earlier calls to move on             with the next batch, which is offered or stored
+unstored   the handler, if no letter is stored      after 3 s without a verdict, after any other response than that
+                                                    it is handled, or if the receiver is lost
 stored     the handler                              when the same 3 s are over, or the letter is skipped
 released   a hub to store the letter                after 5 s, or if no hub is willing; with a folder it returns
 diskless   the letters ahead to move on             after 5 s without progress: it withdraws the letter, and raises
@@ -18,7 +19,7 @@ There is at most one task for each peer. `_advance` starts and ends them.
 Peer is    Its task                                 Next
 ========== ======================================== ===============================================================
 absent     does not exist                           reachable or willing, when the member list says so
-reachable  offers the receiver one letter at a time stalled, after a failure or 3 s without a response
+reachable  offers the receiver batches of letters   stalled, after a failure or 3 s without a response
 stalled    keeps offering, but no call waits for it reachable, with any response
 willing    gives the hub the letters that it lacks  refusing, if the hub is full or keeps failing
 refusing   keeps trying, but no call waits for it   willing, when the hub takes a letter
@@ -28,25 +29,33 @@ refusing   keeps trying, but no call waits for it   willing, when the hub takes 
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import itertools
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
+from operator import attrgetter
 from typing import TYPE_CHECKING, Any
+from weakref import WeakValueDictionary
 
-from peercore.base import clock, randomness
+from peercore.base import clock
 from peercore.base.attempts import Attempts
 from peercore.base.log_throttle import LogThrottle
 from peercore.base.logs import get_logger
+from peercore.base.task_group import TaskGroup
 from peercore.base.waiting import is_set_within
 from peercore.mailbox.backlog import Mail as Held
-from peercore.mailbox.errors import REFUSALS, MailboxError, MailboxFull, NotAllowed
+from peercore.mailbox.errors import MailboxError, MailboxFull, NotAllowed
 from peercore.mailbox.server import DEFAULT_MAX_BYTES, DEFAULT_MAX_MESSAGES
-from peercore.mesh.mail.inbox import Inbox, is_in_handler
-from peercore.mesh.mail.letter import REQUEST_TYPE, SESSION_BYTES, Serial
-from peercore.mesh.mail.order import EPOCH_BYTES, Order
+from peercore.mesh.mail.channel import FAILURES, Channel, refusal_in, word_of
+from peercore.mesh.mail.inbox import is_in_handler
+from peercore.mesh.mail.letter import (
+    MAX_BATCH,
+    Serial,
+    first_batch,
+)
+from peercore.mesh.mail.order import Order
+from peercore.mesh.mail.outgoing import Outgoing
 from peercore.mesh.member_list import REMOVED
-from peercore.node.errors import NodeError, RequestFailed, UnknownPeer
+from peercore.node.errors import RequestFailed, UnknownPeer
 
 if TYPE_CHECKING:
     from peercore.mesh.hubs import Hubs
@@ -58,14 +67,14 @@ if TYPE_CHECKING:
 logger = get_logger("peercore.mesh")
 
 MAX_CHECKED = 1000  # serials in one request
-_RECEIVER_TIMEOUT_S = 3.0  # then the letter goes to the hubs
+_RECEIVER_TIMEOUT_S = 3.0  # without a verdict; then letters go to the hubs
 _HUB_TIMEOUT_S = 5.0  # then it is only on the sender's disk
-_MAX_UNSTORED_BYTES = 256 << 10  # on a slow link a larger letter would become overdue, and travel twice
+_MAX_LANES, _HEAD_START_S = 32, 0.2  # the senders whose letters are offered at once, and the time between two of them
 _DRAIN_TIMEOUT_S = 1.0
 _FIRST_RETRY_S, _MAX_RETRY_S = 0.1, 3.0
 _LASTING_TTL_S, _PASSING_TTL_S = 100 * 365 * 86_400.0, 3600.0  # for receivers with and without a folder
 _QUIET_FAILURES = 4  # a restart of the peer, or news that is still on its way, causes a few
-_FAILURES = (NodeError, OSError, asyncio.TimeoutError)
+_SIZE = attrgetter("size")
 
 
 @dataclass(frozen=True)
@@ -75,21 +84,22 @@ class Holder:
     protocol: Protocol
     members: MemberList
     hubs: Hubs
-    inbox: Inbox
+    channel: Channel
     store: Store
     has_disk: bool
-    finish: Callable[[Coroutine[Any, Any, Held | None]], Awaitable[Held | None]]  # also if the caller is cancelled
+    writes: TaskGroup  # they go on if their caller is cancelled, and a stop waits for them
     on_stored: Callable[[str], object]
 
 
 @dataclass
 class _Send:
-    """A call of `send` that waits."""
+    """A call of `send` whose letter is stored."""
 
+    held: Held
+    overdue_at: float  # when it stops waiting for the receiver alone
     changed: asyncio.Event = field(default_factory=asyncio.Event)
     is_settled: bool = False  # the letter is handled, on a hub's disk, or dropped with `error`
     error: Exception | None = None
-    overdue_at: float = 0.0  # when it stops waiting for the receiver alone
 
     async def wait(self, timeout: float, has_hope: Callable[[], bool]) -> None:
         end = clock.monotonic() + timeout
@@ -103,56 +113,36 @@ class Route:
 
     def __init__(self, holder: Holder, receiver: str, box: Box) -> None:
         self.box = box
-        self.serials = map(Serial, itertools.repeat(randomness.token(SESSION_BYTES)), itertools.count())
         self._holder, self._protocol, self._members = holder, holder.protocol, holder.members
+        self._channel = holder.channel
         self._receiver, self._own_id = receiver, holder.protocol.node.peer_id
         self._order = Order(box.backlog, self._own_id)
         self.last_due = self._order.last_due
-        self._sends: dict[str, _Send] = {}
-        self._turn, self._wake = asyncio.Lock(), asyncio.Event()
+        self._sends: WeakValueDictionary[str, _Send] = WeakValueDictionary()  # each lives as long as its call
+        self._outgoing = Outgoing(
+            holder.protocol, holder.channel, holder.writes, receiver, _RECEIVER_TIMEOUT_S, self._is_clear, self._keep
+        )
+        self._wake = asyncio.Event()
         self._tasks: dict[str, asyncio.Task[None]] = {}  # by the peer that each talks to
         self._refusals: dict[str, Exception] = {}  # of the hubs for which no send waits
         self._is_stalled = False  # the receiver has not responded to the latest offer
-        self._hurried_through = -1  # up to this number, letters are stored without a first offer
-        self._last_turn = -1  # the number of the latest own letter that has had its turn
         self._progress = 0  # grows whenever a letter gets further
         self._throttle = LogThrottle(3, 60.0)
 
-    async def send(self, serial: Serial, sealed: bytes) -> None:
+    async def send(self, key: bytes, message_type: str, payload: bytes) -> None:
         """Send an own letter, and wait until it has got as far as it can. Calls keep their order."""
-        message_id = serial.message_id(self._own_id)
-        assert message_id not in self._sends, "each call has a serial of its own"
         # The handler of an earlier letter may be waiting for the handler that sends this one.
-        may_deadlock = is_in_handler() and (self._turn.locked() or self._order.next() is not None)
-        call = self._sends[message_id] = _Send()
-        if may_deadlock:
-            self._hurried_through = serial.number
-            self._notify()
-        try:
-            held = await self._holder.finish(self._take_turn(call, serial, sealed))
-            if held is not None and (removal := self._removal_of(self._own_id)):  # it came during the turn
-                self._end(held, removal)
-                raise removal
-            if held is None or (may_deadlock and self._holder.has_disk and self._is_reachable()):
-                return
-            await call.wait(call.overdue_at - clock.monotonic(), lambda: self._is_reachable() and not held.is_stuck)
-            if not call.is_settled:
-                self._release()
-                await call.wait(_HUB_TIMEOUT_S, self._has_willing_hub)
-            if not self._holder.has_disk:
-                await self._wait_or_withdraw(call, held)
-            if call.error is not None:
-                raise call.error
-        finally:
-            del self._sends[message_id]
+        may_deadlock = is_in_handler() and (bool(self._outgoing) or self._order.next() is not None)
+        if call := await self._outgoing.add(key, message_type, payload, self._members.proof, hurries=may_deadlock):
+            await self._follow(call, may_deadlock)
 
-    async def store(self, sender: str, serial: Serial, sealed: bytes) -> Held:
-        """Put a letter behind the others. Raises MailboxFull and MailboxError."""
+    async def store(self, sender: str, letters: Sequence[tuple[Serial, bytes]]) -> list[Held]:
+        """Put the first letters behind the others, as many as fit. Raises MailboxFull and MailboxError for none."""
         member = self._members.get(self._receiver)
         ttl = _LASTING_TTL_S if member is not None and member.is_lasting else _PASSING_TTL_S
         quota = DEFAULT_MAX_MESSAGES, DEFAULT_MAX_BYTES
         try:
-            held = await self.box.put(sender, serial.message_id(sender), sealed, ttl, quota)
+            held = await self.box.put(sender, [(each.message_id(sender), data) for each, data in letters], ttl, quota)
         except OSError as error:  # its text names the file, which is for the operator only
             self._warn("cannot be stored", error)
             raise MailboxError(f"{self._members.own.name} cannot store the message, and its log says why") from error
@@ -247,6 +237,7 @@ class Route:
         self._advance()
 
     def _notify(self) -> None:
+        self._outgoing.notify()
         for call in self._sends.values():
             call.changed.set()
 
@@ -271,53 +262,43 @@ class Route:
         if self._throttle.admit() is not None:
             logger.warning("Mail for %s %s: %.300r", self._name(), event, error)
 
-    async def _request(self, peer_id: str, *request: Any) -> Any:
-        """Ask without a timeout, which no large letter or slow handler would fit. `_advance` ends a futile wait."""
-        if peer_id == self._own_id:
-            return await self._holder.inbox.receive(peer_id, *request[1:])
-        return await self._protocol.node.request(peer_id, REQUEST_TYPE, request, timeout=None)
-
     # -- own letters
 
-    async def _take_turn(self, call: _Send, serial: Serial, sealed: bytes) -> Held | None:
-        """Store a letter, unless the receiver handles it at once."""
-        async with self._turn:
-            assert serial.number > self._last_turn, "calls take their turns in order"
-            self._last_turn = serial.number
-            call.overdue_at = clock.monotonic() + _RECEIVER_TIMEOUT_S
-            if await self._offer_unstored(call, serial, sealed):
-                return None
-            try:
-                return await self.store(self._own_id, serial, sealed)
-            except MailboxFull:  # perhaps of copies that the hubs have delivered since
-                hubs = self._hubs()
-                for hub in hubs:
-                    self._forget(hub)
-                self._release()
-                if checks := [self._tasks[hub] for hub in hubs if hub in self._tasks]:
-                    await asyncio.wait(checks, timeout=_HUB_TIMEOUT_S)
-                return await self.store(self._own_id, serial, sealed)
+    def _is_clear(self) -> bool:
+        return not self.box.backlog.mails and self._is_reachable()
 
-    async def _offer_unstored(self, call: _Send, serial: Serial, sealed: bytes) -> bool:
-        """Offer a letter that has none ahead of it, and return whether it was handled. That saves two synced writes."""
+    async def _keep(self, letters: list[tuple[Serial, bytes]], overdue_at: list[float]) -> list[_Send]:
+        calls = list(map(_Send, await self._store_own(letters), overdue_at))
+        self._sends.update((call.held.id, call) for call in calls)
+        if self._removal_of(self._own_id):  # it has come while they were stored
+            self.drop_removed()
+        return calls
 
-        def may_wait() -> bool:
-            return self._is_reachable() and serial.number > self._hurried_through
+    async def _store_own(self, letters: list[tuple[Serial, bytes]]) -> list[Held]:
+        try:
+            return await self.store(self._own_id, letters)
+        except MailboxFull:  # perhaps of copies that the hubs have delivered since
+            hubs = self._hubs()
+            for hub in hubs:
+                self._forget(hub)
+            self._release()
+            if checks := [self._tasks[hub] for hub in hubs if hub in self._tasks]:
+                await asyncio.wait(checks, timeout=_HUB_TIMEOUT_S)
+            return await self.store(self._own_id, letters)
 
-        async def offer() -> None:
-            with contextlib.suppress(*_FAILURES):
-                match await self._request(self._receiver, "offer", None, sealed):
-                    case ["handled", _, *_]:
-                        call.is_settled = True
-            call.changed.set()
-
-        assert self._turn.locked(), "a later letter could overtake this one"
-        if self.box.backlog.mails or len(sealed) > _MAX_UNSTORED_BYTES or not may_wait():
-            return False
-        task = self._protocol.spawn(offer())
-        await call.wait(_RECEIVER_TIMEOUT_S, lambda: may_wait() and not task.done())
-        task.cancel()  # the handler runs on, and the receiver will know the stored copy as a repeat
-        return call.is_settled
+    async def _follow(self, call: _Send, may_deadlock: bool) -> None:
+        """Wait until a stored letter has got as far as it can."""
+        held = call.held
+        if not (may_deadlock and self._holder.has_disk and self._is_reachable()):
+            await call.wait(call.overdue_at - clock.monotonic(), lambda: self._is_reachable() and not held.is_stuck)
+            if not call.is_settled:
+                if not self._order.is_released(held):
+                    self._release()
+                await call.wait(_HUB_TIMEOUT_S, self._has_willing_hub)
+            if not self._holder.has_disk:
+                await self._wait_or_withdraw(call, held)
+        if call.error is not None:
+            raise call.error
 
     async def _wait_or_withdraw(self, call: _Send, held: Held) -> None:
         """Wait for as long as the letters ahead move on, since this one has no disk to stay on."""
@@ -343,16 +324,10 @@ class Route:
     async def _keep_offering(self) -> None:
         async for attempt in Attempts(_FIRST_RETRY_S, _MAX_RETRY_S, wake=self._wake):
             try:
-                if self.box.backlog.mails and self._order.next() is None:
-                    await self._offer(None, None)  # all are skipped, so ask whether the handlers have changed
-                while held := self._order.next():
-                    if self._members.is_removed(held.sender):
-                        self.drop_removed()
-                    elif (sealed := await self.box.read(held)) is not None:
-                        await self._offer(held, sealed)
-                    await self._holder.store.flush()
-                    attempt.succeeded()
-            except _FAILURES as error:
+                if self.box.backlog.mails and self._order.next() is None:  # all are skipped
+                    await self._ask_for_handlers()
+                await self._offer_due(attempt.succeeded)
+            except FAILURES as error:
                 self._stall()
                 # A member that starts or stops has no handler for the request, and logs any other failure itself.
                 has_responded = isinstance(error, RequestFailed)
@@ -363,28 +338,90 @@ class Route:
             if not self.box.backlog.mails:
                 return
 
-    async def _offer(self, held: Held | None, sealed: bytes | None) -> None:
+    async def _ask_for_handlers(self) -> None:
         timer = self._protocol.call_later(_RECEIVER_TIMEOUT_S, self._stall)
         try:
-            response = await self._request(self._receiver, "offer", self._order.skipped_in, sealed)
+            response = await self._channel.ask_for_handlers(self._receiver, self._order.skipped_in)
         finally:
             timer.cancel()
         self._is_stalled = False
-        match response:
-            case ["handled", _, *_] if held:
-                self._end(held)
-            case ["refused", str(reason), *_] if held:
-                self._end(held, MailboxError(f"{self._name()} has refused the message: {reason[:300]!r}"))
-            case ["rewind", _, *_] if self._order.skipped_in is not None:
-                self._order.rewind()
-            case ["skip", bytes(epoch), *_] if len(epoch) == EPOCH_BYTES:
-                if held:
-                    self._order.skip(held, epoch)
-                    self._release()
-                    if call := self._sends.get(held.id):
-                        call.changed.set()
-            case _:
-                raise _refusal(response)
+        if word_of(response) != "skip":
+            self._on_ending(response or [], self._order.skipped_in)
+
+    async def _offer_due(self, on_success: Callable[[], object]) -> None:
+        """Offer each sender's letters, the oldest first. A sender that takes long is not waited for."""
+        lanes: dict[str, asyncio.Task[Exception | None]] = {}
+        asked_at = clock.monotonic()
+        try:
+            while (held := self._order.next(lanes)) or lanes:
+                if held and len(lanes) < _MAX_LANES:
+                    lanes[held.sender] = self._protocol.spawn(self._offer_batch(held.sender))
+                elif self._order.skipped_in is not None and clock.monotonic() > asked_at + _MAX_RETRY_S:
+                    await self._ask_for_handlers()
+                    asked_at = clock.monotonic()
+                await asyncio.wait(lanes.values(), timeout=_HEAD_START_S, return_when=asyncio.FIRST_COMPLETED)
+                for sender in [sender for sender, task in lanes.items() if task.done()]:
+                    if error := lanes.pop(sender).result():
+                        raise error
+                    on_success()
+        finally:
+            for task in lanes.values():
+                task.cancel()
+
+    async def _offer_batch(self, sender: str) -> Exception | None:
+        """Return the failure, if any."""
+        if self._members.is_removed(sender):
+            return self.drop_removed()
+        timer = None
+
+        def on_verdicts(start: int, verdicts: list[Any]) -> None:
+            self._is_stalled = False
+            restart_timer()
+            for (held, _), verdict in zip(letters[start:], verdicts, strict=False):
+                self._on_verdict(held, verdict)
+
+        def restart_timer() -> None:
+            nonlocal timer
+            if timer is not None:
+                timer.cancel()
+            # Another sender's slow handler is no reason for own calls to stop waiting.
+            timer = self._protocol.call_later(_RECEIVER_TIMEOUT_S, self._stall) if sender == self._own_id else None
+
+        limit = MAX_BATCH if self._channel.takes_batches(self._receiver) else 1
+        # The letters and the epoch must be of the same moment, or one that was passed over could be overtaken.
+        due, skipped_in = first_batch(self._order.due_from(sender), _SIZE, limit), self._order.skipped_in
+        try:
+            if letters := await self.box.read(due):
+                restart_timer()
+                items = [[bytes(Serial.of(held.id)), sealed] for held, sealed in letters]
+                ending = await self._channel.offer(self._receiver, skipped_in, sender, items, on_verdicts)
+                self._on_ending(ending, skipped_in or self._order.skipped_in)
+        except FAILURES as error:
+            return error
+        finally:
+            if timer is not None:
+                timer.cancel()
+        await self._holder.store.flush()
+        return None
+
+    def _on_verdict(self, held: Held, verdict: Any) -> None:
+        if verdict is True:
+            self._end(held)
+        elif verdict[0] == "refused":
+            self._end(held, MailboxError(f"{self._name()} has refused the message: {verdict[1][:300]!r}"))
+        else:
+            self._order.skip(held, verdict[1])
+            if not self._order.is_released(held):
+                self._release()
+            if call := self._sends.get(held.id):
+                call.changed.set()
+
+    def _on_ending(self, response: Any, skipped_in: bytes | None) -> None:
+        if word_of(response) == "rewind" and skipped_in is not None:
+            self._is_stalled = False
+            self._order.rewind()
+        elif response is not None:
+            raise refusal_in(response)
 
     def _stall(self) -> None:
         self._is_stalled = True
@@ -400,7 +437,7 @@ class Route:
                     await self._holder.store.flush()
                 self._refusals.pop(hub, None)
                 return
-            except _FAILURES as error:
+            except FAILURES as error:
                 if hub not in self._refusals and (
                     isinstance(error, MailboxFull) or attempt.failures >= _QUIET_FAILURES
                 ):
@@ -411,30 +448,33 @@ class Route:
     async def _place(self, hub: str, letters: list[Held]) -> None:
         serials = [bytes(Serial.of(held.id)) for held in letters]
         # For a single letter, the response to `put` tells the same, and saves a round trip.
-        states = await self._request(hub, "check", self._receiver, serials) if len(letters) > 1 else [["missing"]]
+        states = (
+            await self._channel.request(hub, "check", self._receiver, serials) if len(letters) > 1 else [["missing"]]
+        )
         if type(states) is not list or len(states) != len(letters) or type(states[0]) is not list:
-            raise _refusal(states)
-        for held, serial, known in zip(letters, serials, states, strict=True):
-            state = known
-            if _word(state) == "missing":
-                if not self._order.waits(held) or (sealed := await self.box.read(held)) is None:
-                    continue
-                state = await self._request(hub, "put", self._receiver, serial, sealed)
-            if _word(state) == "handled":
-                self._end(held)
-            elif _word(state) != "stored":
-                raise _refusal(state)
-            self._order.placed(hub, held)
-            self._refusals.pop(hub, None)
-            self._settle(held)
+            raise refusal_in(states)
+        for word, pairs in itertools.groupby(zip(letters, states, strict=True), lambda pair: word_of(pair[1])):
+            if word == "missing":
+                await self._put(hub, [held for held, _ in pairs])
+            else:
+                for held, state in pairs:
+                    self._on_placed(hub, held, state)
 
+    async def _put(self, hub: str, letters: list[Held]) -> None:
+        while letters := list(itertools.dropwhile(lambda held: not self._order.waits(held), letters)):
+            batch = first_batch(letters, _SIZE, MAX_BATCH if self._channel.takes_batches(hub) else 1)
+            if read := await self.box.read(batch):
+                items = [[bytes(Serial.of(held.id)), sealed] for held, sealed in read]
+                states = await self._channel.put(hub, self._receiver, items)
+                for (held, _), state in zip(read, states, strict=False):
+                    self._on_placed(hub, held, state)
+                letters = letters[letters.index(read[len(states) - 1][0]) + 1 :]
 
-def _word(response: Any) -> Any:
-    return response[0] if type(response) is list and response else None
-
-
-def _refusal(response: Any) -> NodeError:
-    match response:
-        case [str(reason), str(text), *_] if reason in REFUSALS:
-            return REFUSALS[reason](text[:1000])
-    return MailboxError("the member's response is not one of the mail protocol")
+    def _on_placed(self, hub: str, held: Held, state: Any) -> None:
+        if word_of(state) == "handled":
+            self._end(held)
+        elif word_of(state) != "stored":
+            raise refusal_in(state)
+        self._order.placed(hub, held)
+        self._refusals.pop(hub, None)
+        self._settle(held)

@@ -16,8 +16,9 @@ from peercore.base.atomic_file import DISK_FULL
 from peercore.base.database import Database
 from peercore.base.log_throttle import LogThrottle
 from peercore.base.logs import get_logger
-from peercore.mailbox.replays import ReplayGuard
+from peercore.mailbox.replays import ReplayGuard, place_of
 from peercore.mesh.mail import migration
+from peercore.mesh.mail.journal import SLOTS, Journal
 from peercore.mesh.mail.letter import Serial
 from peercore.mesh.mail.migration import Stored
 
@@ -57,6 +58,8 @@ class Store:
         self._is_open = self._is_connected = self._is_migrated = self._has_barrier = self._is_failing = False
         self._lock = asyncio.Lock()  # held to connect, to migrate and to flush
         self._guard = ReplayGuard(None)
+        self._journal = folder and Journal(folder)
+        self._journalled = 0  # marks that only the journal has
         self._unsaved: dict[bytes, int] = {}  # the blocks of marks that have changed, each with its latest use
         self._ended: dict[int, str | None] = {}  # the rows to delete, or to keep as dead for this reason
         self._old: dict[int, Stored] = {}  # the rows of the old file that are still to be copied, by their new number
@@ -99,10 +102,22 @@ class Store:
         """Remember a letter, until `flush` only in memory."""
         self._note_changed(self._guard.add(sender, serial))
 
+    def note_received(self, sender: str, serial: Serial) -> bool:
+        """Remember a letter beyond a crash. Return False if that takes a `flush`."""
+        key, bit = place_of(sender, serial)
+        self._note_changed(self._guard.merge(key, 1 << bit))
+        if self._journal is None:
+            return True
+        self._journalled += 1
+        return self._journal.write(key, bit) and self._journalled < SLOTS // 2
+
     # -- letters
 
-    async def add(self, receiver: str, sender: str, message_id: str, expires: float, sealed: bytes) -> int:
-        """Put a letter on disk behind all others, and return the number of its row. Raises OSError."""
+    async def add(self, receiver: str, sender: str, expires: float, letters: Sequence[tuple[str, bytes]]) -> list[int]:
+        """Put letters on disk behind all others, all or none, and return the numbers of their rows. Raises OSError.
+
+        Each letter is its id and its envelope.
+        """
         if not self._is_open:
             raise self._database.unusable("it is closed")
         if self._is_failing:
@@ -111,23 +126,29 @@ class Store:
             async with self._lock:
                 await self._migrate()
         assert not self._old, "after a restart, this letter would overtake the old ones"
-        entry = Stored(next(self._numbers), receiver, sender, message_id, len(sealed), expires, None)
+        entries = [
+            Stored(next(self._numbers), receiver, sender, key, len(data), expires, None) for key, data in letters
+        ]
         try:
-            await self._database.transact(partial(self._insert, [entry], [sealed]))
+            await self._database.transact(partial(self._insert, entries, [data for _, data in letters]))
         except OSError as error:
             if not is_full(error) and len(self._ended) < _MAX_DOUBTFUL:  # a commit that has failed may have happened
-                self._ended[entry.number] = None
+                self._ended.update(dict.fromkeys(entry.number for entry in entries))
             raise
-        return entry.number
+        return [entry.number for entry in entries]
 
-    async def read(self, number: int) -> object:
-        """Return what a row holds as its envelope, or None if the row is missing. Raises OSError."""
-        if number in self._old:
+    async def read(self, numbers: Sequence[int]) -> dict[int, object]:
+        """Return what rows hold as their envelopes, by number. A missing row is left out. Raises OSError."""
+        found: dict[int, object] = {}
+        if self._old:
             async with self._lock:  # or the old file could go meanwhile
-                if self._folder is not None and (old := self._old.get(number)):
-                    return (await asyncio.to_thread(migration.read_envelopes, self._folder, [old.number]))[0]
-        rows = await self._database.read("SELECT sealed FROM letters WHERE number = ?", number)
-        return rows[0][0] if rows else None
+                if self._folder is not None and (old := {n: self._old[n].number for n in numbers if n in self._old}):
+                    envelopes = await asyncio.to_thread(migration.read_envelopes, self._folder, list(old.values()))
+                    found = dict(zip(old, envelopes, strict=True))
+        if others := [number for number in numbers if number not in found]:
+            query = f"SELECT number, sealed FROM letters WHERE number IN ({', '.join('?' * len(others))})"
+            found.update(await self._database.read(query, *others))
+        return found
 
     def end(self, number: int, dead: str | None = None) -> None:
         """Have `flush` delete a row, or keep it as a dead letter with this reason."""
@@ -145,9 +166,12 @@ class Store:
         async with self._lock:
             try:
                 if self._unsaved or self._ended:
+                    journalled = self._journalled
                     await self._write_changes()
                     if self._is_open:
                         await self._bar()
+                        self._open_journal()
+                    self._journalled -= journalled
             except OSError as error:
                 self._warn("Cannot note which mail was handled; trying on: %s", error)
             finally:
@@ -168,7 +192,14 @@ class Store:
             await self._database.open(is_exclusive=True)
             self._is_connected = True
 
+    def _open_journal(self) -> None:
+        """This follows the barrier, since 0.7.0 would not see the marks there."""
+        if self._journal is not None and self._journalled and self._is_open:
+            self._journal.open()
+
     def _disconnect(self) -> None:
+        if self._journal is not None:
+            self._journal.close()
         self._database.close()
         self._is_connected = False
 
@@ -196,11 +227,8 @@ class Store:
                     db.execute("DELETE FROM handled WHERE key = ?", (key,))
                 else:
                     db.execute("INSERT OR REPLACE INTO handled VALUES (?, ?, ?)", (key, bits, used))
-            for number, dead in ends:
-                if dead is None:
-                    db.execute("DELETE FROM letters WHERE number = ?", (number,))
-                else:
-                    db.execute("UPDATE letters SET dead = ? WHERE number = ?", (dead, number))
+            db.executemany("DELETE FROM letters WHERE number = ?", [(n,) for n, dead in ends if dead is None])
+            db.executemany("UPDATE letters SET dead = ?2 WHERE number = ?1", [each for each in ends if each[1]])
 
         await self._database.transact(write)
         for key, _, used in blocks:
@@ -219,9 +247,11 @@ class Store:
             disk = shutil.disk_usage(path)
             if disk.total and disk.free < 2 * growth + self._largest + _SPARE_BYTES:  # some file systems tell no sizes
                 raise OSError(errno.ENOSPC, f"the disk has only {disk.free} bytes free", str(path))
-        for entry, sealed in zip(entries, envelopes, strict=True):
-            row = entry.number, entry.receiver, entry.sender, entry.id, entry.expires, entry.dead, sealed
-            db.execute("INSERT OR REPLACE INTO letters VALUES (?, ?, ?, ?, ?, ?, ?)", row)
+        pairs = zip(entries, envelopes, strict=True)
+        rows = [
+            (each.number, each.receiver, each.sender, each.id, each.expires, each.dead, data) for each, data in pairs
+        ]
+        db.executemany("INSERT OR REPLACE INTO letters VALUES (?, ?, ?, ?, ?, ?, ?)", rows)
         self._largest = largest
 
     def _note_changed(self, keys: Sequence[bytes]) -> None:
@@ -246,6 +276,9 @@ class Store:
             entries = [Stored(*row) for row in await self._database.read(_LIST)]
         self._guard, self._unsaved, self._old, self._uses = guard, {}, {}, itertools.count(last_use + 1)
         self._merge(unsaved)
+        for key, bit in Journal(folder).read():
+            if not int.from_bytes(guard.blocks.get(key, b""), "little") >> bit & 1:
+                self._note_changed(guard.merge(key, 1 << bit))
         self._numbers = itertools.count(entries[-1].number + 1 if entries else 1)
         self._largest = max((entry.size for entry in entries), default=0)
         if not self._has_barrier and (folder / migration.MARKS).exists():
