@@ -82,7 +82,7 @@ class Format:
         `was_checked` says that these very bytes have passed before, so that they only need to be decoded.
         """
         if was_checked:
-            version, public_key, content = cbor.decode(record[:-_SIGNATURE_BYTES])
+            version, public_key, content, *_ = cbor.decode(record[:-_SIGNATURE_BYTES])
             if version == self.version and len(content) == len(self.shapes):
                 return Opened(_core.sha256(public_key).hex(), public_key, content)
             return self.read_unchecked(record)

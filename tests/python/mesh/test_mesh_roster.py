@@ -264,6 +264,11 @@ def test_the_envelope_binds_kind_and_version_and_skips_later_fields():
     key = Identity.create()
     record = Format("note", 1, (str, int)).sign(key, "text", 7)
     assert Format("note", 1, (str,)).open(record) == (key.peer_id, key.public_key, ["text"])
+    body = cbor.encode([1, key.public_key, ["text"], "a later field"])
+    for was_checked in (False, True):
+        assert Format("note", 1, (str,)).open(body + key.sign(b"peercore note\0" + body), was_checked).content == [
+            "text"
+        ]
     with pytest.raises(ValueError, match="signature"):
         Format("order", 1, (str,)).open(record)
     with pytest.raises(ValueError, match=r"version 1, .* version 2"):
