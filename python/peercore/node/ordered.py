@@ -1,20 +1,24 @@
 """Messages of any size that reach a peer in the order in which they were posted.
 
-A link keeps the order only within a size class, so a large message crosses it in pieces of the smallest class.
+A link keeps the order only within a size class, so a large message crosses it in pieces of the smallest class. All
+protocols share the lane of that class, so a stream puts only a window of bytes into it and keeps the rest.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Callable
+import math
+from collections import deque
+from collections.abc import Callable, Hashable
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any
 
-from peercore import cbor
-from peercore.base import randomness
+from peercore import _core, cbor
+from peercore.base import clock, randomness
 from peercore.node.arguments import DEFAULT_OPTIONS
-from peercore.node.errors import MessageTooLarge, NodeError, SendQueueFull
+from peercore.node.errors import MessageTooLarge, NodeClosed, NodeError, SendQueueFull
 from peercore.node.protocol import Protocol, Timer
 
 PIECE_BYTES = 64_000
@@ -23,15 +27,70 @@ _TAG_BYTES = 8
 _MAX_BACKLOG_BYTES = 64 << 20
 _OVERHEAD_BYTES = 100  # counted for each waiting piece, so that tiny ones are bounded too
 _STALE_S = 300.0
+_MIN_WINDOW_BYTES = 32_000
+_MAX_WINDOW_BYTES = 4 << 20  # more than a link's credit for a lane, so the link never runs dry
+_WINDOW_S = 0.25
+_UNWATCHED_BYTES = 16_000  # for so few, an acknowledgement is not worth a packet and a wake-up
+_MAX_FLOWS = 1000  # beyond which idle ones are forgotten
 
 
 @dataclass(slots=True)
-class _Backlog:
-    """The pieces that wait for room in the node's send queue for one peer."""
+class _Flow:
+    """What is on its way to one peer.
 
-    task: asyncio.Task[None]
-    pieces: list[Any] = field(default_factory=list)
-    size: int = 0
+    The window is the minimum plus what the peer has lately acknowledged. So it holds about `_WINDOW_S` and two round
+    trips of data at any rate, and it is small again after a pause, in which the line may have become slow.
+    """
+
+    high_water: int  # of `size`
+    waiting: dict[Hashable, deque[list[Any]]] = field(default_factory=dict)  # by key, each message as its pieces
+    pieces: deque[Any] = field(default_factory=deque)  # of the messages whose turn has come
+    size: int = 0  # of both
+    task: asyncio.Task[None] | None = None  # it waits for room in the node's queue
+    drained: asyncio.Event | None = None
+    in_flight: int = 0  # the bytes in the node's queue whose acknowledgement is awaited
+    unwatched: int = 0  # the bytes that were queued after those
+    acknowledged: deque[tuple[float, int]] = field(default_factory=deque)  # until when they widen the window, and bytes
+    widening: int = 0  # the sum of those bytes
+    is_in_burst: bool = False  # messages were waiting at the last acknowledgement
+    round_trip: float = 0.0  # the shortest of this burst, since a longer one includes the burst's own queue
+
+    @property
+    def is_congested(self) -> bool:
+        return self.task is not None or self.size >= self.high_water
+
+    def next_pieces(self, room: float) -> list[Any]:
+        """Return the first `pieces`, until they fill `room` bytes. The keys take turns, with one message each."""
+        chosen: list[Any] = []
+        while room > 0 and (len(chosen) < len(self.pieces) or self.waiting):
+            if len(chosen) == len(self.pieces):
+                messages = self.waiting.pop(key := next(iter(self.waiting)))
+                self.pieces += messages.popleft()
+                if messages:
+                    self.waiting[key] = messages
+            chosen.append(piece := self.pieces[len(chosen)])
+            room -= _size_of(piece)
+        return chosen
+
+    def room(self) -> int:
+        """Return how many more bytes the window takes."""
+        while self.acknowledged and self.acknowledged[0][0] < clock.monotonic():
+            self.widening -= self.acknowledged.popleft()[1]
+        return min(_MIN_WINDOW_BYTES + self.widening, _MAX_WINDOW_BYTES) - self.in_flight
+
+    def on_acknowledged(self, size: int, round_trip: float) -> None:
+        """Take bytes out of the window, and widen it by them for a while."""
+        self.round_trip = min(self.round_trip, round_trip) if self.is_in_burst else round_trip
+        self.is_in_burst = self.size > 0
+        self.in_flight -= size
+        self.widening += size
+        self.acknowledged.append((clock.monotonic() + _WINDOW_S + 2 * self.round_trip, size))
+
+    def wake(self) -> None:
+        """Let those who wait in `drain` look again."""
+        if self.drained is not None:
+            self.drained.set()
+            self.drained = None
 
 
 @dataclass(slots=True)
@@ -49,10 +108,12 @@ class OrderedStream:
 
     The protocol must call `clear` in its ``on_start``.
 
-    A message arrives whole or not at all, and never before an earlier message. No message is lost when a link breaks
-    and resumes. Messages are lost without notice when the node gives the peer up after ``give_up_after``, or when
-    either side restarts. A restarted peer may also get the last messages of its previous process again. A protocol that
-    must detect these cases has to number its messages.
+    A message arrives whole or not at all, and never before an earlier message with the same key. No message is lost
+    when a link breaks and resumes. Messages are lost without notice when the node gives the peer up after
+    ``give_up_after``, or when either side restarts. A restarted peer may also get the last messages of its previous
+    process again. A protocol that must detect these cases has to number its messages.
+
+    A burst waits in the stream and not in the link's queue, so it delays the messages of other protocols only briefly.
 
     Parameters
     ----------
@@ -83,14 +144,17 @@ class OrderedStream:
     ) -> None:
         self._protocol, self._type, self._max_bytes = protocol, message_type, max_bytes
         self._on_message, self._on_invalid, self._accepts_large = on_message, on_invalid, accepts_large
-        self._backlogs: dict[str, _Backlog] = {}
+        self._flows: dict[str, _Flow] = {}
         self._incomplete: dict[str, _Incomplete] = {}
         protocol.claim(message_type, self._on_piece)
+        protocol._after_on_stop.append(self._hand_over)
 
-    def post(self, peer_id: str, message: Any) -> None:
+    def post(self, peer_id: str, message: Any, key: Hashable = None) -> None:
         """Queue a message for a peer, and dial the peer if there is no link.
 
         The message is any value that `peercore.cbor` encodes. If the call raises an error, nothing was queued.
+
+        Only messages with the same `key` keep their order. While messages wait, the keys take turns.
 
         Raises
         ------
@@ -107,29 +171,38 @@ class OrderedStream:
         data = cbor.encode(message)
         if len(data) > self._max_bytes:
             raise MessageTooLarge(f"the message takes {len(data)} bytes, and the limit is {self._max_bytes}")
+        flow = self._flows.get(peer_id) or self._add_flow(peer_id)
+        if flow.size >= _MAX_BACKLOG_BYTES:
+            raise SendQueueFull(f"{flow.size} bytes of type {self._type!r} wait for the peer {peer_id}")
+        unwatched = flow.unwatched + _size_of(data)
+        if not flow.size and unwatched < _UNWATCHED_BYTES and self._protocol.send_nowait(peer_id, self._type, data):
+            flow.unwatched = unwatched
+            return
+        if not self._protocol.running:
+            raise NodeClosed(f"the protocol of the type {self._type!r} is not running: attach it and start its node")
         pieces: list[Any] = [data] if len(data) <= PIECE_BYTES else _split(data)
-        backlog = self._backlogs.get(peer_id)
-        if backlog is None or backlog.task.done():
-            del pieces[: self._protocol.send_nowait(peer_id, self._type, *pieces)]
-            if not pieces:
-                return
-            backlog = self._backlogs[peer_id] = _Backlog(self._protocol.spawn(self._flush(peer_id)))
-        elif backlog.size >= _MAX_BACKLOG_BYTES:
-            raise SendQueueFull(f"{backlog.size} bytes of type {self._type!r} wait for the peer {peer_id}")
-        backlog.pieces += pieces
-        backlog.size += _size_of(pieces)
+        was_waiting = flow.size > 0
+        flow.waiting.setdefault(key, deque()).append(pieces)
+        flow.size += sum(map(_size_of, pieces))
+        if not was_waiting:
+            self._send(peer_id, flow)
 
     def is_congested(self, peer_id: str) -> bool:
-        """Return whether messages wait for room in the node's send queue for the peer."""
-        return peer_id in self._backlogs and not self._backlogs[peer_id].task.done()
+        """Return whether a sender should wait.
+
+        That is so while the node's send queue for the peer is full, and while this stream holds 32 MiB or the node's
+        ``max_queue_bytes`` for the peer.
+        """
+        return peer_id in self._flows and self._flows[peer_id].is_congested
 
     async def drain(self, peer_id: str) -> None:
         """Wait until `is_congested` is False.
 
         The wait also ends if the node gives the peer up, or if the protocol stops.
         """
-        while self.is_congested(peer_id):
-            await asyncio.wait([self._backlogs[peer_id].task])
+        while (flow := self._flows.get(peer_id)) and flow.is_congested:
+            flow.drained = flow.drained or asyncio.Event()
+            await flow.drained.wait()
 
     def discard(self, peer_id: str) -> None:
         """Drop the messages that wait for a peer in this stream, and any partly received message from that peer.
@@ -137,30 +210,87 @@ class OrderedStream:
         What is already in the node's send queue is still sent.
         """
         self._drop_incomplete(peer_id)
-        if backlog := self._backlogs.pop(peer_id, None):
-            backlog.task.cancel()
+        if flow := self._flows.get(peer_id):
+            self._drop_flow(peer_id, flow)
 
     def clear(self) -> None:
         """Drop the waiting and partly received messages that an earlier run of the protocol has left behind."""
-        self._backlogs.clear()
+        self._flows.clear()
         self._incomplete.clear()
 
-    async def _flush(self, peer_id: str) -> None:
-        backlog = self._backlogs[peer_id]
-        # `Node.send_many` would follow the application's queue policy, which may refuse pieces or spill them to disk.
-        with contextlib.suppress(NodeError):
+    def _add_flow(self, peer_id: str) -> _Flow:
+        if len(self._flows) >= _MAX_FLOWS:
+            self._flows = {each: flow for each, flow in self._flows.items() if flow.size or flow.in_flight}
+        flow = self._flows[peer_id] = _Flow(min(self._protocol.node._queues.max_bytes, _MAX_BACKLOG_BYTES // 2))
+        return flow
+
+    def _drop_flow(self, peer_id: str, flow: _Flow) -> None:
+        if self._flows.get(peer_id) is flow:
+            del self._flows[peer_id]
+            flow.waiting.clear()
+            flow.pieces.clear()
+            flow.wake()
+            if flow.task is not None:
+                flow.task.cancel()
+
+    def _send(self, peer_id: str, flow: _Flow) -> None:
+        """Queue what the window allows. Raises NodeError, and has then dropped the flow."""
+        # A protocol that stops cannot wait for acknowledgements, and its last messages must still leave.
+        pieces = flow.next_pieces(flow.room() if self._protocol._is_started else math.inf)
+        if not pieces:
+            return
+        try:
+            # `Node.send_many` would follow the application's queue policy, which may refuse pieces or spill them.
             core = self._protocol.node._running()
-            last = None  # the future of the last queued piece, which fails when the peer is given up
-            while not (last is not None and last.done() and last.exception()):
-                futures, count = core.send_many(peer_id, self._type, backlog.pieces, 0, *DEFAULT_OPTIONS, True)
-                for last in futures:
-                    last.add_done_callback(lambda future: future.exception())  # or the loop would report it
-                if count == len(backlog.pieces):
-                    break
-                backlog.size -= _size_of(backlog.pieces[:count])
-                del backlog.pieces[:count]
-                await core.room(peer_id)
-        self._backlogs.pop(peer_id, None)
+            futures, count = core.send_many(peer_id, self._type, pieces, 0, *DEFAULT_OPTIONS, True)
+            if count < len(pieces) and flow.task is None:
+                flow.task = self._protocol.spawn(_wait_for(core.room(peer_id)))
+                flow.task.add_done_callback(partial(self._on_room, peer_id, flow))
+        except NodeError:
+            self._drop_flow(peer_id, flow)
+            raise
+        size = sum(_size_of(flow.pieces.popleft()) for _ in range(count))
+        flow.size -= size
+        if futures:  # there is one, since all pieces take the same lane
+            size, flow.unwatched = size + flow.unwatched, 0
+            flow.in_flight += size
+            futures[0].add_done_callback(partial(self._on_acknowledged, peer_id, flow, size))
+        elif count and flow.size:  # the peer took them during the call, so no acknowledgement will follow
+            self._protocol.call_later(0, partial(self._resume, peer_id, flow))
+        if not flow.is_congested:
+            flow.wake()
+
+    def _resume(self, peer_id: str, flow: _Flow) -> None:
+        if not self._protocol.running:
+            self._drop_flow(peer_id, flow)
+        elif flow.task is None:
+            with contextlib.suppress(NodeError):
+                self._send(peer_id, flow)
+
+    def _on_room(self, peer_id: str, flow: _Flow, task: asyncio.Task[None]) -> None:
+        flow.task = None
+        flow.wake()
+        if task.cancelled():
+            self._drop_flow(peer_id, flow)
+        else:
+            self._resume(peer_id, flow)
+
+    def _on_acknowledged(self, peer_id: str, flow: _Flow, size: int, future: _core.LoopFuture) -> None:
+        if future.cancelled() or future.exception():  # the node has given the peer up
+            self._drop_flow(peer_id, flow)
+            return
+        round_trip = 0.0
+        with contextlib.suppress(NodeError):
+            round_trip = self._protocol.node.bandwidth(peer_id).rtt or 0.0
+        flow.on_acknowledged(size, round_trip)
+        self._resume(peer_id, flow)
+
+    def _hand_over(self) -> None:
+        """Give the node all that waits, now that the protocol stops."""
+        if self._protocol.has_outlived_its_loop:
+            self.clear()
+        for peer_id, flow in list(self._flows.items()):
+            self._resume(peer_id, flow)
 
     def _on_piece(self, message: Any) -> None:
         peer_id, piece = message.sender, message.payload
@@ -204,5 +334,10 @@ def _split(data: bytes) -> list[Any]:
     return [[tag, start, len(data), view[start : start + PIECE_BYTES]] for start in range(0, len(data), PIECE_BYTES)]
 
 
-def _size_of(pieces: list[Any]) -> int:
-    return sum(len(each if type(each) is bytes else each[-1]) + _OVERHEAD_BYTES for each in pieces)
+def _size_of(piece: Any) -> int:
+    return len(piece if type(piece) is bytes else piece[-1]) + _OVERHEAD_BYTES
+
+
+async def _wait_for(room: _core.LoopFuture) -> None:
+    with contextlib.suppress(NodeError):  # the next attempt to send reports it
+        await room

@@ -62,6 +62,7 @@ class Protocol:
         self.__hooks: list[_core.ReceiveHook] = []
         self.__undo_at_stop: list[Callable[[], object]] = []
         self.__running = self.__started = False
+        self._after_on_stop: list[Callable[[], object]] = []
 
     # -- for subclasses to override
 
@@ -560,6 +561,11 @@ class Protocol:
 
     # -- called by the node
 
+    @property
+    def _is_started(self) -> bool:
+        """Whether `on_start` has returned, and `on_stop` is yet to be called."""
+        return self.__started
+
     def _node_started(self) -> None:
         if not self.__running:
             self.__running = True
@@ -581,6 +587,8 @@ class Protocol:
         if self.__started:
             self.__started = False
             self.__call(self.on_stop)
+            for callback in self._after_on_stop:
+                self.__call(callback)
 
     def _node_stopped(self) -> set[asyncio.Task[Any]]:
         """Cancel what is left, and return the tasks that have yet to end."""

@@ -39,7 +39,7 @@ class SendQueues:
 
     def __init__(self, blocking: bool = True, max_bytes: int = 0) -> None:
         self._blocking = blocking
-        self._max_bytes = max_bytes
+        self.max_bytes = max_bytes
         self.waiters: dict[str, WaitQueue] = {}  # by `key_of`; only queues that have any
         self.posting: Counter[str] = Counter()
         self._tasks: dict[asyncio.Task[bool], str] = {}  # the loop holds tasks only weakly
@@ -51,7 +51,7 @@ class SendQueues:
 
     def full(self, peer_id: str) -> SendQueueFull:
         """Return the error for a full queue."""
-        return SendQueueFull(f"the send queue for the peer {peer_id} is full (max_queue_bytes={self._max_bytes})")
+        return SendQueueFull(f"the send queue for the peer {peer_id} is full (max_queue_bytes={self.max_bytes})")
 
     def add(self, peer_id: str, priority: int = DEFAULT_OPTIONS.priority) -> Waiter:
         """Return a place at the end of the peer's wait queue. Raises SendQueueFull."""

@@ -66,6 +66,27 @@ async def test_messages_of_all_size_classes_keep_their_order(options):
         assert far.got == messages
 
 
+async def test_keys_take_turns_and_each_keeps_its_order():
+    async with ends() as (near, far):
+        for key, size in (("bulk", 100_000), ("small", 1)):
+            for number in range(5):
+                near.stream.post(far.id, [key, number, bytes(size)], key)
+        await until(lambda: len(far.got) == 10)
+        order = [tuple(each[:2]) for each in far.got]
+        assert order.index(("small", 0)) <= 2
+        assert sorted(order, key=lambda each: each[0]) == sorted(order)
+
+
+@pytest.mark.parametrize("what", ["protocol", "node"])
+async def test_what_waits_for_the_window_still_leaves_at_a_stop(what):
+    messages = [bytes(1 << 20), "last"]
+    async with ends() as (near, far):
+        for message in messages:
+            near.stream.post(far.id, message)
+        await (near if what == "protocol" else near.node).stop()
+        await until(lambda: far.got == messages)
+
+
 async def test_a_link_that_is_cut_within_a_message_loses_nothing():
     message = Random(1).randbytes(5 << 20)
     async with (

@@ -62,7 +62,7 @@ class Copy:
     async def flush(self):
         pass
 
-    def reserve(self, peer_id, size):
+    def reserve(self, peer_id, tag, size):
         return self.network.rng.random() >= self.network.congestion
 
     def tell(self, peer_id, tag, *notice):

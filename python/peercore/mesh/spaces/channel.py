@@ -1,11 +1,11 @@
-"""Notices, requests and responses between members, in one order, for all their spaces (docs/formats/spaces.md)."""
+"""Notices, requests and responses between members, in one order for each space (docs/formats/spaces.md)."""
 
 from __future__ import annotations
 
 import asyncio
 import itertools
 from collections import Counter, defaultdict
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
@@ -63,26 +63,29 @@ class Channel:
     def tell(self, peer_id: str, *message: object) -> None:
         """Send a notice, which may be lost."""
         with suppress(NodeError):
-            self._stream.post(peer_id, message)
+            self._stream.post(peer_id, message, _tag_in(message))
 
-    def reserve(self, peer_id: str, size: int) -> bool:
+    def reserve(self, peer_id: str, tag: bytes, size: int) -> bool:
         """Return whether the peer's window has room for news of this size, and count it if so."""
         peer = self._peers[peer_id]
         if has_room := peer.unconfirmed_bytes < WINDOW_BYTES and not self._stream.is_congested(peer_id):
             peer.unconfirmed_bytes += size
         if peer.unconfirmed_bytes > WINDOW_BYTES // 8 and not peer.is_confirming:
             peer.is_confirming = True
-            self._protocol.spawn(self._confirm(peer_id, peer))
+            self._protocol.spawn(self._confirm(peer_id, peer, tag))
         return has_room
 
-    async def request(self, peer_id: str, *request: object, may_last: bool = False) -> Any:
-        """Dial if need be, and return the response. Raises Gone, or ConnectionError if the peer reports a failure."""
+    async def request(self, peer_id: str, *request: object, may_last: bool = False, tag: bytes | None = None) -> Any:
+        """Dial if need be, and return the response. Raises Gone, or ConnectionError if the peer reports a failure.
+
+        `tag` names the space whose earlier messages the request follows, if it does not begin with that tag itself.
+        """
         if self.is_suspended:
             raise Gone("this member asks nobody while it is removed")
         requests, number = self._peers[peer_id].requests, next(self._numbers)
         response = requests[number] = asyncio.get_running_loop().create_future()
         try:
-            self._stream.post(peer_id, ["request", number, request])
+            self._stream.post(peer_id, ["request", number, request], tag or _tag_in(request))
             self.check_link(peer_id)
             await asyncio.wait([response], timeout=None if may_last else _TIMEOUT_S)
         except NodeError as error:
@@ -122,11 +125,14 @@ class Channel:
         for peer_id in list(self._peers):
             self.forget(peer_id)
 
-    async def _confirm(self, peer_id: str, peer: _Peer) -> None:
-        """The response to an empty request shows that the peer has handled all that came before."""
+    async def _confirm(self, peer_id: str, peer: _Peer, tag: bytes) -> None:
+        """The response to an empty request shows that the peer has handled the space's earlier news.
+
+        The news of other spaces counts as confirmed too. The stream's own limit bounds what is left of it.
+        """
         size = peer.unconfirmed_bytes
         with suppress(ConnectionError):
-            await self.request(peer_id)
+            await self.request(peer_id, tag=tag)
             peer.unconfirmed_bytes -= size
             assert peer.unconfirmed_bytes >= 0, "news is confirmed once, or the window would grow"
         peer.is_confirming = False
@@ -150,7 +156,7 @@ class Channel:
     async def _respond(self, peer_id: str, number: int, request: list[Any]) -> None:
         try:
             result = await self._on_request(peer_id, request) if request else None
-            self._stream.post(peer_id, ["response", number, "result", result])
+            self._stream.post(peer_id, ["response", number, "result", result], _tag_in(request))
         except (Gone, NodeError):
             self.tell(peer_id, "response", number, "gone")
         except Exception as error:
@@ -161,3 +167,8 @@ class Channel:
                 self.on_invalid(peer_id, error)
         finally:
             self._serving -= Counter([peer_id])
+
+
+def _tag_in(message: Sequence[object]) -> bytes | None:
+    """Return the tag of the space that a notice or a request is about, if it begins with one."""
+    return message[0] if message and isinstance(message[0], bytes) else None

@@ -89,7 +89,7 @@ class Exchange:
         receivers, now_told = self._remaining(told)
         size = len(news) + _NEWS_OVERHEAD_BYTES + _DIGITS * len(now_told)
         for peer_id in receivers:
-            if (not told or len(news) <= _MAX_FORWARDED_BYTES) and self._channel.reserve(peer_id, size):
+            if (not told or len(news) <= _MAX_FORWARDED_BYTES) and self._channel.reserve(peer_id, self._tag, size):
                 self._channel.tell(peer_id, self._tag, "news", part, news, now_told)
             else:
                 self._compare_soon([peer_id])
