@@ -114,6 +114,11 @@ class Broadcast:
         """Whether a neighbour is known to have more of a stream."""
         return self._streams.get(stream_id) in self._behind
 
+    def end_of(self, stream_id: bytes) -> int:
+        """Return how far a stream is known to have got, including the messages that can no longer be fetched."""
+        stream = self._streams.get(stream_id)
+        return max(stream.position, stream.losses.until) if stream else 0
+
     def has_later_run(self, stream_id: bytes, started: float) -> bool:
         """Whether another run of a stream's publisher has begun to publish since `started`."""
         key = stream_id[:PUBLIC_KEY_BYTES]

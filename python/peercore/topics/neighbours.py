@@ -143,6 +143,14 @@ class Neighbours:
                 else:  # a greeting in the node's queue would have a dead peer redialled, and reported
                     self._overlay.dials.append(peer_id)
 
+    def replace_will(self, will: Batch, now: float) -> None:
+        """Begin anew with all who hold the last will, since only a greeting carries one."""
+        self._will, self.is_stale = will, True
+        for peer_id in list(self._overlay.channels):
+            self._dismiss(peer_id, now)
+        for wanted in self._wanted.values():
+            wanted.greeted = None
+
     def leave(self) -> None:
         """Tell all who may take this node for a neighbour."""
         greeted = [peer_id for peer_id, each in self._wanted.items() if each.greeted is not None]

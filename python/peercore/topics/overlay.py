@@ -64,7 +64,8 @@ class Overlay:
         self._identity = identity
         self.session, self.started = random.randbytes(SESSION_BYTES - 1) + b"\0", now
         self._members, self._stream = members, identity.public_key + self.session
-        # A will is the only batch of a stream, so nodes take it once however many neighbours publish it.
+        # A will is the next batch of a stream of its own, so nodes take it once however many neighbours publish it.
+        self._will_messages = [will] if will else []
         self._will = Batch.sign(identity, paired(self.session), 0, [will]) if will else None
         self.wills, self.neighbours = Wills(members), Neighbours(self, members, self._will)
         self.unpacker = unpacker = Unpacker(identity, retained, self.channels, self._deliver, counts, now)
@@ -152,6 +153,9 @@ class Overlay:
 
     def flush(self, now: float, backlogs: Iterable[Backlog] = ()) -> None:
         """Send what the windows allow, and apply backpressure, also for the `backlogs` of local subscriptions."""
+        if self._will and self.broadcast.end_of(self._will.stream) == self._will.end:  # spent by a false alarm
+            self._will = Batch.sign(self._identity, paired(self.session), self._will.end, self._will_messages)
+            self.neighbours.replace_will(self._will, now)
         if self.neighbours.is_stale:
             self.neighbours.update(now)
             for will, started in self.wills.take_due(now):
@@ -182,7 +186,8 @@ class Overlay:
     def leave(self, now: float) -> set[str]:
         """Hand over what is queued, and say goodbye. Returns the neighbours that can be expected to respond."""
         if self._will:  # takes the will's place, also at holders that miss the goodbye
-            self.broadcast.publish(Batch.sign(self._identity, paired(self.session), 0, []), now)
+            self.broadcast.publish(Batch.sign(self._identity, paired(self.session), self._will.first, []), now)
+            self._will = None
         for channel in self.channels.values():
             self.broadcast.report_gaps(channel, now)
             channel.send_batches(now, ignore_window=not channel.is_stuck(now))
