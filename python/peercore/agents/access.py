@@ -32,6 +32,8 @@ def permits(allow: Callable[[str], bool] | None, peer_id: str) -> bool:
     """Return whether `allow` is absent or admits the peer; not if it fails."""
     try:
         allowed: object = allow is None or allow(peer_id)
+        if allowed is True:
+            return True
         if hasattr(allowed, "__await__"):
             raise TypeError("allow must return True or False, not an awaitable")
         return bool(allowed)

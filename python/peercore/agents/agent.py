@@ -6,6 +6,7 @@ import asyncio
 import inspect
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from types import CoroutineType
 from typing import Any
 
 from peercore.agents import rpc
@@ -109,10 +110,10 @@ class Agent:
             while running:
                 running.popitem()[1].cancel()
 
-    def encode(self, result: Any) -> bytes:
-        """Return a result's JSON. Raises Interrupted."""
+    def encode(self, result: Any, encode: Callable[[Any], bytes] = rpc.encode) -> bytes:
+        """Return a result's JSON, or what another function of `rpc` makes of it. Raises Interrupted."""
         try:
-            return rpc.encode(result)
+            return encode(result)
         except ValueError as error:
             raise Interrupted(f"the result of the agent {self.name!r} cannot be sent: {error}") from None
 
@@ -135,6 +136,8 @@ class FunctionAgent(Agent):
         """Return what the function returns."""
         try:
             result: Any = self._function(method, params)
-            return await result if type(result) is not dict and inspect.isawaitable(result) else result
+            if type(result) is CoroutineType or (type(result) is not dict and inspect.isawaitable(result)):
+                return await result
+            return result
         except Refused as refusal:  # of a call that the function has made
             raise rpc.after_running(refusal) from None

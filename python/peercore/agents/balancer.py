@@ -20,13 +20,14 @@ class Balancer:
     """Round robin among equals, with failover while the call cannot have run.
 
     `responds(node_id, timeout)` is asked first, since a call that was sent to a dead node may not be sent again.
+    `loads` has the number of running calls to each node that has any.
     """
 
-    def __init__(self, responds: Callable[[str, float], Awaitable[bool]]) -> None:
+    def __init__(self, responds: Callable[[str, float], Awaitable[bool]], loads: dict[str, int] | None = None) -> None:
         self._responds = responds
         self._turns: dict[str, int] = {}
         self._suspects: dict[str, float] = {}  # until when
-        self._loads: dict[str, int] = {}
+        self._loads = {} if loads is None else loads
 
     def trust(self, node_id: str) -> None:
         """Stop treating a node as the last choice."""

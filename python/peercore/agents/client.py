@@ -41,6 +41,8 @@ class _Callee:
     handover_until: float = 0.0
     nonce: bytes = field(default_factory=lambda: randomness.token(8))
     token: str = ""
+    reads_texts: bool = False
+    """Whether the process that has given the token reads texts beside the JSON."""
     fresh_until: float = 0.0
     is_stopping: bool = False
     is_refusing: bool = False
@@ -57,13 +59,25 @@ class _Callee:
 
 
 class Client(Protocol):
-    """Sends each call at most once, and knows of a failed one whether it may have run."""
+    """Sends each call at most once, and knows of a failed one whether it may have run.
+
+    ``has_successor(node_id, name)`` is awaited when a node says that it stops, and tells whether to call once more.
+    """
 
     frames: OrderedStream
     """Carries frames to the called nodes."""
 
-    def __init__(self, node: Node, name_of: Callable[[str], str], on_fault: Callable[[str], object]) -> None:
+    def __init__(
+        self,
+        node: Node,
+        name_of: Callable[[str], str],
+        on_fault: Callable[[str], object],
+        has_successor: Callable[[str, str], Awaitable[bool]],
+    ) -> None:
         super().__init__(node)
+        self.loads: dict[str, int] = {}
+        """The number of running calls to each node that has any."""
+        self.on_success: Callable[[str], object] | None = None  # gets the peer id of the called node
         self.delegation: list[bytes] | None = None
         self.proves_user = node.network_key is None
         self.explain: Callable[[str], str | None] = lambda node_id: None
@@ -71,20 +85,48 @@ class Client(Protocol):
         self.refusal: str | None = None
         """Why no call can be made at all, while there is such a reason."""
         self._members, self._name_of, self._on_fault = Members.of(node), name_of, on_fault
+        self._has_successor = has_successor
+        self._loop: asyncio.AbstractEventLoop | None = None
         self._callees: dict[str, _Callee] = {}
         self._numbers = itertools.count(int.from_bytes(randomness.token(6), "big"))  # not those of a predecessor
         self.claim(rpc.CHECK, self._on_check)
 
-    def call(self, node_id: str, name: str, method: str, body: bytes) -> Awaitable[Any]:
+    async def call(self, node_id: str, name: str, method: str, body: bytes, is_last: bool = False) -> Any:
         """Return an agent's result. Raises RpcError."""
-        callee = self._callees.get(node_id)
-        if callee is None or clock.monotonic() > callee.fresh_until:
-            return self._greet_and_call(node_id, name, method, body)
-        return self._request(node_id, callee, rpc.CALL, [callee.token, next(self._numbers), name, method, body])
-
-    async def _greet_and_call(self, node_id: str, *call: object) -> Any:
-        callee = await self._greeted(node_id)
-        return await self._request(node_id, callee, rpc.CALL, [callee.token, next(self._numbers), *call])
+        # Every call takes this path, so it awaits the request itself: each coroutine in between costs time.
+        loads = self.loads
+        loads[node_id] = loads.get(node_id, 0) + 1
+        try:
+            callee = self._callees.get(node_id)
+            if callee is None or clock.monotonic() > callee.fresh_until:
+                callee = await self._greeted(node_id)
+            if callee.reads_texts:
+                payload = [callee.token, next(self._numbers), name, method, body, True]
+            else:
+                payload = [callee.token, next(self._numbers), name, method, rpc.as_plain_json(body)]
+            callee.calls.add(wait := Interruption(self._loop))
+            try:
+                try:
+                    response = await self.node.request(node_id, rpc.CALL, payload, timeout=None)
+                except asyncio.CancelledError:
+                    wait.check()
+                    callee.sender.post([payload[1], 0, CANCEL, None])
+                    raise
+            except NodeError as error:
+                raise self._failure(node_id, callee.name, error) from None
+            finally:
+                callee.calls.remove(wait)
+            result = self._read(node_id, callee, response)
+            if self.on_success:
+                self.on_success(node_id)
+            return result
+        except rpc.Stopping:
+            if is_last or not await self._has_successor(node_id, name):
+                raise
+        finally:
+            if load := loads.pop(node_id) - 1:
+                loads[node_id] = load
+        return await self.call(node_id, name, method, body, is_last=True)
 
     async def open(self, node_id: str, name: str) -> Stream:
         """Return a session with an agent. Raises RpcError."""
@@ -92,7 +134,7 @@ class Client(Protocol):
         stream = callee.streams[number] = Stream(number, callee.sender)
         stream.on_close = partial(callee.streams.pop, number)
         try:
-            await self._request(node_id, callee, rpc.OPEN, [callee.token, number, name])
+            self._read(node_id, callee, await self._request_session(node_id, callee, number, name))
         except BaseException:
             stream.close()
             raise
@@ -123,6 +165,10 @@ class Client(Protocol):
             self._forget(node_id, callee, f"this node has left the node {callee.name}")
             if node_id in self.node.links:
                 callee.sender.post([0, 0, LEAVE, callee.nonce])
+
+    def on_start(self) -> None:
+        """Note the loop on which calls are made."""
+        self._loop = self.node._loop
 
     def on_stop(self) -> None:
         """Tell the called nodes, which would otherwise wait for this one to come back."""
@@ -172,24 +218,33 @@ class Client(Protocol):
         for node_id in list(self._callees):
             self.on_gone(node_id)
 
-    async def _request(self, node_id: str, callee: _Callee, message_type: str, payload: list[Any]) -> Any:
-        callee.calls.add(call := Interruption())
+    async def _request_session(self, node_id: str, callee: _Callee, number: int, name: str) -> Any:
+        callee.calls.add(wait := Interruption())
         try:
             try:
-                response = await self.node.request(node_id, message_type, payload, timeout=None)
+                return await self.node.request(node_id, rpc.OPEN, [callee.token, number, name], timeout=None)
             except asyncio.CancelledError:
-                call.check()
-                if message_type == rpc.CALL:
-                    callee.sender.post([payload[1], 0, CANCEL, None])
+                wait.check()
                 raise
-            if type(response) is list and response[:1] == [rpc.STALE]:
-                callee.fresh_until = 0.0
-                raise Interrupted(f"the node {callee.name} was restarted or lost during the call")
-            if callee.fresh_until:
-                callee.fresh_until = clock.monotonic() + _FRESH_S
-            return rpc.unpack(response, callee.name)
         except NodeError as error:
             raise self._failure(node_id, callee.name, error) from None
+        finally:
+            callee.calls.remove(wait)
+
+    def _read(self, node_id: str, callee: _Callee, response: Any) -> Any:
+        """Return the result in a response, and note what it says about its node. Raises RpcError."""
+        if callee.fresh_until:
+            callee.fresh_until = clock.monotonic() + _FRESH_S
+        try:
+            if response[0] == rpc.RESULT and type(response) is list:  # the common case, without the checks below
+                return rpc.decode_body(response[1])
+        except (TypeError, ValueError, LookupError):
+            pass
+        try:
+            if type(response) is list and response and response[0] == rpc.STALE:
+                callee.fresh_until = 0.0
+                raise Interrupted(f"the node {callee.name} was restarted or lost during the call")
+            return rpc.unpack(response, callee.name)
         except Interrupted as error:
             if not isinstance(error, rpc.NotUnderstood):
                 self._on_fault(node_id)
@@ -197,8 +252,6 @@ class Client(Protocol):
         except rpc.Stopping:
             callee.fresh_until, callee.is_stopping = 0.0, True
             raise
-        finally:
-            callee.calls.remove(call)
 
     def _failure(self, node_id: str, name: str, error: NodeError) -> RpcError:
         cause = self.explain(node_id) or str(error).replace(node_id, name)
@@ -296,6 +349,7 @@ class Client(Protocol):
             for stream in callee.streams.values():
                 stream.pause(False)
             callee.token, callee.fresh_until = str(token), clock.monotonic() + _FRESH_S
+            callee.reads_texts = rpc.READS_TEXTS in callee.token
             if callee.is_stopping or callee.is_replaced:
                 callee.fresh_until = 0.0
             return callee.wake(None)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import Any
 
 from peercore.agents import rpc
@@ -45,12 +45,14 @@ class Agents(Protocol):
         super().__init__(node)
         self.members = Members.of(node)
         self.server = Server(node, allow, give_up_after, name_of)
-        self.client = Client(node, name_of, on_fault)
+        self.client = Client(node, name_of, on_fault, self._has_successor)
         self.client.frames = self._frames(rpc.UP, self.server)
         self.server.frames = self._frames(rpc.DOWN, self.client)
         self.directory = Directory(node, on_fault)
         self.host = Host(self.server, self.directory)
-        self.balancer = Balancer(self.client.responds)
+        self.balancer = Balancer(self.client.responds, self.client.loads)
+        self.encode = rpc.BodyEncoder().encode
+        """For `rpc.encode_params`."""
         self.calls_made = self.calls_made_failed = 0
         self._own_id, self._give_up_after = node.peer_id, give_up_after
         self.members.watch(self._on_member)
@@ -60,23 +62,18 @@ class Agents(Protocol):
     def _frames(self, message_type: str, end: Server | Client) -> OrderedStream:
         return OrderedStream(self, message_type, end.on_frame, max_bytes=MAX_FRAME_BYTES, accepts_large=end.has_session)
 
-    async def call(self, node_id: str, name: str, method: str, body: bytes) -> Any:
+    def call(self, node_id: str, name: str, method: str, body: bytes) -> Awaitable[Any]:
         """Return an agent's result. Raises RpcError."""
-        self.balancer.add_load(node_id, 1)
+        if node_id == self._own_id:
+            return self._call_own(name, method, body)
+        return self.client.call(node_id, name, method, body)
+
+    async def _call_own(self, name: str, method: str, body: bytes) -> Any:
+        self.balancer.add_load(self._own_id, 1)
         try:
-            if node_id == self._own_id:
-                return await self.server.call(name, method, body)
-            try:
-                result = await self.client.call(node_id, name, method, body)
-            except rpc.Stopping:
-                if not await self._has_successor(node_id, name):
-                    raise
-                result = await self.client.call(node_id, name, method, body)
-            if self.server.on_success:
-                self.server.on_success(node_id)
-            return result
+            return await self.server.call(name, method, body)
         finally:
-            self.balancer.add_load(node_id, -1)
+            self.balancer.add_load(self._own_id, -1)
 
     async def open(self, node_id: str, name: str) -> Stream:
         """Return a session with an agent. Raises RpcError."""

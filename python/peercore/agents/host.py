@@ -14,11 +14,9 @@ from peercore.agents.access import logger
 from peercore.agents.agent import Agent, FunctionAgent
 from peercore.agents.directory import Directory, wait_until
 from peercore.agents.launch import Launch
-from peercore.agents.process import Process
 from peercore.agents.records import SECTION, Details, Offers, is_agent_name
 from peercore.agents.roots import Roots
 from peercore.agents.server import Server
-from peercore.agents.stdio import StdioAgent
 from peercore.base import clock
 from peercore.base.options import read_flag
 from peercore.base.paths import user_path
@@ -204,6 +202,9 @@ def _make_agent(name: str, agent: Any, server: Server, roots: Roots, launch: Lau
         if not agent or not all(isinstance(word, str | os.PathLike) and "\0" not in str(word) for word in agent):
             raise TypeError(f'the command of the agent {name!r} must be a list of strings, such as ["mcp-server-time"]')
         command = [user_path("the command", agent[0]), *map(os.fspath, agent[1:])]
+        from peercore.agents.process import Process
+        from peercore.agents.stdio import StdioAgent
+
         return StdioAgent(name, partial(Process.start, name, command, launch), roots)
     if _is_instance(agent, "mcp.server", "MCPServer"):
         from peercore.agents.mcp_sdk import McpAgent

@@ -13,12 +13,13 @@ class Interruption:
 
     __slots__ = ("_earlier", "_error", "_task")
 
-    def __init__(self) -> None:
-        task: Any = asyncio.current_task()
+    def __init__(self, loop: asyncio.AbstractEventLoop | None = None) -> None:
+        # Naming the loop saves a system call before CPython 3.12.
+        task: Any = asyncio.current_task(loop) or asyncio.current_task()
         self._task = task
         self._error: Exception | None = None
         # A task that has survived a cancellation may go on to make calls.
-        self._earlier = self._task.cancelling() if _COUNTS_CANCELLATIONS else 0
+        self._earlier = task.cancelling() if _COUNTS_CANCELLATIONS else 0
 
     def end_with(self, error: Exception) -> None:
         """Cancel the task's wait."""

@@ -316,7 +316,7 @@ class P2PNode:
         try:
             node_id, name = self._split(target)
             self._check_connected(node_id)
-            result = await self._core.call(node_id, name, method, rpc.encode_params(method, params))
+            result = await self._core.call(node_id, name, method, rpc.encode_params(method, params, self._core.encode))
         except RpcError as error:
             self._core.calls_made_failed += 1
             return rpc.error_response(next(self._ids), error)
@@ -330,7 +330,8 @@ class P2PNode:
         """
         self._core.calls_made += 1
         try:
-            result = await self._call_provider(capability, method, rpc.encode_params(method, params))
+            body = rpc.encode_params(method, params, self._core.encode)
+            result = await self._call_provider(capability, method, body)
             return rpc.result_response(next(self._ids), result)
         except RpcError as error:
             self._core.calls_made_failed += 1

@@ -5,19 +5,24 @@ from __future__ import annotations
 import asyncio
 import json
 import math
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from typing import Any
 
 from peercore import _core
+from peercore.agents import texts
 from peercore.node.errors import version_mismatch
 
 OLD_VERSION, VERSION = 1, 2
 HELLO, CHECK, CALL, OPEN, UP, DOWN = (f"agents.{name}" for name in ("hello", "check", "call", "open", "up", "down"))
 RESULT, ERROR, REFUSED, STALE, STOPPING = range(5)
 """The status of a response. REFUSED: the call did not run. STALE: its token is of an earlier process or link."""
+READS_TEXTS = "+texts"
+"""In the token of a node that reads texts beside the JSON. Release 0.7.0 refuses a hello with one more field."""
 
 PARSE_ERROR, INVALID_REQUEST, METHOD_NOT_FOUND, INVALID_PARAMS, INTERNAL_ERROR = -32700, -32600, -32601, -32602, -32603
 MAX_MESSAGE_BYTES = 16 << 20
+_SEARCHES = 256
+"""So many searches in vain cost about what one that finds 100 kB of text saves."""
 
 _encode = json.JSONEncoder(ensure_ascii=False, allow_nan=False, check_circular=False, separators=(",", ":")).encode
 
@@ -102,6 +107,10 @@ def encode(value: Any) -> bytes:
     text = _core.plain_json(value, True)
     if text is not None and len(text) <= MAX_MESSAGE_BYTES:  # it escapes all but ASCII, so UTF-8 may still fit
         return text.encode()
+    return _encode_in_python(value)
+
+
+def _encode_in_python(value: Any) -> bytes:
     try:
         data = _encode(value).encode(errors="backslashreplace")  # which is JSON's own escape for a lone surrogate
     except (TypeError, RecursionError) as error:
@@ -121,8 +130,46 @@ def decode(data: bytes) -> Any:
         raise ValueError("the JSON is nested too deeply") from None
 
 
-def encode_params(method: object, params: object) -> bytes:
-    """Return the JSON of a call's params. Raises Refused."""
+class BodyEncoder:
+    """Encodes params or results with their long texts beside the JSON.
+
+    Searching a small value for them takes longer than encoding it. So the search pauses while all values are small.
+    """
+
+    def __init__(self) -> None:
+        self._searches_left = _SEARCHES
+
+    def encode(self, value: Any) -> bytes:
+        """Return a body that stands for the same as that of `encode`, or raise the same ValueError."""
+        if self._searches_left:
+            self._searches_left -= 1
+            if body := texts.pack(value, MAX_MESSAGE_BYTES):
+                self._searches_left = _SEARCHES
+                return body
+        text = _core.plain_json(value, True)
+        body = text.encode() if text is not None and len(text) <= MAX_MESSAGE_BYTES else _encode_in_python(value)
+        if len(body) >= texts.LONG_CHARS:
+            self._searches_left = _SEARCHES
+        return body
+
+
+def decode_body(data: bytes) -> Any:
+    """As `decode`, for what a `BodyEncoder` returns."""
+    if len(data) > MAX_MESSAGE_BYTES:
+        raise ValueError(too_large(len(data)))
+    try:
+        return texts.unpack(data) if data and data[0] == texts.MARK else _core.read_json(data)
+    except RecursionError:
+        raise ValueError("the JSON is nested too deeply") from None
+
+
+def as_plain_json(body: bytes) -> bytes:
+    """Return what a `BodyEncoder` has returned as JSON alone, for a node that reads nothing else."""
+    return encode(texts.unpack(body)) if body[0] == texts.MARK else body
+
+
+def encode_params(method: object, params: object, encode: Callable[[Any], bytes] = encode) -> bytes:
+    """Return the body of a call's params. Raises Refused."""
     if not isinstance(method, str) or not method or not method.isprintable():
         raise Refused(INVALID_REQUEST, f"a method is a printable text, not {method!r:.200}")
     if params is not None and not isinstance(params, (dict, list, tuple)):
@@ -221,8 +268,8 @@ def unpack(response: Any, node_id: str) -> Any:
         status, body, *_ = response
         if type(response) is list and type(status) is int and status > STOPPING:
             raise NotUnderstood(f"the node {node_id} sent a response of the unknown kind {status}: upgrade peercore")
-        value = decode(body)
-    except (TypeError, ValueError):
+        value = decode_body(body)
+    except (TypeError, ValueError, LookupError):
         status = value = None
     if status == RESULT:
         return value

@@ -30,7 +30,7 @@ _COUNTERS = ("calls_succeeded", "calls_failed", "calls_refused", "calls_cancelle
 _STALE = [rpc.STALE, b"null"]
 
 
-@dataclass(eq=False)
+@dataclass(eq=False, slots=True)
 class Caller:
     """A process that has said hello. Its token dies with this state, so a repeat to a restarted node does not run."""
 
@@ -38,11 +38,13 @@ class Caller:
     quota: Quota
     nonce: bytes = b""
     sender: FrameSender | None = None
-    token: str = field(default_factory=lambda: randomness.token(8).hex())
+    token: str = field(default_factory=lambda: randomness.token(8).hex() + rpc.READS_TEXTS)
     calls: dict[int, asyncio.Task[Any]] = field(default_factory=dict)
     streams: dict[int, Stream] = field(default_factory=dict)
     seen: set[int] = field(default_factory=set)
     seen_before: set[int] = field(default_factory=set)
+    encode: Callable[[Any], bytes] = field(default_factory=lambda: rpc.BodyEncoder().encode)
+    """For the results of calls that accept texts beside the JSON."""
     deadline: Timer | None = None
     """Exists while its link is down."""
 
@@ -83,11 +85,12 @@ class Server(Protocol):
         self.refusal: str | None = None
         """Why no call is taken at all, while there is such a reason."""
         self.counts = dict.fromkeys(_COUNTERS, 0)
-        self.on_success: Callable[[str], object] | None = None  # gets the peer id of a call's other end
+        self.on_success: Callable[[str], object] | None = None  # gets the peer id of the caller
         self._allow, self._give_up_after, self._name_of = allow, give_up_after, name_of
         self._callers: dict[str, Caller] = {}
         self._quotas: weakref.WeakValueDictionary[str, Quota] = weakref.WeakValueDictionary()
         self._sessions: dict[Session, Caller] = {}
+        self._loop: asyncio.AbstractEventLoop | None = None
         self._own = Caller(node.peer_id, Quota(1 << 30))
         self.claim(rpc.HELLO, self._on_hello)
         self.claim(rpc.CALL, self._on_call)
@@ -102,7 +105,7 @@ class Server(Protocol):
 
     async def call(self, name: str, method: str, body: bytes) -> Any:
         """Return the result of a local agent. Raises RpcError."""
-        task = asyncio.create_task(self._run_call(self._own, None, name, method, body, None))
+        task = asyncio.create_task(self._run_call(self._own, None, name, method, body, None, self._own.encode))
         try:
             await asyncio.wait([task])
         finally:
@@ -195,7 +198,7 @@ class Server(Protocol):
 
     def on_start(self) -> None:
         """The agents may start later than the node."""
-        self.was_open = False
+        self.was_open, self._loop = False, self.node._loop
 
     def on_stop(self) -> None:
         """Forget all callers."""
@@ -225,23 +228,31 @@ class Server(Protocol):
         name = self._name_of(peer_id)
         return Refused(rpc.INVALID_REQUEST, f"the peer {name} is not allowed to call {what}: add it to allow= there")
 
-    def _admit(self, link: str, token: object, number: object) -> Caller | None:
-        caller = self._callers.get(link)
-        return caller if caller and caller.token == token and type(number) is int and caller.is_new(number) else None
-
     # -- calls
 
     def _on_call(self, message: Message) -> Any:
-        match message.payload:
-            case [token, number, name, method, body, *_] if type(name) is type(method) is str and type(body) is bytes:
-                if caller := self._admit(message.sender, token, number):
-                    return self._run_call(caller, number, name, method, body, message)
+        if type(payload := message.payload) is not list or len(payload) < 5:
+            return _STALE
+        token, number, name, method, body, reads_texts = payload if len(payload) == 6 else [*payload, False][:6]
+        if type(name) is type(method) is str and type(body) is bytes:
+            caller = self._callers.get(message.sender)
+            if caller is not None and caller.token == token and type(number) is int and caller.is_new(number):
+                encode = caller.encode if reads_texts is True else rpc.encode
+                return self._run_call(caller, number, name, method, body, message, encode)
         return _STALE
 
     async def _run_call(
-        self, caller: Caller, number: int | None, name: str, method: str, body: bytes, request: Message | None
+        self,
+        caller: Caller,
+        number: int | None,
+        name: str,
+        method: str,
+        body: bytes,
+        request: Message | None,
+        encode: Callable[[Any], bytes],
     ) -> list[Any]:
-        task, quota = asyncio.current_task(), caller.quota
+        # Naming the loop saves a system call before CPython 3.12. An own call may also come while the node is stopped.
+        task, quota = asyncio.current_task(None if request is None else self._loop), caller.quota
         assert task is not None
         key = id(task) if number is None else number
         caller.calls[key], outcome = task, "calls_cancelled"
@@ -255,17 +266,17 @@ class Server(Protocol):
             else:
                 await quota.wait_for_call(len(body))
             try:
-                if request is not None:
+                if request is not None and self.node._handlers._late:  # mostly no response waits for room
                     await self.wait_for_earlier_responses(request)
                 agent = self._find(caller, name)
                 try:
-                    params = rpc.decode(body)
+                    params = rpc.decode_body(body)
                 except ValueError as error:
                     raise Refused(rpc.PARSE_ERROR, f"the params cannot be read: {error}") from None
                 current_caller.set(caller.peer_id)
                 agent.work.add(task)
                 try:
-                    result, outcome = agent.encode(await agent.call(method, params)), "calls_succeeded"
+                    result, outcome = agent.encode(await agent.call(method, params), encode), "calls_succeeded"
                     if self.on_success:
                         self.on_success(caller.peer_id)
                     return [rpc.RESULT, result]
@@ -295,8 +306,11 @@ class Server(Protocol):
     # -- sessions
 
     def _on_open(self, message: Message) -> list[Any]:
+        caller = self._callers.get(message.sender)
         match message.payload:
-            case [token, number, str(name), *_] if caller := self._admit(message.sender, token, number):
+            case [token, number, str(name), *_] if (
+                caller and caller.token == token and type(number) is int and caller.is_new(number)
+            ):
                 try:
                     self._start_session(caller, number, name, Stream(number, caller.sender))
                 except Refused as error:

@@ -232,10 +232,10 @@ class StdioAgent(Agent):
                 self._may_be_stateless = self._stateless is not None
             return self._stateless or shared
 
-    def encode(self, result: Any) -> bytes:
+    def encode(self, result: Any, encode: Callable[[Any], bytes] = rpc.encode) -> bytes:
         """Return a result's JSON, with null for NaN and the infinities, as JavaScript writes them."""
         with suppress(Interrupted):
-            return super().encode(result)
+            return super().encode(result, encode)
         return super().encode(json.loads(json.dumps(result), parse_constant=lambda _: None))
 
     # -- sessions

@@ -20,7 +20,6 @@ from peercore.agents.stream import Stream
 from peercore.base.monitored import monitored
 from peercore.base.options import check_seconds
 from peercore.mesh.member_list import REMOVED
-from peercore.mesh.spaces.space import Space
 from peercore.node.connector import Allow
 from peercore.node.node import Node
 
@@ -32,6 +31,8 @@ if TYPE_CHECKING:
     from peercore.mesh.member_list import Member, MemberList
 
     Where = Callable[[Member], object] | None
+
+_MAX_TARGETS = 1024
 
 
 @monitored
@@ -49,6 +50,10 @@ class MeshAgents:
         self.stop_deadline = math.inf  # on `clock.monotonic`: at a stop, calls end then at the latest
         self._core.client.explain = self._removal
         self._weights: dict[str | None, Callable[[str], float]] = {None: lambda peer_id: 0.0}  # by `prefer`
+        self._targets: dict[str, tuple[str, str]] = {}
+        """What each recent "member:agent" of another living member means. Any change of a member empties it."""
+        self._living: set[str] = set()
+        """The members that have called since they last changed. Each call asks whether its caller is a member."""
         member_list.watch(self._on_member)
 
     @property
@@ -58,7 +63,8 @@ class MeshAgents:
 
     def set_coupling(self, coupling: Coupling) -> None:
         """Count successful calls toward the coupling, and let callers choose by it."""
-        self._core.server.on_success, self._weights["coupled"] = coupling.count, coupling.of
+        self._core.server.on_success = self._core.client.on_success = coupling.count
+        self._weights["coupled"] = coupling.of
 
     async def start(self) -> None:
         """Start the agents."""
@@ -86,6 +92,8 @@ class MeshAgents:
         roots: bool | None = None,
     ) -> None:
         """As `Mesh.register_agent`."""
+        from peercore.mesh.spaces.space import Space  # here, since a command that only calls needs no spaces
+
         if isinstance(agent, Space):
             from peercore.mesh.spaces.mcp_server import server_of
 
@@ -150,12 +158,14 @@ class MeshAgents:
         core, timer = self._core, None
         if timeout is not None:
             seconds = check_seconds("timeout", timeout, allow_zero=True, allow_infinite=True)
-            wait, loop = Interruption(), asyncio.get_running_loop()
+            wait = Interruption(loop := asyncio.get_running_loop())
             timer = loop.call_later(seconds, lambda: wait.end_with(rpc.TimedOut(target, seconds)))
         core.calls_made += 1
         try:
             try:
-                body = rpc.encode_params(method, params)
+                body = rpc.encode_params(method, params, core.encode)
+                if where is None and type(target) is str and (known := self._targets.get(target)):
+                    return await core.client.call(known[0], known[1], method, body)
                 choices = self._resolve(target, where) or await self._resolve_later(target, where)
                 if len(choices) == 1:
                     return await core.call(*choices[0], method, body)
@@ -235,6 +245,10 @@ class MeshAgents:
             raise TypeError(f"where must be a plain function of a member, not {where!r:.100}")
         member_name, colon, name = target.rpartition(":")
         if colon and (member := self._members.get(member_name)):
+            if member.is_living and member.peer_id != self._core.node.peer_id:
+                if len(self._targets) == _MAX_TARGETS:
+                    self._targets.clear()
+                self._targets[target] = member.peer_id, name
             return [(member.peer_id, name)] if where is None or where(member) else []
         return self._providers(target, where)  # a capability may have a colon too
 
@@ -261,6 +275,8 @@ class MeshAgents:
         return (member.has_low_score, member.region != self._members.own.region) if member else (True, True)
 
     def _on_member(self, member: Member) -> None:
+        self._targets.clear()  # also before a refusal, which `_resolve` then raises
+        self._living.discard(member.peer_id)
         if self._core.host.running and member is self._members.own:  # a removal can become void
             self._core.set_refusal(REMOVED if self._members.is_removed(member.peer_id) else None)
 
@@ -270,7 +286,11 @@ class MeshAgents:
         return "it was removed from the mesh" if self._members.is_removed(peer_id) else None
 
     def _is_member(self, peer_id: str) -> bool:
-        return self._members.acting(peer_id) is not None
+        if peer_id in self._living:
+            return True
+        if (member := self._members.acting(peer_id)) and member.is_living and member.peer_id == peer_id:
+            self._living.add(peer_id)
+        return member is not None
 
     def _name_of(self, peer_id: str) -> str:
         return member.name if (member := self._members.acting(peer_id)) else peer_id

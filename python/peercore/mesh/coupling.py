@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections import defaultdict
 from contextlib import suppress
 from dataclasses import dataclass
@@ -19,6 +20,8 @@ _REPORT, _SECTION = "peercore.mesh.1.coupling", "coupling"
 _STEP = 1 / 20
 _NEGLIGIBLE = 1e-6
 _SETTLE_S = 1.0
+_BATCH_OF_HALF_LIFE, _MAX_BATCH_S = 1e-6, 0.01
+"""Successes that follow each other so closely count as simultaneous. That changes a value by less than a millionth."""
 
 
 @dataclass(slots=True)
@@ -28,6 +31,9 @@ class Strength:
     own: float = 0.0
     reported: float = 0.0
     as_of: float = 0.0
+    batch: int = 0
+    """The successes since `as_of` that `decay` has yet to add."""
+    batch_until: float = -math.inf
 
     @property
     def value(self) -> float:
@@ -36,14 +42,17 @@ class Strength:
 
     def decay(self, now: float, half_life: float) -> Strength:
         """Bring it up to a time, and return it."""
+        self.grow(self.batch)
+        self.batch, self.batch_until = 0, -math.inf
         factor = 0.5 ** ((now - self.as_of) / half_life)
         self.own, self.reported, self.as_of = self.own * factor, self.reported * factor, now
         return self
 
-    def grow(self) -> None:
-        """Count one success, which the other end counts too."""
-        self.own += (1 - self.own) * _STEP
-        self.reported += (1 - self.reported) * _STEP
+    def grow(self, successes: int = 1) -> None:
+        """Count successes, which the other end counts too."""
+        step = 1 - (1 - _STEP) ** successes
+        self.own += (1 - self.own) * step
+        self.reported += (1 - self.reported) * step
 
 
 class Coupling(Protocol):
@@ -52,6 +61,7 @@ class Coupling(Protocol):
     def __init__(self, node: Node, member_list: MemberList, folder: Folder, half_life: float) -> None:
         super().__init__(node)
         self._members, self._folder, self._half_life = member_list, folder, half_life
+        self._batch_s = min(half_life * _BATCH_OF_HALF_LIFE, _MAX_BATCH_S)
         self._strengths: dict[str, Strength] = defaultdict(Strength)
         self._unreported: set[str] = set()
         self._timer: Timer | None = None
@@ -63,8 +73,12 @@ class Coupling(Protocol):
 
     def count(self, peer_id: str) -> None:
         """Note a successful call or message, in either direction."""
-        if peer_id != self._members.own.peer_id:
-            self._current(peer_id).grow()
+        strength = self._strengths.get(peer_id)
+        if strength is not None and clock.monotonic() < strength.batch_until:
+            strength.batch += 1  # a report is due already, since `_settle` ends every batch
+        elif peer_id != self._members.own.peer_id:
+            strength = self._current(peer_id)
+            strength.batch, strength.batch_until = 1, strength.as_of + self._batch_s
             self._unreported.add(peer_id)
             if self._timer is None and self.running:
                 self._timer = self.call_later(_SETTLE_S, self._settle)

@@ -100,7 +100,9 @@ def test_only_a_refusal_among_damaged_responses_says_that_the_call_has_not_run(s
     choose, error = random.Random(seed), {"code": 1, "message": "m", "data": {"may_have_run": False}}
     for _ in range(2000):
         status, body = choose.choice([rpc.ERROR, rpc.REFUSED, rpc.STALE, 99, "2", None]), damaged(error, choose)
-        response = choose.choice([[status, body]] * 5 + [[status, choose.choice([None, 1, "{}", []])], [status], body])
+        response = choose.choice(
+            [[status, body]] * 5 + [[status, choose.choice([None, 1, "{}", [], {1: 1}])], [status], body]
+        )
         with pytest.raises(rpc.RpcError) as raised:
             rpc.unpack(response, "far")
         if isinstance(data := raised.value.data, dict) and data.get("may_have_run") is False:
