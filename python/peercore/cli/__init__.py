@@ -10,10 +10,12 @@ typer application (`peercore.cli.queue.app`).
 
 from __future__ import annotations
 
+import gc
 import io
 import os
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 
 PROGRAM = "python -m peercore"
 
@@ -30,15 +32,34 @@ def main(argv: Sequence[str] | None = None) -> int:
 
         return run.main(args[1:])
     try:
-        return _run(args)
+        return _run(args, owns_process=argv is None)
     except KeyboardInterrupt:  # while something was imported; commands handle it themselves
         return 130
 
 
-def _run(args: list[str]) -> int:
+@contextmanager
+def loading(owns_process: bool) -> Iterator[None]:
+    """Keep the garbage collector from the modules that are loaded inside, both now and at the exit.
+
+    They live as long as the process, and searching them takes a fifth of a short command's time. A program that calls
+    `main` with its own arguments keeps its collector as it is.
+    """
+    if not owns_process or not gc.isenabled():
+        yield
+        return
+    gc.disable()
     try:
-        import rich  # noqa: F401
-        import typer
+        yield
+    finally:
+        gc.freeze()
+        gc.enable()
+
+
+def _run(args: list[str], owns_process: bool) -> int:
+    try:
+        with loading(owns_process):
+            import rich  # noqa: F401
+            import typer
     except ImportError:
         print(_MISSING_EXTRA, file=sys.stderr)
         return 2
@@ -57,7 +78,9 @@ def _run(args: list[str]) -> int:
     choose_for_process(NATIVE)  # whatever the environment asks for on behalf of v1.2 programs
     try:
         with reported():  # for --help and --version; each command reports its own failures
-            command_of(app)(args, prog_name=PROGRAM)
+            with loading(owns_process):
+                command = command_of(app, args)
+            command(args, prog_name=PROGRAM, obj=owns_process)
     except typer.Exit as ended:
         return ended.exit_code
     return 0

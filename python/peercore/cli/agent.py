@@ -15,15 +15,14 @@ from concurrent.futures import CancelledError
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from functools import partial
 from pathlib import Path
-from typing import Annotated, Any, Optional
+from typing import TYPE_CHECKING, Annotated, Any, Optional
 
 import typer
 
 from peercore import Identity
-from peercore.agents import P2PNode, RpcError, rpc
+from peercore.agents import RpcError, rpc
 from peercore.agents.access import delegate
 from peercore.agents.addresses import is_local
-from peercore.agents.bridge import Bridge
 from peercore.agents.host import check_agent_name
 from peercore.agents.records import is_agent_name
 from peercore.agents.seeds import parse_seeds
@@ -51,6 +50,10 @@ from peercore.cli.node_options import (
     stun_and_turn,
 )
 from peercore.identity import check_peer_id
+
+if TYPE_CHECKING:  # the mesh's commands share parts of this module, and need neither
+    from peercore.agents import P2PNode
+    from peercore.agents.bridge import Bridge
 
 _EPILOG = f"""\
 These commands run a `P2PNode`, which has no members and no tickets. For a mesh, use `peercore mesh`.
@@ -169,6 +172,8 @@ def serve(
     The first line of the output is a JSON object with the peer id and the addresses of the node. The command runs until
     Ctrl-C or SIGTERM.
     """
+    from peercore.agents import P2PNode
+
     program, servers = program_in(command[0], "COMMAND"), stun_and_turn(stun, turn, listen or [])
     if not allow and network_key is None and (relays or not all(map(is_local, listen or ()))):
         complain("agent serve", "other hosts could reach this node: say who may call with --allow PEER_ID (allow=)")
@@ -195,6 +200,8 @@ def connect(target: Target, identity: KeyFile = None, bootstrap: Seeds = None, n
     Put this command into the configuration file of an MCP host, such as an editor. The command reconnects whenever it
     loses the agent. It exits when its input has ended and every request has a response.
     """
+    from peercore.agents.bridge import Bridge
+
     logging.basicConfig(format=f"{PROGRAM} agent connect: %(message)s")
     node = _guest(identity, bootstrap, network_key)
     run_async(bridge_stdio(node, Bridge(partial(node._open_session, target))))
@@ -258,6 +265,8 @@ def params_in(method: str, text: str) -> Any:
 
 def _guest(path: Path | None, seeds: list[str] | None, network_key: Path | None) -> P2PNode:
     """Return a node that calls in the name of a key, which any number of commands may do at once."""
+    from peercore.agents import P2PNode
+
     if not seeds:
         raise typer.BadParameter("give the address of a node of the mesh", param_hint="--bootstrap")
     node = P2PNode(Identity.create(), None, seeds, allow=(), network_key=network_key_in(network_key))

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import importlib
+from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Annotated, Any, Optional
 
 import typer
 
-from peercore.cli import PROGRAM, run
+from peercore.cli import PROGRAM, loading
 from peercore.cli.commands import command_of, new_app, require_command
 from peercore.cli.failures import reported, whoever_reads
 
@@ -151,21 +152,25 @@ PARTS = {
 }
 
 
-def load_part(name: str) -> Any:
-    """Import ``peercore.cli.<name>`` and return the command of its ``app``, or else of its function of that name."""
+def load_part(name: str, words: Sequence[str] = ()) -> Any:
+    """Import ``peercore.cli.<name>`` and return the command of its ``app``, or else of its function of that name.
+
+    `words` are as in `command_of`.
+    """
     module = importlib.import_module(f"peercore.cli.{name}")
     part = getattr(module, "app", None)
     if part is None:
         part = new_app()
         part.command(name)(getattr(module, name))
-    return command_of(part)
+    return command_of(part, words)
 
 
 def _run_part(context: typer.Context) -> None:
     name = str(context.info_name)
     with reported(name, ImportError):
+        with loading(owns_process=bool(context.obj)):
+            command = load_part(name, context.args)
         # Not by calling it: typer would end the program when stdout breaks, and with the code of a failed check.
-        command = load_part(name)
         with command.make_context(f"{PROGRAM} {name}", context.args) as inner:
             command.invoke(inner)
 
@@ -188,6 +193,8 @@ def dashboard() -> None:
 @app.command("run", context_settings=_PASS_ON, add_help_option=False)
 def run_program(context: typer.Context) -> None:
     """Run an unmodified program on the native services."""
+    from peercore.cli import run
+
     raise typer.Exit(run.main(context.args))
 
 

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import copy
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any, get_args, get_type_hints
@@ -20,11 +21,25 @@ def new_app(summary: str | None = None, epilog: str | None = None) -> typer.Type
     )
 
 
-def command_of(app: typer.Typer) -> Any:
-    """Return the command that runs `app`. Every parameter that is declared as a Path goes through `path_in`."""
-    command = typer.main.get_command(app)
+def command_of(app: typer.Typer, words: Sequence[str] = ()) -> Any:
+    """Return the command that runs `app`. Every parameter that is declared as a Path goes through `path_in`.
+
+    If the first of the `words` with which it will run names a subcommand, the others are left out. Building them all
+    takes typer longer than most commands work.
+    """
+    chosen = [each for each in app.registered_commands if words and _name_of(each) == words[0]]
+    if chosen and len(app.registered_commands) > 1:
+        app = copy.copy(app)
+        app.registered_commands, app.registered_groups = chosen, []
+        command: Any = typer.main.get_group(app)
+    else:
+        command = typer.main.get_command(app)
     _read_paths(command)
     return command
+
+
+def _name_of(command: Any) -> str:
+    return str(command.name or typer.main.get_command_name(command.callback.__name__))
 
 
 def _read_paths(command: Any) -> None:

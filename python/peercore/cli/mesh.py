@@ -1,4 +1,8 @@
-"""``python -m peercore mesh``: run a member, and act for it from any number of other processes."""
+"""``python -m peercore mesh``: run a member, and act for it from any number of other processes.
+
+Most commands last a moment, and importing is most of their cost. So these modules import what only some commands need,
+such as `Mesh`, spaces and tasks, inside those commands.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +18,6 @@ import typer
 from typer.core import TyperGroup
 
 from peercore.agents import RpcError, rpc
-from peercore.agents.bridge import Bridge
 from peercore.agents.host import check_agent_name
 from peercore.base.logs import printable
 from peercore.cli import PROGRAM, agent, mesh_jobs, mesh_space, mesh_worker
@@ -45,12 +48,9 @@ from peercore.cli.mesh_options import (
 from peercore.cli.node import print_json, run_async, termination
 from peercore.cli.node_options import NetworkKey, Stun, Turn, checked_by, stun_and_turn
 from peercore.mesh.delegated import DelegatedMesh
-from peercore.mesh.gateway.catalog import Catalog
 from peercore.mesh.member_list import Member, logger
-from peercore.mesh.mesh import Mesh
 from peercore.mesh.names import check_name
 from peercore.mesh.ticket import Ticket
-from peercore.mesh.wake.subscription import read_origin
 
 _TICKET = re.compile(r"""[\s"']*peercore\d+_\w{60}""", re.IGNORECASE)
 _MEMBER_FIELDS = "name peer_id status region labels presence rtt score is_admin is_hub version"
@@ -99,6 +99,12 @@ def _log_to_stderr(context: typer.Context) -> None:
 def _check_uses(text: str) -> None:
     if text != "unlimited" and not (text.isdecimal() and int(text) > 0):
         raise ValueError(f'expected a number from 1, or "unlimited", not {text!r}')
+
+
+def _check_push_origin(text: str) -> None:
+    from peercore.mesh.wake.subscription import read_origin
+
+    read_origin(text)
 
 
 Target = Annotated[
@@ -150,7 +156,7 @@ def up(
             "ORIGIN",
             "A Web Push service through which this hub may wake sleeping members, such as https://ntfy.example. "
             "Can be repeated.",
-            checked_by(read_origin),
+            checked_by(_check_push_origin),
         ),
     ] = None,
     region: Annotated[
@@ -177,6 +183,8 @@ def up(
     When the member is ready, the command prints a line of JSON with the member's name and addresses. If this run has
     created the mesh, the line also has a ticket with which one more member can join.
     """
+    from peercore.mesh.mesh import Mesh
+
     servers = _servers_in(serve or [])
     options: dict[str, Any] = {"create": create, "advertise": advertise or None, "hub": hub, "region": region}
     options |= {"push_origins": push_origin, "grace": grace, "ephemeral": ephemeral}
@@ -287,7 +295,7 @@ def members(
     home: Home = None,
     network_key: NetworkKey = None,
 ) -> None:
-    """List the members, with their status and their release of peercore."""
+    """List the members, with their status and release."""
 
     async def act(mesh: DelegatedMesh) -> None:
         _warn_if_alone(mesh)
@@ -391,6 +399,9 @@ def connect(
     Put this command into the configuration file of an MCP host, such as an editor. The command reconnects whenever it
     loses an agent. It exits when its input has ended and every request has a response.
     """
+    from peercore.agents.bridge import Bridge
+    from peercore.mesh.gateway.catalog import Catalog
+
     mesh = open_mesh(DelegatedMesh, home, join, network_key, name=name)
     open_session = Catalog(mesh.agents).open_session if target is None else partial(mesh.agents.open_session, target)
     bridge, removed = Bridge(open_session), asyncio.Event()

@@ -5,14 +5,16 @@ from __future__ import annotations
 import os
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from typing import Annotated
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
 from peercore.base.extras import needs_extra
 from peercore.cli.failures import reported
 from peercore.cli.mesh_options import Text, Texts, option
-from peercore.mesh.mesh import Mesh
+
+if TYPE_CHECKING:
+    from peercore.mesh.mesh import Mesh
 
 Http = Annotated[
     Text,

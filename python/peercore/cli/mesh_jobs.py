@@ -10,7 +10,7 @@ import time
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, closing
 from pathlib import Path
-from typing import Annotated, Any
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
@@ -21,8 +21,9 @@ from peercore.cli.node import print_json, run_async, termination
 from peercore.mesh.folder import Folder
 from peercore.mesh.member_list import logger
 from peercore.mesh.roster import Roster
-from peercore.mesh.tasks.job_state import describe
-from peercore.mesh.tasks.store.table import REQUESTS, SUMMARY, JobTable, Record, backend_for
+
+if TYPE_CHECKING:
+    from peercore.mesh.tasks.store.table import JobTable, Record
 
 _STATUSES = ("running", "waiting", "failed", "cancelled", "done")
 _WATCH_S, _POLL_S, _OWNER_TIMEOUT_S = 0.5, 0.05, 2.0
@@ -63,6 +64,9 @@ def jobs(
     The command works on the stored jobs that this member has submitted, whether or not the member is running. A request
     to cancel or repeat a job takes effect only when the member runs.
     """
+    from peercore.mesh.tasks.job_state import describe
+    from peercore.mesh.tasks.store.table import SUMMARY
+
     _check_usage(action, ids or [], status or [], watch)
 
     async def run() -> None:
@@ -80,6 +84,8 @@ def jobs(
 
 
 def _check_usage(action: str, ids: list[str], statuses: list[str], watch: bool) -> None:
+    from peercore.mesh.tasks.store.table import REQUESTS
+
     if action not in ("list", "show", *REQUESTS):
         raise typer.BadParameter(f"expected list, show, cancel or repeat, not {action!r}")
     if (action == "list") == bool(ids):
@@ -92,6 +98,8 @@ def _check_usage(action: str, ids: list[str], statuses: list[str], watch: bool) 
 
 @asynccontextmanager
 async def _opened(home: Path | None, url: str | None) -> AsyncIterator[JobTable]:
+    from peercore.mesh.tasks.store.table import JobTable, backend_for
+
     with closing(Folder(home or default_home(), may_be_new=False)) as folder:
         await folder.open(is_exclusive=False)
         if "proof" not in (settings := await folder.settings()):

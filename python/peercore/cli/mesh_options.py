@@ -7,7 +7,7 @@ import os
 import signal
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from pathlib import Path
-from typing import Annotated, Any, Optional, TypeVar
+from typing import TYPE_CHECKING, Annotated, Any, Optional, TypeVar
 
 import typer
 
@@ -18,10 +18,12 @@ from peercore.cli.failures import reported
 from peercore.cli.node import print_json, run_async
 from peercore.cli.node_options import ADDRESSES, checked_by, network_key_in
 from peercore.mesh.delegated import DelegatedMesh
-from peercore.mesh.mesh import Mesh
 from peercore.mesh.names import check_name
 
-_Kind = TypeVar("_Kind", Mesh, DelegatedMesh)
+if TYPE_CHECKING:
+    from peercore.mesh.mesh import Mesh
+
+_Kind = TypeVar("_Kind", "Mesh", DelegatedMesh)
 
 
 def option(metavar: str, text: str, callback: Callable[[Any], Any] | None = None) -> Any:

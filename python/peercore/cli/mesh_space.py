@@ -9,7 +9,7 @@ import select
 import sys
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Annotated, Any
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
@@ -21,7 +21,9 @@ from peercore.cli.node_options import NetworkKey
 from peercore.mesh.delegated import DelegatedMesh
 from peercore.mesh.member_list import logger
 from peercore.mesh.spaces.definition import Definition
-from peercore.mesh.spaces.tools import MAX_PAGE_ITEMS, Json
+
+if TYPE_CHECKING:
+    from peercore.mesh.spaces.tools import Json
 
 _Ask = Callable[..., Awaitable[Any]]
 _FOLLOW_S, _PAUSED_S = 0.1, 0.005
@@ -183,6 +185,8 @@ def log(
     """
 
     async def act(ask: _Ask) -> None:
+        from peercore.mesh.spaces.tools import MAX_PAGE_ITEMS
+
         read = partial(ask, "read", limit=MAX_PAGE_ITEMS, kind=kind, author=author)
         page = await read()
         while page["events"] or follow:
@@ -247,6 +251,8 @@ async def _sync(ask: _Ask, *, has_written: bool = False) -> None:
 
 
 async def _whole(ask: _Ask, name: str) -> Any:
+    from peercore.mesh.spaces.tools import MAX_PAGE_ITEMS
+
     read = partial(ask, "list", map=name, limit=MAX_PAGE_ITEMS)
     entries = (page := await read())["entries"]
     while page["next"] is not None:

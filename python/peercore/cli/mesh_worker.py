@@ -7,7 +7,7 @@ import json
 import sys
 from contextlib import suppress
 from pathlib import Path
-from typing import Annotated, Any, cast
+from typing import TYPE_CHECKING, Annotated, Any, cast
 
 import typer
 
@@ -28,8 +28,9 @@ from peercore.cli.mesh_options import (
 )
 from peercore.cli.node import run_async, termination
 from peercore.cli.node_options import NetworkKey, Stun, Turn, stun_and_turn
-from peercore.mesh.mesh import Mesh
-from peercore.tasks import Task
+
+if TYPE_CHECKING:
+    from peercore.tasks import Task
 
 
 def worker(
@@ -77,6 +78,8 @@ def worker(
     When the worker is ready, the command prints a line of JSON with the worker's name, addresses and task classes. The
     command runs until Ctrl-C or SIGTERM.
     """
+    from peercore.mesh.mesh import Mesh
+
     labels, kinds = dict(map(_label_in, label or [])), _task_classes(module)
     options: dict[str, Any] = {"name": name, "labels": labels, "advertise": advertise or None, "region": region}
     options |= stun_and_turn(stun, turn, None) | {"grace": grace, "ephemeral": ephemeral}
@@ -105,6 +108,8 @@ def _task_classes(given: str) -> list[type[Task]]:
 
     A class that it only imports may be one that it submits, for other workers to run.
     """
+    from peercore.tasks import Task
+
     path = Path(given).absolute()
     folder, name = (path.parent, path.stem) if given.endswith(".py") else (Path.cwd(), given)
     missing = typer.BadParameter(f"there is no module {given!r}", param_hint="MODULE")

@@ -10,7 +10,6 @@ import os
 import re
 import select
 import signal
-import statistics
 import sys
 import time
 from collections.abc import Coroutine, Iterator
@@ -43,7 +42,6 @@ from peercore.cli.node_options import (
     stun_and_turn,
 )
 from peercore.identity import check_peer_id
-from peercore.metrics import Monitor
 from peercore.node.errors import NodeError, RequestFailed
 from peercore.node.nat import check as nat
 from peercore.node.nat.relay_client import Observation, check_address
@@ -335,6 +333,8 @@ async def _serve(running: Node, status_for: list[str]) -> None:
         printer.print({"sender": message.sender, "type": message.type, "payload": message.payload})
         return message.payload
 
+    from peercore.metrics import Monitor
+
     printer = MessagePrinter()
     async with running:
         running.on("*", show)
@@ -345,6 +345,8 @@ async def _serve(running: Node, status_for: list[str]) -> None:
 
 
 async def _ping(own: Node, address: str, peer_id: str | None, count: int) -> None:
+    import statistics
+
     async with own:
         begun = time.perf_counter()
         peer = await own.dial(address, peer_id)

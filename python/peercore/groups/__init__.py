@@ -8,10 +8,16 @@ docs/how-to/groups.md shows how to use them.
 # are, `channel` and `delivery` reach them, `session` and `handling` drive one group, and `protocol` runs them all.
 # Imports point one way. A part gets the objects and functions that it uses, and never the part that has made it.
 
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from peercore.base import submodules
 from peercore.groups.errors import BacklogFull, GroupError, InvalidToken, NotAMember, NotPermitted
-from peercore.groups.group import Group, GroupMessage
-from peercore.groups.protocol import Groups
-from peercore.groups.sending import Receipt
+
+if TYPE_CHECKING:
+    from peercore.groups.group import Group, GroupMessage
+    from peercore.groups.protocol import Groups
+    from peercore.groups.sending import Receipt
 
 __all__ = [
     "BacklogFull",
@@ -24,3 +30,11 @@ __all__ = [
     "NotPermitted",
     "Receipt",
 ]
+# These are imported on first use, since the mesh's commands need only the errors.
+_MODULES = {"Group": "group", "GroupMessage": "group", "Groups": "protocol", "Receipt": "sending"}
+__dir__ = partial(submodules.names, __name__)
+
+
+def __getattr__(name: str) -> Any:
+    module = submodules.load(__name__, _MODULES.get(name, name))
+    return getattr(module, name) if name in _MODULES else module

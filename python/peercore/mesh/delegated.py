@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 import os
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from peercore.groups.errors import NotPermitted
 from peercore.identity import Identity
 from peercore.mesh.folder import Folder
 from peercore.mesh.participant import Participant
-from peercore.mesh.spaces.commands import CommandClient
-from peercore.mesh.spaces.space import Spaces
 from peercore.mesh.ticket import Ticket
+
+if TYPE_CHECKING:
+    from peercore.mesh.spaces.commands import CommandClient
 
 
 class DelegatedMesh(Participant):
@@ -30,6 +31,9 @@ class DelegatedMesh(Participant):
 
     def add_spaces(self) -> CommandClient:
         """Return the way to the member's spaces. Call it before the start."""
+        from peercore.mesh.spaces.commands import CommandClient
+        from peercore.mesh.spaces.space import Spaces
+
         client = CommandClient(self.node, self.members, Spaces(self.node, self.members, self._roster, self._folder))
         client.set_listen("tcp://127.0.0.1:0")  # so that the running member can dial, if it does not listen
         self._parts.append(client)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from datetime import datetime, timezone
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from peercore import _core
 from peercore.asgi import PATH
@@ -12,9 +12,10 @@ from peercore.base import clock, randomness
 from peercore.base.logs import printable
 from peercore.node.errors import LinkLost, RequestFailed
 from peercore.node.message import VALUE, WRAPPED
-from peercore.pool.config import CircuitState
 from peercore.pool.error_import import import_errors
-from peercore.pool.manager import PooledConnectionManager
+
+if TYPE_CHECKING:
+    from peercore.pool.manager import PooledConnectionManager
 
 HANDLING_FAILED = "Message handling failed: "
 """What v1.2's API server puts before the reason of a refusal, which it sends with status 500."""
@@ -72,6 +73,8 @@ async def post(pool: PooledConnectionManager, peer_id: str, message: dict[str, A
             raise LinkLost(f"the peer {peer_id} does not respond: {str(error) or type(error).__name__}") from error
         status, content = failure.status, failure.body
         if breaker := pool._circuit_breakers.get(peer_id):  # a peer that refuses messages is up
+            from peercore.pool.config import CircuitState  # which the pool has imported by now
+
             breaker.state, breaker.failure_count = CircuitState.CLOSED, 0
     try:
         value, is_json = json.loads(content), True
