@@ -30,7 +30,7 @@ _STALE_S = 300.0
 _MIN_WINDOW_BYTES = 32_000
 _MAX_WINDOW_BYTES = 4 << 20  # more than a link's credit for a lane, so the link never runs dry
 _WINDOW_S = 0.25
-_UNWATCHED_BYTES = 16_000  # for so few, an acknowledgement is not worth a packet and a wake-up
+_UNWATCHED_BYTES = 16_000  # for so few, or a small part of a wide window, an acknowledgement is not worth a wake-up
 _MAX_FLOWS = 1000  # beyond which idle ones are forgotten
 
 
@@ -175,7 +175,8 @@ class OrderedStream:
         if flow.size >= _MAX_BACKLOG_BYTES:
             raise SendQueueFull(f"{flow.size} bytes of type {self._type!r} wait for the peer {peer_id}")
         unwatched = flow.unwatched + _size_of(data)
-        if not flow.size and unwatched < _UNWATCHED_BYTES and self._protocol.send_nowait(peer_id, self._type, data):
+        is_slight = unwatched < _UNWATCHED_BYTES or (len(data) <= PIECE_BYTES and unwatched < flow.room() // 16)
+        if is_slight and not flow.size and self._protocol.send_nowait(peer_id, self._type, data):
             flow.unwatched = unwatched
             return
         if not self._protocol.running:
