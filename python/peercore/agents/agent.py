@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from types import CoroutineType
 from typing import Any
@@ -132,12 +132,15 @@ class FunctionAgent(Agent):
         super().__init__(name)
         self._function = function
 
-    async def call(self, method: str, params: Any) -> Any:
-        """Return what the function returns."""
-        try:
-            result: Any = self._function(method, params)
-            if type(result) is CoroutineType or (type(result) is not dict and inspect.isawaitable(result)):
-                return await result
-            return result
-        except Refused as refusal:  # of a call that the function has made
-            raise rpc.after_running(refusal) from None
+    def call(self, method: str, params: Any) -> Coroutine[Any, Any, Any]:
+        """Return what the function returns. Its own coroutine is awaited without another around it."""
+        result: Any = self._function(method, params)
+        return result if type(result) is CoroutineType else _outcome_of(result)
+
+    def as_rpc_error(self, error: Exception, method: str) -> RpcError:
+        """As `Agent.as_rpc_error`. A refusal is that of a call which the function has made."""
+        return rpc.after_running(error) if isinstance(error, Refused) else super().as_rpc_error(error, method)
+
+
+async def _outcome_of(result: Any) -> Any:
+    return await result if type(result) is not dict and inspect.isawaitable(result) else result

@@ -35,6 +35,10 @@ if TYPE_CHECKING:
 _MAX_TARGETS = 1024
 
 
+def _time_out(wait: Interruption, target: str, seconds: float) -> None:
+    wait.end_with(rpc.TimedOut(target, seconds))  # not a closure, whose cells every call would have to make
+
+
 @monitored
 class MeshAgents:
     """Offers agents to the members of a mesh, and calls theirs. With a `delegation` it calls for another process."""
@@ -159,7 +163,7 @@ class MeshAgents:
         if timeout is not None:
             seconds = check_seconds("timeout", timeout, allow_zero=True, allow_infinite=True)
             wait = Interruption(loop := asyncio.get_running_loop())
-            timer = loop.call_later(seconds, lambda: wait.end_with(rpc.TimedOut(target, seconds)))
+            timer = loop.call_later(seconds, _time_out, wait, target, seconds)
         core.calls_made += 1
         try:
             try:
