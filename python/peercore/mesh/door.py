@@ -140,7 +140,10 @@ class Door(Protocol):
             raise InvalidTicket("this key was removed from the mesh: join with a new folder")
         if self._roster.is_revoked(invitation):
             raise InvalidTicket("the ticket was revoked, or its inviter or one who came with it was removed")
-        check_unexpired(invitation)
+        try:
+            check_unexpired(invitation)
+        except InvalidTicket as error:  # this clock may be wrong, and a fleet's joiner has others to ask
+            raise error if invitation.uses else ValueError(str(error)) from None
         if invitation.uses is not None and await self._uses.is_used_up(invitation, application.peer_id):
             raise InvalidTicket(f"the ticket is used up (uses={invitation.uses}): ask for a new one")
 

@@ -32,7 +32,7 @@ _TABLES = (
 # 0.7.0 may run on the folder while a command of this release uses it. It refuses a later version, and an unknown kind
 # in `statements`. So these tables are made by the first write that needs them.
 _NOTES = "notes (number INTEGER PRIMARY KEY AUTOINCREMENT, key BLOB UNIQUE, count INTEGER, id BLOB, record BLOB)"
-_SENDERS = "senders (peer_id TEXT PRIMARY KEY, proof BLOB NOT NULL)"
+_VISITORS = "visitors (peer_id TEXT PRIMARY KEY, proof BLOB NOT NULL, is_hub INTEGER NOT NULL)"
 _ADD_STATEMENT = "INSERT OR IGNORE INTO statements (id, record) VALUES (?, ?)"
 _SET_NOTE = """REPLACE INTO notes (key, count, id, record) SELECT ?1, ?2, ?3, ?4
     WHERE NOT EXISTS (SELECT 1 FROM notes WHERE key = ?1 AND (count > ?2 OR id = ?3))"""
@@ -157,19 +157,21 @@ class Folder:
         row = invitation.id, invitation.name, invitation.expires_ms
         await self._transact(lambda db: db.execute("INSERT INTO promised_names VALUES (?, ?, ?)", row).close())
 
-    async def senders(self) -> dict[str, list[bytes]]:
-        """Return the proofs that `set_senders` has written."""
-        query = "SELECT peer_id, proof FROM senders"
-        return await self._transact(lambda db: {peer_id: cbor.decode(proof) for peer_id, proof in _rows(db, query)})
+    async def visitors(self) -> dict[str, tuple[list[bytes], bool]]:
+        """Return what `set_visitors` has written."""
+        query = "SELECT peer_id, proof, is_hub FROM visitors"
+        return await self._transact(
+            lambda db: {row[0]: (cbor.decode(row[1]), bool(row[2])) for row in _rows(db, query)}
+        )
 
-    async def set_senders(self, proofs: Mapping[str, list[bytes] | None]) -> None:
-        """Replace the proofs of senders, by peer id. None deletes one."""
-        rows = [(peer_id, cbor.encode(proof)) for peer_id, proof in proofs.items() if proof]
+    async def set_visitors(self, visitors: Mapping[str, tuple[list[bytes], bool] | None]) -> None:
+        """Replace the proofs of members without a folder, and whether each is a hub, by peer id. None deletes one."""
+        rows = [(peer_id, cbor.encode(each[0]), each[1]) for peer_id, each in visitors.items() if each]
 
         def write(db: sqlite3.Connection) -> None:
-            db.execute(f"CREATE TABLE IF NOT EXISTS {_SENDERS}")
-            db.executemany("DELETE FROM senders WHERE peer_id = ?", [(peer_id,) for peer_id in proofs])
-            db.executemany("INSERT INTO senders VALUES (?, ?)", rows)
+            db.execute(f"CREATE TABLE IF NOT EXISTS {_VISITORS}")
+            db.executemany("DELETE FROM visitors WHERE peer_id = ?", [(peer_id,) for peer_id in visitors])
+            db.executemany("INSERT INTO visitors VALUES (?, ?, ?)", rows)
 
         await self._transact(write)
 
@@ -191,7 +193,7 @@ def _rows(db: sqlite3.Connection, query: str, *values: object) -> list[Any]:
     try:
         return db.execute(query, values).fetchall()
     except sqlite3.OperationalError as error:
-        if str(error) not in ("no such table: notes", "no such table: senders"):
+        if str(error) not in ("no such table: notes", "no such table: visitors"):
             raise
         return []
 

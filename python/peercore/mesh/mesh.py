@@ -31,7 +31,6 @@ from peercore.mesh.hubs import Hubs
 from peercore.mesh.mail import Mail
 from peercore.mesh.member_list import PRESENCE, Member, logger
 from peercore.mesh.participant import Participant
-from peercore.mesh.senders import Senders
 from peercore.mesh.servers.servers import Servers
 from peercore.mesh.spaces.commands import CommandServer
 from peercore.mesh.spaces.space import DEFAULT_QUOTA, Space, Spaces
@@ -41,6 +40,7 @@ from peercore.mesh.tasks.store import JobStore
 from peercore.mesh.tasks.tasks import Tasks
 from peercore.mesh.ticket import Contacts, Ticket
 from peercore.mesh.topics import MeshTopics
+from peercore.mesh.visitors import Visitors
 from peercore.mesh.wake.sleeper import Sleeper
 from peercore.mesh.wake.subscription import read_origins
 from peercore.mesh.wake.waker import Waker
@@ -203,7 +203,8 @@ class Mesh(Participant):
         self._membership.own_addresses = lambda: self.addresses
         self._door = Door(self.node, self._access, self.members, home, self._sync, hub)
         self.hubs = Hubs(self.node, self.members, hub)
-        self.mail = Mail(self.node, self.members, self.hubs, Senders(self._roster, home), home.part("mail"), hub)
+        visitors = Visitors(self.node, self._roster, self.members, home)
+        self.mail = Mail(self.node, self.members, self.hubs, visitors, home.part("mail"), hub)
         self._waker = Waker(self.node, self.mail, home.path and home.path / "wake.db", origins, hub)
         self._sleeper = Sleeper(self.node, self.mail, wake)
         self.topics = MeshTopics(self.node, self.members)
@@ -220,7 +221,16 @@ class Mesh(Participant):
         self._gateways, self._servers = Gateways(backend, home.path), Servers(self.agents, self.members)
         # Parts stop in reverse order. Agents and handlers may use the spaces, and running tasks all before them.
         self._parts = [self._spaces, CommandServer(self.node, self.members, self._spaces), self._coupling, self.agents]
-        self._parts += [self._door, self.hubs, self.topics, self.groups, self.mail, self._waker, self._sleeper]
+        self._parts += [
+            visitors,
+            self._door,
+            self.hubs,
+            self.topics,
+            self.groups,
+            self.mail,
+            self._waker,
+            self._sleeper,
+        ]
         last: list[Any] = [self.tasks, self._gateways, self._servers]
         if grace is not None:  # the period runs beside that of the tasks, and while all that a call may use still works
             last = [_AtStop(self._wait_for_running), *last, _AtStop(partial(self._begin_grace, grace))]

@@ -35,7 +35,7 @@ class _Ghost(NamedTuple):
 
     def blocks(self, other: _Claim) -> bool:
         if other.old_rank is None:
-            is_handed_on = other.generation > self.claim.generation
+            is_handed_on = other.is_on_ticket and other.generation > self.claim.generation
         else:  # 0.7.0 counts no generations
             is_handed_on = other.is_on_ticket and other.serial >= self.until
         return not is_handed_on and other.holder != self.claim.holder and self.claim.beats(other)

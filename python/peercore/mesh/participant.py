@@ -383,19 +383,21 @@ class Participant:
         check_text(name=name)
         revoke, force, roster = read_flag("revoke", revoke), read_flag("force", force), self._roster
         roster.check_admin(self._own_id, "remove a member")
+        # The others may know of a clash that moves the name, but the caller means the member that it has seen.
+        seen = [peer_id for peer_id, each in roster.names.items() if each == name]
         await self._catch_up()
-        runs = self._runs_of(name)
+        runs = self._runs_of(name, seen)
         tickets = [each for peer_id in runs for each in roster.tickets_of(peer_id)] if revoke else []
         known = await self._gather(runs[-1], tickets, force)
-        if not all(map(roster.is_removed, runs)):  # or another admin was first
-            identity = self._folder.identity
-            await self._enact(
-                [roster.sign_removal(identity, each, known, revoke=revoke) for each in self._runs_of(name)]
-            )
+        if runs := [each for each in runs if each in roster.members]:  # or another admin was first
+            await self._enact([roster.sign_removal(self._folder.identity, each, known, revoke=revoke) for each in runs])
 
-    def _runs_of(self, name: str) -> list[str]:
+    def _runs_of(self, name: str, seen: list[str]) -> list[str]:
         """Return the peer ids to remove for a name, of which runs without a folder can have several."""
-        if not (found := [peer_id for peer_id, each in self._roster.names.items() if name in (peer_id, each)]):
+        members, names = self._roster.members, self._roster.names
+        if holders := {members[each].holder for each in seen if each in members}:
+            found = [peer_id for peer_id, each in members.items() if each.holder in holders]
+        elif not (found := [peer_id for peer_id, each in names.items() if name in (peer_id, each)]):
             raise UnknownPeer(f"the mesh has no member {name!r:.70}")
         for peer_id in found:
             self._roster.check_removal(self._own_id, peer_id)
@@ -404,7 +406,9 @@ class Participant:
     async def _gather(self, target: str | None, tickets: list[Invitation], force: bool) -> list[Admission]:
         """Return the admissions beyond the roster that an act has to list. Raises ConnectionError."""
         survey, known = self._survey, []
-        if any(map(survey.may_be_redeemed_elsewhere, tickets)) or (target and survey.may_have_admitted(target)):
+        if any([await survey.may_be_redeemed_elsewhere(each) for each in tickets]) or (
+            target and survey.may_have_admitted(target)
+        ):
             known = await survey.run(target, force=force)
         elif any(map(survey.may_have_runs, tickets)):
             known = await survey.ask_hubs(target)
@@ -425,7 +429,10 @@ class Participant:
             raise OSError(f"the change is in force while this member runs, but not yet saved: {error}") from error
         finally:
             if not await self._sync.spread(_SPREAD_S) and len(self.members) > 1:
-                logger.warning("No other member was reached. They learn of the change when they next meet this one.")
+                logger.warning(
+                    "No other member was reached. They learn of the change when they next meet this one. "
+                    "Whoever has joined meanwhile through that ticket or member will have to join again."
+                )
 
     def _contacts_for_ticket(self, is_for_fleet: bool) -> Contacts:
         self._membership.announce()

@@ -214,7 +214,7 @@ class Roster:
         self, identity: Identity, peer_id: str, also_known: Iterable[Admission] = (), *, revoke: bool = True
     ) -> Removal:
         """Return the removal of a member, and with `revoke` of the ticket that it came with. Raises NotPermitted."""
-        tickets = {each.id for each in self.tickets_of(peer_id)} if revoke else set()
+        tickets = self.tickets_of(peer_id) if revoke else set()
         return self._sign_removal(identity, self.check_removal(identity.peer_id, peer_id), peer_id, tickets, also_known)
 
     def sign_revocation(
@@ -222,18 +222,26 @@ class Roster:
     ) -> Removal:
         """Return the removal of a ticket. Raises NotPermitted."""
         own = self.check_revocation(identity.peer_id, invitation)
-        return self._sign_removal(identity, own, None, {invitation.id}, also_known)
+        return self._sign_removal(identity, own, None, {invitation}, also_known)
 
     def _sign_removal(
-        self, identity: Identity, own: Admission, peer_id: str | None, tickets: set[bytes], more: Iterable[Admission]
+        self,
+        identity: Identity,
+        own: Admission,
+        peer_id: str | None,
+        tickets: set[Invitation],
+        more: Iterable[Admission],
     ) -> Removal:
         # A fleet is listed once, and not at each removal. Another admin's revocation may yet become void.
         reliable = own.peer_id, self.founder
-        tickets = {one for one in tickets if not any(each.author in reliable for each in self._removals.get(one, ()))}
-        ended, known = {peer_id, *tickets}, (*self.statements.values(), *self.notes.values(), *more)
-        kept = list(dict.fromkeys(each.id for each in known if not ended.isdisjoint(each.sources)))
+        ids = {one.id for one in tickets if not any(each.author in reliable for each in self._removals.get(one.id, ()))}
+        ended, known = {peer_id, *ids}, (*self.statements.values(), *self.notes.values(), *more)
+        kept = {each.id for each in known if not ended.isdisjoint(each.sources)}
+        # An earlier end of a ticket, or of its inviter, has listed admissions that may be forgotten by now.
+        earlier = [source for one in tickets if one.id in ids for source in (one.id, one.inviter)]
+        kept.update(*(each.kept for each in self._removals_of(earlier, False)))
         name = self.names.get(peer_id or "")
-        return Removal.sign(identity, own, peer_id, sorted(tickets), kept, name, len(self.shared))
+        return Removal.sign(identity, own, peer_id, sorted(ids), sorted(kept), name, len(self.shared))
 
     # -- changes
 

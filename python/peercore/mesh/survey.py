@@ -13,6 +13,7 @@ from peercore.mesh.member_list import NOTES, MemberList, logger
 from peercore.mesh.roster import Roster
 from peercore.mesh.roster_sync import RosterSync
 from peercore.mesh.statements import Admission, Invitation
+from peercore.mesh.visitors import stored_visitors
 from peercore.node.errors import NodeError
 from peercore.node.message import Message
 from peercore.node.node import Node
@@ -43,7 +44,7 @@ class Survey(Protocol):
         has_admitted = (each.author == peer_id for each in self._roster.admissions())
         return bool(member and (member.is_admin or member.is_hub)) or any(has_admitted)
 
-    def may_be_redeemed_elsewhere(self, invitation: Invitation) -> bool:
+    async def may_be_redeemed_elsewhere(self, invitation: Invitation) -> bool:
         """Return whether another member may have admitted somebody with a ticket, without this one knowing."""
         own_id = self._members.own.peer_id
         if self._roster.is_revoked(invitation):
@@ -52,7 +53,7 @@ class Survey(Protocol):
             # Who has not been seen running may be a hub.
             others = (each for each in self._members.values() if each.peer_id != own_id)
             may_admit = (each.is_hub or not self._membership.get(each.peer_id) for each in others)
-            return invitation.inviter != own_id or any(may_admit)
+            return invitation.inviter != own_id or any(may_admit) or any(hub for _, hub in await self._stored())
         users = {each.peer_id for each in self._roster.admissions() if invitation.id in each.sources}
         return invitation.inviter != own_id and len(users) < invitation.uses
 
@@ -64,9 +65,13 @@ class Survey(Protocol):
     async def own_admissions(self) -> list[Admission]:
         """Return the admissions that this member knows, and that the comparison of lists leaves out."""
         known = [each for each in self._roster.admissions() if each.id not in self._roster.shared]
+        stored = (each for proof, _ in await self._stored() for each in proof if each.id not in self._roster.statements)
+        return [*{each.id: each for each in stored}.values(), *known]
+
+    async def _stored(self) -> list[tuple[list[Admission], bool]]:
         with suppress(OSError):  # a removal must work on a bad disk too
-            known += await self._read([each for proof in (await self._folder.senders()).values() for each in proof])
-        return known
+            return list((await stored_visitors(self._folder)).values())
+        return []
 
     async def ask_hubs(self, target: str | None) -> list[Admission]:
         """Return the further admissions that the living hubs know, for an act that needs no current list."""
@@ -96,7 +101,7 @@ class Survey(Protocol):
                 if not is_awaited and (is_reached or force or not self._may_reach_anybody()):
                     break
                 await asyncio.sleep(_POLL_S)
-            found = [each for task in asking.values() if task.done() and not task.cancelled() for each in task.result()]
+            reached = {each: task.result() for each, task in asking.items() if task.done() and not task.cancelled()}
         finally:
             for task in asking.values():
                 task.cancel()
@@ -106,11 +111,15 @@ class Survey(Protocol):
                 "joined meanwhile through that member or ticket would be thrown out. Try again when another member "
                 "can be reached, or go on regardless with force=True (--force)"
             )
-        if not is_reached:
-            logger.warning(
-                "No other member was reached. Whoever has joined unseen through that member or ticket is out."
-            )
-        return found
+        # Those that were reached may be just as far behind.
+        others = (
+            each for each in self._members.values() if self._is_other(each.peer_id) and each.peer_id not in reached
+        )
+        missed = [each.name for each in others if (each.is_hub or each.peer_id == target) and each.status != "left"]
+        if missed or not is_reached:
+            who = f"Not reached: {', '.join(missed)}" if is_reached else "No other member was reached"
+            logger.warning("%s. Whoever has joined unseen through that member or ticket is out.", who)
+        return [each for found in reached.values() for each in found]
 
     def _worth_asking(self) -> set[str]:
         living = [each.peer_id for each in self._membership.all() if each.is_living]

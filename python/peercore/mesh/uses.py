@@ -42,7 +42,11 @@ class Uses:
 
     def _lasting_users(self, ticket: bytes) -> dict[str, str]:
         admissions = (each for each in self._roster.shared.values() if ticket in each.sources)
-        return {each.peer_id: each.name for each in admissions if isinstance(each, Admission)}
+        return {
+            each.peer_id: each.name
+            for each in admissions
+            if isinstance(each, Admission) and (each.is_lasting or each.is_admin)
+        }
 
     def _on_note(self, note: TicketNote) -> TicketNote:
         """Add up two counts of which neither continues the other. One of them is from before a restore."""

@@ -3,7 +3,7 @@
 import asyncio
 import logging
 import sqlite3
-from contextlib import closing
+from contextlib import closing, contextmanager
 
 import pytest
 
@@ -26,6 +26,12 @@ def mail_of(member):
 
 def warnings_of(team, who, text):
     return [each for each in team.logged(who, logging.WARNING) if text in each]
+
+
+@contextmanager
+def apart(team, ones, others):
+    with team.network.dropping(ones, others), team.network.dropping(others, ones):
+        yield
 
 
 async def founder_and_admin(team):
@@ -65,10 +71,11 @@ async def test_a_removed_members_name_passes_only_through_a_ticket(team):
 @simulated
 async def test_the_loser_of_a_clash_keeps_its_suffix_for_good(team, folder):
     boss, ops = await founder_and_admin(team)
-    with team.network.dropping(["boss", "guest"], ["ops", "ann"]):
+    with apart(team, ["boss", "guest", "trial"], ["ops", "ann"]):
+        await (await team.join(boss, "trial", name="ann", folder=None)).stop()
         guest = await team.join(boss, "guest", name="ann")
         ann = await team.start("ann", join=await ops.invite("ann"), **folder)
-    await until(lambda: names_at(boss) == names_at(ops) == names_at(guest) == names_at(ann))
+    await until(lambda: names_at(boss) == names_at(ops) == names_at(guest) == names_at(ann), within=120)
     loser = guest.name
     assert (ann.name, loser) == ("ann", f"ann-{guest.node.peer_id[:12]}")
     await (ann.stop() if folder else boss.remove("ann"))
@@ -100,10 +107,10 @@ async def test_the_runs_of_a_ticket_share_its_name_and_leave_one_note(team):
     await until(lambda: len(got) == 40)
     assert got == [("cron", number) for number in range(40)]
     assert laptop.members["cron"].peer_id == cron.node.peer_id
-    await asyncio.sleep(10)
+    await asyncio.sleep(80)
     with closing(sqlite3.connect(team.folder(hub) / "mesh.db")) as db:
-        rows = [db.execute(f"SELECT count(*) FROM {name}").fetchone()[0] for name in ("notes", "uses", "senders")]
-    assert rows == [1, 0, 0]
+        rows = [db.execute(f"SELECT count(*) FROM {name}").fetchone()[0] for name in ("notes", "uses", "visitors")]
+    assert rows == [1, 0, 2]
 
 
 @simulated
@@ -199,6 +206,76 @@ async def test_a_worker_can_be_removed_without_its_fleets_ticket(team):
     await hub.remove((await team.start("second", join=ticket)).name)
     with pytest.raises(InvalidTicket, match="revoked"):
         await team.start("third", join=ticket)
+
+
+@pytest.mark.parametrize("uses", [None, 5])
+@simulated
+async def test_workers_without_a_folder_stay_when_a_restarted_inviter_revokes_alone(team, uses):
+    boss = await team.start("boss", create=True)
+    worker = await team.start("worker", folder=None, join=(ticket := await boss.invite(uses=uses)))
+    with team.network.cut("boss"):
+        boss = await team.restart("boss")
+        await boss.revoke(ticket)
+    await until(lambda: worker.is_removed or worker.name in boss.members)
+    assert not worker.is_removed
+
+
+@simulated
+async def test_a_hub_without_a_folder_is_remembered_as_one_that_can_redeem(team):
+    boss = await team.start("boss", create=True)
+    await team.join(boss, "hub", folder=None, hub=True)
+    await asyncio.sleep(2)
+    ticket = await boss.invite(uses=None)
+    with team.network.cut("boss"), pytest.raises(ConnectionError, match="force"):
+        await (await team.restart("boss")).revoke(ticket)
+
+
+@pytest.mark.parametrize("first_act", ["revoke", "remove"])
+@simulated
+async def test_the_second_end_of_a_ticket_keeps_whom_the_first_has_kept(team, first_act):
+    boss, ops = await founder_and_admin(team)
+    await team.join(boss, "hub", hub=True)
+    await (await team.join(boss, "laptop")).stop()
+    ticket = await ops.invite(uses=None)
+    job, worker = await team.start("job", folder=None, join=ticket), await team.start("worker", join=ticket)
+    await job.send("laptop", "report", 1)
+    await job.stop()
+    await asyncio.sleep(90)
+    await (ops.revoke(ticket) if first_act == "revoke" else boss.remove("ops"))
+    await asyncio.sleep(1)
+    await boss.remove(worker.name)
+    got = mail_of(await team.restart("laptop"))
+    await until(lambda: got)
+
+
+@simulated
+async def test_a_hub_drops_the_mail_of_a_forgotten_sender_that_has_become_void(team):
+    boss = await team.start("boss", create=True)
+    hub = await team.join(boss, "hub", hub=True)
+    await (await team.join(boss, "laptop")).stop()
+    await asyncio.sleep(2)
+    ticket = await boss.invite(uses=None)
+    with team.network.cut("boss"):
+        job = await team.start("job", folder=None, join=ticket)
+        await job.send("laptop", "report", 1)
+        await job.stop()
+        await asyncio.sleep(90)
+        await boss.revoke(ticket)
+    await until(lambda: not hub.get_stats()["mail_waiting"])
+
+
+@simulated
+async def test_a_removal_hits_the_member_that_its_caller_has_seen(team):
+    boss, ops = await founder_and_admin(team)
+    with apart(team, ["boss", "guest"], ["ops", "ann"]):
+        guest = await team.join(boss, "guest", name="ann", hub=True)
+        ann = await team.start("ann", join=await ops.invite("ann"))
+        await guest.stop()
+        removing = asyncio.ensure_future(boss.remove("ann"))
+        await asyncio.sleep(5)
+    await removing
+    assert names_at(boss)[ann.node.peer_id] == "ann"
+    assert boss.members.is_removed(guest.node.peer_id)
 
 
 @pytest.mark.parametrize("uses", [None, 5])
@@ -365,6 +442,19 @@ async def test_a_stranger_at_a_tickets_address_ends_no_join_and_gets_no_applicat
         await team.start("joiner", join=ticket)
     assert kinds == [knocking.IDENTIFY]
     assert len(stranger.members) == 1
+
+
+@simulated
+async def test_one_wrong_clock_ends_no_fleets_join(team):
+    boss = await team.start("boss", create=True)
+    await team.join(boss, "hub", hub=True)
+    await until(lambda: boss.members["hub"].is_hub)
+    ticket = await boss.invite(uses=None, ttl=60)
+    team.step_clock(boss, 3600)
+    await team.start("worker", join=ticket)
+    await asyncio.sleep(60)
+    with pytest.raises(InvalidTicket, match="expired"):
+        await team.start("late", join=ticket)
 
 
 # -- later releases

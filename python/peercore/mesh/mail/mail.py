@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from peercore.mailbox.backlog import Mail as Held
     from peercore.mesh.hubs import Hubs
     from peercore.mesh.member_list import Member, MemberList
-    from peercore.mesh.senders import Senders
+    from peercore.mesh.visitors import Visitors
     from peercore.node.handlers import Handler
     from peercore.node.message import Message
     from peercore.node.node import Node
@@ -53,12 +53,13 @@ class Mail(Protocol):
     """Sends and receives a member's messages, and on a hub keeps those of others. `folder=None` writes no file."""
 
     def __init__(
-        self, node: Node, member_list: MemberList, hubs: Hubs, senders: Senders, folder: Path | None, is_hub: bool
+        self, node: Node, member_list: MemberList, hubs: Hubs, visitors: Visitors, folder: Path | None, is_hub: bool
     ) -> None:
         super().__init__(node)
         self.members, self.hubs, self.has_disk = member_list, hubs, folder is not None
         self._counts = Counter(dict.fromkeys(_COUNTERS.split(), 0))
-        self._store, self._senders, self._is_hub = Store(folder), senders, is_hub
+        self._store, self._visitors, self._is_hub = Store(folder), visitors, is_hub
+        visitors.senders = self._senders
         self.inbox = Inbox(self, member_list, self._store, self._counts)
         self.on_stored: Callable[[str], object] = lambda receiver: None
         self._writes, channel = TaskGroup(), Channel(self, member_list, self.inbox)
@@ -124,7 +125,6 @@ class Mail(Protocol):
     async def __aenter__(self: _Self) -> _Self:
         if self.running:
             self.attach()  # raises, before the open store is touched
-        await self._senders.load()
         try:
             entries = await self._store.open()
         except OSError as error:
@@ -214,11 +214,11 @@ class Mail(Protocol):
             # A write that is under way may be about to add a letter to this route.
             if not (route.box.backlog.mails or self._writes or receiver in self.members):
                 del self._routes[receiver]
-        if not self._writes:
-            with suppress(OSError):  # the next start deletes them
-                letters = (held for route in self._routes.values() for held in route.box.backlog.mails.values())
-                await self._senders.keep_only(held.sender for held in letters)
         await self._store.maintain()
+
+    def _senders(self) -> set[str] | None:
+        letters = (held for route in self._routes.values() for held in route.box.backlog.mails.values())
+        return {held.sender for held in letters} if self.running and not self._writes else None
 
     def _route(self, receiver: str) -> Route:
         if receiver not in self._routes:
@@ -291,7 +291,7 @@ class Mail(Protocol):
 
     async def _hold(self, sender: str, receiver: str, letters: list[tuple[Serial, bytes]]) -> list[Held]:
         try:
-            await self._senders.keep(sender)
+            await self._visitors.keep([sender])
         except OSError as error:  # its text names the file, which is for the operator only
             logger.warning("Mail of %s cannot be stored: %s", sender, error)
             raise (MailboxFull if is_full(error) else MailboxError)("the hub cannot write to its folder") from error
