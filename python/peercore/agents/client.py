@@ -26,6 +26,7 @@ from peercore.node.node import Node
 from peercore.node.ordered import OrderedStream
 from peercore.node.protocol import Protocol
 
+_BURST, _SMALL_BYTES = 3, 4096  # so many calls to one node, and bodies of that size, delay nobody
 _JOIN_WAIT_S = 10.0
 _FRESH_S = 0.2
 """A node that was silent for longer gets a hello first: a call sent to a dead node cannot be told from one that ran."""
@@ -51,6 +52,14 @@ class _Callee:
     """What new calls wait for. Unlike the hello, on which running calls depend, it ends when the node is dead."""
     calls: set[Interruption] = field(default_factory=set)
     streams: dict[int, Stream] = field(default_factory=dict)
+    light_method: str | None = None
+    """That of the last result, if the result was small."""
+    repeated_method: str | None = None
+
+    def may_be_burst(self, method: str, size: int) -> bool:
+        """Return whether one of many calls is large, or repeats a small one whose result may be large."""
+        last, self.repeated_method = self.repeated_method, method if size <= _SMALL_BYTES else None
+        return size > _SMALL_BYTES or method == last
 
     def wake(self, refusal: Refused | None) -> None:
         if self.greeted and not self.greeted.get_loop().is_closed():
@@ -104,10 +113,15 @@ class Client(Protocol):
                 payload = [callee.token, next(self._numbers), name, method, body, True]
             else:
                 payload = [callee.token, next(self._numbers), name, method, rpc.as_plain_json(body)]
+            is_small = len(body) <= _SMALL_BYTES and method == callee.light_method
+            is_burst = not is_small and loads[node_id] > _BURST and callee.may_be_burst(method, len(body))
             callee.calls.add(wait := Interruption(self._loop))
             try:
                 try:
-                    response = await self.node.request(node_id, rpc.CALL, payload, timeout=None)
+                    if is_burst:  # it must not fill the lane that all small messages share
+                        response = await self.node.request(node_id, rpc.CALL, payload, timeout=None, priority="low")
+                    else:
+                        response = await self.node.request(node_id, rpc.CALL, payload, timeout=None)
                 except asyncio.CancelledError:
                     wait.check()
                     callee.sender.post([payload[1], 0, CANCEL, None])
@@ -117,6 +131,7 @@ class Client(Protocol):
             finally:
                 callee.calls.remove(wait)
             result = self._read(node_id, callee, response)
+            callee.light_method = method if len(response[1]) <= _SMALL_BYTES else None
             if self.on_success:
                 self.on_success(node_id)
             return result

@@ -11,13 +11,13 @@ from typing import Any
 Work = Coroutine[Any, Any, Any]
 
 
-def start_eagerly(work: Work) -> asyncio.Task[Any]:
+def start_eagerly(work: Work, loop: asyncio.AbstractEventLoop | None = None) -> asyncio.Task[Any]:
     """Return a Task of `work` that has run up to where it first waits, and may be done.
 
     It is the current task meanwhile and has a copy of the context, as any other. Where the application has a task
     factory, which may be what traces or counts its tasks, that one makes the Task and decides when it begins.
     """
-    loop = asyncio.get_running_loop()
+    loop = loop or asyncio.get_running_loop()  # which costs a system call before CPython 3.12
     return _stepped(work, loop) if loop.get_task_factory() is None else loop.create_task(work)
 
 

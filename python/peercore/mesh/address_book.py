@@ -12,10 +12,9 @@ from peercore.members import Entry, Members
 from peercore.members.archive import Archive, Sighting
 from peercore.mesh.checked import CheckedRows
 from peercore.mesh.folder import Folder
-from peercore.mesh.knocking import MAX_ATTEMPTS
 from peercore.mesh.member_list import logger
 from peercore.mesh.roster import Roster
-from peercore.mesh.ticket import Contacts
+from peercore.mesh.ticket import MAX_ATTEMPTS, Contacts
 from peercore.node.errors import NodeError
 from peercore.node.message import Message
 from peercore.node.node import Node

@@ -19,7 +19,7 @@ from peercore.mesh.errors import InvalidTicket
 from peercore.mesh.member_list import logger
 from peercore.mesh.roster import Roster
 from peercore.mesh.statements import Admission, Application, Invitation
-from peercore.mesh.ticket import Contacts, check_unexpired
+from peercore.mesh.ticket import MAX_ATTEMPTS, Contacts, check_unexpired
 from peercore.node.errors import WrongPeerError
 from peercore.node.node import Node
 from peercore.node.protocol import Protocol
@@ -34,7 +34,6 @@ ADMITTED, INVALID, REMOVED, UNAVAILABLE = "admitted", "invalid ticket", "removed
 
 _HEAD_START_S = 0.1
 """Of each address before the next is tried too."""
-MAX_ATTEMPTS = 256
 _MAX_CAUSES_SHOWN = 4
 _PAUSE_S = 1.0
 """Between two knocks at a peer that goes on refusing the link."""

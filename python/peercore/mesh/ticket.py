@@ -24,6 +24,8 @@ from peercore.signed import fields
 
 Contacts = dict[str, list[str]]
 """The addresses of some members, by peer id."""
+MAX_ATTEMPTS = 256
+"""So many of their addresses are tried in one search."""
 
 _VERSION = "1"
 _START = re.compile(r"peercore(\d{1,4})_")

@@ -7,6 +7,7 @@ import contextlib
 import inspect
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from contextvars import copy_context
+from types import CoroutineType
 from typing import Any
 
 from peercore import _core
@@ -65,6 +66,7 @@ class Handlers:
         self._warned_types: set[str] = set()
         self.quiet_prefixes: tuple[str, ...] = ()  # of the types for which a missing handler is nobody's mistake
         self.core: _core.Node | None = None
+        self._loop: asyncio.AbstractEventLoop | None = None
         self._running: set[asyncio.Task[None]] = set()
         self._late = TaskGroup()  # responses that wait for room
         self._late_queues = SendQueues()
@@ -76,7 +78,7 @@ class Handlers:
     def serve(self, core: _core.Node) -> None:
         """Take the messages of a node that has just started."""
         self.end_grace_period()
-        self.core = core
+        self.core, self._loop = core, asyncio.get_running_loop()
         self.context = copy_context()
         self._grace_period = asyncio.get_running_loop().call_later(_GRACE_PERIOD_S, self.end_grace_period)
 
@@ -147,7 +149,7 @@ class Handlers:
                 except Exception as error:
                     context.run(self._fail, message, error)
                     continue
-                if result is not None and type(result) not in _PLAIN and inspect.isawaitable(result):
+                if (kind := type(result)) not in _PLAIN and (kind is CoroutineType or inspect.isawaitable(result)):
                     context.run(self._start, self._finish(message, result))
                 elif message._request:
                     self._respond(message, result)
@@ -287,7 +289,7 @@ class Handlers:
         self._early.clear()
 
     def _start(self, work: Coroutine[Any, Any, None]) -> None:
-        task = start_eagerly(work)
+        task = start_eagerly(work, self._loop)
         if not task.done():
             self._running.add(task)
             task.add_done_callback(self._on_done)

@@ -225,7 +225,7 @@ MESH_LAYERS = [
     {"__init__", "errors", "names"},
     {"statements"},
     {"folder", "naming"},
-    {"roster"},
+    {"checked", "roster"},
     {"access"},
     {"member_list"},
     {"ticket", "uses", "visitors"},

@@ -54,7 +54,7 @@ class Pair:
         await asyncio.sleep(5)
 
     async def tool(self, method, params):
-        return None
+        return Random(params[0]).randbytes(params[1]).hex() if method == "read" else None
 
     def note(self, kind, value):
         self.got[kind].append(value)
@@ -100,6 +100,10 @@ class Pair:
     async def calls(self, values):
         await asyncio.gather(*(self.ann.call("bob:tool", "write", [each], timeout=300) for each in values))
 
+    async def results(self, size):
+        reads = (self.bob.call("ann:tool", "read", [n, size], timeout=300) for n in range(BURST_BYTES // size))
+        await asyncio.gather(*reads)
+
     async def send(self):
         await self.ann.send("bob", "note", 1)
         await self.received("send", [1])
@@ -116,6 +120,8 @@ BURSTS = {
     "group": lambda pair: pair.group("bulk", blobs(50_000)),
     "task": lambda pair: pair.tasks(blobs(500_000)),
     "session": lambda pair: pair.session(texts(50_000)),
+    "call": lambda pair: pair.calls(texts(25_000)),
+    "call results": lambda pair: pair.results(25_000),
 }
 SMALL = {
     "call": lambda pair: pair.calls(["x"]),
