@@ -73,7 +73,8 @@ def _direct(stack: ExitStack, folder: Path, scale: Scale) -> list[Row]:
 
         return _cpu_ns([source, target, *others], count, work)
 
-    rows, ends = [], {PEERCORE: (sender, receiver), "JetStream": (publisher, consumer, server)}
+    rows = []
+    ends: dict[str, tuple[Any, ...]] = {PEERCORE: (sender, receiver), "JetStream": (publisher, consumer, server)}
     for name, count, at_once in (("100 in flight", 10_000, _AT_ONCE), ("one at a time", 1500, 1)):
         sides = [Side(side, partial(sample, scale.pick(count, 100), at_once, *each)) for side, each in ends.items()]
         rows.append(compared(f"send of 200 B, {name}", "JetStream", interleave(sides, scale.pick(7, 1))))

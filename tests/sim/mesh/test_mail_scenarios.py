@@ -354,3 +354,66 @@ async def test_a_letter_without_a_seal_counts_only_as_from_the_links_peer(team):
     _, verdicts, _ = await cal.node.request(bob.node.peer_id, BATCH_TYPE, offer)
     assert [each[0] for each in verdicts] == ["refused"] * 3
     assert got == []
+
+
+@pytest.mark.parametrize("first", ["late", "unknown"])
+@simulated
+async def test_sends_without_a_folder_go_on_after_a_late_or_skipped_one(team, first):
+    ann = await team.start("ann", create=True)
+    bob = await team.join(ann, "bob", folder=None)
+    ann.on("late", lambda message: asyncio.sleep(3.5))
+    ann.on("note", lambda message: asyncio.sleep(0.1))
+    outcomes = await asyncio.gather(
+        *(bob.send("ann", kind) for kind in [first] + ["note"] * 99), return_exceptions=True
+    )
+    assert outcomes[1:] == [None] * 99
+
+
+@pytest.mark.parametrize("line", [{"bytes_per_s": 32_000}, {"bytes_per_s": 125_000, "delay_s": 0.7}])
+@simulated
+async def test_batches_stay_small_on_a_slow_line(team, line):
+    ann = await team.start("ann", create=True)
+    bob, got = await team.join(ann, "bob", folder=None), collect(ann)
+    with team.slow("bob", **line):
+        await send_all(bob, "ann", [random.randbytes(1000) for _ in range(300)])
+    assert (len(got), count(bob, "stored")) == (300, 0)
+
+
+@simulated
+async def test_a_handler_that_keeps_being_cancelled_holds_up_no_other_sender(team):
+    hub = await hub_and_absent_bob(team)
+    for name, kind in (("ann", "cancelled"), ("cal", "note")):
+        await (sender := await team.join(hub, name)).send("bob", kind, name)
+        await sender.stop()
+
+    async def cancelled(message):
+        raise asyncio.CancelledError
+
+    bob = await team.restart("bob")
+    bob.on("cancelled", cancelled)
+    got = collect(bob)
+    await until(lambda: got, within=10)
+
+
+@simulated
+async def test_a_type_that_cannot_be_encoded_fails_only_its_own_send(team):
+    ann, ben = await pair(team)
+    got = collect(ben)
+    outcomes = await asyncio.gather(
+        *(ann.send("ben", k, 1) for k in ("note", "\udcff", "note")), return_exceptions=True
+    )
+    assert isinstance(outcomes[1], ValueError)
+    assert got == [1, 1]
+
+
+@simulated
+async def test_a_removed_receiver_leaves_the_rest_of_its_batch(team):
+    ann, ben = await pair(team)
+    ben.on("note", lambda message: asyncio.sleep(0.5))
+    sending = asyncio.gather(*(ann.send("ben", "note") for _ in range(200)), return_exceptions=True)
+    await ann.remove("ben")
+    await until(lambda: ben.is_removed)
+    handled = count(ben, "received")
+    await asyncio.sleep(10)
+    assert count(ben, "received") <= handled + 1
+    assert isinstance((await sending)[-1], UnknownPeer)

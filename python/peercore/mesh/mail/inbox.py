@@ -108,6 +108,8 @@ class Inbox:
         self, holder: str, skipped_in: bytes | None, sender: str, items: list[Any], report: Callable[..., object]
     ) -> list[Any]:
         """Return the response to an offer of one sender's letters."""
+        for earlier in self._batches:  # a holder makes one offer at a time for each sender
+            earlier.is_given_up |= (earlier.holder, earlier.sender) == (holder, sender)
         batch = _Batch(holder, sender, skipped_in, report)
         # A handler outlives a request that is given up, so that a lost link does not make it run twice.
         work = self._protocol.spawn(self._take_all(batch, items))
@@ -136,8 +138,8 @@ class Inbox:
                 await asyncio.wait([earlier])
             pause_at = clock.monotonic() + _SLICE_S
             for item in items:
-                if batch.is_given_up or not self._is_open:
-                    return ["invalid", "the receiver is stopping"]
+                if batch.is_given_up or not self._is_open or self._members.own.is_removed:
+                    return ["invalid", "the receiver is stopping, or has a newer offer"]
                 if batch.skipped_in not in (None, self.epoch):
                     return ["rewind", self.epoch]
                 if isinstance(outcome := self._take(batch, item), asyncio.Task):

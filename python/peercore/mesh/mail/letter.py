@@ -2,16 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from peercore.identity import Identity, peer_id_of
 from peercore.mailbox.envelope import MAX_SEALED_BYTES
 from peercore.node.errors import MessageTooLarge
 from peercore.sealing import seal, unseal
 from peercore.signed import Format
-
-_Item = TypeVar("_Item")
 
 REQUEST_TYPE = "peercore.mesh.mail.1"
 BATCH_TYPE, PROGRESS_TYPE = "peercore.mesh.mail.2", "peercore.mesh.mail.2.progress"
@@ -75,15 +72,3 @@ def open_letter(receiver: Identity, sealed: bytes) -> tuple[str, Letter]:
     if receiver_id != receiver.peer_id:
         raise ValueError("the letter was signed for another receiver")
     return sender, Letter(Serial.read(serial), *content)
-
-
-def first_batch(letters: Iterable[_Item], size_of: Callable[[_Item], int], limit: int = MAX_BATCH) -> list[_Item]:
-    """Return as many of the first letters as travel together, and at least one if there is any."""
-    batch: list[_Item] = []
-    room = MAX_BATCH_BYTES
-    for letter in letters:
-        room -= size_of(letter)
-        if len(batch) == limit or (batch and room < 0):
-            break
-        batch.append(letter)
-    return batch

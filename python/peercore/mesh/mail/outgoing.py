@@ -11,19 +11,16 @@ import itertools
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass
-from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from peercore.base import clock, randomness
 from peercore.mailbox.errors import MailboxError
-from peercore.mesh.mail.channel import FAILURES, Channel, word_of
+from peercore.mesh.mail.channel import FAILURES, Channel, first_of, word_of
 from peercore.mesh.mail.letter import (
-    MAX_BATCH,
     MAX_BATCH_BYTES,
     SESSION_BYTES,
     Letter,
     Serial,
-    first_batch,
     seal_letter,
 )
 
@@ -34,7 +31,6 @@ if TYPE_CHECKING:
 _Stored = TypeVar("_Stored")
 
 _MAX_SEALED = 100  # letters that are sealed without a pause, which takes about 20 ms
-_SIZE = attrgetter("size")
 
 
 @dataclass(slots=True)
@@ -47,8 +43,12 @@ class _Queued:
     is_skipped: bool = False
 
     def end(self, outcome: object) -> None:
-        if not self.outcome.done():  # or its caller was cancelled
-            (self.outcome.set_exception if isinstance(outcome, Exception) else self.outcome.set_result)(outcome)
+        if self.outcome.done():  # its caller was cancelled
+            return
+        if isinstance(outcome, Exception):
+            self.outcome.set_exception(outcome)
+        else:
+            self.outcome.set_result(outcome)
 
 
 class Outgoing(Generic[_Stored]):
@@ -79,7 +79,7 @@ class Outgoing(Generic[_Stored]):
         self._timeout, self._may_offer, self._store = timeout, may_offer, store
         self._session, self._numbers = randomness.token(SESSION_BYTES), itertools.count()
         self._queue: dict[int, _Queued] = {}  # by number
-        self._is_running = False
+        self._task: asyncio.Task[None] | None = None
         self._changed = asyncio.Event()
         self._hurried_through = -1  # up to this number, letters are stored without waiting for a first offer
         self._heard_at: float | None = None  # from the receiver, if the first letter of the queue has been offered
@@ -90,17 +90,19 @@ class Outgoing(Generic[_Stored]):
     def add(
         self, key: bytes, message_type: str, payload: bytes, proof: list[bytes], *, hurries: bool
     ) -> asyncio.Future[_Stored | None]:
-        """Queue a letter. The result is None if it is handled without being stored. Raises MessageTooLarge."""
+        """Queue a letter. The result is None if it is handled without being stored. Raises ValueError."""
         letter = Letter(Serial(self._session, number := next(self._numbers)), message_type, payload, proof)
-        queued = _Queued(letter, len(message_type) + len(payload), key, asyncio.get_running_loop().create_future())
+        queued = _Queued(
+            letter, len(message_type.encode()) + len(payload), key, asyncio.get_running_loop().create_future()
+        )
         if queued.size > MAX_BATCH_BYTES:
             self._seal(queued)
         self._queue[number] = queued
         if hurries:
             self._hurry(number)
-        if not self._is_running:
-            self._is_running = True
-            self._writes.spawn(self._run())
+        if self._task is None or self._task.done():
+            self._task = self._writes.spawn(self._run())
+            self._task.add_done_callback(self._on_done)
         return queued.outcome
 
     def notify(self) -> None:
@@ -116,14 +118,13 @@ class Outgoing(Generic[_Stored]):
         return queued.sealed
 
     async def _run(self) -> None:
-        try:
-            while self._queue:
-                if not await self._offer_some():
-                    await self._store_some()
-        finally:
-            self._is_running = False
-            while self._queue:  # the loop is ending
-                self._queue.popitem()[1].end(MailboxError("the message was not sent, because its task was ended"))
+        while self._queue:
+            if not await self._offer_some():
+                await self._store_some()
+
+    def _on_done(self, task: asyncio.Task[None]) -> None:
+        while task is self._task and self._queue:  # it was cancelled, as when the loop ends
+            self._queue.popitem()[1].end(MailboxError("the message was not sent, because its task was ended"))
 
     async def _offer_some(self) -> bool:
         """Offer the first letters if they may be, and return whether all were handled."""
@@ -150,7 +151,7 @@ class Outgoing(Generic[_Stored]):
         if first.size > MAX_BATCH_BYTES or not may_wait():  # on a slow link, a large letter would travel twice
             return False
         if self._channel.takes_batches(self._receiver):
-            batch = first_batch(self._queue.values(), _SIZE, MAX_BATCH)
+            batch = self._channel.batch_for(self._receiver, self._queue.values())
             items = [[bytes(each.letter.serial), each.letter.type, each.letter.payload] for each in batch]
         else:
             batch, items = [first], [[bytes(first.letter.serial), self._seal(first)]]
@@ -170,7 +171,7 @@ class Outgoing(Generic[_Stored]):
 
     async def _store_some(self) -> None:
         """Store the first letters, or end the first one's call with the cause."""
-        batch = first_batch(self._queue.values(), _SIZE, _MAX_SEALED)
+        batch = first_of(self._queue.values(), _MAX_SEALED, MAX_BATCH_BYTES)
         since, self._heard_at = self._heard_at or clock.monotonic(), None
         overdue_at = [since if each.is_skipped else since + self._timeout for each in batch]
         try:

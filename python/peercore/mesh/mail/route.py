@@ -30,9 +30,9 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+from collections import ChainMap
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
-from operator import attrgetter
 from typing import TYPE_CHECKING, Any
 from weakref import WeakValueDictionary
 
@@ -48,9 +48,7 @@ from peercore.mailbox.server import DEFAULT_MAX_BYTES, DEFAULT_MAX_MESSAGES
 from peercore.mesh.mail.channel import FAILURES, Channel, refusal_in, word_of
 from peercore.mesh.mail.inbox import is_in_handler
 from peercore.mesh.mail.letter import (
-    MAX_BATCH,
     Serial,
-    first_batch,
 )
 from peercore.mesh.mail.order import Order
 from peercore.mesh.mail.outgoing import Outgoing
@@ -62,7 +60,7 @@ if TYPE_CHECKING:
     from peercore.mesh.mail.box import Box
     from peercore.mesh.mail.store import Store
     from peercore.mesh.member_list import MemberList
-    from peercore.node.protocol import Protocol
+    from peercore.node.protocol import Protocol, Timer
 
 logger = get_logger("peercore.mesh")
 
@@ -74,7 +72,6 @@ _DRAIN_TIMEOUT_S = 1.0
 _FIRST_RETRY_S, _MAX_RETRY_S = 0.1, 3.0
 _LASTING_TTL_S, _PASSING_TTL_S = 100 * 365 * 86_400.0, 3600.0  # for receivers with and without a folder
 _QUIET_FAILURES = 4  # a restart of the peer, or news that is still on its way, causes a few
-_SIZE = attrgetter("size")
 
 
 @dataclass(frozen=True)
@@ -351,9 +348,10 @@ class Route:
     async def _offer_due(self, on_success: Callable[[], object]) -> None:
         """Offer each sender's letters, the oldest first. A sender that takes long is not waited for."""
         lanes: dict[str, asyncio.Task[Exception | None]] = {}
+        failures: dict[str, Exception] = {}  # of single senders, as when a handler is cancelled
         asked_at = clock.monotonic()
         try:
-            while (held := self._order.next(lanes)) or lanes:
+            while (held := self._order.next(ChainMap[str, Any](lanes, failures))) or lanes:
                 if held and len(lanes) < _MAX_LANES:
                     lanes[held.sender] = self._protocol.spawn(self._offer_batch(held.sender))
                 elif self._order.skipped_in is not None and clock.monotonic() > asked_at + _MAX_RETRY_S:
@@ -361,9 +359,14 @@ class Route:
                     asked_at = clock.monotonic()
                 await asyncio.wait(lanes.values(), timeout=_HEAD_START_S, return_when=asyncio.FIRST_COMPLETED)
                 for sender in [sender for sender, task in lanes.items() if task.done()]:
-                    if error := lanes.pop(sender).result():
+                    if (error := lanes.pop(sender).result()) is None:
+                        on_success()
+                    elif isinstance(error, RequestFailed):
+                        failures[sender] = error
+                    else:
                         raise error
-                    on_success()
+            if failures:
+                raise failures.popitem()[1]
         finally:
             for task in lanes.values():
                 task.cancel()
@@ -371,8 +374,9 @@ class Route:
     async def _offer_batch(self, sender: str) -> Exception | None:
         """Return the failure, if any."""
         if self._members.is_removed(sender):
-            return self.drop_removed()
-        timer = None
+            self.drop_removed()
+            return None
+        timer: Timer | None = None
 
         def on_verdicts(start: int, verdicts: list[Any]) -> None:
             self._is_stalled = False
@@ -387,9 +391,8 @@ class Route:
             # Another sender's slow handler is no reason for own calls to stop waiting.
             timer = self._protocol.call_later(_RECEIVER_TIMEOUT_S, self._stall) if sender == self._own_id else None
 
-        limit = MAX_BATCH if self._channel.takes_batches(self._receiver) else 1
         # The letters and the epoch must be of the same moment, or one that was passed over could be overtaken.
-        due, skipped_in = first_batch(self._order.due_from(sender), _SIZE, limit), self._order.skipped_in
+        due, skipped_in = self._channel.batch_for(self._receiver, self._order.due_from(sender)), self._order.skipped_in
         try:
             if letters := await self.box.read(due):
                 restart_timer()
@@ -462,7 +465,7 @@ class Route:
 
     async def _put(self, hub: str, letters: list[Held]) -> None:
         while letters := list(itertools.dropwhile(lambda held: not self._order.waits(held), letters)):
-            batch = first_batch(letters, _SIZE, MAX_BATCH if self._channel.takes_batches(hub) else 1)
+            batch = self._channel.batch_for(hub, letters)
             if read := await self.box.read(batch):
                 items = [[bytes(Serial.of(held.id)), sealed] for held, sealed in read]
                 states = await self._channel.put(hub, self._receiver, items)

@@ -58,7 +58,7 @@ class Store:
         self._is_open = self._is_connected = self._is_migrated = self._has_barrier = self._is_failing = False
         self._lock = asyncio.Lock()  # held to connect, to migrate and to flush
         self._guard = ReplayGuard(None)
-        self._journal = folder and Journal(folder)
+        self._journal = None if folder is None else Journal(folder)
         self._journalled = 0  # marks that only the journal has
         self._unsaved: dict[bytes, int] = {}  # the blocks of marks that have changed, each with its latest use
         self._ended: dict[int, str | None] = {}  # the rows to delete, or to keep as dead for this reason
