@@ -59,9 +59,9 @@ class Member:
     is_lasting: bool = True
     is_removed: bool = False
     presence: dict[str, Any] = field(default_factory=dict)
-    version: str | None = None
     _entry: Entry | None = field(default=None, repr=False, compare=False)
     _deficit: tuple[float, float] = field(default=(0.0, 0.0), repr=False, compare=False)  # of the score, and when
+    version: str | None = None
 
     @property
     def is_living(self) -> bool:
@@ -186,7 +186,7 @@ class MemberList(Mapping[str, Member]):
         for peer_id in [each for each in self._roster.members if each not in self._by_id]:
             self.refresh(peer_id)
 
-    def refresh(self, peer_id: str) -> None:
+    def refresh(self, peer_id: str, is_removal: bool = False) -> None:
         """Bring one member up to date, and tell the watchers if it has changed."""
         admission, entry, known = self._roster.members.get(peer_id), self._entry_of(peer_id), self._by_id.get(peer_id)
         # An admin's tickets outlast it, so it stays listed, where the founder can see and remove it.
@@ -194,7 +194,7 @@ class MemberList(Mapping[str, Member]):
             if known:
                 del self._by_id[peer_id]
                 self._index(known.name, peer_id, None)
-                known.is_removed = self.is_removed(peer_id)
+                known.is_removed = (is_removal and admission is None) or self.is_removed(peer_id)
                 known.status = "left" if known.is_living or known.is_removed else known.status
                 self._tell(known)
             return
@@ -213,7 +213,7 @@ class MemberList(Mapping[str, Member]):
 
     def _on_roster(self, changed: set[str], is_removal: bool) -> None:
         for peer_id in changed if self._own_id is not None else ():  # the start is about to list them all
-            self.refresh(peer_id)
+            self.refresh(peer_id, is_removal)
 
     def _index(self, name: str, peer_id: str, member: Member | None) -> None:
         """Let a name lead to its latest living run, or else to its latest one."""

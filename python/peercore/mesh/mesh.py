@@ -204,7 +204,7 @@ class Mesh(Participant):
         self._door = Door(self.node, self._access, self.members, home, self._sync, hub)
         self.hubs = Hubs(self.node, self.members, hub)
         visitors = Visitors(self.node, self._roster, self.members, home)
-        self.mail = Mail(self.node, self.members, self.hubs, visitors, home.part("mail"), hub)
+        self.mail = Mail(self.node, self.members, self.hubs, home.part("mail"), hub, visitors)
         self._waker = Waker(self.node, self.mail, home.path and home.path / "wake.db", origins, hub)
         self._sleeper = Sleeper(self.node, self.mail, wake)
         self.topics = MeshTopics(self.node, self.members)

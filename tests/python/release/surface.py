@@ -38,7 +38,8 @@ def describe(value):
 def _default(parameter):
     if parameter.default is parameter.empty:
         return "required"
-    return repr(parameter.default) if type(parameter.default) in PLAIN else "..."
+    is_text = type(parameter.default).__repr__ is str.__repr__  # also a text whose class marks it as the default
+    return repr(parameter.default) if is_text or type(parameter.default) in PLAIN else "..."
 
 
 def names(module):

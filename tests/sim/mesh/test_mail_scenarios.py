@@ -369,12 +369,13 @@ async def test_sends_without_a_folder_go_on_after_a_late_or_skipped_one(team, fi
     assert outcomes[1:] == [None] * 99
 
 
-@pytest.mark.parametrize("line", [{"bytes_per_s": 32_000}, {"bytes_per_s": 125_000, "delay_s": 0.7}])
+@pytest.mark.parametrize("line", [{"bytes_per_s": 32_000}, {"bytes_per_s": 125_000, "delay_s": 1}])
 @simulated
 async def test_batches_stay_small_on_a_slow_line(team, line):
     ann = await team.start("ann", create=True)
-    bob, got = await team.join(ann, "bob", folder=None), collect(ann)
     with team.slow("bob", **line):
+        bob, got = await team.join(ann, "bob", folder=None), collect(ann)
+        await sees(bob, "ann")
         await send_all(bob, "ann", [random.randbytes(1000) for _ in range(300)])
     assert (len(got), count(bob, "stored")) == (300, 0)
 

@@ -53,13 +53,20 @@ class Mail(Protocol):
     """Sends and receives a member's messages, and on a hub keeps those of others. `folder=None` writes no file."""
 
     def __init__(
-        self, node: Node, member_list: MemberList, hubs: Hubs, visitors: Visitors, folder: Path | None, is_hub: bool
+        self,
+        node: Node,
+        member_list: MemberList,
+        hubs: Hubs,
+        folder: Path | None,
+        is_hub: bool,
+        visitors: Visitors | None = None,
     ) -> None:
         super().__init__(node)
         self.members, self.hubs, self.has_disk = member_list, hubs, folder is not None
         self._counts = Counter(dict.fromkeys(_COUNTERS.split(), 0))
         self._store, self._visitors, self._is_hub = Store(folder), visitors, is_hub
-        visitors.senders = self._senders
+        if visitors is not None:
+            visitors.senders = self._senders
         self.inbox = Inbox(self, member_list, self._store, self._counts)
         self.on_stored: Callable[[str], object] = lambda receiver: None
         self._writes, channel = TaskGroup(), Channel(self, member_list, self.inbox)
@@ -291,7 +298,8 @@ class Mail(Protocol):
 
     async def _hold(self, sender: str, receiver: str, letters: list[tuple[Serial, bytes]]) -> list[Held]:
         try:
-            await self._visitors.keep([sender])
+            if self._visitors is not None:
+                await self._visitors.keep([sender])
         except OSError as error:  # its text names the file, which is for the operator only
             logger.warning("Mail of %s cannot be stored: %s", sender, error)
             raise (MailboxFull if is_full(error) else MailboxError)("the hub cannot write to its folder") from error
