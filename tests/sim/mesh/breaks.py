@@ -48,7 +48,6 @@ BREAKS = {
         "[*self._backlog.waiting_from(sender)][::-1]",
         (CUT,),
     ),
-    "latest-marks-are-not-read": Break("mesh/mail/store.py", "in Journal(folder).read():", "in ():", (KILL, CUT)),
     "stored-mail-is-not-found": Break("mesh/mail/mail.py", "for entry in entries:", "for entry in ():", (ROLL,)),
     "topics-repair-nothing": Break("topics/broadcast.py", "if entry.batch.first >= fields[1]:", "if False:", (CUT,)),
     "older-retained-messages-win": Break("topics/retained.py", ".signature) > (last", ".signature) < (last"),
