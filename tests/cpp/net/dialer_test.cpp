@@ -6,6 +6,7 @@
 
 #include <atomic>
 #include <functional>
+#include <future>
 #include <memory>
 #include <string>
 #include <thread>
@@ -26,6 +27,25 @@ using ::testing::HasSubstr;
 using ::testing::Not;
 using ::testing::StartsWith;
 
+// A lookup that was given up goes on, and reads its fixture. So the fixture's end waits for it.
+class LookupsEnded {
+ public:
+  LookupsEnded() = default;
+  LookupsEnded(const LookupsEnded&) = delete;
+  LookupsEnded& operator=(const LookupsEnded&) = delete;
+  ~LookupsEnded() { ended_.wait(); }
+
+  /// What the resolver's lookup function holds for as long as it exists.
+  std::shared_ptr<void> token() {
+    auto promise = std::make_shared<std::promise<void>>();
+    ended_ = promise->get_future();
+    return promise;  // a promise that is destroyed makes its future ready
+  }
+
+ private:
+  std::future<void> ended_;
+};
+
 class DialerTest : public ::testing::Test {
  protected:
   FailingCalls calls_;
@@ -33,14 +53,15 @@ class DialerTest : public ::testing::Test {
   SystemClock clock_;
   std::shared_ptr<IoThread> threads_ = std::make_shared<IoThread>();
   std::vector<Address> addresses_;  ///< of every name
-  std::shared_ptr<Resolver> resolver_ =
-      std::make_shared<Resolver>(threads_, clock_, ResolverConfig{Seconds{0}, Seconds{0}, 1024, 32},
-                                 [this](const std::string& host) -> Result<Resolver::Addresses> {
-                                   if (addresses_.empty()) {
-                                     return Error{Errc::host_not_found, "no such host as " + host};
-                                   }
-                                   return addresses_;
-                                 });
+  LookupsEnded lookups_;
+  std::shared_ptr<Resolver> resolver_ = std::make_shared<Resolver>(
+      threads_, clock_, ResolverConfig{Seconds{0}, Seconds{0}, 1024, 32},
+      [this, token = lookups_.token()](const std::string& host) -> Result<Resolver::Addresses> {
+        if (addresses_.empty()) {
+          return Error{Errc::host_not_found, "no such host as " + host};
+        }
+        return addresses_;
+      });
   Dialer dialer_{*loop_.driver, resolver_};
   std::unique_ptr<Dial> dial_;
   std::optional<Result<std::unique_ptr<Stream>>> result_;
