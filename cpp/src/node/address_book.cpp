@@ -11,7 +11,7 @@ namespace peercore::node {
 namespace {
 
 constexpr int kBrokerRank = 6;
-constexpr std::array<std::pair<std::string_view, int>, 10> kRanks{{{"memory", 0},
+constexpr std::array<std::pair<std::string_view, int>, 12> kRanks{{{"memory", 0},
                                                                    {"pipe", 1},
                                                                    {"unix", 1},
                                                                    {"tcp", 2},
@@ -20,7 +20,9 @@ constexpr std::array<std::pair<std::string_view, int>, 10> kRanks{{{"memory", 0}
                                                                    {"ws", 4},
                                                                    {"wss", 4},
                                                                    {"turn", 5},
-                                                                   {"relay", 7}}};
+                                                                   {"relay", 7},
+                                                                   {"relay+ws", 8},
+                                                                   {"relay+wss", 8}}};
 
 // With a margin, so that jitter does not move a link back and forth.
 bool is_clearly_faster(Seconds one, Seconds other) noexcept { return one < other * 0.8 - Seconds{0.002}; }

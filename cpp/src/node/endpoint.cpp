@@ -50,6 +50,7 @@ Result<Endpoint> Endpoint::parse_any(std::string_view text) {
   }
   Endpoint other;
   other.url = text;
+  other.relay = scheme == "relay+ws" || scheme == "relay+wss";
   return other;
 }
 

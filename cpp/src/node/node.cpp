@@ -365,10 +365,11 @@ bool Node::on_first_byte(Connection& connection, char byte) {
     connection.peer_is_gone = byte == Relay::kGoneByte;
     return false;
   }
+  const bool is_web = scheme == "ws" || scheme == "wss";
   if (byte == Knocks::kFirstByte && knocks_.has_handler()) {
     knocks_.accept(connection.take_stream(), connection.source);
-  } else if (byte == Relay::kFirstByte && relay_ != nullptr && (scheme == "tcp" || scheme == "unix")) {
-    relay_->accept(connection.take_stream(), connection.source, {&byte, 1});
+  } else if (byte == Relay::kFirstByte && relay_ != nullptr && (scheme == "tcp" || scheme == "unix" || is_web)) {
+    relay_->accept(connection.take_stream(), connection.source, {&byte, 1}, is_web);
   } else {
     return false;
   }

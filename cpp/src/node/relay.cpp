@@ -307,8 +307,9 @@ class Relay::Client final : private net::ByteStream::Watcher, private net::Timer
   }
 
   /// Here and below, false means that the client must be ended.
-  [[nodiscard]] bool begin(std::string_view begun) {
+  [[nodiscard]] bool begin(std::string_view begun, bool may_be_proxied) {
     input_ = begun;
+    may_be_proxied_ = may_be_proxied;
     return stream_->watch(*this, true, false).ok();
   }
   /// Lines are short, so a client whose socket is full has stopped reading.
@@ -340,7 +341,7 @@ class Relay::Client final : private net::ByteStream::Watcher, private net::Timer
   [[nodiscard]] bool read() {
     const std::size_t size = state_ == State::request ? kRequestBytes : kProofBytes;
     const net::ByteStream::Io io = stream_->read(relay_.buffer_.data(), size - input_.size());
-    if (state_ == State::reserved && (io.kind == Kind::closed || io.kind == Kind::failed)) {
+    if (state_ == State::reserved && !may_be_proxied_ && (io.kind == Kind::closed || io.kind == Kind::failed)) {
       relay_.note_gone(peer_id_);
     }
     if (io.kind != Kind::done || state_ == State::served) {
@@ -421,6 +422,7 @@ class Relay::Client final : private net::ByteStream::Watcher, private net::Timer
   std::unique_ptr<net::ByteStream> stream_;
   const std::string source_;
   State state_ = State::request;
+  bool may_be_proxied_ = false;
   net::Timer timer_;
   std::string input_;
   std::string peer_id_;
@@ -479,14 +481,15 @@ void Relay::revoke(const std::string& peer_id) {
   }
 }
 
-void Relay::accept(std::unique_ptr<net::ByteStream> stream, const std::string& source, std::string_view begun) {
+void Relay::accept(std::unique_ptr<net::ByteStream> stream, const std::string& source, std::string_view begun,
+                   bool may_be_proxied) {
   ++counters_.accepted;
   const std::uint64_t number = ++last_number_;
   if (const auto too_many = waiting_.begin(number, source)) {
     end_client(*too_many);
   }
   const auto& client = clients_[number] = std::make_unique<Client>(*this, number, std::move(stream), source);
-  if (!client->begin(begun)) {
+  if (!client->begin(begun, may_be_proxied)) {
     end_client(number);
   }
 }

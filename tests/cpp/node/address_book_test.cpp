@@ -33,6 +33,8 @@ TEST(AddressBookTest, RanksTheSchemes) {
   EXPECT_LT(rank_of("wss"), rank_of("turn"));
   EXPECT_LT(rank_of("turn"), rank_of("nats"));
   EXPECT_LT(rank_of("nats"), rank_of("relay"));
+  EXPECT_LT(rank_of("relay"), rank_of("relay+ws"));
+  EXPECT_EQ(rank_of("relay+ws"), rank_of("relay+wss"));
 }
 
 TEST(AddressBookTest, AHintCannotRemoveAnAddedAddress) {

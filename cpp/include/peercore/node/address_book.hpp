@@ -13,7 +13,7 @@
 namespace peercore::node {
 
 /// Lower is preferred: memory; pipes and Unix sockets; TCP and TLS; QUIC; WebSockets; TURN; brokers and plug-ins;
-/// relays.
+/// relays; relays over WebSockets, through which no hole can be punched.
 [[nodiscard]] int rank_of(std::string_view scheme) noexcept;
 
 /// What a link runs over.

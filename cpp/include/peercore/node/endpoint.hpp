@@ -20,7 +20,7 @@ struct Endpoint {
   std::string path;  ///< of a Unix socket; empty for TCP
   bool tls = false;
   bool relay = false;  ///< reached by sending `relay_request` first
-  std::string url{};   ///< the whole address if its scheme is another; then the other fields are unset
+  std::string url{};   ///< the whole address if its scheme is another; then only `relay` may be set too
 
   /// Errc::invalid_argument with the text and the reason.
   [[nodiscard]] static Result<Endpoint> parse(std::string_view text);

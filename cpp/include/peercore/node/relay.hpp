@@ -83,7 +83,9 @@ class Relay final {
   /// Ends a peer's reservations, and the relayed connections that came through them.
   void revoke(const std::string& peer_id);
   /// Takes a client as if a listener had accepted it. `begun` is the part of its request that has been read.
-  void accept(std::unique_ptr<net::ByteStream> stream, const std::string& source, std::string_view begun = {});
+  /// A proxy cuts connections of its own accord, so the end of one that `may_be_proxied` never leads to `kGoneByte`.
+  void accept(std::unique_ptr<net::ByteStream> stream, const std::string& source, std::string_view begun = {},
+              bool may_be_proxied = false);
 
   [[nodiscard]] std::size_t connections() const noexcept { return connections_.size(); }
   /// Peers that hold one.
