@@ -6,9 +6,10 @@ import asyncio
 import functools
 import os
 import re
+import socket
 import ssl as ssl_module
 import string
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Any
 
 from peercore import _core
@@ -21,6 +22,8 @@ MAX_HANDSHAKES = 10
 """For one connection, the redirected ones included: as many as the `websockets` package makes."""
 _ORIGIN_BOUND_HEADERS = {"authorization", "cookie", "host", "proxy-authorization"}
 
+OpenSocket = Callable[[Url], Awaitable[socket.socket]]
+
 
 async def connect(
     connection: WebSocketConnection,
@@ -29,12 +32,13 @@ async def connect(
     headers: Sequence[tuple[str, str]] = (),
     subprotocols: Sequence[str] = (),
     ssl: ssl_module.SSLContext | None = None,
+    open_socket: OpenSocket | None = None,
 ) -> None:
     """Open a new `connection` to a ws:// or wss:// URL. The caller sets the timeout, and aborts it after any error.
 
     Redirects are followed, but never from wss to ws. After one to another scheme, host or port, the headers
     Authorization, Cookie, Proxy-Authorization and Host are left out. Without `ssl`, wss verifies with the system's
-    certificate authorities.
+    certificate authorities. `open_socket` takes the place of a direct TCP connection to each URL.
 
     Raises
     ------
@@ -47,7 +51,7 @@ async def connect(
     for _ in range(MAX_HANDSHAKES):
         opening = _Opening(handshake, handshake.request(list(headers), list(subprotocols)), connection)
         try:
-            await _connected(opening, parse_url(url), ssl)
+            await _connected(opening, parse_url(url), ssl, open_socket)
         except BaseException as error:
             opening.abort()
             if not (handshake.location and isinstance(error, HandshakeError)):
@@ -96,9 +100,11 @@ def _default_context() -> ssl_module.SSLContext:
     return ssl_module.create_default_context()
 
 
-async def _connected(opening: _Opening, url: Url, ssl: ssl_module.SSLContext | None) -> None:
+async def _connected(
+    opening: _Opening, url: Url, ssl: ssl_module.SSLContext | None, open_socket: OpenSocket | None
+) -> None:
     context = (ssl or await asyncio.to_thread(_default_context)) if url.scheme == "wss" else None
-    connected = await happy_eyeballs.connect(url.host, url.port)
+    connected = await (open_socket(url) if open_socket else happy_eyeballs.connect(url.host, url.port))
     name = None if context is None else url.server_name
     loop = asyncio.get_running_loop()
     await loop.create_connection(lambda: opening, sock=connected, ssl=context, server_hostname=name)
