@@ -5,6 +5,7 @@ from __future__ import annotations
 import ctypes
 import gc
 import importlib
+import os
 import signal
 import tempfile
 from collections.abc import Generator, Iterator
@@ -19,6 +20,10 @@ collect_ignore = ["data"]  # the example stack there has tests of its own, which
 # By default Hypothesis fails an example that takes 200 ms, as any example can on a busy machine or under an emulator.
 settings.register_profile("untimed", settings.default, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile("untimed")
+
+# Links, and the HTTP clients of tests and their programs, would send to a proxy that the developer's shell names.
+for _name in [each for each in os.environ if each.lower().endswith("_proxy")]:
+    del os.environ[_name]
 
 if TYPE_CHECKING:
     from peercore.bench.certificates import Authority
