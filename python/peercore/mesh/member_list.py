@@ -17,7 +17,8 @@ logger = get_logger("peercore.mesh")
 
 SECTION, PRESENCE = "mesh", "presence"
 NOTES, BATCHES = "notes", "mail batches"
-UNDERSTOOD = NOTES, BATCHES
+WEB_RELAY = "web relay"
+UNDERSTOOD = NOTES, BATCHES, WEB_RELAY
 """What this release understands and 0.7.0 does not. A member sends such a thing only to one whose record lists it."""
 REMOVED = "this member was removed from the mesh"
 _PENALTY = 0.7
