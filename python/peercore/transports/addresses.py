@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ipaddress
 import re
+import socket
 import traceback
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
@@ -13,15 +14,18 @@ from urllib.parse import unquote
 from peercore.base.url import HTTP_SCHEMES, parse_url, scheme_of, without_credentials
 from peercore.transports.interfaces import interfaces
 
-_WILDCARD = re.compile(r"(\w+://)(0\.0\.0\.0|\[::\])([:/].*|)", re.DOTALL)
+WEB_RELAY_SCHEMES = ("relay+ws", "relay+wss")
+RELAY_SCHEMES = ("relay", *WEB_RELAY_SCHEMES)
+
 _USUAL, _UNLIKELY, _ON_THIS_HOST, _LOOPBACK = range(4)
+_WILDCARD = re.compile(r"(\w+://)(0\.0\.0\.0|\[::\])([:/].*|)", re.DOTALL)
 
 
 def public_form(address: str) -> str:
     """Return an address without user and password, and with its scheme in lower case."""
     scheme = scheme_of(address)
     address = scheme + address[len(scheme) :]
-    if scheme in ("ws", "wss", *HTTP_SCHEMES):  # whose path may have an "@"
+    if scheme in ("ws", "wss", *WEB_RELAY_SCHEMES, *HTTP_SCHEMES):  # whose path may have an "@"
         with suppress(ValueError):
             if not parse_url(address).userinfo and "password=" not in address.lower():
                 return address
@@ -55,6 +59,24 @@ def is_wildcard(address: str) -> bool:
     return _WILDCARD.fullmatch(address) is not None
 
 
+def is_loopback(host: str) -> bool:
+    """Return whether a URL's host can only mean the machine that dials it."""
+    host = host.rstrip(".")
+    with suppress(OSError, ValueError):
+        host = socket.inet_ntoa(socket.inet_aton(host))  # the resolver also takes forms such as 127.1
+    try:
+        ip = ipaddress.ip_address(host)
+    except ValueError:
+        return f".{host}".endswith(".localhost")
+    ip = getattr(ip, "ipv4_mapped", None) or ip
+    return ip.is_loopback or ip.is_unspecified
+
+
+def websocket_of(web_relay: str) -> str:
+    """Return the WebSocket address at which the relay of a ``relay+ws://`` or ``relay+wss://`` address listens."""
+    return web_relay[len("relay+") :]
+
+
 def advertised(addresses: Iterable[str]) -> list[str]:
     """Return addresses with this host's own in place of a wildcard, in the order in which others should try them.
 
@@ -85,7 +107,8 @@ def nearest(addresses: list[str], count: int) -> list[str]:
     def is_far(address: str) -> bool:
         with suppress(ValueError):
             ip = ipaddress.ip_address(parse_url(address).host)
-            return scheme_of(address) != "relay" and not any(ip in each.network and ip != each.ip for each in own)
+            is_near = any(ip in each.network and ip != each.ip for each in own)
+            return scheme_of(address) not in RELAY_SCHEMES and not is_near
         return False  # a name works from anywhere, as a relay does
 
     return sorted(addresses, key=is_far)[:count]
@@ -104,6 +127,5 @@ def _rank(address: str) -> int:
     if scheme_of(address) in ("memory", "pipe", "unix"):
         return _ON_THIS_HOST
     with suppress(ValueError):
-        host = parse_url(address).host
-        return _LOOPBACK if host == "localhost" or ipaddress.ip_address(host).is_loopback else _USUAL
+        return _LOOPBACK if is_loopback(parse_url(address).host) else _USUAL
     return _USUAL

@@ -14,7 +14,7 @@ from peercore import _core
 from peercore.base.logs import get_logger
 from peercore.base.url import REDIS_SCHEMES, scheme_of, with_escaped_options
 from peercore.base.waiting import wait_for
-from peercore.transports.addresses import public_form, without_password
+from peercore.transports.addresses import WEB_RELAY_SCHEMES, public_form, without_password
 from peercore.transports.host import Host, Transport
 from peercore.transports.stream import Stream
 
@@ -32,6 +32,7 @@ BUILT_IN = {
     "quic": "peercore.transports.quic.transport:QuicTransport",
     "ws": "peercore.transports.websocket:WebSocketTransport",
     "wss": "peercore.transports.websocket:WebSocketTransport",
+    **dict.fromkeys(WEB_RELAY_SCHEMES, "peercore.transports.websocket:WebRelayTransport"),
     **dict.fromkeys(REDIS_SCHEMES, "peercore.transports.brokers.redis:RedisTransport"),
     "nats": "peercore.transports.brokers.nats:NatsTransport",
     "amqp": "peercore.transports.brokers.amqp:AmqpTransport",
@@ -84,7 +85,7 @@ class Transports:
                 raise ValueError(f'"{public}" is not a node address: expected only a host and a port, without a user')
             return public
         try:
-            self._load(public).check(address)
+            self.load(public).check(address)
         except Exception as error:
             failure = without_password(error, address)
         else:
@@ -104,7 +105,7 @@ class Transports:
         if scheme_of(address) not in BUILT_IN and scheme_of(address) not in self._loaded:
             return False
         try:
-            transport = self._load(address)
+            transport = self.load(address)
             transport.check(address := _without_options(address))
             return transport.may_dial_learned(address)
         except Exception:
@@ -128,7 +129,7 @@ class Transports:
         added = []
         for address in ("quic" + each.removeprefix("tcp") for each in bound if scheme_of(each) == "tcp"):
             try:
-                added.append(cast("QuicTransport", self._load(address)).listen_now(address))
+                added.append(cast("QuicTransport", self.load(address)).listen_now(address))
             except ModuleNotFoundError:
                 break  # without the extra, nobody expects it
             except OSError as error:
@@ -166,14 +167,15 @@ class Transports:
     async def _call(self, address: str, operation: Callable[[Transport], Awaitable[_Result]]) -> _Result:
         timeout = self._host.connection_timeout
         try:
-            return await wait_for(operation(self._load(address)), timeout)
+            return await wait_for(operation(self.load(address)), timeout)
         except Exception as error:
             failure = without_password(error, address)
         if isinstance(failure, asyncio.TimeoutError) and not str(failure):
             failure = TimeoutError(f"no response at {public_form(address)} (connection_timeout={timeout:g})")
         raise failure
 
-    def _load(self, address: str) -> Transport:
+    def load(self, address: str) -> Transport:
+        """Return the transport of an address that is not native."""
         scheme = scheme_of(address)
         if scheme not in self._loaded:
             factory = pkgutil.resolve_name(BUILT_IN[scheme]) if scheme in BUILT_IN else _plug_in(address)

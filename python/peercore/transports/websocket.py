@@ -6,21 +6,26 @@ import asyncio
 import os
 import re
 import ssl
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from typing import Any
+from functools import cache
+from typing import Any, TypeVar
 
 from peercore import _core
 from peercore.base.loop_io import io_of
 from peercore.base.task_group import TaskGroup
 from peercore.base.url import parse_url
-from peercore.transports.addresses import public_form, source_of
+from peercore.transports.addresses import public_form, source_of, websocket_of
 from peercore.transports.host import Host, Transport
 from peercore.transports.stream import Stream, respond_now
+from peercore.transports.web_proxy import directly_or_by_proxy
 from peercore.wire import websocket_client
 from peercore.wire.errors import HandshakeError
+from peercore.wire.websocket_client import OpenSocket
 from peercore.wire.websocket_connection import WebSocketConnection
 from peercore.wire.websocket_listener import Request, WebSocketListener
+
+_WebSocket = TypeVar("_WebSocket", bound=WebSocketConnection)
 
 SUBPROTOCOL = "peercore"
 MAX_MESSAGE_BYTES = 32_000
@@ -28,6 +33,8 @@ MAX_MESSAGE_BYTES = 32_000
 PING_INTERVAL_S = 25.0
 """Whatever the link's own keep-alive is: proxies cut a connection that is silent for 30 or 60 s."""
 _CLOSE_TIMEOUT_S = 1.0
+_SHARE_OF_TIMEOUT = 0.95
+"""A dial with a proxy ends before the node would end it, so that the error has the proxy's reason."""
 _ANY_PORT = re.compile(r"^(\w+://[^/?#]*):0(?![^/?#])")  # which the URL parser refuses
 
 
@@ -39,9 +46,6 @@ class WebSocketTransport(Transport):
         self._listeners: list[WebSocketListener] = []
         self._connections: set[_Connection] = set()
         self._tasks = TaskGroup()
-        self._client_tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        self._client_tls.check_hostname = False
-        self._client_tls.verify_mode = ssl.CERT_NONE
 
     def check(self, address: str) -> None:
         try:
@@ -68,21 +72,13 @@ class WebSocketTransport(Transport):
         return f"{url.scheme}://{host}:{port}{url.rest}"
 
     async def dial(self, address: str, peer_id: str) -> Stream:
-        url, headers = websocket_client.split_user(address)
-        connection = _Connection(self, server=False)
-        try:
-            await websocket_client.connect(
-                connection, url, headers=headers, subprotocols=[SUBPROTOCOL], ssl=self._client_tls
-            )
-            if connection.subprotocol != SUBPROTOCOL:
-                raise HandshakeError(
-                    f"the WebSocket there is no node's: it did not choose the subprotocol {SUBPROTOCOL}"
-                )
-        except BaseException:
-            connection.abort()
-            raise
+        return (await self._open(address)).stream
+
+    async def _open(self, address: str) -> _Connection:
+        timeout = _SHARE_OF_TIMEOUT * self.host.connection_timeout
+        connection = await open_websocket(lambda: _Connection(self, server=False), address, timeout)
         self._tasks.spawn(connection.keep_alive(PING_INTERVAL_S, None))  # the link notices a silent peer
-        return connection.stream
+        return connection
 
     async def close(self) -> None:
         await asyncio.gather(*(listener.stop() for listener in self._listeners))
@@ -103,6 +99,26 @@ class WebSocketTransport(Transport):
         connection = _Connection(self, server=True)
         self.host.accept(connection.stream, scheme, source_of(client))
         return connection
+
+
+class WebRelayTransport(WebSocketTransport):
+    """``relay+ws://`` and ``relay+wss://``: the WebSocket carries what a connection to ``relay://`` would."""
+
+    def check(self, address: str) -> None:
+        super().check(websocket_of(address))
+
+    async def listen(self, address: str) -> str:
+        return await Transport.listen(self, address)
+
+    async def dial(self, address: str, peer_id: str) -> Stream:
+        return await self.request(address, f"peercore relay 1 {peer_id}\n".encode())
+
+    async def request(self, address: str, request: bytes) -> Stream:
+        """Return a new stream to the relay, on which a request has been sent."""
+        connection = await self._open(websocket_of(address))
+        if not connection.closed:  # else the link finds the stream ended
+            connection.send_nowait(request)
+        return connection.stream
 
 
 class _Connection(WebSocketConnection):
@@ -161,6 +177,28 @@ class _Writer:
         self._connection.owner._tasks.spawn(self._connection.close())
 
 
+async def open_websocket(make: Callable[[], _WebSocket], address: str, timeout: float | None = None) -> _WebSocket:
+    """Return a connection from `make` that a node has accepted. Raises OSError. `timeout` is for the use of a proxy."""
+    url, headers = websocket_client.split_user(address)
+    made: list[_WebSocket] = []
+
+    async def connect(open_socket: OpenSocket | None) -> _WebSocket:
+        made.append(connection := make())
+        await websocket_client.connect(
+            connection, url, headers=headers, subprotocols=[SUBPROTOCOL], ssl=_client_tls(), open_socket=open_socket
+        )
+        if connection.subprotocol != SUBPROTOCOL:
+            raise HandshakeError(f"the WebSocket there is no node's: it did not choose the subprotocol {SUBPROTOCOL}")
+        return connection
+
+    try:
+        made.remove(first := await directly_or_by_proxy(parse_url(url), connect, timeout))
+        return first
+    finally:
+        for other in made:
+            other.abort()
+
+
 def split(data: bytes) -> Iterator[bytes]:
     """Yield the messages that carry `data`."""
     for start in range(0, len(data), MAX_MESSAGE_BYTES):
@@ -172,6 +210,14 @@ def refusal(subprotocols: Sequence[str], has_origin: bool) -> str:
     if has_origin:  # else any page that the user opens could reach a node on localhost
         return "a handshake with an Origin header, as web pages send it, gets no link"
     return "" if SUBPROTOCOL in subprotocols else f"a link needs the subprotocol {SUBPROTOCOL}"
+
+
+@cache
+def _client_tls() -> ssl.SSLContext:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE
+    return context
 
 
 def _server_tls(certificate: str) -> ssl.SSLContext:

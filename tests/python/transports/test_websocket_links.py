@@ -7,8 +7,6 @@ import socket
 import ssl
 import subprocess
 import sys
-import tempfile
-from pathlib import Path
 
 import pytest
 from node_pairs import identity, serving
@@ -16,21 +14,14 @@ from starlette.applications import Starlette
 from starlette.routing import Mount, WebSocketRoute
 from stream_proxy import Ledger
 from waiting import until
+from web_proxies import behind_nginx
 from websockets.asyncio.client import connect
 from websockets.asyncio.server import serve
 from websockets.exceptions import ConnectionClosed, InvalidStatus
 
 from peercore import Node
-from peercore.bench import nginx
 from peercore.bench.certificates import Authority
 from peercore.transports import websocket
-
-PROXY = """location /agents/ {{
-  proxy_pass http://{upstream}/;
-  proxy_set_header Upgrade $http_upgrade;
-  proxy_set_header Connection "upgrade";
-  {more}
-}}"""
 
 
 @pytest.fixture
@@ -50,16 +41,6 @@ async def right():
 async def in_uvicorn(app):
     async with serving(app) as url:
         yield url.replace("http", "ws", 1)
-
-
-@contextlib.contextmanager
-def behind_nginx(address, more="proxy_http_version 1.1;"):
-    with tempfile.TemporaryDirectory() as name:
-        made = Authority(Path(name)).issue("server")
-        locations = PROXY.format(upstream=address.removeprefix("ws://"), more=more.format(folder=name))
-        Path(name, "users").write_text("agent:{PLAIN}p@ss\n")
-        with nginx.running(Path(name), nginx.Tls(made.certificate_file, made.key_file), locations=locations) as proxy:
-            yield proxy
 
 
 async def echoes(left, right, address):

@@ -1,0 +1,141 @@
+"""The proxy that the environment names, as a second way to a link's WebSocket."""
+
+from __future__ import annotations
+
+import asyncio
+import ipaddress
+import os
+import re
+import socket
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import TypeVar
+
+from peercore.base.race import first_success
+from peercore.base.url import Url, parse_url, scheme_of
+from peercore.base.variables import unquoted
+from peercore.base.waiting import wait_for
+from peercore.transports.addresses import is_loopback
+from peercore.wire import happy_eyeballs
+from peercore.wire.websocket_client import OpenSocket
+
+_Result = TypeVar("_Result")
+
+DIRECT_HEAD_START_S = 2.0
+_PROXY_HEAD_START_S = 0.25
+_MAX_REMEMBERED = 256
+_MAX_RESPONSE_BYTES = 16 << 10
+_UNAUTHORIZED = b"407", b"401"  # tinyproxy sends the second for a wrong password
+
+_proxied: dict[tuple[str, int], None] = {}
+"""The hosts and ports that the proxy has reached last. A relayed link takes two dials, and each would wait again."""
+
+
+async def directly_or_by_proxy(
+    url: Url, connect: Callable[[OpenSocket | None], Awaitable[_Result]], timeout: float | None
+) -> _Result:
+    """Return the result of ``connect(None)``, or of a `connect` through the proxy if that comes first. Raises OSError.
+
+    `timeout` applies only if there is a proxy. It lets the error say why one way has failed while the other is silent.
+    """
+    if not (variable := _variable_for(url)):
+        return await connect(None)
+    place, causes = (url.host, url.port), {False: "no response", True: "no response"}
+
+    async def open_socket(to: Url) -> socket.socket:
+        if _is_excluded(to):  # as the target of a redirect may be
+            return await happy_eyeballs.connect(to.host, to.port)
+        return await _tunnel(_read(variable), to)
+
+    async def attempt(is_proxied: bool) -> tuple[bool, _Result] | None:
+        try:
+            return is_proxied, await connect(open_socket if is_proxied else None)
+        except (OSError, UnicodeError) as error:
+            causes[is_proxied] = str(error) or type(error).__name__
+            return None
+
+    was_proxied = place in _proxied
+    head_start = _PROXY_HEAD_START_S if was_proxied else DIRECT_HEAD_START_S
+    with suppress(asyncio.TimeoutError):
+        if first := await wait_for(first_success((was_proxied, not was_proxied), attempt, head_start), timeout):
+            _remember(place, first[0])
+            return first[1]
+    # No ConnectionRefusedError, which would say that the node has ended: a firewall refuses just so.
+    raise ConnectionError(f"directly: {causes[False]}; through the proxy of {variable}: {causes[True]}")
+
+
+def _remember(place: tuple[str, int], is_proxied: bool) -> None:
+    _proxied.pop(place, None)
+    if is_proxied:
+        if len(_proxied) >= _MAX_REMEMBERED:
+            _proxied.clear()
+        _proxied[place] = None
+
+
+def _read(variable: str) -> str:
+    return unquoted(os.environ.get(variable, ""))
+
+
+def _spelling(variable: str) -> str:
+    """As for curl and pip, the name in lower case comes first, even if its value is empty."""
+    return variable.lower() if variable.lower() in os.environ else variable
+
+
+def _variable_for(url: Url) -> str:
+    """Return the variable that names the proxy for a URL, or an empty string."""
+    variables = ("HTTPS_PROXY", "HTTP_PROXY") if url.scheme == "wss" else ("HTTP_PROXY", "HTTPS_PROXY")
+    variable = next(filter(_read, map(_spelling, variables)), "")
+    return "" if not variable or _is_excluded(url) else variable
+
+
+def _is_excluded(url: Url) -> bool:
+    entries = _read(_spelling("NO_PROXY")).lower().replace(",", " ").split()
+    return is_loopback(url.host) or any(_matches(entry, url) for entry in entries)
+
+
+def _matches(entry: str, url: Url) -> bool:
+    if with_port := re.fullmatch(r"([^:]+|\[.+\]):([0-9]{1,5})", entry):
+        return int(with_port[2]) == url.port and _matches(with_port[1], url)
+    with suppress(ValueError):
+        return ipaddress.ip_address(url.server_name) in ipaddress.ip_network(entry.strip("[]"), strict=False)
+    return entry == "*" or f".{url.server_name}".endswith("." + entry.lstrip("*").strip("."))
+
+
+async def _tunnel(proxy: str, to: Url) -> socket.socket:
+    """Return a connection that the proxy passes on (RFC 9110, section 9.3.6). Raises OSError, without the login."""
+    where, login = _parse_proxy(proxy)
+    target = f"[{to.server_name}]:{to.port}" if ":" in to.host else f"{to.host}:{to.port}"
+    loop, response = asyncio.get_running_loop(), b""
+    tunnel = await happy_eyeballs.connect(where.host, where.port)
+    try:
+        await loop.sock_sendall(tunnel, f"CONNECT {target} HTTP/1.1\r\nHost: {target}\r\n{login}\r\n".encode())
+        # Nothing of the server can follow the response, since the client speaks first.
+        while not re.search(rb"\n\r?\n", response) and len(response) < _MAX_RESPONSE_BYTES:
+            if not (data := await loop.sock_recv(tunnel, 4096)):
+                break
+            response += data
+        # Only the status is quoted, since an error page may repeat the request.
+        if not (status := re.match(rb"HTTP/1\.[01] ([0-9]{3})", response)):
+            raise ConnectionError("its response is not HTTP")
+        if not status[1].startswith(b"2"):
+            advice = ": it needs another user or password" if status[1] in _UNAUTHORIZED else ""
+            raise ConnectionError(f"it refuses with status {status[1].decode()}{advice}")
+    except BaseException:
+        tunnel.close()
+        raise
+    return tunnel
+
+
+def _parse_proxy(proxy: str) -> tuple[Url, str]:
+    """Return where a proxy is, and the header line with its login."""
+    from base64 import b64encode  # slow to import, and rarely needed
+    from urllib.parse import unquote_to_bytes
+
+    # A URL parser would stop at an unescaped "/" or "#" in the password, and take a part of that for the host.
+    login, _, place = (proxy.partition("://")[2] if scheme_of(proxy) else proxy).rpartition("@")
+    with suppress(ValueError):
+        where = parse_url(f"http://{place}")
+        if scheme_of(proxy) in ("http", "") and where.host.encode("idna"):
+            credentials = b64encode(unquote_to_bytes(os.fsencode(login if ":" in login else login + ":"))).decode()
+            return where, f"Proxy-Authorization: Basic {credentials}\r\n" if login else ""
+    raise ConnectionError("expected http://HOST:PORT or http://USER:PASSWORD@HOST:PORT in that variable")
