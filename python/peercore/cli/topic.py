@@ -29,7 +29,7 @@ from peercore.cli.node_options import (
 from peercore.node.errors import Unconfirmed
 from peercore.topics import TopicMessage, Topics
 from peercore.topics.names import check_filter, check_name
-from peercore.transports.addresses import public_form
+from peercore.transports.addresses import RELAY_SCHEMES, public_form
 
 _EPILOG = f"""\
 --join needs the address of only one node that uses topics. The first subscriber needs no --join.
@@ -64,7 +64,7 @@ Qos = Annotated[
 
 def _check_joinable(address: str) -> None:
     check_node_address(address)
-    if scheme_of(address.strip()) == "relay":
+    if scheme_of(address.strip()) in RELAY_SCHEMES:
         raise ValueError("a relay leads to a node only by its peer id: give an address at which the node listens")
 
 

@@ -14,6 +14,7 @@ from peercore.members.records import Entry, Record
 from peercore.members.view import View
 from peercore.node.errors import NodeError
 from peercore.node.protocol import Protocol
+from peercore.transports.addresses import RELAY_SCHEMES
 
 logger = get_logger("peercore.members")
 
@@ -123,7 +124,7 @@ class Links:
         addresses = set(filter(_has_route, addresses)) if any("://[" in each for each in addresses) else addresses
         if _are_local(addresses) and not _are_local(entry.addresses):
             return set()
-        can_tell = all(scheme_of(each) in (*DIRECT_SCHEMES, "relay") for each in addresses)
+        can_tell = all(scheme_of(each) in (*DIRECT_SCHEMES, *RELAY_SCHEMES) for each in addresses)
         return addresses if can_tell and len(addresses) <= _MAX_CHECKED_ADDRESSES else set()
 
     async def _redial(self, entry: Entry, unrefused: set[str]) -> None:

@@ -13,6 +13,7 @@ from peercore.members.records import Record
 from peercore.members.view import View
 from peercore.node.errors import HandshakeError, WrongPeerError
 from peercore.node.protocol import Protocol
+from peercore.transports.addresses import RELAY_SCHEMES
 
 HANDOVER_S = 1.0
 """The newer run holds back its dials for so long, so that short requests to the older one can finish."""
@@ -78,7 +79,7 @@ class Twins:
             return False
         if (predecessor := self._view.core.predecessor()) is None:  # peers send the record of one that may live
             return True
-        listeners = {each for each in predecessor.addresses if scheme_of(each) != "relay"}
+        listeners = {each for each in predecessor.addresses if scheme_of(each) not in RELAY_SCHEMES}
         return bool(listeners) and listeners <= set(self._view.own.addresses)
 
     def _warn_of_older(self) -> None:

@@ -227,7 +227,7 @@ class Protocol:
         return core is None or core.release_link(peer_id)
 
     def serve_as_relay(self) -> None:
-        """Make the node's TCP and Unix listeners also serve as a relay, until the protocol stops.
+        """Make the node's TCP, Unix and WebSocket listeners also serve as a relay, until the protocol stops.
 
         The peers that the node's ``allow`` admits may hold reservations. To end a peer's reservations, make ``allow``
         refuse the peer, and then call `Node.remove_peer`.
