@@ -6,10 +6,11 @@ import asyncio
 import json
 import os
 import socket
+import ssl
 import subprocess
 import sys
 import traceback
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from typing import Any
 
 import pytest
@@ -215,3 +216,115 @@ def test_a_command_takes_both_servers_and_the_password_from_the_environment() ->
                 assert json.loads(node.stdout.readline())["addresses"][0].startswith("quic://")
             finally:
                 node.terminate()
+
+
+def resolve_to(monkeypatch: pytest.MonkeyPatch, *places: tuple[str, int]) -> None:
+    async def addresses_of(*_: object) -> list[IpPort]:
+        return [IpPort.of(each) for each in places]
+
+    monkeypatch.setattr(turn, "addresses_of", addresses_of)
+    monkeypatch.setattr(stun, "addresses_of", addresses_of)
+    monkeypatch.setattr(turn, "_HEAD_START_S", 0.05)
+
+
+@pytest.mark.parametrize("option", ["", "?transport=tcp"])
+async def test_each_address_of_a_name_is_tried(option: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    with servers.coturn() as server, socket.create_server(("127.0.0.2", 0)) as silent:
+        resolve_to(monkeypatch, silent.getsockname(), ("127.0.0.3", server.port), ("127.0.0.1", server.port))
+        async with Node(identity(1), QUIC, turn=server.url + option) as node:
+            await until(lambda: allocations(node))
+
+
+async def test_the_next_address_of_a_stun_server_is_tried(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(stun.stun, "RETRY_RTO", 0.02)
+    with servers.coturn() as server:
+        resolve_to(monkeypatch, ("127.0.0.2", server.port), ("127.0.0.1", server.port))
+        async with Node(identity(1), QUIC, stun="stun:stun.test") as node:
+            await until(lambda: client_of(node, StunAddress).outside)
+
+
+async def test_a_refusal_is_reported_rather_than_a_silent_address(
+    caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with servers.coturn() as server:
+        resolve_to(monkeypatch, ("127.0.0.2", server.port), ("127.0.0.1", server.port))
+        async with Node(identity(1), QUIC, turn=server.url.replace("secret", PASSWORD) + "?transport=tcp"):
+            await until(lambda: "the user or the password is wrong" in caplog.text)
+
+
+@pytest.mark.parametrize(("kind", "option"), [(socket.SOCK_DGRAM, ""), (socket.SOCK_STREAM, "?transport=tcp")])
+async def test_a_silent_server_is_warned_of(
+    kind: int, option: str, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(turn, "RESPONSE_TIMEOUT_S", 0.05)
+    with socket.socket(type=kind) as silent:
+        silent.bind(("127.0.0.1", 0))
+        if option:
+            silent.listen()
+        where = f"127.0.0.1:{silent.getsockname()[1]}{option}"
+        async with Node(identity(1), QUIC, turn=f"turn:u:p@{where}"):
+            await until(lambda: f"turn:{where}, which is tried again: it does not respond" in caplog.text)
+
+
+@pytest.mark.parametrize("option", ["", "?transport=tcp"])
+async def test_a_redirect_is_followed(option: str) -> None:
+    with servers.coturn() as other, servers.coturn(f"--alternate-server=127.0.0.1:{other.port}") as first:
+        async with Node(identity(1), QUIC, turn=first.url + option) as node:
+            await until(lambda: allocations(node))
+            assert client_of(node, TurnAddress).allocation._client.server == ("127.0.0.1", other.port)
+
+
+def redirect(request: bytes, attributes: dict[str, Any]) -> bytes:
+    attributes = {"ERROR-CODE": (300, "Try Alternate"), **attributes}
+    return bytes(stun.stun.Message(stun.stun.Method.ALLOCATE, stun.stun.Class.ERROR, request[8:20], attributes))
+
+
+@pytest.mark.parametrize(
+    ("next_of", "cause"),
+    [([1, 0], "lead back to"), ([1, 2, 3, 4, 0], "redirects more than 3 times"), ([None], "refuses with error 300")],
+)
+async def test_redirects_end(next_of: list[int | None], cause: str, caplog: pytest.LogCaptureFixture) -> None:
+    def respond(server: socket.socket, to: int | None) -> None:
+        request, source = server.recvfrom(1500)
+        server.sendto(redirect(request, {} if to is None else {"ALTERNATE-SERVER": ring[to].getsockname()}), source)
+
+    loop = asyncio.get_running_loop()
+    with ExitStack() as stack:
+        ring = [stack.enter_context(socket.socket(type=socket.SOCK_DGRAM)) for _ in next_of]
+        for server, to in zip(ring, next_of, strict=True):
+            server.bind(("127.0.0.1", 0))
+            loop.add_reader(server, respond, server, to)
+            stack.callback(loop.remove_reader, server)
+        async with Node(identity(1), QUIC, turn=f"turn:u:p@127.0.0.1:{ring[0].getsockname()[1]}"):
+            await until(lambda: cause in caplog.text)
+
+
+def test_a_server_on_another_host_cannot_redirect_to_this_one() -> None:
+    far = IpPort.parse("192.0.2.1:3478")
+    refused = [("127.0.0.1", 1), ("::1", 1), ("0.0.0.0", 1), ("169.254.0.1", 1), ("224.0.0.1", 1), ("192.0.2.2", 0)]
+    assert not any(turn._may_redirect(far, IpPort.of(each), "turn.test") for each in refused)
+    assert [turn._may_redirect(far, far, name) for name in ("turn.test", "a..b", "a\0")] == [True, False, False]
+
+
+@pytest.mark.parametrize(("domain", "is_valid"), [({}, False), ({"ALTERNATE-DOMAIN": "other.test"}, True)])
+async def test_after_a_redirect_the_certificate_is_for_the_first_name_or_the_one_that_was_given(
+    domain: dict[str, str],
+    is_valid: bool,
+    authority: Authority,
+    caplog: pytest.LogCaptureFixture,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        writer.write(redirect(await reader.read(1500), {"ALTERNATE-SERVER": ("127.0.0.1", other.port), **domain}))
+        writer.close()
+
+    monkeypatch.setenv("SSL_CERT_FILE", str(authority.ca_file))
+    own, its = authority.issue("first", ("127.0.0.1",)), authority.issue("other", ("other.test",))
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.load_cert_chain(own.certificate_file, own.key_file)
+    with servers.coturn(f"--cert={its.certificate_file}", f"--pkey={its.key_file}") as other:
+        async with await asyncio.start_server(respond, "127.0.0.1", ssl=tls) as first:
+            address = f"turns:user:secret@127.0.0.1:{first.sockets[0].getsockname()[1]}"
+            async with Node(identity(1), QUIC, turn=address) as node:
+                await until(lambda: allocations(node) or "certificate verify failed" in caplog.text)
+                assert allocations(node) == is_valid

@@ -60,15 +60,21 @@ def respond(endpoint: Endpoint, data: bytes, source: Address) -> bool:
     return True
 
 
-async def resolve(server: StunServer, bound_ip: str) -> IpPort:
-    """Return a server's address for a socket. One that has both families gets IPv4, where the NATs are."""
+async def resolve(server: StunServer, bound_ip: str, failures: int = 0) -> IpPort:
+    """Return a server's address for a socket, and after each failure its next. IPv4, where the NATs are, is first."""
     family = socket.AF_UNSPEC if bound_ip == "::" else socket.AF_INET6 if ":" in bound_ip else socket.AF_INET
+    found = sorted(await addresses_of(server.host, server.port, family), key=lambda each: each.ip.version)
+    return found[failures % len(found)]
+
+
+async def addresses_of(host: str, port: int, family: int = socket.AF_UNSPEC) -> list[IpPort]:
+    """Return at least one, in the system's order of preference. Raises OSError."""
     options: dict[str, Any] = {"family": family, "type": socket.SOCK_DGRAM}
     try:  # without a thread, if it is no name
-        found = socket.getaddrinfo(server.host, server.port, flags=socket.AI_NUMERICHOST, **options)
+        found = socket.getaddrinfo(host, port, flags=socket.AI_NUMERICHOST, **options)
     except socket.gaierror:
-        found = await asyncio.get_running_loop().getaddrinfo(server.host, server.port, **options)
-    return min((IpPort.of(each[4]) for each in found), key=lambda each: each.ip.version)
+        found = await asyncio.get_running_loop().getaddrinfo(host, port, **options)
+    return list(dict.fromkeys(IpPort.of(each[4]) for each in found))
 
 
 def reason_of(error: stun.TransactionError) -> str:

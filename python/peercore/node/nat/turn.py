@@ -13,17 +13,22 @@ from aioice import stun, turn
 
 from peercore.base import routes
 from peercore.base.eager_task import start_eagerly
+from peercore.base.race import first_success
 from peercore.base.task_group import TaskGroup
 from peercore.base.waiting import is_set_within, wait_for
 from peercore.node.nat.relay_client import IpPort
 from peercore.node.nat.servers import TurnServer
-from peercore.node.nat.stun import reason_of
+from peercore.node.nat.stun import addresses_of, reason_of
+from peercore.transports.addresses import is_loopback
 
 _Result = TypeVar("_Result")
 
 RENEW_INTERVAL_S = 20.0
 """Far below the lifetime: it keeps the NAT's mapping, and shows soon that the server has forgotten the allocation."""
 RESPONSE_TIMEOUT_S = 5.0
+_HEAD_START_S = 1.0
+"""Of each address of a server. It is long, since two allocations count twice against the user's quota."""
+_MAX_REDIRECTS = 3
 _LIFETIME_S = 600
 _CHANNEL_RENEWAL_S = 120  # which also renews the permission, whose lifetime is 300 s
 _RELEASE_TIMEOUT_S = 0.5
@@ -31,6 +36,13 @@ _MAX_WAITING = 256
 """Datagrams that wait for the server to bind a channel."""
 _MAX_BUFFERED_BYTES = 256 << 10
 _RECEIVE_BUFFER_BYTES = 1 << 20
+
+# aioice skips the attributes that its tables lack.
+for _attribute in (
+    (0x8023, "ALTERNATE-SERVER", stun.pack_address, stun.unpack_address),
+    (0x8003, "ALTERNATE-DOMAIN", stun.pack_string, stun.unpack_string),
+):
+    stun.ATTRIBUTES_BY_TYPE[_attribute[0]] = stun.ATTRIBUTES_BY_NAME[_attribute[1]] = _attribute
 
 
 class Allocation(asyncio.DatagramProtocol):
@@ -50,27 +62,37 @@ class Allocation(asyncio.DatagramProtocol):
     def __init__(self, server: TurnServer, receiver: asyncio.DatagramProtocol) -> None:
         super().__init__()
         self._server, self._receiver = server, receiver
-        kind = turn.TurnClientUdpProtocol if server.transport == "udp" else turn.TurnClientTcpProtocol
-        where = server.host, server.port
-        self._client: Any = kind(where, server.user, server.password, _LIFETIME_S, _CHANNEL_RENEWAL_S)
+        self._client: Any = None
         self._connection: Any = None
+        self._tried: list[Any] = []  # the other clients that may have a connection
         self._server_ip = ""
         self._sending = TaskGroup()
         self._in_doubt = asyncio.Event()
 
     async def open(self) -> None:
-        """Connect and allocate. Raises OSError or TimeoutError; call `release` in any case."""
-        loop, server, client = asyncio.get_running_loop(), self._server, self._client
-        if server.transport == "udp":
-            self._connection, _ = await loop.create_datagram_endpoint(lambda: client, remote_addr=client.server)
-            udp = self._connection.get_extra_info("socket")
-            udp.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, _RECEIVE_BUFFER_BYTES)
-        else:
-            context = ssl.create_default_context() if server.transport == "tls" else None
-            self._connection, _ = await loop.create_connection(lambda: client, server.host, server.port, ssl=context)
-        self._server_ip = self._connection.get_extra_info("peername")[0]
-        self.address = IpPort.of(await self._transact(client.connect()))
+        """Allocate at the first of the server's addresses that grants that.
+
+        Raises OSError or TimeoutError; call `release` in any case.
+        """
+        failures: list[Exception] = []
+
+        async def attempt(where: IpPort) -> Any:
+            try:
+                return await self._allocate_from(where)
+            except (OSError, asyncio.TimeoutError) as error:
+                failures.append(error)
+                return None
+
+        found = await addresses_of(self._server.host, self._server.port)
+        client = await first_success(found, attempt, min(_HEAD_START_S, RESPONSE_TIMEOUT_S / len(found)))
+        if client is None:  # what a server has said tells more than an address at which there is none
+            raise min(failures, key=lambda each: type(each) not in (ConnectionError, ssl.SSLCertVerificationError))
+        self._tried.remove(client)
+        self._client, self._connection = client, client.transport
+        self._server_ip, self.address = client.server[0], IpPort.of(client.relayed_address)
         client.receiver = self
+        await _release(self._tried)
+        self._tried.clear()
         self._receiver.connection_made(cast(asyncio.DatagramTransport, self))
 
     async def keep(self) -> None:
@@ -92,7 +114,7 @@ class Allocation(asyncio.DatagramProtocol):
                 if self._connection.is_closing() or self._client.channel_number > turn.CHANNEL_NUMBER_MAX:
                     raise ConnectionError("the allocation has ended")
                 request = stun.Message(stun.Method.REFRESH, stun.Class.REQUEST, attributes={"LIFETIME": _LIFETIME_S})
-                await self._transact(self._client.request_with_retry(request))
+                await _transact(self._client.request_with_retry(request))
 
     def renew_now(self) -> None:
         """Find out whether the server still has the allocation."""
@@ -100,14 +122,8 @@ class Allocation(asyncio.DatagramProtocol):
 
     async def release(self) -> None:
         """Release the allocation, without waiting long for a server that is away."""
-        try:
-            self._sending.cancel()
-            if self._client.receiver is not None:
-                with suppress(asyncio.TimeoutError):
-                    await wait_for(self._client.delete(), _RELEASE_TIMEOUT_S)
-        finally:
-            if self._connection is not None:
-                self._connection.abort()
+        self._sending.cancel()
+        await _release([*self._tried, *filter(None, [self._client])])
 
     # -- for the receiver
 
@@ -142,10 +158,81 @@ class Allocation(asyncio.DatagramProtocol):
         with suppress(OSError, stun.TransactionError):  # the server may forbid this peer
             await self._client.send_data(data, addr)
 
-    async def _transact(self, request: Coroutine[Any, Any, _Result]) -> _Result:
-        try:
-            return await wait_for(request, RESPONSE_TIMEOUT_S)
-        except stun.TransactionError as error:
-            is_unauthorized = error.response is not None and error.response.error_code == 401
-            reason = "the user or the password is wrong" if is_unauthorized else reason_of(error)
-        raise ConnectionError(reason)
+    async def _allocate_from(self, where: IpPort) -> Any:
+        """Return a client with an allocation, there or where servers send it on to (RFC 8489, section 10)."""
+        asked, name = set(), self._server.host
+        while True:
+            asked.add(where)
+            client = await self._connect(where, name)
+            try:
+                await _transact(client.connect())
+                return client
+            except _TryAlternate as alternate:
+                client.transport.abort()
+                where, name = alternate.where, alternate.name or name
+            if where in asked:
+                raise ConnectionError(f"its redirects lead back to {where}")
+            if len(asked) > _MAX_REDIRECTS:
+                raise ConnectionError(f"it redirects more than {_MAX_REDIRECTS} times")
+            if not _may_redirect(IpPort.of(client.server), where, name):
+                raise ConnectionError(f"its redirect to {where} names no other server")
+
+    async def _connect(self, where: IpPort, name: str) -> Any:
+        """Return a connected client. `name` is what a certificate has to be for."""
+        loop, server = asyncio.get_running_loop(), self._server
+        kind = turn.TurnClientUdpProtocol if server.transport == "udp" else turn.TurnClientTcpProtocol
+        client: Any = kind(where.name, server.user, server.password, _LIFETIME_S, _CHANNEL_RENEWAL_S)
+        if server.transport == "udp":
+            connection, _ = await loop.create_datagram_endpoint(lambda: client, remote_addr=where.name)
+            connection.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, _RECEIVE_BUFFER_BYTES)
+        elif server.transport == "tls":
+            await loop.create_connection(
+                lambda: client, *where.name, ssl=ssl.create_default_context(), server_hostname=name
+            )
+        else:
+            await loop.create_connection(lambda: client, *where.name)
+        self._tried.append(client)
+        return client
+
+
+class _TryAlternate(ConnectionError):
+    """Error 300, with the other server's address and, for TLS, perhaps its name."""
+
+    def __init__(self, where: IpPort, name: str) -> None:
+        super().__init__(f"it redirects to {where}")
+        self.where, self.name = where, name
+
+
+def _may_redirect(server: IpPort, to: IpPort, name: str) -> bool:
+    """A redirect need not be authenticated, so one from another host may not lead to this host's own services."""
+    try:
+        name.encode("idna")
+    except UnicodeError:
+        return False
+    is_internal = is_loopback(str(to.ip)) or to.ip.is_link_local
+    return (
+        bool(to.port) and name.isprintable() and not to.ip.is_multicast and (server.ip.is_loopback or not is_internal)
+    )
+
+
+async def _transact(request: Coroutine[Any, Any, _Result]) -> _Result:
+    try:
+        return await wait_for(request, RESPONSE_TIMEOUT_S)
+    except stun.TransactionError as error:
+        code, attributes = (error.response.error_code, error.response.attributes) if error.response else (None, {})
+        reason = "the user or the password is wrong" if code == 401 else reason_of(error)
+    if code == 300 and "ALTERNATE-SERVER" in attributes:
+        raise _TryAlternate(IpPort.of(attributes["ALTERNATE-SERVER"]), attributes.get("ALTERNATE-DOMAIN", ""))
+    raise ConnectionError(reason)
+
+
+async def _release(clients: list[Any]) -> None:
+    """Close the clients. One that has logged in may have an allocation, even if the response has not come yet."""
+    try:
+        with suppress(asyncio.TimeoutError):
+            await wait_for(
+                asyncio.gather(*(each.delete() for each in clients if each.integrity_key)), _RELEASE_TIMEOUT_S
+            )
+    finally:
+        for client in clients:
+            client.transport.abort()

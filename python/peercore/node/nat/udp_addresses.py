@@ -76,9 +76,9 @@ class _ServerClient(Protocol):
                 await self._hold(endpoint, attempt)
             except (OSError, asyncio.TimeoutError) as error:
                 reason = "connection refused" if isinstance(error, ConnectionRefusedError) else str(error)
+                reason = reason or "it does not respond"
                 if reason != logged or clock.monotonic() - begun > _MAX_RETRY_S:  # it had worked in between
-                    shown = reason or "it does not respond"
-                    logger.warning("No address from %s, which is tried again: %s", self._name, shown)
+                    logger.warning("No address from %s, which is tried again: %s", self._name, reason)
                 logged = reason
             self.tried.set()
 
@@ -102,12 +102,13 @@ class StunAddress(_ServerClient):
         self.outside: IpPort | None = None
         self._server = server
         self._published = ""
+        self._failures = 0
 
     async def _hold(self, endpoint: Endpoint, attempt: Attempts) -> None:
         from peercore.node.nat import stun
 
         try:
-            server, moved = await stun.resolve(self._server, endpoint.address[0]), asyncio.Event()
+            server, moved = await stun.resolve(self._server, endpoint.address[0], self._failures), asyncio.Event()
             with routes.on_move(str(server.ip), moved.set):
                 while True:
                     moved.clear()
@@ -117,6 +118,7 @@ class StunAddress(_ServerClient):
                     self.tried.set()
                     await is_set_within(moved, ASK_INTERVAL_S)
         finally:
+            self._failures += 1
             self.outside = self.server = None
             self._publish()
 
