@@ -8,16 +8,19 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
+from peercore import _core
 from peercore.base.logs import get_logger
 from peercore.base.race import first_success
-from peercore.base.url import parse_url, scheme_of
+from peercore.base.url import ascii_url, parse_url, scheme_of
 from peercore.base.waiting import is_set_within, wait_for
 from peercore.members import Entry, Members
+from peercore.mesh.member_list import WEB_RELAY
 from peercore.node.nat.hole_punch import HolePunch
-from peercore.node.nat.relay_client import RelayClient, check_address
+from peercore.node.nat.relay_client import RelayClient, check_address, client_for
 from peercore.node.nat.reservation import Reservation
 from peercore.node.nat.udp_addresses import serve_stun
 from peercore.node.protocol import Protocol
+from peercore.transports.addresses import is_loopback, public_form
 
 if TYPE_CHECKING:
     from peercore.mesh.member_list import Member, MemberList
@@ -30,7 +33,7 @@ MEASURE_INTERVAL_S = 30.0
 """One hub is measured at a time, so the cost does not grow with their number."""
 _CHOSEN = 2
 _MAX_TRIED = 8
-"""Addresses of one hub."""
+"""Addresses of one hub by TCP, and again by WebSockets."""
 _HEAD_START_S = 0.25
 _RESPONSE_TIMEOUT_S = 5.0
 _FIRST_ATTEMPT_S = 3.0
@@ -76,7 +79,7 @@ class Hubs(Protocol):
             self.serve_as_relay()
             serve_stun(self.node)
             if not relay_addresses(self.node.addresses):
-                logger.warning("This hub cannot relay, because it listens at no tcp:// address")
+                logger.warning("This hub cannot relay, because it listens at no tcp://, ws:// or wss:// address")
         self._stop_watching = self._member_list.watch(self._on_member)
         for member in list(self._member_list.values()):
             self._on_member(member)
@@ -93,7 +96,7 @@ class Hubs(Protocol):
         entry = self._members.get(peer_id) if self._is_hub else None
         if entry is None or set(entry.addresses).isdisjoint(relay_addresses(self._members.own.addresses)):
             return []
-        return relay_addresses(self.advertised_addresses())[-1:]
+        return [kind[-1] for kind in _by_kind(relay_addresses(self.advertised_addresses()))[:1]]
 
     def _stun_port_at(self, relay: str) -> int | None:
         """Return the QUIC port of the hub that relays at an address: the one it names for that host, else the same."""
@@ -126,7 +129,7 @@ class Hubs(Protocol):
     async def _measure(self, peer_id: str, times: int = 1) -> None:
         if (hub := self._hubs.get(peer_id)) is None:
             return
-        round_trips = [(await first_to_respond(relay_addresses(hub.addresses)))[1] for _ in range(times)]
+        round_trips = [(await first_to_respond(_relays_of(hub, self._member_list)))[1] for _ in range(times)]
         if peer_id in self._samples:
             self._samples[peer_id] = (self._samples.pop(peer_id) + round_trips)[-2:]
             self._choose()
@@ -151,7 +154,7 @@ class Hubs(Protocol):
             self._reservations.pop(peer_id).detach()
         for peer_id in chosen:
             if peer_id not in self._reservations:
-                self._reservations[peer_id] = _HubReservation(self.node, self._hubs[peer_id])
+                self._reservations[peer_id] = _HubReservation(self.node, self._hubs[peer_id], self._member_list)
                 self._reservations[peer_id].attach()
 
 
@@ -161,19 +164,22 @@ class _HubReservation(Reservation):
     Attributes
     ----------
     addresses
-        What it has added to the node's: the hub's first address, which is its most public one, and the one in use.
+        What it has added to the node's: the address in use, and the hub's first of each kind, which is its most public
+        one. So a caller that has only the web reaches a member that came by TCP, and the other way round.
     """
 
-    def __init__(self, node: Node, hub: Entry) -> None:
+    def __init__(self, node: Node, hub: Entry, member_list: MemberList) -> None:
         super().__init__(node, "")
         self.addresses: list[str] = []
-        self._hub = hub
+        self._hub, self._member_list = hub, member_list
 
-    async def _reserve(self, relay: RelayClient) -> None:
-        addresses = relay_addresses(self._hub.addresses)
+    async def _choose_address(self) -> None:
+        addresses = _relays_of(self._hub, self._member_list)
         self._address = addresses[0] if len(addresses) == 1 else (await first_to_respond(addresses))[0]
         if not self._address:
             raise ConnectionError("none of its addresses responds")
+
+    async def _reserve(self, relay: RelayClient) -> None:
         # Under one name at all addresses, so that it replaces a reservation whose end the hub has not noticed.
         await relay.reserve(self._address, self.node.identity, name=self._hub.peer_id)
 
@@ -181,7 +187,8 @@ class _HubReservation(Reservation):
         host, members = self.node.transport_host, Members.of(self.node)
         for address in self.addresses:
             host.remove_address(address)
-        self.addresses = [*relay_addresses(self._hub.addresses)[:1], self._address] if held else []
+        kinds = _by_kind(_relays_of(self._hub, self._member_list))
+        self.addresses = [*(kind[0] for kind in kinds), self._address] if held else []
         for address in self.addresses:
             host.add_address(address)
         if held:
@@ -193,13 +200,33 @@ class _HubReservation(Reservation):
 
 
 def relay_addresses(addresses: Iterable[str]) -> list[str]:
-    """Return where a hub with these untrusted addresses relays."""
-    found = []
+    """Return where a hub with these untrusted addresses relays.
+
+    Those by TCP come first, since holes are punched only through them. But loopback comes last.
+    """
+    by_tcp, by_web = [], []
     for address in addresses:
         with suppress(ValueError):
-            if scheme_of(address) == "tcp" and parse_url(address).host.encode("idna"):
-                found.append(check_address("relay" + address[len("tcp") :]))
-    return found[:_MAX_TRIED]
+            if not (url := parse_url(address)).host.encode("idna"):
+                continue
+            if url.scheme == "tcp":
+                by_tcp.append((url.host, check_address("relay" + address[len("tcp") :])))
+            elif url.scheme in ("ws", "wss") and public_form(address) == address:
+                _core.WebSocketHandshake(ascii_url(address), bytes(16))  # which refuses what cannot be dialled
+                by_web.append((url.host, f"relay+{address}"))
+    found = sorted(by_tcp[:_MAX_TRIED] + by_web[:_MAX_TRIED], key=lambda each: is_loopback(each[0]))
+    return [relay for _, relay in found]
+
+
+def _by_kind(relays: list[str]) -> list[list[str]]:
+    """Return those by TCP and those by WebSockets, as far as there are any."""
+    by_tcp = [each for each in relays if scheme_of(each) == "relay"]
+    return [kind for kind in (by_tcp, [each for each in relays if each not in by_tcp]) if kind]
+
+
+def _relays_of(hub: Entry, member_list: MemberList) -> list[str]:
+    relays = relay_addresses(hub.addresses)
+    return [each for each in relays if scheme_of(each) == "relay" or member_list.understands(hub.peer_id, WEB_RELAY)]
 
 
 def _quic_ports(addresses: Iterable[str]) -> dict[str, int]:
@@ -219,8 +246,8 @@ async def first_to_respond(addresses: list[str]) -> tuple[str, float]:
     """
 
     async def ask(address: str) -> tuple[str, float] | None:
-        with RelayClient() as relay, suppress(OSError, asyncio.TimeoutError):
-            return address, (await wait_for(relay.observe(address), _RESPONSE_TIMEOUT_S)).round_trip
+        with client_for(address) as relay, suppress(OSError, asyncio.TimeoutError):
+            return address, await wait_for(relay.round_trip(address), _RESPONSE_TIMEOUT_S)
         return None
 
     return await first_success(addresses, ask, _HEAD_START_S) or ("", math.inf)

@@ -106,9 +106,20 @@ async def test_a_silent_address_of_a_hub_does_not_hide_the_next(monkeypatch):
         assert await hubs.first_to_respond([silent]) == await hubs.first_to_respond([]) == ("", math.inf)
 
 
-def test_only_sound_tcp_addresses_are_relays():
-    bad = ["", "tcp://", "tcp:///path", "unix:///path", "ws://hub:1", "tcp://a:b@hub:1", "tcp://a..b:1", "tcp://hub:x"]
+def test_only_sound_addresses_are_relays():
+    bad = [
+        "",
+        "tcp://",
+        "tcp:///path",
+        "unix:///path",
+        "ws://a:b@hub",
+        "tcp://a:b@hub:1",
+        "tcp://a..b:1",
+        "tcp://hub:x",
+    ]
     assert hubs.relay_addresses([*bad, "tcp://hub:1", "tcp://[::1]:2"]) == ["relay://hub:1", "relay://[::1]:2"]
+    given = ["tcp://127.0.0.1:1", "ws://", "ws://a..b", "wss://hub/a", *(f"tcp://hub:{port}" for port in range(1, 20))]
+    assert hubs.relay_addresses(given)[-3:] == ["relay://hub:7", "relay+wss://hub/a", "relay://127.0.0.1:1"]
 
 
 @pytest.mark.parametrize(("nat", "scheme"), [(ORDINARY, "tcp"), (SYMMETRIC, "relay")], ids=["ordinary", "symmetric"])

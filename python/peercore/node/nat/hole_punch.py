@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any
 from peercore.base import clock
 from peercore.base.backoff import backoff_delay
 from peercore.base.logs import get_logger
+from peercore.base.url import scheme_of
 from peercore.base.waiting import wait_for
 from peercore.node.errors import NodeError
 from peercore.node.nat.offers import Offer, read_offer, tcp_targets, udp_targets, write_offer
@@ -111,7 +112,7 @@ class HolePunch(Protocol):
     def _relay_of(self, peer_id: str, dialled: bool) -> str | None:
         """Return the relay of a link to a peer that punches holes, if it was opened in that direction."""
         found = self.relay_to_punch_through(peer_id)
-        return found[0] if found is not None and found[1] == dialled and "///" not in found[0] else None
+        return found[0] if found is not None and found[1] == dialled and _is_by_tcp(found[0]) else None
 
     def _begin(self, peer_id: str) -> bool:
         if peer_id in self._punching or len(self._punching) >= _MAX_PUNCHING:
@@ -235,6 +236,11 @@ class HolePunch(Protocol):
                         await host.connect(stream, path.scheme, peer_id)
 
         await self._try_all(peer_id, *([by_udp(probing)] if probing else []), by_tcp())
+
+
+def _is_by_tcp(relay: str) -> bool:
+    """Only then does the relay see the port from which this node would punch."""
+    return scheme_of(relay) == "relay" and "///" not in relay
 
 
 def _probing(own: Side | None, theirs: Offer, seen: Observation) -> AbstractContextManager[Probing | None]:

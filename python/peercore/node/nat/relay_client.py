@@ -8,18 +8,23 @@ import re
 import socket
 from collections.abc import Awaitable, Iterator
 from contextlib import contextmanager, nullcontext, suppress
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from peercore import _core
 from peercore.base import clock, routes
 from peercore.base.url import parse_url, scheme_of, without_credentials
 from peercore.base.waiting import wait_for
 from peercore.identity import Identity
+from peercore.transports.addresses import WEB_RELAY_SCHEMES
+
+if TYPE_CHECKING:
+    from peercore.transports.schemes import Transports
+    from peercore.transports.stream import Stream
 
 _MAX_LINE = 128
 _NEXT_ADDRESS_AFTER_S = 2.0
 _TOKEN = re.compile("[0-9a-f]{64}")
-_NO_ARGUMENT = "0" * 64
+NO_ARGUMENT = "0" * 64
 
 
 class Refused(ConnectionError):
@@ -150,7 +155,7 @@ class RelayClient:
         """Connect, and ask where the relay sees the connection come from."""
         await self.open(address, local)
         begun = clock.monotonic()
-        await self._send(_request("where", _NO_ARGUMENT))
+        await self._send(request_for("where", NO_ARGUMENT))
         word, _, outside = (await self.read_line()).partition(" ")
         with suppress(ValueError):
             if word == "from":
@@ -158,13 +163,17 @@ class RelayClient:
                 return Observation(*ends, IpPort.parse(outside), clock.monotonic() - begun)
         raise ConnectionError("the response names no IP address and port")
 
+    async def round_trip(self, address: str) -> float:
+        """Connect, and return the seconds in which the relay responds."""
+        return (await self.observe(address)).round_trip
+
     async def reserve(self, address: str, identity: Identity, name: str | None = None) -> None:
         """Connect, and get a reservation that lasts as long as the connection.
 
         It replaces the identity's reservation of the same `name`, by default the address. Raises Refused.
         """
-        await self.open(address)
-        await self._send(_request("lease", identity.peer_id))
+        await self._connect(address)
+        await self._send(request_for("lease", identity.peer_id))
         line = await self.read_line()
         if challenge := token_in(line, "challenge"):
             await self._send(proof(identity, challenge, name or address))
@@ -182,12 +191,10 @@ class RelayClient:
         def end() -> None:
             nonlocal has_moved
             has_moved = True
-            with suppress(OSError):
-                self.connection.shutdown(socket.SHUT_RDWR)
+            self._cut()
 
-        is_local = self.connection.family == socket.AF_UNIX
         try:
-            with nullcontext() if is_local else routes.on_move(self.connection.getpeername()[0], end):
+            with routes.on_move(ip, end) if (ip := self._peer_ip()) else nullcontext():
                 yield
         except OSError:
             if not has_moved:
@@ -197,11 +204,11 @@ class RelayClient:
         """Keep the reservation; the relay responds with a line."""
         await self._send(b"\n")
 
-    async def fetch(self, token: str) -> socket.socket:
+    async def fetch(self, token: str, transports: Transports) -> socket.socket | Stream:
         """Return a new connection to the same relay, which carries the link that it has announced."""
         relayed = await connect(self.connection.family, self.connection.getpeername())
         try:
-            await asyncio.get_running_loop().sock_sendall(relayed, _request("fetch", token))
+            await asyncio.get_running_loop().sock_sendall(relayed, request_for("fetch", token))
         except BaseException:
             relayed.close()
             raise
@@ -213,11 +220,24 @@ class RelayClient:
             if len(self._input) > _MAX_LINE:
                 raise ConnectionError("the response is not a relay's")
             await asyncio.sleep(0)  # or a relay that never pauses would keep the loop
-            if not (data := await asyncio.get_running_loop().sock_recv(self.connection, 4096)):
+            if not (data := await self._receive()):
                 raise ConnectionError("the connection was closed: the relay has stopped, or is too old for this")
             self._input += data
         line, _, self._input = self._input.partition(b"\n")
         return line.decode("ascii", "replace")
+
+    async def _connect(self, address: str) -> None:
+        await self.open(address)
+
+    def _peer_ip(self) -> str | None:
+        return None if self.connection.family == socket.AF_UNIX else str(self.connection.getpeername()[0])
+
+    def _cut(self) -> None:
+        with suppress(OSError):
+            self.connection.shutdown(socket.SHUT_RDWR)
+
+    async def _receive(self) -> bytes:
+        return await asyncio.get_running_loop().sock_recv(self.connection, 4096)
 
     async def _send(self, data: bytes) -> None:
         await asyncio.get_running_loop().sock_sendall(self.connection, data)
@@ -228,6 +248,15 @@ class RelayClient:
     def __exit__(self, *exception: object) -> None:
         if self._socket is not None:
             self._socket.close()
+
+
+def client_for(address: str) -> RelayClient:
+    """Return a client that can reach the relay at an address."""
+    if scheme_of(address) not in WEB_RELAY_SCHEMES:
+        return RelayClient()
+    from peercore.node.nat.web_relay_client import WebRelayClient  # few nodes need WebSockets
+
+    return WebRelayClient()
 
 
 def token_in(line: str, word: str) -> str | None:
@@ -242,5 +271,6 @@ def proof(identity: Identity, challenge: str, name: str) -> bytes:
     return identity.public_key + identity.sign(b"peercore lease 1 " + challenge.encode() + digest) + digest
 
 
-def _request(verb: str, argument: str) -> bytes:
+def request_for(verb: str, argument: str) -> bytes:
+    """Return what a client says to a relay first."""
     return f"peercore {verb} 1 {argument}\n".encode()

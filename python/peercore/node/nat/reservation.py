@@ -11,7 +11,7 @@ from peercore.base.logs import get_logger
 from peercore.base.task_group import TaskGroup
 from peercore.base.waiting import wait_for
 from peercore.node.nat.hole_punch import HolePunch
-from peercore.node.nat.relay_client import RelayClient, token_in
+from peercore.node.nat.relay_client import RelayClient, client_for, token_in
 from peercore.node.protocol import Protocol
 
 if TYPE_CHECKING:
@@ -58,7 +58,8 @@ class Reservation(Protocol):
         # Not every success counts: two nodes with one identity take the reservation from each other.
         async for attempt in Attempts(_FIRST_RETRY_S, _MAX_RETRY_S, stable_s=2 * _MAX_RETRY_S):
             try:
-                with RelayClient() as relay:
+                await self._choose_address()
+                with client_for(self._address) as relay:
                     await wait_for(self._reserve(relay), self.node.transport_host.connection_timeout)
                     attempt.succeeded()
                     self._logged = ""
@@ -72,6 +73,9 @@ class Reservation(Protocol):
                 self._logged = reason
             self._set_held(False)
             self.tried.set()
+
+    async def _choose_address(self) -> None:
+        """Set the address for the next attempt, if the relay has several. Raises OSError."""
 
     async def _reserve(self, relay: RelayClient) -> None:
         await relay.reserve(self._address, self.node.identity)
@@ -100,7 +104,7 @@ class Reservation(Protocol):
 
         async def take() -> None:  # as a result of `wait_for`, the socket would be lost to a late cancellation
             # With the relay as their source, its callers cannot crowd out the handshakes of others.
-            host.accept(await relay.fetch(token), "relay", self._address)
+            host.accept(await relay.fetch(token, self.node._connector.transports), "relay", self._address)
 
         with suppress(OSError, asyncio.TimeoutError):  # the caller dials again
             await wait_for(take(), host.connection_timeout)
