@@ -6,7 +6,7 @@ import json
 import os
 
 
-def read_text(path: str | os.PathLike[str], max_bytes: int) -> str:
+def read_text(path: str | os.PathLike[str], max_bytes: int, errors: str = "strict") -> str:
     """Return the text of a file or pipe, as `decode` does.
 
     Raises OSError, or ValueError if it is too long or no text. The caller adds the file's name to a ValueError.
@@ -15,7 +15,7 @@ def read_text(path: str | os.PathLike[str], max_bytes: int) -> str:
         data = file.read(max_bytes + 1)
     if len(data) > max_bytes:
         raise ValueError(f"longer than {max_bytes} bytes")
-    return decode(data)
+    return decode(data, errors)
 
 
 def decode(data: bytes, errors: str = "strict") -> str:
