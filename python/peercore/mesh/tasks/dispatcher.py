@@ -157,6 +157,20 @@ class Dispatcher:
         if not self._members.own.is_removed:
             self._report_unserved(self._wire.loop.time())
 
+    def why_waiting(self, job: JobState) -> str:
+        """Return what a job waits for, or "" unless it waits."""
+        if job.status != "waiting":
+            return ""
+        if job.missing_inputs:
+            return "its inputs are not done"
+        if job.remaining_delay() > 0:
+            return "its retry is not due" if job.failures else "its delay has not passed"
+        lane = Lane(job.demand(), job.allowed)
+        if any(lane.suits(each.names, each.capacity) for each in self.workers.values()):
+            return "all workers that suit it are busy"
+        is_offered = any(lane.demand.route in each.capacity.slots for each in self.workers.values())
+        return "no running worker meets its needs= and where=" if is_offered else "no running member serves it"
+
     def _report_unserved(self, now: float) -> None:
         """Warn once for each class of tasks. A forgotten `serve` or a misspelt name would otherwise just hang."""
         waiting = {lane.demand.route for lane in self.backlog.lanes}

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import lru_cache
 from typing import Any, NamedTuple
 
@@ -82,11 +83,13 @@ class JobState:
     timer: asyncio.TimerHandle | None = None
     since = 0.0  # when it began to wait or to run
     blocked_since: float | None = None
+    started_at: float | None = None  # of the latest attempt, in Unix time
 
     def __init__(self, job_id: str, kind: str, spec: Spec) -> None:
         self.id, self.kind, self.spec = job_id, kind, spec
         self.generation = int.from_bytes(randomness.token(4), "big")  # tells it from an earlier job with its id
         self.listeners: list[Callable[[JobState], object]] = []
+        self.submitted_at = clock.wall()
 
     @classmethod
     def read(cls, record: Record) -> JobState:
@@ -97,6 +100,7 @@ class JobState:
                 raise ValueError(f"it has format {version}, and this release reads {_VERSION}")
             job = cls(record.id, record.kind, Spec(*spec[: len(Spec._fields)]))
             job.load(record)
+            job.submitted_at = float(record.submitted_at)
         except (TypeError, ValueError) as error:
             raise ValueError(f"the job {record.id!r} cannot be read: {error}") from None
         return job
@@ -117,9 +121,13 @@ class JobState:
         latest = self.outcome, self.attempt, self.worker, self.progress
         return Record(self.id, self.kind, spec, self.status, state, *latest, is_settled)
 
-    def summary(self) -> list[Any]:
-        """Return what every member may know: id, class, status, worker, and progress in percent."""
-        return [self.id, self.kind, self.status, self.worker or "", round(100 * (self.progress or 0))]
+    def summary(self, why_waiting: str = "") -> list[Any]:
+        """Return what every member may know: its row of the page. That of a final job is made as it ends."""
+        row = [self.id, self.kind, self.status, self.worker or "", round(100 * (self.progress or 0))]
+        cause = why_waiting
+        with suppress(ValueError):  # an input's outcome comes from the store unchecked
+            cause = read_error(self.outcome or b"")[0] if self.status == "failed" else cause
+        return [*row, self.submitted_at, self.started_at, clock.wall() if self.is_final else None, cause]
 
     def demand(self) -> Demand:
         """Return what its next attempt takes of a worker."""

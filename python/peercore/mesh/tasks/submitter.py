@@ -30,7 +30,7 @@ from typing import Any
 from weakref import WeakValueDictionary
 
 from peercore import cbor
-from peercore.base import randomness
+from peercore.base import clock, randomness
 from peercore.base.backoff import backoff_delay
 from peercore.base.log_throttle import LogThrottle
 from peercore.base.waiting import poll_until
@@ -227,7 +227,7 @@ class Submitter:
         # An adopted attempt may have been counted already.
         self._counters["attempts"] += placement.attempt > job.attempt
         job.status, job.worker, job.placement, job.delay = "running", name, placement, 0.0
-        job.attempt = max(job.attempt, placement.attempt)
+        job.attempt, job.started_at = max(job.attempt, placement.attempt), clock.wall()
         self.placed.setdefault(placement.peer_id, {})[job] = None
         self._unsaved[job] = None
 

@@ -318,7 +318,9 @@ class Tasks:
         if (submitter := self._submitter) is None:
             return []
         waiting = (each for each in submitter.jobs.values() if each.status == "waiting")
-        unfinished = (each.summary() for each in chain(*submitter.placed.values(), waiting))
+        unfinished = (
+            each.summary(submitter.dispatcher.why_waiting(each)) for each in chain(*submitter.placed.values(), waiting)
+        )
         return list(islice(chain(submitter.last_ended, unfinished), limit))
 
     def _running(self) -> Submitter:
