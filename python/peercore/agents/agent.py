@@ -11,6 +11,7 @@ from typing import Any
 
 from peercore.agents import rpc
 from peercore.agents.access import logger
+from peercore.agents.masking import Mask, without_usual_secrets
 from peercore.agents.records import MAX_FAILURE_CHARS, Details
 from peercore.agents.rpc import Interrupted, Refused, RpcError
 from peercore.agents.session import Session
@@ -22,6 +23,8 @@ class Agent:
     """Base of the kinds of agents."""
 
     kind = "function"
+    mask = Mask(())
+    """Has the secrets that the agent was given."""
 
     def __init__(self, name: str) -> None:
         self.name = name
@@ -52,6 +55,7 @@ class Agent:
 
     def set_failure(self, reason: str) -> None:
         """Note why the agent cannot start, or with "" that it can. A reason that stays the same is logged once."""
+        reason = without_usual_secrets(self.mask.keeping([f"agent {self.name!r}"])(reason)) if reason else ""
         if reason != self.failure:
             if reason:
                 logger.error("The agent %r cannot start: %s", self.name, reason)

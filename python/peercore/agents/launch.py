@@ -9,10 +9,9 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 
+from peercore.agents.masking import INHERITED, without_usual_secrets
 from peercore.base.logs import printable
 
-INHERITED = ("HOME", "LOGNAME", "PATH", "SHELL", "TERM", "USER")
-"""The variables that the official SDKs pass."""
 _MAX_LINE_BYTES = 1 << 16
 _TAIL_LINES, _TAIL_CHARS = 10, 600
 
@@ -48,4 +47,5 @@ class Stderr:
 
     def tail(self) -> str:
         """Return the last lines as an addition to an error's text."""
-        return f"; its stderr ends with: {printable(' | '.join(self._last))[-_TAIL_CHARS:]}" if self._last else ""
+        text = printable(without_usual_secrets(" | ".join(self._last)))
+        return f"; its stderr ends with: {text[-_TAIL_CHARS:]}" if text else ""

@@ -7,8 +7,8 @@ from contextlib import suppress
 import pytest
 
 from peercore.agents.launch import Stderr
+from peercore.agents.masking import Mask, secrets_in, secrets_in_command, without_usual_secrets
 from peercore.mesh.servers.config import read_config
-from peercore.mesh.servers.masking import Mask, secrets_in
 from peercore.mesh.servers.syntax import read_variables
 
 VS_CODE = """{ // it's "mine"
@@ -18,6 +18,20 @@ VS_CODE = """{ // it's "mine"
     "off": {"disabled": true}, // last
   },
 }"""
+MISSPELT = [
+    "allowed",
+    "alow",
+    "Allow",
+    "tool",
+    "tolos",
+    "disable",
+    "dsiabled",
+    "disabled_tools",
+    "allowedTools",
+    "denyList",
+    "blocked",
+    "isEnabled",
+]
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
@@ -43,6 +57,9 @@ def test_a_file_of_vs_code(tmp_path, monkeypatch, encoding):
         ({"command": "x", "envFile": "none"}, "envFile"),
         ({"url": "localhost:80"}, "url"),
         ({}, "command"),
+        ({"serverUrl": "localhost:80"}, "serverUrl"),
+        ({"type": "a2a", "url": "http://127.0.0.1", "tools": []}, "only an MCP server"),
+        *(({"command": "x", key: []}, key) for key in MISSPELT),
     ],
 )
 def test_an_entry_is_left_out_with_the_cause(tmp_path, entry, cause):
@@ -52,11 +69,27 @@ def test_an_entry_is_left_out_with_the_cause(tmp_path, entry, cause):
     assert cause in left_out["bad"]
 
 
-@pytest.mark.parametrize("member", ['"allow": "bob"', '"timeout": -1', '"a" 1', '"roots": "false"'])
+@pytest.mark.parametrize("member", ['"allow": "bob"', '"enabled": "no"', '"timeout": -1', '"a" 1', '"roots": "false"'])
 def test_a_bad_file_is_refused_with_its_line(tmp_path, member):
     (path := tmp_path / "c").write_text('/*\n*/{"servers": {"a": {\n' + member + "}}}")
     with pytest.raises(ValueError, match="line 3"):
         read_config(path)
+
+
+@pytest.mark.parametrize("key", ["comment", "label", "toolTimeout", "enableLogging", "always_allow", "timout"])
+def test_another_unknown_key_gets_a_warning(tmp_path, key):
+    (path := tmp_path / "c").write_text(json.dumps({"servers": {"a": {"command": "x", key: 1}}}))
+    (warning,) = read_config(path)[0]["a"].warnings
+    assert key in warning
+
+
+def test_a_command_takes_the_entrys_variables_first(tmp_path, monkeypatch):
+    monkeypatch.setenv("A", "outer")
+    (tmp_path / ".env").write_bytes(b"# caf\xe9\nB=x\nC=caf\xe9")
+    entry = {"command": "${B}", "args": ["${A}", "${env:A}", "${C:-${A}}"], "env": {"A": "${A}+"}, "envFile": ".env"}
+    (path := tmp_path / "c").write_text(json.dumps({"servers": {"a": entry}}))
+    read = read_config(path)[0]["a"]
+    assert (read.command, read.warnings[0].endswith("line 3")) == (["x", "outer+", "outer", "outer+"], True)
 
 
 def test_an_argument_may_begin_with_the_home_folder(tmp_path, monkeypatch):
@@ -76,9 +109,56 @@ def test_damage_raises_only_value_errors(tmp_path):
 
 def test_a_file_of_variables():
     text = "# c\n\nexport A = b c # d\nB='x\n#y' # z\nC=\"1\\n2\"\nD=a#b=\nE= # none"
-    assert read_variables(text) == {"A": "b c", "B": "x\n#y", "C": "1\n2", "D": "a#b=", "E": ""}
-    with pytest.raises(ValueError, match="line 2"):
-        read_variables('A=1\nB= "open')
+    assert read_variables(text) == ({"A": "b c", "B": "x\n#y", "C": "1\n2", "D": "a#b=", "E": ""}, [])
+    assert read_variables('A="1\n2"\nB= "open\nC="3"\n[part]\nD=4') == ({"A": "1\n2", "C": "3", "D": "4"}, [3, 5])
+    assert read_variables("A\nexport B # c") == ({}, [])
+
+
+@pytest.mark.parametrize(
+    ("line", "value"),
+    [
+        (r"A='it\'s'", "it's"),
+        (r"A='C:\d\'", "C:\\d\\"),
+        ('A="{"b": 2}" # c', '{"b": 2}'),
+        ("A=`'b' \"c\"`", "'b' \"c\""),
+        ("A: b", "b"),
+        ("'A'=b", "b"),
+    ],
+)
+def test_a_line_that_a_dotenv_reader_takes(line, value):
+    assert read_variables(f"{line}\nZ='z'") == ({"A": value, "Z": "z"}, [])
+
+
+@pytest.mark.parametrize(
+    "words",
+    [
+        ["env", "DB=hunter2"],
+        ["env", "PHRASE=a hunter2"],
+        ["sh", "-c", "KEY='hunter2' exec x"],
+        ["x", "--api-key", "hunter2"],
+        ["x", "--password=hunter2"],
+        ["x", "--header", "Authorization: Bearer hunter2"],
+        ["x", "--db=postgres://me:hunter2@db/x"],
+    ],
+)
+def test_the_secrets_of_a_command(words):
+    mask = Mask(secrets_in_command([*words, "--folder", "/srv/notes", "PATH=/usr/bin"]))
+    assert "hunter2" not in mask("wrong: a hunter2")
+    assert mask("/srv/notes /usr/bin") == "/srv/notes /usr/bin"
+
+
+def test_what_has_the_form_of_a_secret_is_masked():
+    for text in ("redis://:p@ss@db/0", "Bearer abcdefgh-p@ss", "?api_key=p@ss&a", '{"password": "p@ss"}'):
+        assert "p@ss" not in without_usual_secrets(text)
+    harmless = "invalid token: expired, bearer authentication failed at http://db:80/a@b"
+    assert without_usual_secrets(harmless) == harmless
+
+
+def test_masking_changes_no_name():
+    mask = Mask(["weather_agent", "hunter2", "application/json", "text"])
+    card = {"name": "weather_agent", "skills": [{"id": "weather_agent-1", "inputModes": ["application/json"]}]}
+    assert mask.card(card | {"description": "weather_agent hunter2"}) == card | {"description": "weather_agent ***"}
+    assert mask({"type": "text", "name": "hunter2"}) == {"type": "text", "name": "***"}
 
 
 def test_a_password_that_two_reads_split_is_masked(capsys):

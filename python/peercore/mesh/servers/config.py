@@ -1,4 +1,4 @@
-"""Reads the configuration file of an MCP host: Claude Desktop's, Cursor's or VS Code's."""
+"""Reads the configuration file of an MCP host, such as Claude Code, Cursor or VS Code."""
 
 from __future__ import annotations
 
@@ -9,21 +9,30 @@ import shutil
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import lru_cache
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
 from peercore.agents.host import check_agent_name
-from peercore.agents.launch import INHERITED
+from peercore.agents.masking import INHERITED, Mask, secrets_in, secrets_in_command, secrets_in_url
 from peercore.base.text_files import read_text
-from peercore.mesh.servers.masking import Mask, secrets_in, secrets_in_url
+from peercore.mesh.servers.hosts import Dialect, dialect_of
+from peercore.mesh.servers.switches import Switches, is_denied, misspelt, seems_to_restrict
 from peercore.mesh.servers.syntax import Document, read_variables
 
 _MAX_FILE_BYTES = 16 << 20
-_VARIABLE = re.compile(r"\$\{((?:[^{}]|\{[^{}]*\})*)\}")
+_VARIABLE = re.compile(r"\$\{(?P<expression>(?:[^{}]|\{[^{}]*\})*)\}|\$(?P<bare>[A-Za-z_]\w*)")
 _CONNECT = re.compile(r"\bpeercore\S* +mesh +connect\b")
 _TYPES = {"": "", "stdio": "stdio", "http": "http", "streamablehttp": "http", "sse": "sse", "a2a": "a2a"}
 _SCALAR = (str, int, float)
+_URL_KEYS = ("httpUrl", "serverUrl", "url")
+_RESTRICTING = ("allow", "tools", "disabled", "enabled", "disabledTools", "excludeTools", "includeTools")
+_OF_HOSTS = (
+    *("alwaysAllow", "autoApprove", "trust", "alwaysLoad", "watchPaths", "dev", "gallery", "version", "description"),
+    *("name", "oauth", "auth", "sandbox", "sandboxEnabled"),
+)
+"""The other keys that hosts use. They need no warning."""
 
 
 def _is_list(value: object, of: type | tuple[type, ...] = str) -> bool:
@@ -39,13 +48,14 @@ def _is_seconds(value: object) -> bool:
 
 
 _EXPECTED: list[tuple[tuple[str, ...], str, Callable[[object], bool]]] = [
-    (("type", "command", "cwd", "envFile", "url"), "a string", lambda value: isinstance(value, str)),
-    (("disabled", "shared", "spread", "roots"), "true or false", lambda value: isinstance(value, bool)),
+    (("type", "transportType", "command", "cwd", "envFile", *_URL_KEYS), "a string", lambda value: type(value) is str),
+    (("disabled", "enabled", "shared", "spread", "roots"), "true or false", lambda value: isinstance(value, bool)),
     (("args",), "a list of strings", lambda value: _is_list(value, _SCALAR)),
-    (("allow", "tools"), "a list of names", _is_list),
+    (("allow", "tools", "includeTools", "excludeTools", "disabledTools"), "a list of names", _is_list),
     (("env", "headers"), "an object of strings or numbers", _is_table),
     (("timeout", "start_timeout"), "a number of seconds above 0", _is_seconds),
 ]
+_KNOWN = {*_OF_HOSTS, *(key for keys, _, _ in _EXPECTED for key in keys)}
 
 
 @dataclass(repr=False)
@@ -66,15 +76,31 @@ class Entry:
     spread: bool = False
     roots: bool = False
     secrets: set[str] = field(default_factory=set)
+    denied_tools: set[str] = field(default_factory=set)  # patterns
+    warnings: list[str] = field(default_factory=list, compare=False)
+
+    @property
+    def limits_tools(self) -> bool:
+        """Whether some tools may be switched off."""
+        return self.tools is not None or bool(self.denied_tools)
+
+    def offers(self, tool: object) -> bool:
+        """Return whether callers may see and call a tool. A name that is no string could pass for any."""
+        is_listed = self.tools is None or tool in self.tools
+        return isinstance(tool, str) and is_listed and not is_denied(tool, self.denied_tools)
 
 
 def read_config(path: Path) -> tuple[dict[str, Entry], dict[str, str]]:
     """Return the entries by their agents' names, and why others are left out. Raises OSError, ValueError."""
+    dialect = dialect_of(path)
     try:
-        listed = list(_enabled_in(Document(read_text(path, _MAX_FILE_BYTES))))
+        document = _parsed(read_text(path, _MAX_FILE_BYTES))
+        listed, own = list(_enabled_in(document)), Switches(path, document)
     except ValueError as error:
         raise ValueError(f"{path}: {error}") from None
-    workspace = path.parent.parent if path.parent.name in (".vscode", ".cursor") else path.parent
+    if misspelling := own.misspelling():
+        return {}, {title: misspelling for title, _ in listed}
+    all_switches = [own, *_switches_of(dialect)]
     entries: dict[str, Entry] = {}
     left_out = {}
     for title, given in listed:
@@ -82,16 +108,32 @@ def read_config(path: Path) -> tuple[dict[str, Entry], dict[str, str]]:
             check_agent_name(name := re.sub("[/:]", "_", title))
             if name in entries:
                 raise ValueError(f"an earlier entry has the name {name!r}")
-            entries[name] = _EntryReader(given, workspace).read()
-        except _BadEnvFile:
-            raise
+            entry = _EntryReader(given, dialect).read()
+            for switches in all_switches:
+                switches.check(title, entry.command, entry.url)
+                entry.denied_tools |= switches.denied_tools(title)
+            entries[name] = entry
         except ValueError as cause:
             left_out[title] = str(cause)
     return entries, left_out
 
 
-class _BadEnvFile(ValueError):
-    """Refuses the whole configuration, so that a slip in editing stops no running server."""
+@lru_cache(maxsize=16)
+def _parsed(text: str) -> Document:
+    """The files are read every second, and Claude Code's may have megabytes."""
+    return Document(text)
+
+
+def _switches_of(dialect: Dialect) -> Iterator[Switches]:
+    """Yield those of the host's other files. One that exists but cannot be read may forbid anything, so it raises."""
+    for path in dialect.settings:
+        try:
+            if (text := read_text(path, _MAX_FILE_BYTES)).strip():
+                yield Switches(path, _parsed(text), dialect.workspace)
+        except (FileNotFoundError, NotADirectoryError):
+            pass
+        except ValueError as error:
+            raise ValueError(f"{path}: {error}") from None
 
 
 def _enabled_in(document: Document) -> Iterator[tuple[str, dict[str, Any]]]:
@@ -106,7 +148,7 @@ def _enabled_in(document: Document) -> Iterator[tuple[str, dict[str, Any]]]:
         for title, given in top[section].items():
             if not isinstance(given, dict):
                 raise document.error(f"the entry {title!r} must be an object", section, title)
-            if given.get("disabled") is not True:
+            if given.get("disabled") is not True and given.get("enabled") is not False:
                 _check_types(document, section, title, given)
                 yield title, {key: value for key, value in given.items() if value is not None}
 
@@ -121,62 +163,98 @@ def _check_types(document: Document, section: str, title: str, given: dict[str, 
 class _EntryReader:
     """Makes an `Entry`. Its methods raise ValueError with the cause for leaving the entry out."""
 
-    def __init__(self, given: dict[str, Any], workspace: Path) -> None:
+    def __init__(self, given: dict[str, Any], dialect: Dialect) -> None:
         own_keys = ("allow", "tools", "timeout", "start_timeout", "shared", "spread", "roots")
         self._entry = Entry(**{key: given[key] for key in own_keys if key in given})
-        self._given, self._workspace = given, workspace
+        self._given, self._dialect, workspace = given, dialect, dialect.workspace
         self._built_in = {"userHome": os.path.expanduser("~"), "pathSeparator": os.sep, "/": os.sep}
         self._built_in |= {"workspaceFolder": str(workspace), "workspaceFolderBasename": workspace.name}
 
     def read(self) -> Entry:
         given, entry = self._given, self._entry
+        self._check_keys()
         if given.get("oauth", False) is not False or given.get("auth"):
             raise ValueError('it needs OAuth; give a token in "headers" instead')
         if given.get("sandboxEnabled", given.get("sandbox")):
             raise ValueError("it needs a sandbox")
-        if (kind := _TYPES.get(re.sub("[-_]", "", given.get("type", "")).lower())) is None:
-            raise ValueError(f"its type {given['type']!r:.40} is not stdio, http, sse or a2a")
-        entry.type = kind or ("" if given.get("url") and not given.get("command") else "stdio")
+        stated = given.get("type") or given.get("transportType") or ("http" if given.get("httpUrl") else "")
+        if (kind := _TYPES.get(re.sub("[-_]", "", stated).lower())) is None:
+            raise ValueError(f"its type {stated!r:.40} is not stdio, http, sse or a2a")
+        url_key = next(filter(given.get, _URL_KEYS), "url")
+        entry.type = kind or ("" if given.get(url_key) and not given.get("command") else "stdio")
         if entry.type == "stdio":
             self._read_command()
         else:
-            self._read_url()
-        if "*" in (entry.tools or ()):
-            entry.tools = None
+            self._read_url(url_key)
+        self._read_tools()
+        if entry.timeout and entry.timeout >= self._dialect.milliseconds_from:
+            entry.timeout /= 1000
         for name, value in (entry.env | entry.headers).items():
             self._note_secrets(name, value)
         return entry
 
+    def _check_keys(self) -> None:
+        for key in [key for key in self._given if key not in _KNOWN]:
+            if meant := misspelt(key, (*_RESTRICTING, "sandboxEnabled"), _KNOWN, 0.75):
+                raise ValueError(f'its key {key!r:.100} looks like a misspelling of "{meant}"')
+            if seems_to_restrict(key):
+                raise ValueError(
+                    f"its key {key!r:.100} seems to restrict, but only these do: {', '.join(_RESTRICTING)}"
+                )
+            self._entry.warnings.append(f"its key {key!r:.100} is unknown, and is ignored")
+
+    def _read_tools(self) -> None:
+        given, entry = self._given, self._entry
+        if "*" in (entry.tools or ()):
+            entry.tools = None
+        if "includeTools" in given:
+            included = (each.partition("(")[0] for each in given["includeTools"])  # Gemini CLI allows "name(…)"
+            entry.tools = [each for each in included if entry.tools is None or each in entry.tools]
+        denied = (*given.get("disabledTools", ()), *given.get("excludeTools", ()))
+        entry.denied_tools = {each.partition("(")[0] for each in denied}
+        if entry.type == "a2a" and entry.limits_tools:
+            raise ValueError("it limits its tools, which only an MCP server has")
+
     def _read_command(self) -> None:
         given, entry = self._given, self._entry
-        if not (program := os.path.expanduser(self._expand(given.get("command", "")).strip())):
-            raise ValueError('it has no "command"')
-        entry.cwd = str(self._path(given.get("cwd", "")))
-        is_line = " " in program and not (given.get("args") or shutil.which(os.path.join(entry.cwd, program)))
-        words = shlex.split(program) if is_line else [program, *map(self._expand, given.get("args", ()))]
-        entry.command = [os.path.expanduser(word) if word.startswith("~/") else word for word in words]
-        if _CONNECT.search(" ".join(entry.command)):
-            raise ValueError("it is `peercore mesh connect` itself")
         entry.env = (self._read_env_file() if given.get("envFile") else {}) | self._table("env")
         if not all(re.fullmatch(r"[^=\0]+", name) for name in entry.env):
             raise ValueError('a name in "env" is empty or has a "="')
-        entry.secrets.update(secret for word in entry.command if "://" in word for secret in secrets_in_url(word))
+        program, *arguments = (
+            self._expand(each, entry.env) for each in (given.get("command", ""), *given.get("args", ()))
+        )
+        if not (program := os.path.expanduser(program.strip())):
+            raise ValueError('it has no "command" and no "url"')
+        entry.cwd = str(self._path(given.get("cwd", "")))
+        is_line = " " in program and not (arguments or shutil.which(os.path.join(entry.cwd, program)))
+        words = shlex.split(program) if is_line else [program, *arguments]
+        entry.command = [os.path.expanduser(word) if word.startswith("~/") else word for word in words]
+        if _CONNECT.search(" ".join(entry.command)):
+            raise ValueError("it is `peercore mesh connect` itself")
+        entry.secrets.update(secrets_in_command(entry.command))
 
     def _read_env_file(self) -> dict[str, str]:
-        path = self._path(self._given["envFile"])
+        text, shown = self._read_file("its envFile", self._given["envFile"])
+        variables, skipped = read_variables(text)
+        if skipped:
+            lines = ", ".join(f"line {each}" for each in skipped[:10])
+            self._entry.warnings.append(f"its envFile {shown} has what is not NAME=VALUE, and is skipped: {lines}")
+        return variables
+
+    def _read_file(self, what: str, given: str) -> tuple[str, str]:
+        """Return a file's text, and its path without secrets."""
+        path = self._path(given)
         shown = Mask(self._entry.secrets)(str(path))
         try:
-            return read_variables(read_text(path, _MAX_FILE_BYTES))
-        except OSError as error:
-            raise ValueError(f"its envFile {shown} cannot be read: {error.strerror}") from None
-        except ValueError as error:
-            raise _BadEnvFile(f"{shown}: {error}") from None
+            return read_text(path, _MAX_FILE_BYTES, "replace"), shown
+        except (OSError, ValueError) as error:
+            raise ValueError(f"{what} {shown} cannot be read: {getattr(error, 'strerror', error)}") from None
 
-    def _read_url(self) -> None:
+    def _read_url(self, key: str) -> None:
         entry = self._entry
-        entry.url = self._expand(self._given.get("url", "")).strip()
+        entry.url = self._expand(self._given.get(key, "")).strip()
         if not _is_http(entry.url):
-            raise ValueError('its "url" must be like https://host/mcp')
+            raise ValueError(f'its "{key}" must be like https://host/mcp')
         entry.secrets.update(secrets_in_url(entry.url))
         entry.headers = {name: value.strip() for name, value in self._table("headers").items()}
         for name, value in entry.headers.items():
@@ -184,29 +262,45 @@ class _EntryReader:
                 raise ValueError('one of its "headers" has a character that HTTP does not allow')
 
     def _path(self, given: str) -> Path:
-        return self._workspace / os.path.expanduser(self._expand(given))
+        return self._dialect.workspace / os.path.expanduser(self._expand(given))
 
     def _table(self, key: str) -> dict[str, str]:
         return {name: self._expand(value) for name, value in self._given.get(key, {}).items() if value is not None}
 
-    def _expand(self, value: object) -> str:
+    def _expand(self, value: object, own: dict[str, str] | None = None) -> str:
+        """Replace the variables in a value. Those in `own` come before the member's."""
         text = str(value).lower() if isinstance(value, bool) else str(value)
-        if re.search(r"[\0\ud800-\udfff]", text):
-            raise ValueError("a value has a null character or half a surrogate pair")
-        return _VARIABLE.sub(lambda found: self._variable(found[1]), text)
 
-    def _variable(self, expression: str) -> str:
+        def replace(found: re.Match[str]) -> str:
+            if not (name := found["bare"]):
+                return self._variable(found["expression"], own or {})
+            # Within a longer value, an unset one may be a shell's variable or part of a password.
+            is_meant = name in os.environ or name in (own or ()) or found[0] == text
+            return self._variable(name, own or {}) if self._dialect.has_bare_variables and is_meant else found[0]
+
+        if re.search(r"[\0\ud800-\udfff]", text) or "\0" in (text := _VARIABLE.sub(replace, text)):
+            raise ValueError("a value has a null character or half a surrogate pair")
+        return text
+
+    def _variable(self, expression: str, own: dict[str, str]) -> str:
+        name, has_default, default = expression.removeprefix("env:").partition(":-")
+        if expression == "workspaceFolder" and self._dialect.is_global:
+            raise ValueError("${workspaceFolder} would be the home folder or the host's own, and not a project")
         if expression in self._built_in:
             return self._built_in[expression]
-        name, has_default, default = expression.removeprefix("env:").partition(":-")
+        if expression.startswith("file:") and self._dialect.has_file_variables:
+            value = self._read_file("the file", expression.removeprefix("file:"))[0].strip()
+            self._note_secrets("key", value)
+            return value
         if ":" in name:
             raise ValueError(f"it needs ${{{name}}}, which only its host can give; use ${{env:NAME}}")
-        if has_default and not os.environ.get(name):
-            return self._expand(default)
-        if name not in os.environ:
+        variables = own if name in own and not expression.startswith("env:") else os.environ
+        if has_default and not variables.get(name):
+            return self._expand(default, own)
+        if name not in variables:
             raise ValueError(f"it needs the variable {name}, which is not set")
-        self._note_secrets(name, os.environ[name])
-        return os.environ[name]
+        self._note_secrets(name, variables[name])
+        return variables[name]
 
     def _note_secrets(self, name: str, value: str) -> None:
         if name not in INHERITED:

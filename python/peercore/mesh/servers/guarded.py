@@ -9,13 +9,13 @@ from typing import Any
 from peercore.agents import rpc
 from peercore.agents.connection import Connection
 from peercore.agents.lines import Output, is_response
+from peercore.agents.masking import Mask
 from peercore.agents.rpc import RpcError
 from peercore.agents.stdio import START_TIMEOUT_S
 from peercore.agents.stdio_session import as_json
 from peercore.base.task_group import TaskGroup
 from peercore.base.waiting import is_set_within
 from peercore.mesh.servers.config import Entry
-from peercore.mesh.servers.masking import Mask
 from peercore.mesh.servers.outputs import Outputs
 
 _PROBE_S = 5.0
@@ -43,12 +43,12 @@ class Guarded:
         return self._inner.has_responded
 
     def write(self, message: dict[str, Any], data: bytes) -> bool:
-        """Pass a message on and begin its timeout, or refuse a tool that is not listed."""
-        if self._entry.tools is not None:
+        """Pass a message on and begin its timeout, or refuse a tool that is switched off."""
+        if self._entry.limits_tools:
             message = _unambiguous(message)
             params, data = message.get("params"), as_json(message)
             tool = params.get("name") if isinstance(params, dict) else None
-            if message.get("method") == "tools/call" and tool not in self._entry.tools:
+            if message.get("method") == "tools/call" and not self._entry.offers(tool):
                 error = RpcError(rpc.INVALID_PARAMS, f"the agent {self._name!r} has no tool {tool!r:.200}")
                 self._outputs.fail(message.get("id"), error)
                 return True
@@ -114,8 +114,8 @@ class Guarded:
                 return Output(message | {"error": self._mask(error)})
             case {"result": {"isError": True} as result}:
                 return Output(message | {"result": self._mask(result)})
-            case {"result": {"tools": list(tools)}} if self._entry.tools is not None:
-                kept = [tool for tool in tools if isinstance(tool, dict) and tool.get("name") in self._entry.tools]
+            case {"result": {"tools": list(tools)}} if self._entry.limits_tools:
+                kept = [tool for tool in tools if isinstance(tool, dict) and self._entry.offers(tool.get("name"))]
                 return Output(message | {"result": message["result"] | {"tools": kept}})
             case {"method": "notifications/message" | "notifications/progress", "params": dict(params)}:
                 texts = {key: self._mask(params[key]) for key in ("data", "message") if key in params}

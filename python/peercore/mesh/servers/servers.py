@@ -12,6 +12,7 @@ from peercore.agents.access import logger
 from peercore.agents.agent import Agent
 from peercore.agents.connection import Connection
 from peercore.agents.launch import Launch
+from peercore.agents.masking import Mask
 from peercore.agents.process import Process
 from peercore.agents.roots import Roots
 from peercore.agents.stdio import StdioAgent
@@ -22,7 +23,6 @@ from peercore.mesh.agents import MeshAgents
 from peercore.mesh.member_list import MemberList
 from peercore.mesh.servers.config import Entry, read_config
 from peercore.mesh.servers.guarded import Guarded
-from peercore.mesh.servers.masking import Mask
 from peercore.mesh.servers.shared import SharedAgent
 
 _POLL_S = 1.0
@@ -33,6 +33,7 @@ class _File:
     path: Path
     served: dict[str, Entry] = field(default_factory=dict)
     left_out: dict[str, str] = field(default_factory=dict)
+    warnings: set[tuple[str, str]] = field(default_factory=set)
     reading: asyncio.Lock = field(default_factory=asyncio.Lock)
 
 
@@ -101,7 +102,10 @@ class Servers:
                 left_out[name] = str(cause)
         for name, reason in sorted(left_out.items() - file.left_out.items()):
             logger.warning("The entry %r of %s is left out: %s", name, file.path, printable(reason))
-        file.left_out = left_out
+        warnings = {(name, each) for name, entry in entries.items() for each in entry.warnings}
+        for name, warning in sorted(warnings - file.warnings):
+            logger.warning("In the entry %r of %s, %s", name, file.path, printable(warning))
+        file.left_out, file.warnings = left_out, warnings
 
     def _register(self, name: str, entry: Entry) -> None:
         if name in self._agents.list_agents():
@@ -115,7 +119,7 @@ class Servers:
             agent: Agent = HttpA2aAgent(name, entry, mask, lambda: self._members.own.name)
         else:
             agent = _mcp_agent(name, entry, mask, self._agents.host.withdrawals())
-        agent.spread = entry.spread
+        agent.spread, agent.mask = entry.spread, mask
         self._agents.register_agent(name, agent, allow=entry.allow)
 
 
@@ -127,7 +131,7 @@ def _mcp_agent(name: str, entry: Entry, mask: Mask, withdrawals: set[asyncio.Tas
     if entry.url:
         from peercore.mesh.servers.http_mcp import HttpConnection
     schemas: dict[str, Any] = {}
-    is_guarded = entry.tools is not None or entry.timeout or entry.start_timeout or entry.secrets
+    is_guarded = entry.limits_tools or entry.timeout or entry.start_timeout or entry.secrets
 
     async def start_process() -> Connection:
         if ending := [each for each in withdrawals if not each.done()]:  # a predecessor may hold a lock or a port

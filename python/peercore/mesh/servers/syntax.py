@@ -10,9 +10,12 @@ _STRING = r'("(?:[^"\\\n]|\\.)*")'
 _COMMENT = re.compile(_STRING + r"|//.*|/\*[\s\S]*?\*/|[^\S\n ]")  # the last is a no-break space from a web page
 _TRAILING_COMMA = re.compile(_STRING + r"|,(?=\s*[\]}])")
 _ENV_LINE = re.compile(
-    r"""[^\S\n]* (?: (?:export[^\S\n]+)? (?P<name>[\w.-]+) [^\S\n]* =
-        (?: [^\S\n]* (?: "(?P<double>(?:[^"\\]|\\[\s\S])*)" | '(?P<single>[^']*)' )
-          | (?![^\S\n]*["']) (?P<bare>.*) ) )?
+    r"""[^\S\n]* (?: (?:export[^\S\n]+)? '?(?P<name>[\w.-]+)'? (?: [^\S\n]* (?: = | :(?=[^\S\n]) ) (?P<value>
+            [^\S\n]* (?: "(?P<double>(?:[^"\\]|\\[\s\S])*)"
+                       | (?P<mark>['`]) (?P<literal>(?:(?!(?P=mark))[\s\S])*) (?P=mark)
+                       | '(?P<single>(?:[^'\\]|\\[\s\S])*)'
+                       | (?P<outer>["'`]) (?P<nested>.*?) (?P=outer) )
+          | (?![^\S\n]*["'`]) (?P<bare>.*) ) )? )?
         [^\S\n]* (?:\#.*)? (?:\n|\Z)""",
     re.VERBOSE,
 )
@@ -52,18 +55,30 @@ class _Number(float):
         return self._text
 
 
-def read_variables(text: str) -> dict[str, str]:
-    """Return the variables of a ``.env`` file. Raises ValueError."""
-    variables, position = {}, 0
+def read_variables(text: str) -> tuple[dict[str, str], list[int]]:
+    """Return the variables of a ``.env`` file, and the numbers of the lines that cannot be read.
+
+    It takes what python-dotenv or Node's dotenv takes. A name alone sets nothing.
+    """
+    variables, skipped, position, number = {}, [], 0, 1
     while position < len(text):
-        if (line := _ENV_LINE.match(text, position)) is None or "\0" in line[0]:
-            raise ValueError(f"line {_line_at(text, position)}: expected NAME=VALUE, with all quotes closed")
-        if line["double"]:
-            variables[line["name"]] = re.sub(r"\\(.)", lambda found: _ESCAPES.get(found[1], found[0]), line["double"])
-        elif line["name"]:
-            variables[line["name"]] = line["single"] or re.sub(r"\s#.*", "", line["bare"] or "").strip()
-        position = line.end()
-    return variables
+        line = _ENV_LINE.match(text, position)
+        value = _value_of(line) if line else ""
+        if line is None or "\0" in value or "\ufffd" in value:  # the latter stands for bytes of another encoding
+            skipped.append(number)
+        elif line["value"] is not None:
+            variables[line["name"]] = value
+        end = line.end() if line else text.find("\n", position) + 1 or len(text)
+        position, number = end, number + text.count("\n", position, end)
+    return variables, skipped
+
+
+def _value_of(line: re.Match[str]) -> str:
+    if line["double"]:
+        return re.sub(r"\\(.)", lambda found: _ESCAPES.get(found[1], found[0]), line["double"])
+    if line["single"]:
+        return re.sub(r"\\(['\\])", r"\1", line["single"])
+    return line["literal"] or line["nested"] or re.sub(r"\s#.*", "", line["bare"] or "").strip()
 
 
 def _line_at(text: str, position: int) -> int:

@@ -1,0 +1,139 @@
+"""Keeps the secrets of a server out of logs and errors."""
+
+from __future__ import annotations
+
+import json
+import logging
+import re
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Any
+from urllib.parse import parse_qsl, quote, unquote, urlsplit
+from weakref import WeakSet
+
+INHERITED = ("HOME", "LOGNAME", "PATH", "SHELL", "TERM", "USER")
+"""The variables that the official SDKs pass to a server. They are no secrets."""
+_SECRET_NAME = re.compile(r"key|token|secret|pass|pwd|auth|credential|cookie|pin\b", re.IGNORECASE)
+_MIN_CHARS, _MIN_NAMED_CHARS = 6, 3  # to mask every "1" and "true" would leave nothing to read
+_MIN_SEGMENT_CHARS, _PREFIX_CHARS = 10, 24
+_ASSIGNMENT = re.compile(r"""(?<![\w-])([\w-]+)(?:=|: *(?!//))(?:"([^"]*)"|'([^']*)'|((?:Bearer |Basic )?\S+))""")
+_USUAL_SECRET = re.compile(
+    r"""(://[^\s/:@]*:)[^\s/]+(?=@) | (\bbearer\ +)(?=[^\s"']{8})(?![a-z]+[.,]?(?!\S))[^\s"']+
+      | ((?:api.?key|token|secret|password|pwd)(?:=["']?|["']\ ?:\ ?["']))[^\s"'&]+""",
+    re.IGNORECASE | re.VERBOSE,
+)
+_KEYS_OF_NAMES = (
+    "name",
+    "id",
+    "tags",
+    "version",
+    "inputModes",
+    "outputModes",
+    "defaultInputModes",
+    "defaultOutputModes",
+)
+_CONTENT_TYPES = ("text", "image", "audio", "resource", "resource_link")
+_LOGGERS_OF_URLS = ("httpx", "httpx2", "httpcore.http11", "httpcore2.http11", "a2a.client.card_resolver")
+
+
+def secrets_in(name: str, value: str) -> Iterator[str]:
+    """Yield a value, and those of its parts that a program may print alone."""
+    min_chars = _MIN_NAMED_CHARS if _SECRET_NAME.search(name) else _MIN_CHARS
+    parts = [*value.splitlines(), *re.findall(r"(?i)\b(?:bearer|basic|token) +([^\s\"']+)", value)]
+    yield from (part.strip() for part in parts if len(part.strip()) >= min_chars)
+    if "://" in value:
+        yield from secrets_in_url(value)
+
+
+def secrets_in_url(text: str) -> Iterator[str]:
+    """Yield the parts of a URL in which services put a key."""
+    try:
+        url = urlsplit(text)
+    except ValueError:
+        return
+    parts = [url.password or url.username or "", url.query]
+    parts += [segment for segment in url.path.split("/") if len(segment) >= _MIN_SEGMENT_CHARS]
+    yield from (form for part in parts if len(part) >= _MIN_NAMED_CHARS for form in (part, unquote(part)))
+    for name, value in parse_qsl(url.query):
+        yield from secrets_in(name, value)
+
+
+def secrets_in_command(command: Sequence[str]) -> Iterator[str]:
+    """Yield what a command has in URLs, in variables as `env` takes them, and in options that are named like a key."""
+    for before, word in zip(["", *command], command, strict=False):
+        named = [(name, "".join(value)) for name, *value in _ASSIGNMENT.findall(word)]
+        named += re.findall(r"^([\w-]+)=(.*)", word, re.DOTALL)
+        if re.fullmatch(r"--?[\w-]+", before) and not word.startswith("-"):
+            named.append((before, word))
+        for name, value in named:
+            if name not in INHERITED and ((name.isupper() and name[0] != "-") or _SECRET_NAME.search(name)):
+                yield from secrets_in(name, value)
+        for url in re.findall(r"\b\w+://\S+", word):
+            yield from secrets_in_url(url)
+
+
+def without_usual_secrets(text: str) -> str:
+    """Mask what has the form of a secret. A server may have read one from a file that only it knows."""
+    return _USUAL_SECRET.sub(r"\1\2\3***", text)
+
+
+class Mask:
+    """Replaces secrets by ``***``, also where they are escaped for JSON or a URL, and long ones that are cut off.
+
+    The `names` stay as they are, also if a secret is part of one.
+    """
+
+    def __init__(self, secrets: Iterable[str], names: Iterable[str] = ()) -> None:
+        self._secrets, self._names = set(secrets), set(names) - {""}
+        forms = {
+            form for each in self._secrets for form in (each, json.dumps(each)[1:-1], quote(each, "", errors="replace"))
+        }
+        whole = [re.escape(form) for form in sorted(forms | self._names, key=len, reverse=True)]
+        tokens = [form for form in forms if len(form) > _PREFIX_CHARS and not form.startswith("/")]
+        cut = [re.escape(token[:_PREFIX_CHARS]) + r"\S*" for token in tokens]
+        self._pattern = re.compile("|".join(whole + cut) or "(?!)")
+
+    def __call__(self, value: Any) -> Any:
+        """Return a text, or a value of JSON, without the secrets."""
+        if isinstance(value, dict):
+            return {
+                key: each if key == "type" and each in _CONTENT_TYPES else self(each) for key, each in value.items()
+            }
+        if isinstance(value, list):
+            return [self(each) for each in value]
+        return self._pattern.sub(self._replacement, value) if isinstance(value, str) else value
+
+    def keeping(self, names: Iterable[str]) -> Mask:
+        """Return a mask that leaves these names as they are."""
+        return Mask(self._secrets, filter(self._pattern.search, names))
+
+    def card(self, card: Any) -> Any:
+        """Return an A2A card without the secrets, but with its names. A URL's path often repeats one of them."""
+        return self.keeping(_names_in(card))(card)
+
+    def _replacement(self, found: re.Match[str]) -> str:
+        return found[0] if found[0] in self._names else "***"
+
+    def cover_http_logs(self) -> None:
+        """Mask the URLs that the HTTP libraries log, as long as this object lives."""
+        _log_masks.add(self)
+        for name in _LOGGERS_OF_URLS:
+            logging.getLogger(name).addFilter(_mask_record)
+
+
+def _names_in(value: Any, key: str = "") -> Iterator[str]:
+    if isinstance(value, dict):
+        yield from (name for inner, each in value.items() for name in _names_in(each, inner))
+    elif isinstance(value, list):
+        yield from (name for each in value for name in _names_in(each, key))
+    elif isinstance(value, str) and key in _KEYS_OF_NAMES:
+        yield value
+
+
+_log_masks: WeakSet[Mask] = WeakSet()
+
+
+def _mask_record(record: logging.LogRecord) -> bool:
+    for mask in list(_log_masks):
+        if (masked := mask(text := record.getMessage())) != text:
+            record.msg, record.args = masked, ()
+    return True
