@@ -11,13 +11,13 @@ from urllib.parse import urlsplit
 
 from peercore.agents import rpc
 from peercore.agents.a2a_sdk import A2aAgent
+from peercore.agents.masking import Mask
 from peercore.agents.rpc import Interrupted, Refused, RpcError
 from peercore.agents.stdio import START_TIMEOUT_S
 from peercore.base.attempts import Attempts
 from peercore.base.extras import needs_extra
 from peercore.base.waiting import wait_for
 from peercore.mesh.servers.config import Entry
-from peercore.mesh.servers.masking import Mask
 
 with needs_extra("a2a", "A2A"):
     import httpx
@@ -84,7 +84,7 @@ class HttpA2aAgent(A2aAgent):
         card = copy.deepcopy(original)
         for name in ("supported_interfaces", "security_schemes", "security_requirements"):
             card.ClearField(name)  # only this member uses the URL and its secrets
-        return self._mask(super()._card_json(card))
+        return self._mask.card(super()._card_json(card))
 
     def _handle(self, handler_name: str, request: Any, context: Any) -> Any:
         extensions = ",".join(sorted(context.requested_extensions))
