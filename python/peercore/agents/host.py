@@ -7,6 +7,7 @@ import math
 import os
 import sys
 from collections.abc import Callable, Iterable
+from dataclasses import replace
 from functools import partial
 from typing import Any
 
@@ -14,6 +15,7 @@ from peercore.agents.access import logger
 from peercore.agents.agent import Agent, FunctionAgent
 from peercore.agents.directory import Directory, wait_until
 from peercore.agents.launch import Launch
+from peercore.agents.masking import Mask, secrets_in_command
 from peercore.agents.records import SECTION, Details, Offers, is_agent_name
 from peercore.agents.roots import Roots
 from peercore.agents.server import Server
@@ -30,6 +32,7 @@ START_WAIT_S = 5.0
 _DRAIN_S = 2.0
 """For running calls, when their agent is withdrawn."""
 _IDLE_CHECK_S = 0.05
+_HAS_FAILED = "the cause is in its member's log, and in the error of an allowed call"
 
 
 class Host(Protocol):
@@ -170,7 +173,12 @@ class Host(Protocol):
         if (offers, is_starting, details) != before:
             self._directory.put(own_id, offers, is_starting, details)
             if not self._server.is_draining:
-                self._publish(dict(offers), is_starting, details)
+                self._publish(dict(offers), is_starting, {each.name: self._public_details(each) for each in agents})
+
+    def _public_details(self, agent: Agent) -> Details:
+        """Keep the cause of a failure from peers that may not call. Outside a mesh, any peer can read the record."""
+        details, is_open_to_all = agent.details(), agent.allow is None and self.launch is not None
+        return details if is_open_to_all or not details.failure else details._replace(failure=_HAS_FAILED)
 
     def _publish(self, offers: Offers, is_starting: bool, details: dict[str, Details]) -> None:
         """Put the agents into the node's record, without the largest if they do not all fit."""
@@ -205,7 +213,10 @@ def _make_agent(name: str, agent: Any, server: Server, roots: Roots, launch: Lau
         from peercore.agents.process import Process
         from peercore.agents.stdio import StdioAgent
 
-        return StdioAgent(name, partial(Process.start, name, command, launch), roots)
+        mask = Mask(secrets_in_command(command))
+        made = StdioAgent(name, partial(Process.start, name, command, launch and replace(launch, mask=mask)), roots)
+        made.mask = mask
+        return made
     if _is_instance(agent, "mcp.server", "MCPServer"):
         from peercore.agents.mcp_sdk import McpAgent
 

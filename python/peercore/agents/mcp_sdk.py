@@ -13,6 +13,7 @@ from weakref import WeakValueDictionary
 from peercore.agents import rpc
 from peercore.agents.access import caller, logger
 from peercore.agents.agent import Agent
+from peercore.agents.masking import without_usual_secrets
 from peercore.agents.roots import Roots
 from peercore.agents.rpc import Refused, RpcError
 from peercore.agents.session import MAX_CALLS, Session
@@ -79,7 +80,7 @@ class _Lifespan:
                     await asyncio.Event().wait()
         except Exception as error:
             logger.exception("The lifespan of the MCP server %r failed", server.name)
-            self.failure = f"{type(error).__name__}: {error}"
+            self.failure = without_usual_secrets(f"{type(error).__name__}: {error}")
             return False
         return True
 

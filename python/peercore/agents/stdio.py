@@ -160,7 +160,7 @@ class StdioAgent(Agent):
     def _on_failed_start(self, reason: str) -> None:
         reason += self._lock_hint()
         self.set_failure(reason)
-        self._wake(f"the agent {self.name!r} cannot start: {reason}")
+        self._wake(f"the agent {self.name!r} cannot start: {self.failure}")
         self.set_tools(self.tools if self._sessions else [])
 
     async def _follow_tools(self, client: StdioClient) -> None:

@@ -60,19 +60,21 @@ async def test_a_server_gets_only_its_own_variables(mesh, write, monkeypatch):
 
 
 @pytest.mark.parametrize("shared", [False, True])
-async def test_allow_tools_and_roots_hold(meshes, mesh, write, shared):
-    await mesh.load_config(write(a=PLAIN | {"tools": ["tell"], "allow": [], "shared": shared}))
+@pytest.mark.parametrize("limit", [{"tools": ["tell"]}, {"disabledTools": ["change", "*e"]}])
+async def test_allow_tools_and_roots_hold(meshes, mesh, write, shared, limit):
+    await mesh.load_config(write(a=PLAIN | limit | {"allow": [], "shared": shared}))
     with pytest.raises(rpc.Refused):
         await tool(await meshes.join(mesh, "other"), "a")
-    with pytest.raises(RpcError, match="no tool"):
-        await tool(mesh, "a", "change")
+    for name in ("change", "Change ", ["change"]):
+        with pytest.raises(RpcError, match="no tool"):
+            await tool(mesh, "a", name)
     session = await mesh.agents.open_session("a")
     await ask(session, "initialize", **HELLO)
     assert (await ask(session, "tools/list"))["result"] == {"tools": [{"name": "tell"}]}
     assert "error" in await ask(session, "tools/call", name="change")
     seen = str((await ask(session, "tools/call", name="tell", Name="change"))["result"]["seen"])
     assert ("change" in seen, "roots" in seen) == (False, False)
-    assert mesh.agents.get_stats()["calls_failed"] == 2  # one in a session, and one outside
+    assert mesh.agents.get_stats()["calls_failed"] == 4  # one in a session, and three outside
 
 
 @pytest.mark.slow
@@ -99,6 +101,31 @@ async def test_a_failed_start_is_shown_without_secrets(mesh, write, caplog, capf
     assert "0.1 s" in details["mute"].failure
     assert "hunter2" not in caplog.text + capfd.readouterr().err
     await tool(mesh, "a")
+
+
+async def test_only_those_who_may_call_learn_why_a_command_has_failed(meshes, mesh, caplog, capfd):
+    other = await meshes.join(mesh, "other")
+    command = ["env", "KEY=hunter2", "DB=postgres", *("sh", "-c", 'echo "bad key $KEY" >&2; exit 3')]
+    mesh.register_agent("postgres", command)
+    mesh.register_agent("private", command, allow=["laptop"])
+    await until(lambda: sum(bool(each.failure) for each in other.agents.details().get("server", {}).values()) == 2)
+    public, private = (other.agents.details()["server"][name].failure for name in ("postgres", "private"))
+    assert public.endswith("agent 'postgres' has exited with code 3; its stderr ends with: bad key ***")
+    assert "bad key" not in private
+    assert "bad key" in mesh.agents.details()["server"]["private"].failure
+    with pytest.raises(RpcError, match="not allowed"):
+        await tool(other, "private")
+    with pytest.raises(RpcError, match=r"bad key \*\*\*"):
+        await tool(await meshes.join(mesh, "laptop"), "private")
+    assert "hunter2" not in caplog.text + capfd.readouterr().err
+
+
+async def test_an_unknown_key_is_logged_once_and_restarts_nothing(mesh, write, caplog):
+    await mesh.load_config(write(a=PLAIN))
+    pid = (await tool(mesh, "a"))["pid"]
+    for _ in range(2):
+        await mesh.load_config(write(a=PLAIN | {"colour": "red"}))
+    assert (caplog.text.count("'colour'"), (await tool(mesh, "a"))["pid"]) == (1, pid)
 
 
 async def test_log_messages_are_masked_and_ids_may_return_as_text(mesh, write):
