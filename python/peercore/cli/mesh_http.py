@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from peercore.base.extras import needs_extra
+from peercore.base.variables import unquoted
 from peercore.cli.failures import reported
 from peercore.cli.mesh_options import Text, Texts, option
 
@@ -54,6 +55,6 @@ async def serving_http(mesh: Mesh, address: str | None, origins: list[str] | Non
         (host, port), gateway = read_address(address), mesh.asgi_app(origins=origins or ())
     except ValueError as error:
         raise typer.BadParameter(str(error)) from None
-    os.environ.pop(TOKEN_VARIABLE, None)  # so that no server inherits it
+    given = unquoted(os.environ.pop(TOKEN_VARIABLE, "")).strip()  # so that no server inherits it
     async with serving(gateway, host, port) as url:
-        yield {"url": url}
+        yield {"url": url.partition("#")[0] if given else url}  # a service's output goes to its log

@@ -14,6 +14,7 @@ from starlette.routing import Mount
 from waiting import until
 
 from peercore import Mesh
+from peercore.cli.mesh_http import serving_http
 from peercore.mesh.gateway import responses, server
 from peercore.mesh.member_list import REMOVED
 
@@ -136,6 +137,44 @@ async def test_it_can_be_mounted_but_only_on_the_meshs_loop(mesh):
     transport = httpx.ASGITransport(Starlette(routes=[Mount("/mesh", mesh.asgi_app(token=TOKEN))]))
     assert await statuses() == [200, 401, 200]
     assert await asyncio.to_thread(asyncio.run, statuses()) == [200, 401, 503]
+
+
+@pytest.mark.parametrize(
+    ("prefix", "root_path", "written"),
+    [
+        ("/a/b.c/", "", "/a/b.c/in"),
+        ("/a", "/a", "/a/in"),
+        *((bad, "", "/in") for bad in ("/", "a", "//evil", "/a/..", "/a?b", "/a%2f", "/a,/b", "@evil", "/a\\b")),
+    ],
+)
+async def test_a_proxys_plain_prefix_is_in_the_urls_and_routes_nothing(mesh, prefix, root_path, written):
+    async def card(method, params):
+        return {"supportedInterfaces": []}
+
+    mesh.register_agent("a", card)
+    transport = httpx.ASGITransport(Starlette(routes=[Mount("/in", mesh.asgi_app(token=TOKEN))]), root_path=root_path)
+    headers, url = AUTHORIZED | {"x-forwarded-prefix": prefix}, f"http://localhost{written}"
+    async with httpx.AsyncClient(
+        transport=transport, base_url=f"http://localhost{root_path}/in", headers=headers
+    ) as http:
+        read = (await http.get("/a2a/near/a/.well-known/agent-card.json")).json()
+        assert read["supportedInterfaces"][0]["url"] == f"{url}/a2a/near/a"
+        assert (await http.get("/metrics/?a=%23")).headers["location"] == f"{url}/metrics?a=%23"
+        assert (await http.get("/a/metrics")).status_code == 404
+        del http.headers["authorization"]
+        assert (await http.get("/metrics", headers={"x-forwarded-prefix": "/page"})).status_code == 401
+
+
+async def test_a_stream_names_its_charset(http):
+    async with http.stream("GET", "/topics") as stream:
+        assert stream.headers["content-type"] == "text/event-stream; charset=utf-8"
+
+
+async def test_up_prints_no_token_of_the_environment(mesh, monkeypatch):
+    monkeypatch.setenv("PEERCORE_HTTP_TOKEN", TOKEN)
+    async with serving_http(mesh, "0", None) as printed, httpx.AsyncClient(headers=AUTHORIZED) as http:
+        assert TOKEN not in str(printed)
+        assert (await http.get(printed["url"] + "metrics")).status_code == 200
 
 
 async def test_the_lifespan_runs_a_mesh_that_has_not_started():

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from contextlib import closing
 from typing import Any
-from urllib.parse import quote
 
 from starlette.requests import Request
 from starlette.responses import Response
@@ -15,7 +14,7 @@ from peercore.agents.rpc import Interrupted, Refused, RpcError
 from peercore.agents.stream import StreamClosed
 from peercore.base.task_group import TaskGroup
 from peercore.mesh.agents import MeshAgents
-from peercore.mesh.gateway.responses import Replies, Reply, error_json, error_response, read_body, status_of
+from peercore.mesh.gateway.responses import Replies, Reply, error_json, error_response, public_url, read_body, status_of
 
 CARD_PATH = "/.well-known/agent-card.json"
 _STREAMING_METHODS = ("SendStreamingMessage", "SubscribeToTask")
@@ -102,8 +101,7 @@ def _through_gateway(card: Any, request: Request) -> dict[str, Any]:
     """Return a card that names only the gateway, so that no client takes the token elsewhere. Raises RpcError."""
     if not isinstance(card, dict) or "supportedInterfaces" not in card:
         raise RpcError(rpc.METHOD_NOT_FOUND, f"{_target_of(request)} is not an A2A agent")
-    path = request.scope.get("root_path", "") + "/a2a/{member}/{agent}".format_map(request.path_params)
-    url = f"{request.url.scheme}://{request.headers['host']}{quote(path)}"
+    url = public_url(request, "/a2a/{member}/{agent}".format_map(request.path_params))
     for key in ("signatures", "url", "additionalInterfaces", "security"):  # the last three are of A2A 0.3
         card.pop(key, None)
     for skill in card["skills"] if isinstance(card.get("skills"), list) else []:

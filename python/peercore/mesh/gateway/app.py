@@ -10,7 +10,7 @@ from functools import partial
 from starlette.exceptions import HTTPException
 from starlette.middleware.cors import CORSMiddleware
 from starlette.requests import ClientDisconnect, Request
-from starlette.responses import JSONResponse, Response
+from starlette.responses import JSONResponse, RedirectResponse, Response
 from starlette.routing import Route, Router
 from starlette.types import ASGIApp, Receive, Scope, Send
 
@@ -24,7 +24,7 @@ from peercore.mesh.gateway.catalog import Catalog
 from peercore.mesh.gateway.guard import Guard
 from peercore.mesh.gateway.mcp_http import SESSION_HEADER, McpEndpoint, Target
 from peercore.mesh.gateway.page import Page
-from peercore.mesh.gateway.responses import MAX_REPLIES, Replies, error_response
+from peercore.mesh.gateway.responses import MAX_REPLIES, Replies, error_response, public_url
 from peercore.mesh.gateway.topics_http import TopicsEndpoint
 from peercore.metrics import Monitor
 from peercore.metrics.health import UNHEALTHY
@@ -52,7 +52,8 @@ class Gateway:
         self._catalog = Catalog(mesh.agents)
         self._mcp = McpEndpoint(self._open_session, mesh.members, self._replies, self._tasks)
         self._monitor = Monitor(mesh=mesh.owner)
-        self._router = Router(self._routes(), default=_refuse_path, lifespan=self._lifespan)
+        self._paths = self._routes()
+        self._router = Router(self._paths, redirect_slashes=False, default=self._on_other_path, lifespan=self._lifespan)
         self._inner: ASGIApp = partial(_reporting_errors, self._route)  # within CORS, so that a page can read them
         if self.guard.origins:
             self._inner = CORSMiddleware(
@@ -147,9 +148,14 @@ class Gateway:
             on_agent(f"{self._backend.members[target.member].peer_id}:{target.agent}")
         return await self._backend.agents.open_session(":".join(target))
 
-
-async def _refuse_path(scope: Scope, receive: Receive, send: Send) -> None:
-    raise HTTPException(404, "no such path: MCP is at /mcp and /mcp/MEMBER/AGENT, and A2A at /a2a/MEMBER/AGENT")
+    async def _on_other_path(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """Redirect if only a final slash is wrong. Starlette's own redirect would lose a proxy's prefix."""
+        request, path = Request(scope), scope["path"].removeprefix(scope.get("root_path", ""))
+        other = path.rstrip("/") if path.endswith("/") else f"{path}/"
+        if not any(each.path_regex.match(other) for each in self._paths):
+            raise HTTPException(404, "no such path: MCP is at /mcp and /mcp/MEMBER/AGENT, and A2A at /a2a/MEMBER/AGENT")
+        query = scope.get("query_string", b"").decode("latin-1")
+        await RedirectResponse(public_url(request, other) + (query and f"?{query}"))(scope, receive, send)
 
 
 def _is_public(scope: Scope) -> bool:

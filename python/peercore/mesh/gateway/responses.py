@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from codecs import BOM_UTF8
 from collections import deque
 from collections.abc import Callable
 from typing import Any
+from urllib.parse import quote
 
 from starlette.exceptions import HTTPException
 from starlette.requests import Request
@@ -23,7 +25,12 @@ KEEP_ALIVE_S = 15.0
 
 _OVERHEAD = 64  # what a queued message costs beyond its bytes
 _JSON, _EVENTS = "application/json", "text/event-stream"
-_STREAM_HEADERS = {"content-type": _EVENTS, "cache-control": "no-cache, no-transform", "x-accel-buffering": "no"}
+_STREAM_HEADERS = {
+    "content-type": f"{_EVENTS}; charset=utf-8",  # without it, `requests` reads Latin-1
+    "cache-control": "no-cache, no-transform",
+    "x-accel-buffering": "no",
+}
+_PLAIN_PATH = re.compile(r"(?:/(?!\.\.?(?:/|$))[\w.~-]+)+/?", re.ASCII)
 _ONE_LINE = bytes.maketrans(b"\r\n", b"  ")  # in JSON they can only be white space
 
 
@@ -46,6 +53,15 @@ def accepts_events(request: Request) -> bool:
     """Return whether the client reads server-sent events."""
     accepted = ",".join(request.headers.getlist("accept")).lower()
     return any(each in accepted for each in (_EVENTS, "text/*", "*/*")) or not accepted
+
+
+def public_url(request: Request, path: str) -> str:
+    """Return the URL of one of the gateway's paths as the client reaches it, also below a proxy's prefix."""
+    root = request.scope.get("root_path", "")
+    if _PLAIN_PATH.fullmatch(prefix := ",".join(request.headers.getlist("x-forwarded-prefix"))):
+        # The ASGI server's own root path stands for the same prefix, and only that of a mount comes on top.
+        root = prefix.rstrip("/") + root.removeprefix(request.scope.get("app_root_path", root))
+    return f"{request.url.scheme}://{request.headers['host']}{quote(root + path)}"
 
 
 def error_json(request_id: Any, error: RpcError) -> bytes:
