@@ -1,11 +1,16 @@
 """The mesh's page: its routes, and what Chromium makes of it."""
 
+import json
+import math
+
 import pytest
 from browsers import browser_tab
 from gateways import TOKEN, serving
 from mcp.server import MCPServer
 from waiting import until
 
+import peercore
+from peercore.mesh.gateway.overview import _tables_in
 from peercore.tasks import Task
 
 MARKUP = "<img src=x onerror=alert(1)>"
@@ -14,6 +19,15 @@ MARKUP = "<img src=x onerror=alert(1)>"
 class Shown(Task):
     async def process(self):
         return None
+
+
+class Failing(Task):
+    async def process(self):
+        raise KeyError("private")
+
+
+class Unserved(Shown):
+    pass
 
 
 async def test_it_has_the_jobs_and_spaces_of_others_but_no_foreign_private_space(meshes):
@@ -29,6 +43,45 @@ async def test_it_has_the_jobs_and_spaces_of_others_but_no_foreign_private_space
         state = (await http.get("/api/state")).json()
     assert {job["id"]: job["status"] for job in state["jobs"]} == {"now": "done", "later": "waiting"}
     assert {space["name"]: space["is_private"] for space in state["spaces"]} == {"plan": False, "ours": True}
+
+
+async def test_a_job_has_its_times_and_its_cause(meshes):
+    tasks = (server := await meshes.found()).tasks
+    for kind in (Shown, Failing):
+        tasks.serve(kind)
+    await tasks.submit(Failing(), id="failed")
+    await tasks.submit(Shown(), id="after", after=[await tasks.submit(Shown(), id="later", delay=600)])
+    await tasks.submit(Shown(), id="large", needs={"gpu": 1})
+    await tasks.submit(Unserved(), id="unserved")
+    await until(lambda: server._overview.read()["jobs"][0]["status"] == "failed")
+    jobs = {job["id"]: job for job in server._overview.read()["jobs"]}
+    causes = {"failed": "KeyError", "after": "inputs", "later": "delay", "large": "needs=", "unserved": "serves it"}
+    assert [name for name, cause in causes.items() if cause not in jobs[name]["cause"]] == []
+    assert jobs["failed"]["submitted_at"] <= jobs["failed"]["started_at"] <= jobs["failed"]["ended_at"]
+    assert (jobs["later"]["started_at"], jobs["later"]["ended_at"], "private" in str(jobs)) == (None, None, False)
+
+
+def test_a_row_may_lack_its_times_or_have_impossible_ones():
+    row = ["id", "Shown", "done", "laptop", 0]
+    old, odd = _tables_in([[row, [*row, math.nan, -1.0, 1e300, None, "later"]], []], "laptop")["jobs"]
+    assert old == odd
+    assert (old["submitted_at"], old["cause"]) == (None, None)
+    with pytest.raises(ValueError, match="field 4"):
+        _tables_in([[row[:4]], []], "laptop")
+
+
+async def test_a_member_has_its_release_addresses_and_last_sighting(meshes):
+    async def shown():
+        return (await http.get("/api/state")).json()["members"][0]
+
+    laptop = await meshes.join(server := await meshes.found(), "laptop")
+    await until(lambda: "laptop" in server.members and server.members["laptop"].status == "alive")
+    async with serving(server) as http:
+        alive = await shown()
+        assert (alive["version"], alive["addresses"]) == (peercore.__version__, laptop.addresses)
+        await laptop.stop()
+        await until(lambda: server.members["laptop"].status == "left")
+        assert alive["last_seen"] <= (await shown())["last_seen"] == (await shown())["last_seen"]
 
 
 async def test_the_files_are_public_and_the_data_is_not(meshes):
@@ -65,9 +118,10 @@ async def test_a_browser_signs_in_follows_the_mesh_and_calls_a_tool(meshes, tmp_
             laptop = await meshes.join(server, "laptop", region=MARKUP)
             laptop.register_agent(MARKUP, tools)
             await tab.shows("#members", f"laptopalive{MARKUP}")
-            await laptop.tasks.submit(Shown(), id="first")
+            await laptop.tasks.submit(Shown(), id="first" * 20)
             await laptop.space(MARKUP)
-            await tab.shows("#jobs", "Shownfirstwaitinglaptop")
+            await tab.shows("#jobs", f"Shownwaiting{'first' * 20}laptopsubmitted")
+            await tab.shows("#jobs", "no running member serves it")
             await tab.shows("#spaces", MARKUP)
             await tab.shows(".chip", "echo")
             await tab.run("$('.chip').click()")
@@ -75,6 +129,19 @@ async def test_a_browser_signs_in_follows_the_mesh_and_calls_a_tool(meshes, tmp_
             await tab.run("""$('#arguments').value = '{"number": 9007199254740993}'; $('#send').click()""")
             await tab.shows("#result", f"{MARKUP} 9007199254740993")
             assert await tab.run("['main img', 'line', 'polyline'].map((each) => $$(each).length)") == [0, 1, 6]
+
+            await tab.command(
+                "Emulation.setDeviceMetricsOverride", width=390, height=800, deviceScaleFactor=1, mobile=True
+            )
+            assert not await tab.run("$$('html, .scroll').some((each) => each.scrollWidth > each.clientWidth)")
+
+            assert TOKEN not in await tab.run("document.body.textContent")
+            await tab.run("addEventListener('copy', (event) => (window.copied = event.clipboardData.getData('text')))")
+            await tab.command(
+                "Runtime.evaluate", expression="document.getElementById('copy').click()", userGesture=True
+            )
+            entry = {"type": "http", "url": f"{http.url}/mcp", "headers": {"Authorization": f"Bearer {TOKEN}"}}
+            assert json.loads(await tab.run("window.copied")) == {"mcpServers": {"mesh": entry}}
 
             server.register_agent("plain", large_number)
             await tab.shows("#agents", "plain")

@@ -1,4 +1,4 @@
-"""The jobs and spaces that the page shows. It asks other members too, since a gateway seldom has any of its own."""
+"""The jobs, spaces and absences that the page shows. It asks other members, since a gateway seldom has any jobs."""
 
 from __future__ import annotations
 
@@ -6,8 +6,9 @@ import asyncio
 from contextlib import suppress
 from typing import Any
 
+from peercore.base import clock
 from peercore.members import Members
-from peercore.mesh.member_list import MemberList
+from peercore.mesh.member_list import Member, MemberList
 from peercore.mesh.spaces.partners import count_held
 from peercore.mesh.spaces.space import Spaces
 from peercore.mesh.tasks.tasks import Tasks
@@ -20,8 +21,11 @@ from peercore.signed import fields
 _REQUEST_TYPE = "peercore.mesh.1.overview"
 _MAX_ASKED, _MAX_ROWS, _MAX_CHARACTERS = 16, 50, 255
 _TIMEOUT_S = 3.0
-_COLUMNS = {
-    "jobs": {"id": str, "task": str, "status": str, "worker": str, "percent": int},
+_MAX_TIME = 1e11
+_TIME = (float, type(None))
+_COLUMNS: dict[str, dict[str, Any]] = {
+    "jobs": {"id": str, "task": str, "status": str, "worker": str, "percent": int}
+    | {"submitted_at": _TIME, "started_at": _TIME, "ended_at": _TIME, "cause": (str, type(None))},
     "spaces": {"name": str, "is_private": bool, "copies": int, "state_bytes": int, "event_bytes": int},
 }
 
@@ -36,7 +40,21 @@ class Overview(Protocol):
         self._members, self._tasks, self._spaces = members, tasks, spaces
         self._responses: list[_Tables] = []
         self._asking: asyncio.Task[None] | None = None
+        self._silent_since: dict[str, float | None] = {}  # by peer id; None while the member is alive
         self.claim(_REQUEST_TYPE, lambda message: self._rows_for(message.sender))
+        members.watch(self._on_member)
+
+    def last_seen(self, member: Member) -> float | None:
+        """Return the Unix time at which a member was last known to be alive, or None if this process never saw it."""
+        return clock.wall() if member.status == "alive" else self._silent_since.get(member.peer_id)
+
+    def _on_member(self, member: Member) -> None:
+        if member.peer_id not in self._members:
+            self._silent_since.pop(member.peer_id, None)
+        elif member.status == "alive":
+            self._silent_since[member.peer_id] = None
+        elif self._silent_since.get(member.peer_id, 0.0) is None:
+            self._silent_since[member.peer_id] = clock.wall()
 
     def read(self) -> _Tables:
         """Return this member's rows and the others' latest, and ask for newer ones."""
@@ -66,6 +84,13 @@ def _tables_in(response: Any, member: str) -> _Tables:
     tables: _Tables = {table: [] for table in _COLUMNS}
     for (table, columns), rows in zip(_COLUMNS.items(), fields(response, list, list), strict=True):
         for row in rows[:_MAX_ROWS]:
-            cells = [each[:_MAX_CHARACTERS] if type(each) is str else each for each in fields(row, *columns.values())]
+            padded = row + [None] * len(columns) if type(row) is list else row  # 0.7.0 sends no times and no cause
+            cells = [_bounded(each) for each in fields(padded, *columns.values())]
             tables[table].append(dict(zip(columns, cells, strict=True), member=member))
     return tables
+
+
+def _bounded(cell: Any) -> Any:
+    if type(cell) is float and not 0 < cell < _MAX_TIME:  # also NaN, which JSON does not have
+        return None
+    return cell[:_MAX_CHARACTERS] if type(cell) is str else cell

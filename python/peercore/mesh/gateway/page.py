@@ -14,11 +14,13 @@ from starlette.routing import Route
 from peercore.agents import rpc
 from peercore.agents.rpc import RpcError
 from peercore.base import clock
+from peercore.members import Members
 from peercore.mesh.gateway.backend import Backend
 from peercore.mesh.gateway.responses import error_json, read_body
 
 _CALL_TIMEOUT_S = 60.0
-_MEMBER_FIELDS = ("name", "peer_id", "status", "region", "is_admin", "is_hub")
+_MAX_ADDRESSES = 8
+_MEMBER_FIELDS = ("name", "peer_id", "status", "region", "is_admin", "is_hub", "version")
 _MEDIA_TYPES = {"html": "text/html", "css": "text/css", "js": "text/javascript", "svg": "image/svg+xml"}
 _FILE_HEADERS = {
     # With trusted types, the browser refuses to turn any text into markup.
@@ -59,11 +61,15 @@ class Page:
 
     def _members(self) -> list[dict[str, Any]]:
         transports, round_trips = self._backend.node.transports, self._backend.node.links
+        membership = Members.of(self._backend.node)
+        addresses = {each.peer_id: each.addresses[:_MAX_ADDRESSES] for each in (*membership.all(), membership.own)}
         return [
             {field: getattr(each, field) for field in _MEMBER_FIELDS}
             | {
                 "transport": transports.get(each.peer_id),
                 "rtt": (round_trips.get(each.peer_id) or each.rtt) if each.is_living else None,
+                "addresses": addresses.get(each.peer_id, []),
+                "last_seen": self._backend.overview.last_seen(each),
             }
             for each in self._backend.members.values()
         ]

@@ -11,9 +11,11 @@ export function takeTokenFromLink() {
   history.replaceState(null, "", location.pathname);
 }
 
+export const token = () => decodeURIComponent(sessionStorage.getItem("token") ?? "");
+
 function headers() {
   try {
-    return new Headers({ authorization: `Bearer ${decodeURIComponent(sessionStorage.getItem("token") ?? "")}` });
+    return new Headers({ authorization: `Bearer ${token()}` });
   } catch {
     throw new SignedOut("The token is malformed");
   }

@@ -10,14 +10,30 @@ function fill(element, attributes = {}, ...children) {
   return element;
 }
 
-/** Gives a parent these children. Unchanged ones stay, and keep their focus, selection and tooltip. */
+/** Returns an item of a list: a heading, and lines of facts. Unlike a table's row, it wraps on a narrow screen. */
+export function item(heading, ...lines) {
+  const line = (facts) => html("p", { class: "facts" }, ...facts.filter(Boolean).map((each) => html("span", {}, each)));
+  return html("article", {}, html("div", { class: "heading" }, ...heading), ...lines.map(line));
+}
+
+const hasNoText = (element) => element.children.length === element.childNodes.length;
+const areAlike = (one, other) => hasNoText(one) && hasNoText(other) && one.cloneNode().isEqualNode(other.cloneNode());
+
+/** Gives a parent these children. What has not changed stays, and keeps its focus, selection and tooltip. */
 export function show(parent, children) {
   children.forEach((child, index) => {
     const old = parent.children[index];
     if (!old) parent.append(child);
+    else if (areAlike(old, child)) show(old, [...child.children]);
     else if (!old.isEqualNode(child)) old.replaceWith(child);
   });
   while (parent.children.length > children.length) parent.lastElementChild.remove();
+}
+
+/** Returns a Unix time as a time of day, with the date unless it is today's. */
+export function moment(seconds) {
+  const date = new Date(seconds * 1000);
+  return date.toDateString() === new Date().toDateString() ? date.toLocaleTimeString() : date.toLocaleString();
 }
 
 export function duration(seconds) {

@@ -3,6 +3,7 @@
 import { showAgents } from "./agents.js";
 import { SignedOut, readState, signIn, takeTokenFromLink } from "./api.js";
 import { byId } from "./dom.js";
+import { showHostEntry } from "./host.js";
 import { showMembers } from "./members.js";
 import { addSample } from "./plots.js";
 import { showJobs, showSpaces } from "./work.js";
@@ -23,7 +24,7 @@ function render() {
   byId("own").textContent = state.name;
   showMembers(state, names);
   showAgents(agents);
-  showJobs(state.jobs.filter((job) => matches(job.id, job.task, job.status, job.member, job.worker)));
+  showJobs(state.jobs.filter((job) => matches(job.id, job.task, job.status, job.member, job.worker, job.cause)));
   showSpaces(state.spaces.filter((space) => matches(space.name, space.member)));
 }
 
@@ -73,4 +74,5 @@ addEventListener("hashchange", () => {
   refresh();
 });
 takeTokenFromLink();
+showHostEntry();
 keepRefreshing();

@@ -1,12 +1,12 @@
-// The members as a table, and as a picture: this one in the middle, and the others around it by region.
+// The members as a list, and as a picture: this one in the middle, and the others around it by region.
 
-import { byId, duration, html, show, svg } from "./dom.js";
+import { byId, duration, html, item, moment, show, svg } from "./dom.js";
 
 const STATUSES = ["alive", "suspect", "dead", "left"];
 const RADIUS_X = 235, RADIUS_Y = 140;
 const MAX_LABELS = 14, MEMBERS_PER_RING = 50, MAX_RINGS = 6;
 
-/** Shows the members. Those that are not in `names` are left out of the table, and faded in the picture. */
+/** Shows the members. Those that are not in `names` are left out of the list, and faded in the picture. */
 export function showMembers({ name, members }, names) {
   const counts = STATUSES.map((status) => [status, members.filter((each) => each.status === status).length]);
   show(byId("statuses"), counts.filter(([, n]) => n).map(([status, n]) => statusOf(status, `${n} ${status}`)));
@@ -22,9 +22,16 @@ const linkText = (member) => `${member.transport} · ${duration(member.rtt)}`;
 function row(member, ownName) {
   const roles = [member.name === ownName && "here", member.is_admin && "admin", member.is_hub && "hub"];
   const tags = roles.filter(Boolean).map((role) => html("span", { class: "tag" }, role));
-  const cells = [statusOf(member.status, member.status), member.region, member.transport, duration(member.rtt)];
-  const name = html("td", { title: `${member.name}\n${member.peer_id}` }, html("b", {}, member.name), ...tags);
-  return html("tr", {}, name, ...cells.map((cell) => html("td", {}, cell ?? "–")));
+  const seen = member.last_seen ? `last seen ${moment(member.last_seen)}` : "not seen since this member started";
+  const facts = [
+    member.region,
+    member.transport && linkText(member),
+    (member.version || member.addresses.length || member.last_seen) && `release ${member.version ?? "0.7.0"}`,
+    member.status === "alive" ? "seen now" : seen,
+  ];
+  const name = html("span", { title: member.peer_id }, html("b", {}, member.name), ...tags);
+  const addresses = member.addresses.map((each) => html("code", {}, each));
+  return item([name, statusOf(member.status, member.status)], facts, addresses);
 }
 
 function picture(members, ownName, names) {

@@ -1,34 +1,39 @@
-// The tables of jobs and of spaces.
+// The list of jobs and the table of spaces.
 
-import { byId, html, show } from "./dom.js";
+import { byId, html, item, moment, show } from "./dom.js";
 
 const STATUSES = ["running", "failed", "waiting", "cancelled", "done"];
 
 export function showJobs(jobs) {
   const sorted = STATUSES.flatMap((status) => jobs.filter((job) => job.status === status));
-  showRows("jobs", sorted.map((job) => [
-    html("b", {}, job.task),
-    html("code", { title: job.id }, job.id.length > 14 ? `…${job.id.slice(-13)}` : job.id),
-    html("span", { class: `status ${job.status}` }, job.status),
-    job.worker ? `${job.member} → ${job.worker}` : job.member,
-    job.status === "running" ? html("progress", { max: 100, value: job.percent }) : "",
-  ]));
+  showRows("jobs", sorted.map((job) => item(
+    [
+      html("b", {}, job.task),
+      job.status === "running" ? html("progress", { max: 100, value: job.percent }) : "",
+      html("span", { class: `status ${job.status}` }, job.status),
+    ],
+    [html("code", {}, job.id), job.worker ? `${job.member} → ${job.worker}` : job.member],
+    ["submitted", "started", "ended"].map((step) => job[`${step}_at`] && `${step} ${moment(job[`${step}_at`])}`),
+    [job.cause && html("span", { class: job.status }, job.status === "waiting" ? `Waits, as ${job.cause}` : job.cause)],
+  )));
 }
 
 /** Several members report one space, and the first report counts. */
 export function showSpaces(spaces) {
   const first = (space) => spaces.find((each) => each.name === space.name && each.is_private === space.is_private);
-  showRows("spaces", spaces.filter((space) => first(space).member === space.member).map((space) => [
+  showRows("spaces", spaces.filter((space) => first(space).member === space.member).map((space) => row([
     html("b", {}, space.name, space.is_private ? html("span", { class: "tag" }, "private") : ""),
     space.copies,
     size(space.state_bytes),
     size(space.event_bytes),
-  ]));
+  ])));
 }
+
+const row = (cells) => html("tr", {}, ...cells.map((cell) => html("td", {}, cell)));
 
 function showRows(id, rows) {
   byId(`${id}-count`).textContent = rows.length ? `${rows.length} shown` : "none";
-  show(byId(id), rows.map((cells) => html("tr", {}, ...cells.map((cell) => html("td", {}, cell)))));
+  show(byId(id), rows);
 }
 
 function size(bytes) {
