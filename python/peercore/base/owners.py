@@ -24,14 +24,14 @@ def hand_over(fd: int, folder: Path) -> None:
         give_owner_of(found, fd)
 
 
-def make_folder(path: Path) -> None:
+def make_folder(path: Path, mode: int = 0o777) -> None:
     """Create a folder and its missing parents, and hand them over. Raises OSError as `Path.mkdir` does."""
     missing = [each for each in (path, *path.parents) if not each.exists()] if os.geteuid() == 0 else []
     for each in reversed(missing):
         with suppress(FileExistsError):
-            each.mkdir()
+            each.mkdir(mode if each == path else 0o777)
             _hand_over_opened(each, os.O_DIRECTORY | os.O_NOFOLLOW)
-    path.mkdir(parents=True, exist_ok=True)
+    path.mkdir(mode, parents=True, exist_ok=True)
 
 
 def make_file_for_owner(path: Path, mode: int) -> None:
@@ -39,6 +39,12 @@ def make_file_for_owner(path: Path, mode: int) -> None:
     with suppress(OSError):  # it exists, or the library will report what is wrong
         if os.geteuid() == 0 and path.parent.stat().st_uid != 0:
             _hand_over_opened(path, os.O_CREAT | os.O_EXCL, mode)
+
+
+def open_for_owner(path: Path) -> int:
+    """Return a descriptor of a private file, for reading and writing. A new file is the folder owner's."""
+    make_file_for_owner(path, 0o600)
+    return os.open(path, os.O_RDWR | os.O_CREAT | (os.O_NOFOLLOW if os.geteuid() == 0 else 0), 0o600)
 
 
 def _hand_over_opened(path: Path, flags: int, mode: int = 0) -> None:

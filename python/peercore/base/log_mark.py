@@ -1,0 +1,84 @@
+"""Whether a write-ahead log belongs to the database beside it (docs/formats/mesh.md).
+
+SQLite applies any log that it finds, and a backup that is copied over a crash leaves the crash's log in place. So each
+opening gives the database file a random number, and a *mark* beside the log names that number. The mark lives as long
+as the log, so the backup of a stopped member has neither. A log without a mark is trusted.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import sqlite3
+import struct
+from contextlib import ExitStack, closing, suppress
+from pathlib import Path
+
+from peercore.base import randomness
+from peercore.base.owners import open_for_owner
+
+_VERSION = 1
+_MARK = struct.Struct(">BiI")  # the version, the database's number, and the log's first salt
+_SALT = struct.Struct(">16xI12x")  # in the log's header
+_MAX_RESTARTS = 1 << 26  # of a log. Each adds one to the salt, and a new log has a random one.
+
+
+def check_log(database: Path) -> None:
+    """Raise OSError if the log of a database was written for another copy of it. Nothing is changed."""
+    log, mark = _files_of(database)
+    try:
+        version, number, first_salt = _MARK.unpack(content := mark.read_bytes())
+        if version != _VERSION or (_salt_of(log) - first_salt) % (1 << 32) > _MAX_RESTARTS:
+            return
+        # The mark is read again, since another process may be opening the database.
+        if _number_in(database) == number or mark.read_bytes() != content:
+            return
+    except (OSError, struct.error, sqlite3.Error):
+        return
+    raise OSError(
+        f"{log} is the write-ahead log of another copy of {database.name}, as after a restore over a crash, and would "
+        f"corrupt it. To go on with the restored copy, delete {log}*"
+    )
+
+
+def mark_log(database: Path, db: sqlite3.Connection) -> None:
+    """Mark the log of a database that has just been opened, if it has one. A failure leaves the log without a mark."""
+    log, mark = _files_of(database)
+    with suppress(OSError, sqlite3.Error, struct.error), ExitStack() as files:
+        if db.execute("PRAGMA journal_mode").fetchone() != ("wal",):
+            return
+        files.callback(os.close, folder := os.open(database.parent, os.O_RDONLY))
+        fcntl.flock(folder, fcntl.LOCK_EX | fcntl.LOCK_NB)  # or another process is making the mark
+        files.callback(os.close, file := open_for_owner(mark))
+        if os.fstat(file).st_size:  # no crash may leave a mark that the database has outrun
+            os.ftruncate(file, 0)
+            os.fsync(file)
+        number = int.from_bytes(randomness.token(4), "big") >> 1
+        db.execute(f"PRAGMA application_id = {number}")
+        _, written, copied = db.execute("PRAGMA wal_checkpoint").fetchone()
+        if written == copied > 0:
+            os.write(file, _MARK.pack(_VERSION, number, _salt_of(log)))
+
+
+def unmark_log(database: Path) -> None:
+    """Delete the mark of a database that has been closed, if its log has gone."""
+    log, mark = _files_of(database)
+    with suppress(OSError):
+        if not log.exists():
+            mark.unlink()
+
+
+def _files_of(database: Path) -> tuple[Path, Path]:
+    return Path(f"{database}-wal"), Path(f"{database}-wal-mark")
+
+
+def _salt_of(log: Path) -> int:
+    with log.open("rb") as file:
+        return int(_SALT.unpack(file.read(_SALT.size))[0])
+
+
+def _number_in(database: Path) -> int:
+    """Read the file without its log. SQLite does it, since closing a descriptor would drop this process's locks."""
+    with closing(sqlite3.connect(f"{database.absolute().as_uri()}?mode=ro&immutable=1", uri=True)) as db:
+        db.execute("PRAGMA writable_schema = ON")  # a crash in a checkpoint leaves a size that would be refused
+        return int(db.execute("PRAGMA application_id").fetchone()[0])
