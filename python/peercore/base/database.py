@@ -11,6 +11,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, TypeVar
 
+from peercore.base.log_mark import check_log, mark_log, unmark_log
+from peercore.base.owners import make_file_for_owner
+
 _Result = TypeVar("_Result")
 _Work = Callable[[sqlite3.Connection], Any]
 _Outcome = tuple[Any, Exception | None]
@@ -65,6 +68,8 @@ class Database:
         self._connect(is_exclusive=True, timeout=0.0)
         try:
             prepare(self._db)
+            if self.path is not None:
+                mark_log(self.path, self._db)
         except BaseException as error:
             self._db.close()
             if isinstance(error, sqlite3.Error):
@@ -78,6 +83,8 @@ class Database:
         if thread is not None:
             thread.shutdown()
             self._db.close()
+            if self.path is not None:
+                unmark_log(self.path)
 
     def transact(self, work: Callable[[sqlite3.Connection], _Result]) -> asyncio.Future[_Result]:
         """Run ``work(connection)`` after all earlier work. The future has its result once its writes are on disk.
@@ -117,6 +124,8 @@ class Database:
 
     def _connect(self, is_exclusive: bool, timeout: float) -> None:
         if self.path is not None:
+            check_log(self.path)
+            make_file_for_owner(self.path, 0o600)
             with suppress(FileExistsError):  # closing a descriptor of a database in use would drop SQLite's locks
                 self.path.touch(0o600, exist_ok=False)
             self.path.chmod(0o600)
@@ -167,6 +176,8 @@ class Database:
             db.commit()
         for setting in _LOG_SETTINGS if self._has_log else ():
             db.execute(f"PRAGMA {setting}")
+        if self.path is not None:
+            mark_log(self.path, db)
 
 
 def _settle(futures: Sequence[asyncio.Future[Any]], outcomes: list[_Outcome]) -> None:
