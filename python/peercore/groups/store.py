@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 
 from peercore import cbor
 from peercore.base.database import Database
+from peercore.base.owners import make_folder, open_for_owner
 from peercore.groups.errors import GroupError
 from peercore.groups.receiving import MAX_STREAMS
 from peercore.groups.records import CARD, Header
@@ -21,7 +22,7 @@ from peercore.members.archive import Sighting
 from peercore.signed import fields
 
 _VERSION = 3
-_FILES = ("groups.db", "groups.db-wal", "positions")
+_FILES = ("groups.db", "groups.db-wal", "groups.db-wal-mark", "positions")
 _TABLES = (  # of version 1
     "node (peer_id TEXT NOT NULL, stream BLOB NOT NULL)",
     "groups (id BLOB PRIMARY KEY, last INTEGER NOT NULL, cursors BLOB NOT NULL)",
@@ -71,7 +72,7 @@ class Store:
         self._unwritten: dict[int, bytes] = {}  # by slot
         with ExitStack() as stack:
             try:
-                directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+                make_folder(directory, 0o700)
                 _make_private(directory)
                 # Closing a descriptor of the database drops SQLite's lock, so these are closed after it.
                 descriptors = stack.enter_context(ExitStack())
@@ -79,7 +80,7 @@ class Store:
                 stack.callback(self._database.close)
                 self._file = os.open(self._path, os.O_RDWR)
                 descriptors.callback(os.close, self._file)
-                self._positions = os.open(directory / "positions", os.O_RDWR | os.O_CREAT, 0o600)
+                self._positions = open_for_owner(directory / "positions")
                 descriptors.callback(os.close, self._positions)
                 self._read_positions()
             except OSError as error:

@@ -363,7 +363,7 @@ async def test_a_kept_directory_becomes_private_and_delivers(start, tmp_path, mo
         path.chmod(0o755)
     monkeypatch.setenv("HOME", str(tmp_path))
     ann, ben = await start(1, "~/ann"), await start(2)
-    assert [stat.S_IMODE(path.stat().st_mode) for path in (folder, *folder.iterdir())] == [0o700, 0o600, 0o600, 0o600]
+    assert [stat.S_IMODE(path.stat().st_mode) for path in (folder, *folder.iterdir())] == [0o700, *[0o600] * 4]
     ann.node.add_peer(ben.id, ben.node.addresses[0])
     expected = ["kept", {"n": 2}, "a copy"][: version + 1]
     await until(lambda: len(ben.got) == len(expected))

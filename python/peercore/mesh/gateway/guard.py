@@ -17,6 +17,7 @@ from starlette.types import Scope
 
 from peercore.base import randomness
 from peercore.base.atomic_file import atomic_write
+from peercore.base.owners import hand_over
 from peercore.base.variables import unquoted
 
 TOKEN_VARIABLE = "PEERCORE_HTTP_TOKEN"
@@ -36,6 +37,7 @@ def find_token(given: str | None, folder: Path | None) -> str:
         return token
     if not (path := folder / "http_token").exists():
         with suppress(FileExistsError), atomic_write(path, mode=0o600, overwrite=False) as file:
+            hand_over(file.fileno(), folder)
             file.write(f"{token}\n".encode())
     return _checked(f"the token in {path}", path.read_text("utf-8-sig", "replace").strip())
 
