@@ -118,13 +118,16 @@ class Identity:
         ValueError
             The file does not hold exactly one unencrypted Ed25519 private key.
         """
-        name = _key_path(path)
+        return cls._load(_key_path(path), checks_mode=True)
+
+    @classmethod
+    def _load(cls: type[_Self], name: str, *, checks_mode: bool) -> _Self:
         descriptor = os.open(name, os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK)
         try:
             status = os.fstat(descriptor)
             if not stat.S_ISREG(status.st_mode):
                 raise ValueError(f"{name} is not a regular file")
-            if status.st_mode & (stat.S_IRWXG | stat.S_IRWXO):
+            if checks_mode and status.st_mode & (stat.S_IRWXG | stat.S_IRWXO):
                 mode = stat.S_IMODE(status.st_mode)
                 raise PermissionError(f"{name} is accessible to group or others (mode {mode:04o}): chmod 600 {name}")
             content = os.read(descriptor, _MAX_FILE_BYTES + 1)
@@ -171,9 +174,13 @@ class Identity:
         name = _key_path(path)
         try:
             with atomic_write(name, mode=0o600, overwrite=overwrite) as file:
-                file.write(_pem_of(self.export_seed()))
+                file.write(self._as_pem())
         except FileNotFoundError as error:  # it is the folder that is missing
             raise FileNotFoundError(error.errno, error.strerror, os.path.dirname(name) or os.curdir) from None
+
+    def _as_pem(self) -> bytes:
+        body = base64.b64encode(_PKCS8_HEAD + self.export_seed()).decode("ascii")
+        return f"{_PEM_BEGIN}\n{body}\n{_PEM_END}\n".encode("ascii")
 
     def export_seed(self) -> bytes:
         """Return the 32 bytes of the private key. Python cannot wipe this copy, so export the key only if you must."""
@@ -248,11 +255,6 @@ def _key_path(path: str | os.PathLike[str]) -> str:
     if not text:
         raise ValueError("the path of the key file is empty")
     return user_path("the key file", text)
-
-
-def _pem_of(seed: bytes) -> bytes:
-    body = base64.b64encode(_PKCS8_HEAD + seed).decode("ascii")
-    return f"{_PEM_BEGIN}\n{body}\n{_PEM_END}\n".encode("ascii")
 
 
 def _seed_in(content: bytes) -> bytes:

@@ -13,11 +13,17 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from peercore import cbor
+from peercore.base.atomic_file import atomic_write
 from peercore.base.database import Database
 from peercore.base.fork import reset_after_fork
+from peercore.base.log_mark import check_log
+from peercore.base.logs import get_logger
+from peercore.base.owners import hand_over, make_folder, open_for_owner
 from peercore.base.paths import user_path
 from peercore.identity import Identity
 from peercore.mesh.statements import Admission, Invitation, Statement, TicketNote
+
+logger = get_logger("peercore.mesh")
 
 _VERSION = 1
 _KEY, _DATABASE, _SETTLED = "identity.pem", "mesh.db", "settled"
@@ -77,17 +83,19 @@ class Folder:
         """Return a folder within this one."""
         if self.path is None:
             return None
-        (self.path / name).mkdir(0o700, exist_ok=True)
+        make_folder(self.path / name, 0o700)
         return self.path / name
 
     async def open(self, *, is_exclusive: bool) -> None:
         """Open the database. `close` must follow, also after an error."""
         if is_exclusive and self.path is not None:
-            self._lock = os.open(self.path / "lock", os.O_RDWR | os.O_CREAT, 0o600)
+            self._lock = open_for_owner(self.path / "lock")
             try:
                 fcntl.flock(self._lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
             except BlockingIOError:
                 raise OSError(errno.EBUSY, f"the folder {self.path} is in use: another Mesh runs on it") from None
+        if self.path is not None:
+            _check_logs(self.path)
         self._last_read = [0, 0, 0]
         await self._database.open()
 
@@ -110,7 +118,7 @@ class Folder:
         if was_settled and "proof" not in settings:
             raise self.unusable("it was emptied or deleted. Restore it, or begin again with a new folder")
         if self.path is not None and "proof" in settings and not was_settled:
-            (self.path / _SETTLED).touch(0o600)
+            os.close(open_for_owner(self.path / _SETTLED))
         return settings
 
     async def set(self, **settings: object) -> None:
@@ -198,14 +206,34 @@ def _rows(db: sqlite3.Connection, query: str, *values: object) -> list[Any]:
         return []
 
 
+def _check_logs(path: Path) -> None:
+    """Refuse all foreign logs at once. Some parts open their files late, or let the member run without them."""
+    refusals = []
+    for database in sorted([*path.glob("*.db"), *path.glob("*/*.db")]):
+        try:
+            check_log(database)
+        except OSError as error:
+            refusals.append(str(error))
+    if refusals:
+        raise OSError("\n".join(refusals))
+
+
 def _identity_in(path: Path) -> Identity:
-    path.mkdir(0o700, parents=True, exist_ok=True)
+    make_folder(path, 0o700)
     if (path / _DATABASE).exists() and not (path / _KEY).exists():
         raise FileNotFoundError(f"the key {path / _KEY} is missing: restore it, or join again with a new folder")
     if not (path / _KEY).exists():
-        with suppress(FileExistsError):  # another process was first
-            Identity.create().save(path / _KEY)
-    for each, mode in ((path, 0o700), (path / _KEY, 0o600)):
-        with suppress(PermissionError):  # such as a volume that belongs to root
-            each.chmod(mode)
-    return Identity.load(path / _KEY)
+        # Another process may be first.
+        with suppress(FileExistsError), atomic_write(path / _KEY, mode=0o600, overwrite=False) as file:
+            hand_over(file.fileno(), path)
+            file.write(Identity.create()._as_pem())
+    # Secrets are often mounted with the mode 0444, which nobody in the container can change.
+    is_mounted = bool(os.statvfs(path / _KEY).f_flag & os.ST_RDONLY)
+    with suppress(PermissionError):  # such as a volume that belongs to root
+        path.chmod(0o700)
+    if not is_mounted:
+        with suppress(PermissionError):
+            (path / _KEY).chmod(0o600)
+    elif all(each.stat().st_mode & 0o005 for each in (path / _KEY, (path / _KEY).resolve().parent)):
+        logger.warning("Other users can read the key %s: mount it with the mode 0400", (path / _KEY).resolve())
+    return Identity._load(str(path / _KEY), checks_mode=not is_mounted)

@@ -12,6 +12,8 @@ import zlib
 from contextlib import suppress
 from pathlib import Path
 
+from peercore.base.owners import open_for_owner
+
 SLOTS = 4096
 _FILE, _VERSION = "handled.ring", 1
 _MARK, _SLOT_BYTES = struct.Struct("<8sHH"), 16  # with its checksum, so that no slot lies across two sectors
@@ -34,7 +36,7 @@ class Journal:
         """Begin again at the first slot. The database must have all earlier marks. A failure leaves the file closed."""
         if self._descriptor < 0:
             with suppress(OSError):
-                self._descriptor, self._slot = os.open(self._path, os.O_RDWR | os.O_CREAT, 0o600), 0
+                self._descriptor, self._slot = open_for_owner(self._path), 0
 
     def close(self) -> None:
         """Close the file, if it is open."""

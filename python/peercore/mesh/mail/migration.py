@@ -13,6 +13,7 @@ from typing import NamedTuple
 from peercore import cbor
 from peercore.base.atomic_file import atomic_write
 from peercore.base.logs import get_logger
+from peercore.base.owners import hand_over
 from peercore.mailbox.replays import ReplayGuard
 from peercore.mesh.mail.letter import Serial
 from peercore.outbox.schedule import to_epoch
@@ -36,7 +37,7 @@ class Stored(NamedTuple):
     sender: str
     id: str
     size: int
-    expires: float | None  # in seconds since 1970
+    expires: float | None  # on the store's clock
     dead: str | None  # why it will never be offered
 
 
@@ -50,6 +51,7 @@ def put_barrier(folder: Path) -> None:
     for leftover in folder.glob(f"{MARKS}.*.tmp"):
         leftover.unlink()
     with atomic_write(folder / MARKS, mode=0o600) as file:
+        hand_over(file.fileno(), folder)
         file.write(_BARRIER)
 
 

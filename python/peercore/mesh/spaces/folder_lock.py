@@ -10,6 +10,7 @@ from pathlib import Path
 
 from peercore.base import clock
 from peercore.base.fork import reset_after_fork
+from peercore.base.owners import make_folder, open_for_owner
 
 _POLL_S = 0.02
 
@@ -33,9 +34,9 @@ class FolderLock:
             return
         end = clock.monotonic() + timeout
         try:
-            self.folder.mkdir(0o700, exist_ok=True)
+            make_folder(self.folder, 0o700)
             for name in ("lock", "waiters"):
-                self._files.append(os.open(self.folder / name, os.O_RDWR | os.O_CREAT, 0o600))
+                self._files.append(open_for_owner(self.folder / name))
             lock, waiters = self._files
             while not _try_lock(lock, fcntl.LOCK_EX):
                 if clock.monotonic() >= end:
