@@ -31,6 +31,10 @@ def main(argv: Sequence[str] | None = None) -> int:
         from peercore.cli import run
 
         return run.main(args[1:])
+    if argv is None and args[:1] == ["mesh"]:
+        from peercore.cli.first_process import leave_pid_1
+
+        leave_pid_1()  # before the slow imports, during which a SIGTERM would be lost
     try:
         return _run(args, owns_process=argv is None)
     except KeyboardInterrupt:  # while something was imported; commands handle it themselves
