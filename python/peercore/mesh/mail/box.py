@@ -37,8 +37,7 @@ class Box:
         if entry.id in self._rows:  # a commit seemed to fail, and the letter was stored again
             self._store.end(entry.number)
             return
-        # The file has the wall clock. A running member follows one that is never set.
-        left = math.inf if entry.expires is None else entry.expires - clock.wall()
+        left = math.inf if entry.expires is None else entry.expires - self._store.clock.now()
         self._hold(Held(entry.id, entry.sender, entry.size, clock.uptime() + left), entry.number)
         self._counts["found"] += 1
 
@@ -100,7 +99,8 @@ class Box:
         assert len(self._rows) == len(self.backlog.mails)
 
     async def _add(self, new: list[Held], letters: Sequence[tuple[str, bytes]], ttl: float) -> list[Held]:
-        numbers = await self._store.add(self._receiver, new[0].sender, clock.wall() + ttl, letters[: len(new)])
+        expires = self._store.clock.now() + ttl
+        numbers = await self._store.add(self._receiver, new[0].sender, expires, letters[: len(new)])
         for held, number in zip(new, numbers, strict=True):
             self._hold(held, number)
         self._counts["stored"] += len(new)

@@ -12,6 +12,7 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
+from peercore.base.age_clock import AgeClock
 from peercore.base.atomic_file import DISK_FULL
 from peercore.base.database import Database
 from peercore.base.log_throttle import LogThrottle
@@ -37,6 +38,7 @@ _PAGE_BYTES = 4096
 _SPARE_BYTES = 256 << 10  # for the log of the marks and deletions that follow the last letter that fits
 _COPIED_BYTES = 1 << 20  # of old letters in one commit
 _MAX_DOUBTFUL = 10_000
+_CLOCK_LAG_S = 60.0  # a start must be able to tell that its wall clock is behind the newest letter
 
 
 def is_full(error: OSError) -> bool:
@@ -55,6 +57,7 @@ class Store:
     def __init__(self, folder: Path | None) -> None:
         self._folder = folder
         self._database = Database(folder and folder / _FILE, _VERSION, _TABLES)
+        self.clock = AgeClock(self._database.transact, "mail")  # on which letters expire
         self._is_open = self._is_connected = self._is_migrated = self._has_barrier = self._is_failing = False
         self._lock = asyncio.Lock()  # held to connect, to migrate and to flush
         self._guard = ReplayGuard(None)
@@ -73,6 +76,7 @@ class Store:
         await self.flush()  # the mark of a handler that has stopped the mesh may still be on its way
         self._lock, self._is_open = asyncio.Lock(), True  # the event loop may be another one
         self._is_migrated = self._has_barrier = self._folder is None
+        self.clock = AgeClock(self._database.transact, "mail")
         if self._folder is None:
             return []
         try:
@@ -87,6 +91,7 @@ class Store:
     async def close(self) -> None:
         """Write what can be written, and close the file."""
         self._is_open = False
+        self.clock.save(_CLOCK_LAG_S)
         try:
             await self.flush()
         finally:
@@ -126,6 +131,7 @@ class Store:
             async with self._lock:
                 await self._migrate()
         assert not self._old, "after a restart, this letter would overtake the old ones"
+        self.clock.save(_CLOCK_LAG_S)
         entries = [
             Stored(next(self._numbers), receiver, sender, key, len(data), expires, None) for key, data in letters
         ]
@@ -180,6 +186,7 @@ class Store:
 
     async def maintain(self) -> None:
         """Try again whatever could not be written."""
+        self.clock.save()
         await self.flush()
         async with self._lock:
             if self._is_open:
@@ -269,6 +276,7 @@ class Store:
         unsaved = {key: bits for key in self._unsaved if (bits := self._guard.blocks.get(key))}
         guard, entries, last_use = ReplayGuard(None), list[Stored](), 0
         if await self._connect_if_used(folder):
+            await self.clock.load()
             for key, bits, used in await self._database.read("SELECT key, bits, used FROM handled ORDER BY used"):
                 guard.blocks[key], last_use = bits, used
             ranges = await self._database.read("SELECT key, number FROM handled_ranges")
