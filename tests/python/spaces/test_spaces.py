@@ -293,3 +293,13 @@ async def test_spaces_are_read_after_a_start_on_a_full_disk(meshes):
     finally:
         resource.setrlimit(resource.RLIMIT_FSIZE, limits)
     assert (await space.append("note")).seq == 2
+
+
+async def test_dicts_in_values_and_payloads_keep_their_order(meshes):
+    value = {"zebra": [{"b": 1, "a": {2: b"", 1: None}}], "ant": {str(-number): number for number in range(300)}}
+    (space := await (ann := await meshes.found("ann")).space("plan")).map("m")["key"] = value
+    await space.append("ranking", value)
+    copy = await (await meshes.join(ann, "ben")).space("plan")
+    assert await copy.sync() == ["ann"]
+    for each in (space, copy):
+        assert repr(each.map("m")["key"]) == repr(each.history()[0].payload) == repr(value)
