@@ -36,6 +36,9 @@ class Frame:
 
         return self.database.transact(run)
 
+    async def make_room(self):
+        pass
+
     def check_open(self):
         if not self.is_open:
             raise NodeClosed("stopped")

@@ -1,10 +1,12 @@
 """A member's folder and options."""
 
 import asyncio
+import os
 import re
 import shutil
 import socket
 import sqlite3
+import subprocess
 from contextlib import closing
 from pathlib import Path
 
@@ -13,10 +15,14 @@ from waiting import until
 
 from peercore import Mesh
 from peercore.errors import InvalidTicket, NodeClosed
+from peercore.identity import Identity
 from peercore.mesh.delegated import DelegatedMesh
+from peercore.mesh.gateway.guard import find_token
 from peercore.mesh.ticket import Ticket
+from peercore.tasks import Task
 
 SAMPLES = Path(__file__).parents[2] / "data/mesh"
+needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="it needs the rights of root")
 
 
 async def test_the_folder_is_private_and_for_one_mesh_at_a_time(meshes):
@@ -130,3 +136,71 @@ async def test_a_ticket_names_the_advertised_address_first(meshes):
 def test_a_bad_option_is_named(options):
     with pytest.raises((TypeError, ValueError), match=next(iter(options))):
         Mesh(None, create=True, **options)
+
+
+class Note(Task):
+    text: str
+
+    async def process(self):
+        return self.text
+
+
+async def use_every_part(meshes, mesh):
+    await (await mesh.space("log")).append("frame", bytes(300_000))
+    await mesh.tasks.submit(Note("waits"))
+    await mesh.groups.create("team")
+    mesh.on("note", lambda message: None)
+    await (guest := await meshes.start(None, join=await mesh.invite())).send(mesh.name, "note")
+    await mesh.send(guest.name, "unhandled")
+    await guest.stop()
+
+
+@needs_root
+async def test_what_root_makes_in_a_users_folder_belongs_to_that_user(meshes):
+    (home := meshes.root / "home").mkdir()
+    os.chown(home, 61001, 61002)
+    mesh = await meshes.start("home/state/member", create=True)
+    await use_every_part(meshes, mesh)
+    find_token(None, home / "state/member")
+    owners = {path.name: (path.stat().st_uid, path.stat().st_gid) for path in home.rglob("*")}
+    assert {"identity.pem", "jobs.db-shm", "reserve", "handled.ring", "positions", "http_token"} <= owners.keys()
+    assert owners == dict.fromkeys(owners, (61001, 61002))
+
+
+@needs_root
+@pytest.mark.parametrize("mode", [0o400, 0o444])
+@pytest.mark.parametrize("is_linked", [False, True])
+async def test_a_new_folder_takes_a_key_that_is_mounted_read_only(meshes, mode, is_linked, caplog):
+    (secrets := meshes.root / "secrets").mkdir(0o755)
+    (identity := Identity.create()).save(secret := secrets / "key")
+    secret.chmod(mode)
+    (key := meshes.root / "server/identity.pem").parent.mkdir()
+    key.symlink_to(secret) if is_linked else key.touch()
+    mounted = secrets if is_linked else key
+    await asyncio.to_thread(
+        subprocess.check_call, ["mount", "-o", "bind,ro", secrets if is_linked else secret, mounted]
+    )
+    try:
+        assert (await meshes.found()).node.peer_id == identity.peer_id
+    finally:
+        await asyncio.to_thread(subprocess.check_call, ["umount", mounted])
+    assert ("Other users can read the key" in caplog.text) == (is_linked and mode == 0o444)
+
+
+async def test_a_backup_over_a_crash_is_refused_with_all_that_is_to_be_deleted(meshes):
+    await use_every_part(meshes, server := await meshes.found())
+    await server.stop()
+    backup = shutil.copytree(meshes.root / "server", meshes.root / "backup")
+    await use_every_part(meshes, server := await meshes.start("server"))
+    for name in ("crashed", "restored"):
+        shutil.copytree(meshes.root / "server", meshes.root / name)
+    await server.stop()
+    assert len((await (await meshes.start("crashed")).space("log")).history()) == 2
+    shutil.copytree(backup, meshes.root / "restored", dirs_exist_ok=True)
+    with pytest.raises(OSError, match="another copy") as refusal:
+        await meshes.start("restored")
+    logs = [Path(each) for each in re.findall(r"delete (\S+)\*", str(refusal.value))]
+    assert [each.name for each in logs] == ["groups.db-wal", "jobs.db-wal", "mail.db-wal", "spaces.db-wal"]
+    for each in logs:
+        each.unlink()
+    assert len((await (await meshes.start("restored")).space("log")).history()) == 1

@@ -10,6 +10,7 @@ import pytest
 from event_copies import Source, payloads, read
 from waiting import until
 
+from peercore.base import clock
 from peercore.errors import EventsPruned, NodeClosed
 from peercore.mesh.spaces import event_batch, event_intake, event_pull, event_store
 from peercore.mesh.spaces.part import Behind
@@ -264,10 +265,12 @@ async def test_pruned_events_do_not_come_again_and_numbers_go_on(copies, ann, be
     assert (await ann.append("note")).seq == 4
 
 
-async def test_a_clock_that_is_set_back_delays_pruning_by_at_most_keep(ann, monkeypatch):
+async def test_the_age_of_events_follows_the_boot_clock(ann, monkeypatch):
     await ann.write(1)
-    for now, is_pruned in (1000, False), (1009, False), (1010, True):
-        monkeypatch.setattr(time, "time", lambda now=now: now)
+    begun = clock.uptime()
+    for wall, age, is_pruned in (1000, 0, False), (2 * time.time(), 5, False), (1000, 10, True):
+        monkeypatch.setattr(clock, "wall", lambda wall=wall: wall)
+        monkeypatch.setattr(clock, "uptime", lambda age=age: begun + age)
         assert await ann._prune_piece(10) == is_pruned
 
 

@@ -178,3 +178,46 @@ async def test_what_a_later_release_adds_is_skipped_and_costs_no_score(team):
         channel.tell(peer_id, tag, *notice)
     channel.tell(peer_id, "request", "no number")
     await until(lambda: boss.get_stats()["spaces_invalid"] == 5)
+
+
+# -- whom a sync reaches
+
+
+@simulated
+async def test_sync_names_the_members_that_it_has_reached_also_through_others(team):
+    ann = await team.start("ann", create=True)
+    assert await (space := await ann.space("plan")).sync() == []
+    ben, cat, _ = [await team.join(ann, name) for name in ("ben", "cat", "without")]
+    await synced(ben, "plan")
+    await synced(cat, "plan")
+    assert await space.sync() == ["ben", "cat"]
+    with team.network.dropping(["ann"], ["cat"]):
+        assert "ben" in await asyncio.wait_for(space.sync(), 60)
+        await asyncio.sleep(60)
+        assert await space.sync() == ["ben", "cat"]
+    with team.frozen(cat):
+        assert await asyncio.wait_for(space.sync(), 60) == ["ben"]
+    with team.network.cut("ann"):
+        assert await asyncio.wait_for(space.sync(), 60) == []
+
+
+@pytest.mark.parametrize("fault", ["stop", "kill", "restart", "one way", "reset"])
+@simulated
+async def test_a_sync_ends_whatever_happens_to_its_partner(team, fault):
+    ann = await team.start("ann", create=True)
+    ben, _ = await team.join(ann, "ben"), await team.join(ann, "witness")
+    space = await synced(ann, "plan")
+    await synced(ben, "plan")
+    team.disk(ben).sync_s = 1.0
+    await space.append("note")
+    syncing = asyncio.create_task(space.sync())
+    await asyncio.sleep(0.1)
+    assert not syncing.done()
+    with team.network.dropping(["ben"] if fault == "one way" else [], ["ann"]):
+        if fault == "reset":
+            team.network.reset("ann")
+        elif fault != "one way":
+            await (ben.stop() if fault == "stop" else team.kill(ben))
+        if fault == "restart":
+            await team.restart(ben)
+        assert await asyncio.wait_for(syncing, 60) in ([], ["ben"])

@@ -67,7 +67,7 @@ class CommandServer(Protocol):
         """Return the result of an operation."""
         if operation == "exists":
             return await self._spaces.exists(name, members)
-        space = await self._spaces.open(name, members=members)
+        space = await self._spaces.open_for_command(name, members)
         if operation in Tools.NAMES:
             return await getattr(Tools(space), operation)(**arguments)
         if operation == "sync":
@@ -85,13 +85,13 @@ class CommandServer(Protocol):
     async def _sync(self, space: Space, has_written: bool) -> str | None:
         """Return what the command should warn of, if anything."""
         try:
-            await space.sync()
+            reached = await space.sync()
         except NotPermitted:
             raise
         except OSError as error:  # another member's full disk must not fail the command
             return f"Not all reachable members are up to date: {error}"
         own = self._members.own
-        if has_written and all(self._members.acting(each) is own for each in space._replica.exchange.partners):
+        if has_written and not reached:
             return (
                 f"The change is stored only at {own.name!r}, because no other reachable member has opened the space "
                 f"{space.name!r}. Other members can fetch it only while {own.name!r} is running."

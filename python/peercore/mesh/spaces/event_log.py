@@ -7,7 +7,7 @@ import sqlite3
 from collections.abc import Callable
 from typing import TypeVar
 
-from peercore.base import clock
+from peercore.base.age_clock import AgeClock
 from peercore.mesh.spaces.event_batch import Ref, start_of
 from peercore.mesh.spaces.event_store import EventStore, Update
 from peercore.mesh.spaces.part import Frame
@@ -23,6 +23,9 @@ class Tips:
     def __init__(self) -> None:
         self._by_chain: dict[bytes, set[Ref]] = {}
         self.digests = [0] * BUCKETS
+
+    def __bool__(self) -> bool:
+        return bool(self._by_chain)
 
     def __contains__(self, ref: Ref) -> bool:
         return ref in self._by_chain.get(ref.chain, ())
@@ -56,6 +59,8 @@ class EventLog:
 
     def __init__(self, frame: Frame) -> None:
         self.frame = frame
+        # Each space has its own, since 0.7.0 may have left one of them with times from a wrong clock.
+        self.clock = AgeClock(frame.transact, frame.number)
         self.tips = Tips()
         self.missing = 0
         self.changed = asyncio.Event()
@@ -67,6 +72,7 @@ class EventLog:
             self.tips.mark(ref, True)
         self.missing = sum(last - first + 1 for _, first, last in gaps)
         self.frame.set_size(totals.size)
+        await self.clock.load(await self.query(EventStore.last_stored_at))
 
     def query(self, work: Callable[[EventStore], _Result]) -> asyncio.Future[_Result]:
         """Run work that changes no batch, tip or hole."""
@@ -76,11 +82,12 @@ class EventLog:
         """Change the store. A cancelled call still takes effect."""
 
         def run(db: sqlite3.Connection) -> tuple[Update, _Result]:
-            update = Update(db, self.frame.number, clock.wall())
+            update = Update(db, self.frame.number, self.clock.now())
             result = work(update)
             update.finish()
             return update, result
 
+        self.clock.save()
         commit = self.frame.transact(run)
         commit.add_done_callback(self._follow)
         return (await asyncio.shield(commit))[1]

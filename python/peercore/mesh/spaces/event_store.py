@@ -136,18 +136,23 @@ class EventStore:
         """
         return [row for each in ranges for row in self.run(query, *each, cut, PLACE.pack(cut, 0, 0))]
 
+    def last_stored_at(self) -> float | None:
+        """Return when the newest batch has arrived, if there is one."""
+        rows = self.run("SELECT stored_at FROM event_batches WHERE space = ? ORDER BY position DESC LIMIT 1")
+        return rows[0][0] if rows else None
+
     def expired(self, now: float, keep: float) -> list[Stored]:
         """Return the first piece of the batches that have been here for `keep` seconds."""
-        by_age = "FROM event_batches WHERE space = ?1 ORDER BY position"
-        oldest = f"SELECT position {by_age} LIMIT {MAX_BATCHES}"
+        oldest = f"SELECT position FROM event_batches WHERE space = ?1 ORDER BY position LIMIT {MAX_BATCHES}"
         query = f"{_BATCHES} AND position IN ({oldest}) AND stored_at <= ? ORDER BY position"
-        if self.run(f"SELECT stored_at > ?2 {by_age} DESC LIMIT 1", now) == [(1,)]:  # the clock was set back
-            self.run("UPDATE event_batches SET stored_at = ?2 WHERE space = ?1 AND stored_at > ?2", now)
         return _piece(self._db.execute(query, (self._space, now - keep)))
 
 
 class Update(EventStore):
-    """Changes one space within one transaction, and notes what follows for the member's memory."""
+    """Changes one space within one transaction, and notes what follows for the member's memory.
+
+    `now` never falls, so that the oldest batches are always the first to expire.
+    """
 
     def __init__(self, db: sqlite3.Connection, space: int, now: float) -> None:
         super().__init__(db, space)
@@ -215,10 +220,8 @@ class Update(EventStore):
             place = PLACE.pack(totals.position, 0, totals.position)
         else:
             place = PLACE.pack(anchor, header.depth, totals.position)
-        # The times never fall, so that the oldest batches are always the first to expire.
-        latest = "SELECT stored_at FROM event_batches WHERE space = ?1 ORDER BY position DESC LIMIT 1"
         self.run(
-            f"INSERT INTO event_batches VALUES (?, ?, ?, ?, ?, ?, ?, max(?, ifnull(({latest}), 0)), ?, ?)",
+            "INSERT INTO event_batches VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)",
             *(totals.position, place, chain, header.first, last, batch_id, self._now, header.record, batch.body),
         )
 

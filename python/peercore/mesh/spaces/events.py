@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Iterable
 from functools import partial
 from graphlib import TopologicalSorter
 from typing import Any
 
 from peercore import _core, cbor
-from peercore.base import clock
+from peercore.base.logs import get_logger
 from peercore.mesh.spaces import event_pull, event_reader, event_store
 from peercore.mesh.spaces.event_batch import Header, encode_item
 from peercore.mesh.spaces.event_intake import Appender, Receiver
@@ -21,10 +22,13 @@ from peercore.signed import fields
 
 __all__ = ["COUNTERS", "TABLES", "Event", "EventReader", "Events"]
 
+logger = get_logger("peercore.mesh")
+
 TABLES = event_store.TABLES + event_reader.TABLES
 COUNTERS = ("events_appended", "events_stored", "events_pruned", "prune_errors")
 
 _MIN_PRUNE_INTERVAL_S, _MAX_PRUNE_INTERVAL_S = 0.1, 20.0
+_CLOCK_LAG_S = 60.0
 _OVERLAPPING = """
 SELECT header, body FROM event_batches WHERE rowid IN (
     SELECT number FROM (
@@ -97,6 +101,11 @@ class Events:
             self._pruning.cancel()
         self._pruning = None if keep is None else self._frame.spawn(self._keep_pruning(keep))
 
+    def save_clock(self, *, is_last: bool = False) -> None:
+        """Store a step of the wall clock. At the end of a run, also store how old the events have become."""
+        if self._log.tips:
+            self._log.clock.save(_CLOCK_LAG_S if is_last else math.inf)
+
     async def load(self) -> None:
         """As `Part.load`."""
         await self._log.load()
@@ -145,16 +154,20 @@ class Events:
         return [(header, events_of(self._frame, header, body)) for header, body in rows]
 
     async def _keep_pruning(self, keep: float) -> None:
+        has_failed = False
         while True:
             try:
                 while await self._prune_piece(keep):
-                    pass
-            except OSError:
+                    has_failed = False
+            except OSError as error:
                 self._frame.count("prune_errors")
+                if not has_failed:
+                    logger.warning("Old events cannot be pruned. If the disk is full, free 3 MiB by hand: %s", error)
+                has_failed = True
             await asyncio.sleep(min(max(keep / 4, _MIN_PRUNE_INTERVAL_S), _MAX_PRUNE_INTERVAL_S))
 
     async def _prune_piece(self, keep: float) -> bool:
-        piece = await self._log.query(lambda store: store.expired(clock.wall(), keep))
+        piece = await self._log.query(lambda store: store.expired(self._log.clock.now(), keep))
         events = events_after(self._frame, piece, b"")
 
         def prune(store: Update) -> None:
@@ -163,6 +176,10 @@ class Events:
                 store.prune(stored)
 
         if piece:
-            await self._log.update(prune)
+            try:
+                await self._log.update(prune)
+            except OSError:
+                await self._frame.make_room()
+                await self._log.update(prune)
             self._frame.count("events_pruned", len(events))
         return bool(piece)

@@ -39,7 +39,7 @@ _NEWS_OVERHEAD_BYTES = 100
 _DIGEST_DELAY_S = 0.05
 _AUDIT_DELAY_S, _AUDITED = 1.0, 8
 _STALLED_S = 2.0
-_MAX_PROOFS = 32
+_MAX_PROOFS, _MAX_REACHED = 32, 16_384
 _DIGITS = 12  # of a peer id, in the lists of those who need not be told
 
 
@@ -95,16 +95,20 @@ class Exchange:
                 self._compare_soon([peer_id])
         self._audit_soon()
 
-    async def sync(self, wave: bytes = b"", told: Iterable[str] = ()) -> None:
-        """Exchange all changes with the partners, and through them with theirs. Raises OSError."""
+    async def sync(self, wave: bytes = b"", told: Iterable[str] = ()) -> set[str]:
+        """Exchange all changes with the partners, and through them with theirs. Return whom. Raises OSError."""
         # A wave is passed on once. Otherwise a sync would go round each circle of partners for ever.
         self._waves.append(wave := wave or randomness.token(8))
         with suppress(OSError):  # what is not on disk can still be sent
             await self._replica.flush()
         receivers, told = self._remaining(told)
         syncs = [self._sync_with(peer_id, wave, told) for peer_id in receivers]
-        for failure in filter(None, await asyncio.gather(*syncs, return_exceptions=True)):
-            raise failure
+        reached: set[str] = set()
+        for outcome in await asyncio.gather(*syncs, return_exceptions=True):
+            if isinstance(outcome, BaseException):
+                raise outcome
+            reached.update(outcome)
+        return reached
 
     def on_notice(self, peer_id: str, notice: list[Any]) -> None:
         """Take news or digests. The kinds, parts and fields of later releases are skipped."""
@@ -140,9 +144,7 @@ class Exchange:
             case ["sync", bytes(wave), told, *_] if len(wave) == 8:
                 fields([told], [str])
                 await self._pull_all(peer_id)
-                if wave not in self._waves:
-                    await self.sync(wave, told)
-                return None
+                return [] if wave in self._waves else sorted(await self.sync(wave, told))[:_MAX_REACHED]
         if self._is_later(request, ("summary", "pull"), ("authors", "sync")):
             raise FromLaterRelease("this release does not know the request, or the part that it names")
         raise ValueError("expected a request for a summary, a pull, authors or a sync")
@@ -162,16 +164,19 @@ class Exchange:
         remaining = [peer_id for peer_id in self.partners if peer_id[:_DIGITS] not in known]
         return remaining, [*known, *(peer_id[:_DIGITS] for peer_id in remaining)]
 
-    async def _sync_with(self, peer_id: str, wave: bytes, told: list[str]) -> None:
+    async def _sync_with(self, peer_id: str, wave: bytes, told: list[str]) -> list[str]:
         for _ in range(2):  # word of a peer's restart also fails the first requests to its new run
             try:
-                await self._channel.request(peer_id, self._tag, "sync", wave, told, may_last=True)
-                return await self._pull_all(peer_id)
+                further = await self._channel.request(peer_id, self._tag, "sync", wave, told, may_last=True)
+                await self._pull_all(peer_id)
+                further = further[:_MAX_REACHED] if type(further) is list else []  # 0.7.0 names nobody
+                return [peer_id, *(each for each in further if type(each) is str)]
             except Gone:
                 if peer_id not in self.partners:
                     break
             except ConnectionError as error:
                 raise ConnectionError(f"the sync with the peer {peer_id} failed: {error}") from None
+        return []
 
     # -- digests
 

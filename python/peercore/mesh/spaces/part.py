@@ -78,6 +78,9 @@ class Frame(Protocol):
     def transact(self, work: Callable[[sqlite3.Connection], _Result]) -> asyncio.Future[_Result]:
         """As `Database.transact`. The proofs of the authors that have been named are stored with it."""
 
+    async def make_room(self) -> None:
+        """Give up the room that is set aside on the disk, for a transaction that deletes. Raises OSError."""
+
     async def read(self, query: str, *values: object) -> list[Any]:
         """As `Database.read`."""
 

@@ -20,6 +20,7 @@ from peercore.mesh.spaces.channel import Channel
 from peercore.mesh.spaces.definition import TAG_BYTES, Definition
 from peercore.mesh.spaces.exchange import Exchange
 from peercore.mesh.spaces.part import Part
+from peercore.mesh.spaces.state.unheard import Budget
 from peercore.mesh.spaces.store import Store
 from peercore.node.errors import NodeClosed
 from peercore.node.protocol import Protocol
@@ -43,6 +44,7 @@ class Shared:
     size: int = 0
     sizes: dict[object, int] = field(default_factory=dict)  # of each part; `size` is their sum
     counters: Counter[str] = field(default_factory=lambda: Counter(dict.fromkeys(COUNTERS, 0)))
+    unheard: Budget = field(default_factory=Budget)
     is_stopping: bool = False
 
     def count(self, counter: str, amount: int = 1) -> None:
@@ -65,7 +67,8 @@ class Replica:
         self.holders: set[str] = set()
         self.is_open, self.refusal = True, self._find_refusal()
         self._thread = threading.get_ident()
-        self.state, self.events = state.State(_Frame(shared, self, 0)), events.Events(_Frame(shared, self, 1))
+        self.state = state.State(_Frame(shared, self, 0), shared.unheard)
+        self.events = events.Events(_Frame(shared, self, 1))
         self.parts: list[Part] = [self.state, self.events]
         self.exchange = Exchange(self, shared.protocol.node.peer_id)
         reset_after_fork(self, lambda replica: setattr(replica, "_thread", 0))
@@ -83,17 +86,18 @@ class Replica:
         """As `Partners.connect`."""
         await self._connect(self)
 
-    async def sync(self) -> None:
-        """As `Space.sync`."""
+    async def sync(self) -> set[str]:
+        """As `Space.sync`, but return peer ids."""
         self.check_member()
         await self.connect()
         self.check_member()
         try:
-            await self.exchange.sync()
+            reached = await self.exchange.sync()
         except ConnectionError:
             self.check_member()
             raise
         self.check_member()
+        return reached
 
     def review(self) -> None:
         """Follow a change of this member's name or membership."""
@@ -142,6 +146,7 @@ class _Frame:
         self.space_id, self.number, self.identity = replica.id, replica.number, shared.identity
         self.name_of, self.check_open, self.check_member = replica.name_of, replica.check_open, replica.check_member
         self.transact, self.spawn, self.count = shared.store.transact, shared.protocol.spawn, shared.count
+        self.make_room = shared.store.make_room
         self._shared, self._replica, self._part = shared, replica, part
 
     def check_write(self, growth: int) -> None:

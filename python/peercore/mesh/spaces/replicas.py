@@ -7,6 +7,7 @@ from contextlib import ExitStack, suppress
 from typing import Any
 
 from peercore import cbor
+from peercore.base import age_clock
 from peercore.base.attempts import Attempts
 from peercore.base.log_throttle import LogThrottle
 from peercore.groups.errors import NotPermitted
@@ -83,6 +84,8 @@ class Replicas(Protocol):
             for replica in self._by_tag.values():
                 stack.callback(replica.close)
             async with self._changing:
+                for replica in self._by_tag.values():
+                    replica.events.save_clock(is_last=True)
                 flushes = [self.store.save(), *(each.flush() for each in self._by_tag.values())]
                 if failure := next(filter(None, await asyncio.gather(*flushes, return_exceptions=True)), None):
                     logger.error("The last changes to this member's spaces are not on its disk: %s", failure)
@@ -148,6 +151,11 @@ class Replicas(Protocol):
         with suppress(OSError):  # the next flush or append tries again, and reports it
             await self.store.save()
 
+    async def _maintain(self) -> None:
+        for replica in self._by_tag.values():
+            replica.events.save_clock()
+        await self.store.renew_reserve()
+
     def _on_member(self, member: Member) -> None:
         if self.authors.follow_name(member.public_key):
             self.spawn(self._save())
@@ -172,6 +180,7 @@ class Replicas(Protocol):
         with ExitStack() as undo:
             undo.callback(database.close)
             try:
+                await self.store.renew_reserve()
                 await self.authors.load()
                 self.authors.learn(self.identity.public_key, cbor.encode(self._members.proof))
                 for number, definition, keep in await database.read("SELECT * FROM spaces ORDER BY number"):
@@ -184,6 +193,7 @@ class Replicas(Protocol):
             self._serve(replicas)
             undo.pop_all()
         self._is_loaded = True
+        self.every(age_clock.CHECK_S, self._maintain)
 
     def _serve(self, replicas: list[Replica]) -> None:
         self._check_running()

@@ -68,6 +68,9 @@ class Space:
         """Add a handler that receives each later `Change`, whether this member or another made it.
 
         The handler may be plain or async. This method also works as a decorator.
+
+        Add it straight after the first `Mesh.space` of a run, before you await again. It then also gets the latest
+        change of each key that has changed since the mesh started.
         """
         return self._state.on_change(handler)
 
@@ -141,10 +144,15 @@ class Space:
         self._replica.check_open()
         await self._replica.flush()
 
-    async def sync(self) -> None:
+    async def sync(self) -> list[str]:
         """Wait until this member and all reachable members have each other's earlier changes and events.
 
         The call waits for a silent member until that member counts as dead. It is no error if no member can be reached.
+
+        Returns
+        -------
+        list[str]
+            The sorted names of the other members that were reached. It is empty if this copy was alone.
 
         Raises
         ------
@@ -153,7 +161,7 @@ class Space:
         NotPermitted
             This member was removed from the mesh, or has lost the name that the private space lists.
         """
-        await self._replica.sync()
+        return self._spaces.names_of(await self._replica.sync())
 
     def __repr__(self) -> str:
         return f"<Space {self.name!r}{'' if self.members is None else ' of ' + ', '.join(self.members)}>"
@@ -194,8 +202,19 @@ class Spaces:
         """As `Replicas.overview`."""
         return self._run.overview(peer_id)
 
+    def names_of(self, peer_ids: Iterable[str]) -> list[str]:
+        """Return the sorted names of the other members for which these peers act."""
+        members = map(self._members.acting, peer_ids)
+        return sorted({each.name for each in members if each is not None and each is not self._members.own})
+
     async def open(self, name: str, *, members: Iterable[str] | None = None, keep: float | None = None) -> Space:
         """As `Mesh.space`."""
+        space = await self.open_for_command(name, members, keep)
+        space._state.unheard.offer()
+        return space
+
+    async def open_for_command(self, name: str, members: Iterable[str] | None, keep: float | None = None) -> Space:
+        """As `open`, but the changes since the start stay for the program's handlers."""
         run, opened, definition = self._run, self._opened, self._define(name, members)
         keep = None if keep is None else check_seconds("keep", keep, allow_infinite=True)
         replica = await run.hold(definition)

@@ -5,11 +5,13 @@ from __future__ import annotations
 import asyncio
 import sqlite3
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
 
 from peercore.base.database import Database
+from peercore.mesh.spaces.reserve import Reserve
 
 _Result = TypeVar("_Result")
 _Rows = dict[tuple[str, object], tuple[Any, ...]]  # by table and primary key
@@ -29,6 +31,7 @@ class Store:
     def __init__(self, folder: Path | None, tables: Sequence[str]) -> None:
         self.database = Database(folder and folder / "spaces.db", _VERSION, [*_TABLES, *tables])
         self.unsaved: _Rows = {}
+        self._reserve = self.database.path and Reserve(self.database.path)
 
     async def open(self) -> None:
         """Open the database, also on a full disk. Raises OSError."""
@@ -36,6 +39,17 @@ class Store:
             await self.database.open()
         except OSError:
             await self.database.open(is_exclusive=True)  # SQLite then needs no file for the index of its log
+
+    async def renew_reserve(self) -> None:
+        """Set room aside for pruning, if that is due and possible."""
+        if self._reserve and self._reserve.is_missing:
+            with suppress(OSError):
+                await self.database.transact(self._reserve.renew)
+
+    async def make_room(self) -> None:
+        """As `Frame.make_room`."""
+        if self._reserve:
+            await self.database.transact(self._reserve.release)
 
     def exists(self) -> bool:
         """Return whether the member has ever kept a space on disk."""
@@ -50,9 +64,7 @@ class Store:
 
     def transact(self, work: Callable[[sqlite3.Connection], _Result]) -> asyncio.Future[_Result]:
         """As `Database.transact`."""
-        if not (rows := dict(self.unsaved)):
-            return self.database.transact(work)
-
+        rows = dict(self.unsaved)
         included: _Rows = {}
 
         def write(db: sqlite3.Connection) -> _Result:
@@ -61,10 +73,13 @@ class Store:
             if db.total_changes != before:  # a read must work on a full disk
                 _replace(rows, db)
                 included.update(rows)
+                if self._reserve:
+                    self._reserve.check_growth(db)
             return result
 
         written = self.database.transact(write)
-        written.add_done_callback(partial(self._on_written, included))
+        if rows:
+            written.add_done_callback(partial(self._on_written, included))
         return written
 
     async def save(self) -> None:

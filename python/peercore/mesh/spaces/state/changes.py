@@ -69,7 +69,7 @@ class Subscription:
     def post(self, changes: list[EncodedChange]) -> None:
         """Have the handler called soon."""
         self._backlog.extend(changes)
-        self._bytes += sum(map(_size_of, changes))
+        self._bytes += sum(map(size_of, changes))
         if self._bytes > self._max_bytes:
             self._collapse()
         self._deliver_soon()
@@ -89,7 +89,7 @@ class Subscription:
             latest.setdefault(change[:2], change)
         self._frame.count("changes_skipped", len(self._backlog) - len(latest))
         self._backlog = deque(reversed(latest.values()))
-        self._bytes = sum(map(_size_of, self._backlog))
+        self._bytes = sum(map(size_of, self._backlog))
         self._max_bytes = max(_MAX_BACKLOG_BYTES, 2 * self._bytes)
 
     def _deliver_soon(self) -> None:
@@ -113,7 +113,7 @@ class Subscription:
         """Pass changes to the handler until a time, or until it returns something to await."""
         while self._backlog and clock.monotonic() < pause_at:
             collection, key, encoded, author = queued = self._backlog.popleft()
-            self._bytes -= _size_of(queued)
+            self._bytes -= size_of(queued)
             value = None if encoded is None else cbor.decode(encoded)
             change = Change(TYPE_NAMES[collection[0]], collection[1:], key, value, encoded is None, author)
             try:
@@ -144,5 +144,6 @@ class Subscription:
             logger.error("A handler of on_change failed", exc_info=error)
 
 
-def _size_of(change: EncodedChange) -> int:
+def size_of(change: EncodedChange) -> int:
+    """Return about how much memory a change takes."""
     return _OVERHEAD_BYTES + len(change[1] or "") + len(change[2] or b"")

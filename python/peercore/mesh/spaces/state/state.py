@@ -13,12 +13,13 @@ from peercore._core import DotStore, StateBatch
 from peercore.base import clock, randomness
 from peercore.mesh.spaces.part import Behind, Frame, Source
 from peercore.mesh.spaces.state import encoding
-from peercore.mesh.spaces.state.changes import Change, EncodedChange, Subscription
+from peercore.mesh.spaces.state.changes import Change, EncodedChange, Subscription, logger
 from peercore.mesh.spaces.state.encoding import COUNTER, START_BYTES, TYPE_NAMES, WRITER_BYTES, checked_size, now_ms
 from peercore.mesh.spaces.state.pull import Pull
 from peercore.mesh.spaces.state.shared_types import SharedCounter, SharedMap, SharedSet
 from peercore.mesh.spaces.state.snapshots import Snapshots
 from peercore.mesh.spaces.state.storage import Storage
+from peercore.mesh.spaces.state.unheard import Budget, Unheard
 
 _Handler = TypeVar("_Handler", bound=Callable[[Change], object])
 
@@ -35,13 +36,14 @@ class State:
     They are committed before anything is merged, because a write must replace only what its writer had seen.
     """
 
-    def __init__(self, frame: Frame) -> None:
+    def __init__(self, frame: Frame, budget: Budget | None = None) -> None:
         start = randomness.token(START_BYTES)  # so that a restored folder uses no dot again
         self.counter_key = start.hex()
         self._frame, self._writer = frame, start + frame.identity.public_key
         self._store = DotStore(frame.space_id, self._writer, frame.identity.sign)
         self._storage, self._snapshots = Storage(frame, self._store), Snapshots(self._store)
         self._subscriptions: list[Subscription] = []
+        self.unheard = Unheard(budget or Budget())
         self._pending: dict[str, dict[str, bytes | None]] = {}
         self._written_at = 0.0
         self._is_commit_due = False
@@ -76,7 +78,9 @@ class State:
         if not callable(handler):
             raise TypeError(f"a handler must be callable, not {type(handler).__name__}")
         if all(each.handler != handler for each in self._subscriptions):
-            self._subscriptions.append(Subscription(self._frame, handler))
+            self._subscriptions.append(subscription := Subscription(self._frame, handler))
+            if self.unheard.is_offered:
+                subscription.post(self._unheard_changes())
         return handler
 
     def off_change(self, handler: Callable[[Change], object]) -> None:
@@ -84,6 +88,15 @@ class State:
         for subscription in [each for each in self._subscriptions if each.handler == handler]:
             self._subscriptions.remove(subscription)
             subscription.cancel()
+
+    def _unheard_changes(self) -> list[EncodedChange]:
+        if skipped := self.unheard.skipped:
+            self._frame.count("changes_skipped", skipped)
+            logger.warning("A handler of on_change misses %d changes from before its space was opened", skipped)
+        return [
+            (each, key, cbor.encode(self.total(each)) if key is None else self.read(each, key), author)
+            for (each, key), author in self.unheard.authors.items()
+        ]
 
     def _collection(self, letter: str, name: str) -> str:
         self._frame.check_open()
@@ -140,8 +153,8 @@ class State:
         pending[key], self._written_at = value, clock.wall()
         self._bytes += growth
         self._frame.set_size(self._bytes)
-        if self._subscriptions:
-            self._report([(collection, key, value, self._writer)])
+        if self._subscriptions or self.unheard.is_collecting:
+            self._report([(collection, key, value, self._writer)], is_own=True)
         if len(pending) == _MAX_PENDING_KEYS:
             self._commit()
 
@@ -216,6 +229,7 @@ class State:
         """As `Part.close`."""
         self._pending.clear()
         self._snapshots.close()
+        self.unheard.end()
         while self._subscriptions:
             self._subscriptions.pop().cancel()
 
@@ -243,7 +257,7 @@ class State:
     def _prepare_merge(self) -> list[Any] | None:
         """Commit, and return a list for the store's changes if a handler wants them."""
         self._commit()
-        return [] if self._subscriptions else None
+        return [] if self._subscriptions or self.unheard.is_collecting else None
 
     def _on_changed(self, changes: list[Any] | None) -> None:
         assert not self._pending, "own writes are committed before anything is merged"
@@ -256,7 +270,7 @@ class State:
         self._bytes = self._store.used_bytes()
         self._frame.set_size(self._bytes)
 
-    def _report(self, changes: list[tuple[str, str, bytes | None, bytes]]) -> None:
+    def _report(self, changes: list[tuple[str, str, bytes | None, bytes]], *, is_own: bool = False) -> None:
         authors = {writer: self._frame.name_of(writer[START_BYTES:]) for writer in {c[3] for c in changes} if writer}
         reported: list[EncodedChange] = []
         counters = {}
@@ -266,5 +280,9 @@ class State:
             elif collection[0] in TYPE_NAMES:
                 reported.append((collection, key, value, authors.get(writer)))
         reported += [(each, None, cbor.encode(self.total(each)), author) for each, author in counters.items()]
+        if is_own and self.unheard.is_offered:  # the program knows of its own write, which replaces the merged one
+            self.unheard.authors.pop(changes[0][:2], None)
+        elif self.unheard.is_collecting:
+            self.unheard.add(reported)
         for subscription in self._subscriptions:
             subscription.post(reported)

@@ -1,0 +1,62 @@
+"""The keys that have changed before the program could add a handler. A mesh merges from its start."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable
+from dataclasses import dataclass
+
+from peercore.mesh.spaces.state.changes import EncodedChange, size_of
+
+_MAX_BYTES = 16 << 20
+_HANDOVER_ITERATIONS = 3  # of the loop, in which `wait_for` or `gather` passes a task's result to its caller
+
+
+@dataclass
+class Budget:
+    """The bytes that are left for all spaces of a member. A hub may never open any of them."""
+
+    left: int = _MAX_BYTES
+
+
+class Unheard:
+    """The last author of each such key, by collection and key. The values are in the store.
+
+    It *collects* from the start of the mesh, is *offered* to new handlers when the program first opens the space, and
+    ends when the program next awaits.
+    """
+
+    def __init__(self, budget: Budget) -> None:
+        self.authors: dict[tuple[str, str | None], str | None] = {}
+        self.is_collecting, self.is_offered = True, False
+        self.skipped = 0  # changes for which there was no room
+        self._budget, self._bytes = budget, 0
+
+    def add(self, changes: Iterable[EncodedChange]) -> None:
+        """Note changes, as far as there is room."""
+        for collection, key, _, author in changes:
+            if self.authors.pop((collection, key), self) is self:
+                if (size := len(collection) + size_of((collection, key, None, None))) > self._budget.left:
+                    self.skipped += 1
+                    continue
+                self._budget.left -= size
+                self._bytes += size
+            self.authors[collection, key] = author
+
+    def offer(self) -> None:
+        """Note that the running task is getting the space. Only the first call counts."""
+        if self.is_collecting and not self.is_offered:
+            self.is_offered = True
+            asyncio.get_running_loop().call_soon(self._end_after, asyncio.current_task(), _HANDOVER_ITERATIONS)
+
+    def end(self) -> None:
+        """Forget all, and collect no more."""
+        self._budget.left += self._bytes
+        self.authors, self._bytes = {}, 0
+        self.is_collecting = self.is_offered = False
+
+    def _end_after(self, opener: asyncio.Task[object] | None, iterations: int) -> None:
+        if iterations and opener is not None and opener.done():
+            asyncio.get_running_loop().call_soon(self._end_after, opener, iterations - 1)
+        else:
+            self.end()

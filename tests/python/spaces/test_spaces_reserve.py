@@ -1,0 +1,42 @@
+"""`keep=` frees a full disk."""
+
+import os
+
+import pytest
+from small_disk import small_disk
+from waiting import until
+
+pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="it needs the right to mount")
+
+
+async def fill_with_events(log, size):
+    with pytest.raises(OSError, match="full"):  # noqa: PT012
+        for _ in range(2000):
+            await log.append("frame", bytes(size))
+
+
+@pytest.mark.parametrize("size", [20_000, 1_000_000])
+@pytest.mark.parametrize("restarts", [False, True])
+@pytest.mark.parametrize("last", ["events", "a large state", "another program"])
+async def test_pruning_frees_a_full_disk_again_and_again(meshes, size, restarts, last):
+    with small_disk(meshes.root / "disk", 12) as disk:
+        ann = await meshes.start("disk/ann", create=True)
+        for _ in range(2):
+            await fill_with_events(log := await ann.space("log", keep=float("inf")), size)
+            if last == "a large state":
+                log.map("m").update({str(number): bytes(500_000) for number in range(8)})
+                with pytest.raises(OSError, match="full"):
+                    await log.flush()
+                log.map("m").clear()
+            if restarts:
+                await ann.stop()
+            if last == "another program":
+                disk.fill()
+            if restarts:
+                await ann.start()
+            log = await ann.space("log", keep=0.01)
+            await until(lambda log=log: not log.history())
+            await log.append("frame", bytes(size))
+            if last == "another program":
+                disk.free()
+        await ann.stop()
