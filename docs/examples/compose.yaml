@@ -1,0 +1,32 @@
+# A hub and two workers. The image needs peercore[cli], and your module of tasks as `jobs` in its working directory.
+# A worker keeps nothing, and joins with the ticket at each start.
+#
+#   docker compose up -d hub
+#   export PEERCORE_TICKET=$(docker compose exec -T hub python -m peercore mesh invite --uses unlimited --ttl inf)
+#   docker compose up -d
+services:
+  hub:
+    image: ${IMAGE:-my-agents}
+    command: python -m peercore mesh up --create --name hub --hub --listen tcp://0.0.0.0:7400 --advertise tcp://hub:7400
+    environment:
+      PEERCORE_HOME: /state
+    volumes:
+      - hub:/state
+    ports:
+      - "7400:7400"
+    restart: unless-stopped
+
+  worker:
+    image: ${IMAGE:-my-agents}
+    command: python -m peercore mesh worker jobs --ephemeral --name worker
+    environment:
+      PEERCORE_TICKET: ${PEERCORE_TICKET:-}
+    depends_on:
+      - hub
+    deploy:
+      replicas: 2
+    stop_grace_period: 45s  # longer than --grace, which is 30 s
+    restart: unless-stopped
+
+volumes:
+  hub:
