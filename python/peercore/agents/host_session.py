@@ -5,11 +5,11 @@ from __future__ import annotations
 import itertools
 import json
 from collections import deque
-from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any
 
 from peercore.agents import rpc
+from peercore.agents.mcp_setup import ACKNOWLEDGED, INITIALIZED, SUBSCRIPTION_ID, Setup, missed_by
 from peercore.agents.rpc import Interrupted, Refused, RpcError
 from peercore.agents.session import MAX_CALLS
 
@@ -19,10 +19,7 @@ MAX_WAIT_S = 15.0
 _MAX_WAITING_BYTES = 16 << 20
 _OVERHEAD = 1024  # what a parsed message costs beyond its bytes
 _MAX_UNREAD = 1000
-_LISTEN, _ACKNOWLEDGED = "subscriptions/listen", "notifications/subscriptions/acknowledged"
-_INITIALIZED, _CANCELLED = "notifications/initialized", "notifications/cancelled"
-_SUBSCRIPTION_ID = "io.modelcontextprotocol/subscriptionId"
-_LISTS = ("tools", "prompts", "resources")
+_LISTEN, _CANCELLED = "subscriptions/listen", "notifications/cancelled"
 
 Json = dict[str, Any]
 
@@ -60,9 +57,8 @@ class HostSession:
         self._urgent: deque[bytes] = deque()  # ahead of those, and only for the current session
         self._running: dict[Any, Json] = {}
         self._asked: dict[Any, Any] = {}  # the ids of the agent's requests: the host's -> the agent's
-        self._setup: dict[tuple[str, str], Json] = {}  # by method and resource
+        self._setup = Setup()
         self._listens: dict[Any, Json] = {}
-        self._capabilities: Json = {}
         self._replay: deque[Json] = deque()  # its first one has been sent
         self._is_replayed = False
         self._sessions = 0
@@ -154,7 +150,7 @@ class HostSession:
             if _is_request(first.message):
                 self._running[first.message["id"]] = first.message
                 self._is_replayed &= first.message["method"] != "initialize"
-            elif first.message["method"] == _INITIALIZED and self._is_replayed:
+            elif first.message["method"] == INITIALIZED["method"] and self._is_replayed:
                 continue
             return first.data
         return None
@@ -179,15 +175,16 @@ class HostSession:
                 for host_id in [host_id for host_id, each in self._asked.items() if each == agent_id]:
                     del self._asked[host_id]
                     data = _line(message, params=params | {"requestId": host_id})
-            case {"method": method, "params": {"_meta": dict(meta)}} if method == _ACKNOWLEDGED:
-                if (key := rpc.find_id(meta.get(_SUBSCRIPTION_ID), self._listens)) is not None:
-                    return self._announce_changes(self._listens[key])
-                key = rpc.find_id(meta.get(_SUBSCRIPTION_ID), self._running)
+            case {"method": method, "params": {"_meta": dict(meta)}} if method == ACKNOWLEDGED:
+                if (key := rpc.find_id(meta.get(SUBSCRIPTION_ID), self._listens)) is not None:
+                    return self.to_host.extend(map(_line, missed_by(self._listens[key])))
+                key = rpc.find_id(meta.get(SUBSCRIPTION_ID), self._running)
                 if key is not None and self._running[key]["method"] == _LISTEN:
                     self._listens[key] = self._running.pop(key)
             case {"id": response_id} if "method" not in message:
                 if self._replay and str(response_id) == str(self._replay[0]["id"]):
-                    return self._on_replayed(message)
+                    self._setup.check(self._replay.popleft(), message)
+                    return self._replay_next()
                 self._on_response(response_id, message)
         self.to_host.append(data)
 
@@ -206,20 +203,10 @@ class HostSession:
         if (key := rpc.find_id(response_id, self._running)) is None:
             self._listens.pop(rpc.find_id(response_id, self._listens), None)
             return
-        request = self._running.pop(key)
-        match response.get("error"), request, response.get("result"):
-            case {"message": str(reason), "data": {"may_have_run": _}}, _, _:  # the mesh's error, not the agent's
+        self._setup.note(self._running.pop(key), response)
+        match response.get("error"):
+            case {"message": str(reason), "data": {"may_have_run": _}}:  # the mesh's error, not the agent's
                 self.failure = reason
-            case None, {"method": "initialize", "params": dict(params)}, dict(result):
-                version = {"protocolVersion": result.get("protocolVersion")}  # the host cannot change to another
-                self._setup = {("initialize", ""): request | {"params": params | version}}
-                self._capabilities = found if isinstance(found := result.get("capabilities"), dict) else {}
-            case None, {"method": "logging/setLevel" as method}, _:
-                self._setup[method, ""] = request
-            case None, {"method": "resources/subscribe" as method, "params": {"uri": str(uri)}}, _:
-                self._setup[method, uri] = request
-            case None, {"method": "resources/unsubscribe", "params": {"uri": str(uri)}}, _:
-                self._setup.pop(("resources/subscribe", uri), None)
 
     # -- sessions with the agent
 
@@ -227,7 +214,8 @@ class HostSession:
         """Begin a new session. The host's requests follow once its setup has been replayed."""
         self._sessions += 1
         self._urgent.clear()
-        self._replay, self._is_replayed = deque(self._setup.values()), ("initialize", "") in self._setup
+        self._replay = deque(self._setup.messages())
+        self._is_replayed = INITIALIZED in self._replay
         self.outage = "its server has not responded to the handshake yet"
         self._replay_next()
 
@@ -240,7 +228,8 @@ class HostSession:
         for request_id in self._running:
             self._fail(request_id, Interrupted(reason))
         for host_id in self._asked:
-            self._notify(_CANCELLED, {"requestId": host_id, "reason": reason})
+            params = {"requestId": host_id, "reason": reason}
+            self.to_host.append(_line({"jsonrpc": "2.0", "method": _CANCELLED, "params": params}))
         for of_the_session in (self._running, self._asked, self._urgent, self._replay):
             of_the_session.clear()
 
@@ -253,6 +242,8 @@ class HostSession:
                 self._fail(first.message["id"], Refused(rpc.INTERNAL_ERROR, self.failure))
 
     def _replay_next(self) -> None:
+        while self._replay and not _is_request(self._replay[0]):
+            self._urgent.append(_line(self._replay.popleft()))
         if self._replay:
             self._urgent.append(_line(self._replay[0]))
             return
@@ -261,27 +252,7 @@ class HostSession:
             self.failure = None
         self.outage = None
         if self._is_replayed:
-            uris = [uri for method, uri in self._setup if method == "resources/subscribe"]
-            for method, params in _changes([name for name in _LISTS if name in self._capabilities], uris):
-                self._notify(method, params)
-
-    def _on_replayed(self, response: Json) -> None:
-        if self._replay.popleft()["method"] == "initialize":  # the others may fail: a resource can be gone
-            if response.get("error") is not None:
-                error = RpcError.from_json(response["error"])
-                raise RpcError(error.code, f"its server has refused the handshake: {error.message}")
-            self._urgent.append(rpc.encode({"jsonrpc": "2.0", "method": _INITIALIZED}))
-        self._replay_next()
-
-    def _announce_changes(self, listen: Json) -> None:
-        match listen:
-            case {"params": {"notifications": dict(wanted)}}:
-                uris = found if isinstance(found := wanted.get("resourceSubscriptions"), list) else []
-                for method, params in _changes([name for name in _LISTS if wanted.get(f"{name}ListChanged")], uris):
-                    self._notify(method, params | {"_meta": {_SUBSCRIPTION_ID: listen["id"]}})
-
-    def _notify(self, method: str, params: Json) -> None:
-        self.to_host.append(_line({"jsonrpc": "2.0", "method": method, "params": params}))
+            self.to_host.extend(map(_line, self._setup.missed()))
 
     def _fail(self, request_id: Any, error: RpcError) -> None:
         self.failure = error.message
@@ -290,12 +261,6 @@ class HostSession:
 
 def _is_request(message: Json) -> bool:
     return "id" in message
-
-
-def _changes(lists: list[str], uris: list[Any]) -> Iterator[tuple[str, Json]]:
-    """Yield method and params of the notifications that the host may have missed."""
-    yield from ((f"notifications/{name}/list_changed", {}) for name in lists)
-    yield from (("notifications/resources/updated", {"uri": uri}) for uri in uris)
 
 
 def _line(message: Json, **members: Any) -> bytes:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import math
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Any
@@ -28,6 +29,7 @@ _STABLE_S = 10.0
 """A process that ends sooner is started again with back-off, or by the next call."""
 _MAX_RESTART_DELAY_S = 30.0
 _MIN_LIST_INTERVAL_S, _MAX_LIST_INTERVAL_S = 1.0, 60.0
+_MIN_DISCOVER_DELAY_S, _MAX_DISCOVER_DELAY_S = 10.0, 600.0
 _ROOM_WAIT_S = 5.0
 """How long a new session waits for the shared process: for its tools, and for its calls to end."""
 
@@ -56,7 +58,8 @@ class StdioAgent(Agent):
         self._calls = 0
         self._is_used = False  # the shared process has had calls, and may hold their state
         self._runs_twice = runs_twice  # a second process can start beside it
-        self._may_be_stateless = True
+        self._discover_at = 0.0  # when `_stateless` may be tried next
+        self._discoveries = Attempts(_MIN_DISCOVER_DELAY_S, _MAX_DISCOVER_DELAY_S)
         self._start_took = 0.0
         self._digests: dict[str, int] = {}
 
@@ -142,7 +145,7 @@ class StdioAgent(Agent):
             await self._take_lock_from_abandoned()
             began = clock.monotonic()
             client = self._shared = await self._connect(StdioClient.initialize, self._start_timeout)
-        self._start_took, self._is_used, self._may_be_stateless = clock.monotonic() - began, bool(self._waiters), True
+        self._start_took, self._is_used, self._discover_at = clock.monotonic() - began, bool(self._waiters), 0.0
         following = asyncio.create_task(self._follow_tools(client))
         on_started()
         self.set_failure("")
@@ -226,10 +229,20 @@ class StdioAgent(Agent):
 
     async def _stateless_beside(self, shared: StdioClient) -> StdioClient:
         """Return a process that has had no handshake; `shared`, if the server needs one or runs only once."""
+
+        async def discover(client: StdioClient) -> None:
+            if (is_stateless := await client.discover()) is False:  # only its own word is remembered
+                self._discover_at = math.inf
+            if not is_stateless:
+                raise Interrupted("it needs the handshake")
+            self._discoveries.succeeded()
+
         async with self._starting:
             if self._stateless is None or self._stateless.process.ending:
-                self._stateless = await self._connect_second(StdioClient.discover) if self._may_be_stateless else None
-                self._may_be_stateless = self._stateless is not None
+                is_due = clock.monotonic() >= self._discover_at
+                self._stateless = await self._connect_second(discover) if is_due else None
+                if is_due and self._stateless is None:
+                    self._discover_at = max(self._discover_at, clock.monotonic() + self._discoveries.next_delay())
             return self._stateless or shared
 
     def encode(self, result: Any, encode: Callable[[Any], bytes] = rpc.encode) -> bytes:

@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from collections.abc import Callable
 from contextlib import AbstractContextManager, suppress
 from functools import partial
 from itertools import count
 from typing import Any, Protocol
+from urllib.parse import quote, unquote
 
 from peercore import __version__
 from peercore.agents import rpc
+from peercore.agents.mcp_client import meta_of
+from peercore.agents.mcp_setup import ACKNOWLEDGED, SUBSCRIPTION_ID
 from peercore.agents.mcp_versions import (
     HANDSHAKE_VERSIONS,
     STATELESS_VERSION,
@@ -25,13 +29,15 @@ from peercore.mesh.agents import MeshAgents
 from peercore.mesh.gateway.catalog_index import Index, Source
 from peercore.mesh.gateway.listing import CHANGES, LISTS, MAX_LIST_BYTES, MESH_KEY, Json
 from peercore.mesh.gateway.session_lists import SessionLists
-from peercore.mesh.gateway.upstream import Upstream, meta_of
+from peercore.mesh.gateway.upstream import Upstream
 
 _FIRST_LIST_WAIT_S, _LIST_WAIT_S = 10.0, 1.0
 _GATHER_S = 0.05  # so that a member with many agents causes one notification
 _MAX_REQUESTS = 1000
 _SERVER = {"name": "peercore", "version": __version__}
 _CAPABILITIES = {**{name: {"listChanged": True} for name in CHANGES}, "completions": {}}
+_ROUND = re.compile(r"peercore/([^/]+)(?:/(.*))?", re.DOTALL)
+"""The `requestState` that a host gets: the member that has begun the request, and that agent's own state if any."""
 _LISTED = {method: kind for kind, method in LISTS.items()}
 _ROUTED = {
     "tools/call": CHANGES["tools"],
@@ -162,9 +168,9 @@ class CatalogSession:
 
     async def _listen(self, request_id: Any, wanted: Json) -> None:
         names = [name for name in CHANGES if wanted.get(f"{name}ListChanged") is True]
-        params: Json = {"_meta": {"io.modelcontextprotocol/subscriptionId": request_id}}
+        params: Json = {"_meta": {SUBSCRIPTION_ID: request_id}}
         granted = {"notifications": {f"{name}ListChanged": True for name in names}}
-        await self._send({"method": "notifications/subscriptions/acknowledged", "params": params | granted})
+        await self._send({"method": ACKNOWLEDGED, "params": params | granted})
         await self._report_changes(names, params)
 
     async def _report_changes(self, names: list[str], params: Json) -> None:
@@ -183,6 +189,12 @@ class CatalogSession:
     async def _forward(self, method: str, params: Json) -> Any:
         source, params = await self._route(method, params)
         members = [each.member for each in source.listings]
+        if isinstance(state := params.get("requestState"), str) and (begun := _ROUND.fullmatch(state)):
+            if (member := unquote(begun[1])) not in members:
+                raise Refused(rpc.INVALID_PARAMS, f"the member {member!r:.100} began this request, and is away now")
+            members, params = [member], params | {"requestState": begun[2]}
+            if begun[2] is None:
+                del params["requestState"]
         try:
             return await self._catalog.agents.spread(
                 source.first.agent, members, partial(self._request, method, params, source)
@@ -221,6 +233,9 @@ class CatalogSession:
         await upstream.lists.settle()
         if isinstance(result, dict):
             self._index.rename_uris(listing, result)
+            if result.get("resultType") == "input_required":
+                own = f"/{state}" if isinstance(state := result.get("requestState"), str) else ""
+                result["requestState"] = f"peercore/{quote(member, safe='')}{own}"
         return result
 
     async def _send(self, message: Json) -> None:

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from peercore.agents import rpc
+from peercore.agents.mcp_client import pages
 from peercore.agents.rpc import RpcError
 
 Json = dict[str, Any]
@@ -52,29 +53,22 @@ async def read_list(call: Callable[[str, Json], Awaitable[Any]], kind: str, mesh
     The catalog of the mesh with `mesh_id` has no items either, or it would list itself without end.
     """
     items: dict[str, Json] = {}
-    params: Json = {}
     size = 0
-    for _ in range(_MAX_PAGES):
-        try:
-            page = await call(LISTS[kind], params)
-            size += len(rpc.encode(page))
-        except ValueError as error:
-            raise RpcError(rpc.INTERNAL_ERROR, f"its list cannot be passed on: {error}") from None
-        except RpcError as error:
-            if error.code != rpc.METHOD_NOT_FOUND or isinstance(error, rpc.Refused):
-                raise
-            page = None
-        if size > MAX_LIST_BYTES:
-            break
-        if not isinstance(page, dict) or not isinstance(page.get(kind), list):
-            return list(items.values())
-        if isinstance(meta := page.get("_meta"), dict) and meta.get(MESH_KEY) == mesh_id:
-            return []
-        items |= {item[_KEYS[kind]]: item for each in page[kind] if (item := _repaired(kind, each))}
-        if not page.get("nextCursor") or page["nextCursor"] == params.get("cursor"):
-            return list(items.values())
-        params = {"cursor": page["nextCursor"]}
-    raise RpcError(rpc.INTERNAL_ERROR, f"its list exceeds {_MAX_PAGES} pages or {MAX_LIST_BYTES >> 20} MiB")
+    try:
+        async for page in pages(call, LISTS[kind], _MAX_PAGES):
+            if (size := size + len(rpc.encode(page))) > MAX_LIST_BYTES:
+                raise RpcError(rpc.INTERNAL_ERROR, f"its list exceeds {MAX_LIST_BYTES >> 20} MiB")
+            if not isinstance(page.get(kind), list):
+                break
+            if isinstance(meta := page.get("_meta"), dict) and meta.get(MESH_KEY) == mesh_id:
+                return []
+            items |= {item[_KEYS[kind]]: item for each in page[kind] if (item := _repaired(kind, each))}
+    except ValueError as error:
+        raise RpcError(rpc.INTERNAL_ERROR, f"its list cannot be passed on: {error}") from None
+    except RpcError as error:
+        if error.code != rpc.METHOD_NOT_FOUND or isinstance(error, rpc.Refused):
+            raise
+    return list(items.values())
 
 
 def _repaired(kind: str, item: Any) -> Json | None:

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 from peercore.agents import rpc
 from peercore.agents.lines import Output, is_response
 from peercore.agents.rpc import Interrupted, RpcError
-from peercore.agents.stdio_client import LIST_CHANGES
+from peercore.agents.mcp_setup import LIST_CHANGES
 from peercore.agents.stdio_session import as_json
 from peercore.base.attempts import Attempts
 from peercore.base.task_group import TaskGroup

@@ -9,12 +9,13 @@ from typing import Any
 
 from peercore.agents import rpc
 from peercore.agents.connection import Connect
+from peercore.agents.mcp_setup import ACKNOWLEDGED, LIST_CHANGES, LISTS, SUBSCRIPTION_ID, changes
 from peercore.agents.mcp_versions import HANDSHAKE_VERSIONS
 from peercore.agents.roots import CLIENT_CAPABILITIES, Roots
 from peercore.agents.rpc import Refused, RpcError
 from peercore.agents.session import Session
 from peercore.agents.stdio import StdioAgent
-from peercore.agents.stdio_client import LIST_CHANGES, StdioClient
+from peercore.agents.stdio_client import StdioClient
 from peercore.agents.stdio_session import as_json
 from peercore.agents.stream import StreamClosed
 from peercore.base import randomness
@@ -22,7 +23,6 @@ from peercore.base import randomness
 Json = dict[str, Any]
 
 _MAX_NOTIFICATIONS = _MAX_SUBSCRIPTIONS = 1000
-_SUBSCRIPTION_ID = "io.modelcontextprotocol/subscriptionId"
 _UPDATED, _URIS = "notifications/resources/updated", "resourceSubscriptions"
 _FLAGS = {method: f"{kind}ListChanged" for method, kind in LIST_CHANGES.items()}
 
@@ -37,7 +37,7 @@ class _Client:
 
     def notify(self, method: str, params: Json, listen_id: Any = None) -> None:
         if listen_id is not None:
-            params = params | {"_meta": {_SUBSCRIPTION_ID: listen_id}}
+            params = params | {"_meta": {SUBSCRIPTION_ID: listen_id}}
         with suppress(asyncio.QueueFull):
             self.queue.put_nowait({"jsonrpc": "2.0", "method": method, "params": params})
 
@@ -115,7 +115,7 @@ class SharedAgent(StdioAgent):
         for uri in wanted[_URIS][:_MAX_SUBSCRIPTIONS] if isinstance(wanted.get(_URIS), list) else ():
             with suppress(RpcError):
                 await self._subscribe(granted[_URIS], str(uri))
-        client.notify("notifications/subscriptions/acknowledged", {"notifications": granted}, request_id)
+        client.notify(ACKNOWLEDGED, {"notifications": granted}, request_id)
         client.filters[request_id] = granted
         try:
             await asyncio.Event().wait()
@@ -136,11 +136,11 @@ class SharedAgent(StdioAgent):
     async def _follow_tools(self, client: StdioClient) -> None:
         """Give a new process the subscriptions of its predecessor first."""
         client.on_notification = self._on_notification
-        for method in _FLAGS if self.started.is_set() else ():
-            self._on_notification(method, {})
         for uri in self._subscribed():
             with suppress(RpcError):
                 await client.request("resources/subscribe", {"uri": uri})
+        for news in changes(LISTS, self._subscribed()) if self.started.is_set() else ():
+            self._on_notification(news["method"], news["params"])
         await super()._follow_tools(client)
 
     def _on_notification(self, method: str, params: Json) -> None:

@@ -1,0 +1,147 @@
+"""What each of the node's MCP clients does: the handshake, requests in either generation, and paging through lists."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import suppress
+from typing import Any
+
+from peercore.agents import rpc
+from peercore.agents.mcp_setup import INITIALIZED
+from peercore.agents.mcp_versions import CLIENT, ENVELOPE, HANDSHAKE_VERSIONS, STATELESS_VERSION, UNSUPPORTED_VERSION
+from peercore.agents.rpc import Interrupted, RpcError
+from peercore.base.waiting import wait_for
+
+Json = dict[str, Any]
+
+DISCOVER_TIMEOUT_S = 3.0
+"""How long a server that has started may take to say which versions it speaks."""
+_OWN_HANDSHAKE = {"protocolVersion": HANDSHAKE_VERSIONS[0], "capabilities": {}, "clientInfo": CLIENT}
+
+
+def meta_of(params: Json) -> Json:
+    """Return the `_meta` of a request's params, or an empty one."""
+    return meta if isinstance(meta := params.get("_meta"), dict) else {}
+
+
+def is_from_server(error: RpcError) -> bool:
+    """Return whether an error is the server's own response. A failure on the way says nothing about the server."""
+    return not (isinstance(error.data, dict) and "may_have_run" in error.data)
+
+
+async def pages(call: Callable[[str, Json], Awaitable[Any]], method: str, limit: int) -> AsyncIterator[Json]:
+    """Yield each page of a list. Raises RpcError, also if there are more than `limit`."""
+    first = page = await call(method, {})
+    cursors: list[Any] = []
+    while isinstance(page, dict):
+        yield page
+        if not ((cursor := page.get("nextCursor")) or cursor == "") or cursor in cursors:
+            return
+        cursors.append(cursor)
+        if len(cursors) == limit:
+            raise RpcError(rpc.INTERNAL_ERROR, f"its list exceeds {limit} pages")
+        # The empty text is a cursor like any other. A server that means "no more" by it refuses it, or starts again.
+        try:
+            page = await call(method, {"cursor": cursor})
+        except RpcError as error:
+            if cursor or not is_from_server(error):
+                raise
+            return
+        if page == first:
+            return
+
+
+class McpClient:
+    """Sends requests to one server, in the generation of MCP that it speaks. A subclass carries the messages."""
+
+    def __init__(self) -> None:
+        self._ids = itertools.count(1)
+        self._waiters: dict[int, asyncio.Future[Json | None]] = {}
+        self._greeting: Json | None = None  # the result of `initialize`, unless the server is stateless
+
+    async def initialize(self, params: Json | None = None) -> None:
+        """Make the handshake, unless the server has none. Raises RpcError with the reason why it takes no requests."""
+        params = params or _OWN_HANDSHAKE
+        try:
+            greeting = await self._exchange("initialize", params)
+        except RpcError as error:
+            if not is_from_server(error):
+                raise
+            is_stateless = error.code in (UNSUPPORTED_VERSION, rpc.METHOD_NOT_FOUND)
+            match error.data:
+                case {"supported": list(supported)}:
+                    if older := [v for v in HANDSHAKE_VERSIONS if v < params["protocolVersion"] and v in supported]:
+                        return await self.initialize(params | {"protocolVersion": older[0]})
+                    is_stateless &= STATELESS_VERSION in supported
+            if not (is_stateless or await self.discover(DISCOVER_TIMEOUT_S)):
+                raise RpcError(error.code, f"it has refused initialize: {error.message} ({error.code})") from None
+        else:
+            self._greeting = greeting if isinstance(greeting, dict) else {}
+            await self._send(INITIALIZED)
+
+    async def discover(self, timeout: float | None = None) -> bool | None:
+        """Return whether the server speaks the stateless protocol, or None if no response of its own has come."""
+        with suppress(asyncio.TimeoutError):
+            try:
+                match await wait_for(self._exchange("server/discover", {"_meta": ENVELOPE}), timeout):
+                    case {"supportedVersions": list(versions)}:
+                        return STATELESS_VERSION in versions
+                return False
+            except RpcError as error:
+                return False if is_from_server(error) else None
+        return None
+
+    async def request(self, method: str, params: Json) -> Any:
+        """Return the server's result. Raises RpcError."""
+        meta = meta_of(params)
+        if self._greeting is None:
+            params = params | {"_meta": ENVELOPE | meta}
+        elif meta:  # after the handshake a server refuses envelopes
+            params = params | {"_meta": {key: value for key, value in meta.items() if key not in ENVELOPE}}
+        return await self._exchange(method, params)
+
+    async def _exchange(self, method: str, params: Json) -> Any:
+        request_id = next(self._ids)
+        await self._send({"id": request_id, "method": method, "params": params})
+        waiter = self._waiters[request_id] = asyncio.get_running_loop().create_future()
+        try:
+            response = await waiter
+        except asyncio.CancelledError:
+            if method != "initialize":  # which MCP forbids to cancel
+                self._send_soon({"method": "notifications/cancelled", "params": {"requestId": request_id}})
+            raise
+        finally:
+            del self._waiters[request_id]
+        if response is None:
+            raise Interrupted(await self._cause())
+        if response.get("error"):  # some servers write both members, and one of them as null
+            raise self._error_in(response)
+        if "result" not in response:
+            raise Interrupted("the agent's response has neither a result nor an error")
+        return response["result"]
+
+    def _error_in(self, response: Json) -> RpcError:
+        return RpcError.from_json(response["error"])
+
+    def _on_response(self, response: Json) -> None:
+        if (waiter := self._waiters.get(rpc.find_id(response.get("id"), self._waiters))) and not waiter.done():
+            waiter.set_result(response)
+
+    def _on_end(self) -> None:
+        for waiter in self._waiters.values():
+            if not waiter.done():
+                waiter.set_result(None)
+
+    async def _send(self, message: Json) -> None:
+        """Send a message once there is room, and return without a further wait. Raises Refused."""
+        raise NotImplementedError
+
+    def _send_soon(self, message: Json) -> object:
+        """Send a message for which nobody waits, if that is still possible."""
+        raise NotImplementedError
+
+    async def _cause(self) -> str:
+        """Return why the way to the server has ended."""
+        raise NotImplementedError
