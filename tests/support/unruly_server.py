@@ -57,6 +57,10 @@ for line in sys.stdin:
             say(jsonrpc="2.0", method="notifications/tools/list_changed")
         page = [{"name": name} for name in (tools if "cursor" in params else ["first"])]
         result = {"tools": page} | ({} if "cursor" in params else {"nextCursor": "2"})
+    elif method == "server/discover" and "discover" in options:
+        if not Path(options["discover"]).exists():
+            continue
+        result = {"supportedVersions": ["2026-07-28"]}
     elif method == "add_tool":
         tools.append(params["name"])
     elif method == "lists":

@@ -183,7 +183,8 @@ class HostSession:
                     self._listens[key] = self._running.pop(key)
             case {"id": response_id} if "method" not in message:
                 if self._replay and str(response_id) == str(self._replay[0]["id"]):
-                    self._setup.check(self._replay.popleft(), message)
+                    self._setup.check(self._replay[0], message)
+                    self._replay.popleft()
                     return self._replay_next()
                 self._on_response(response_id, message)
         self.to_host.append(data)

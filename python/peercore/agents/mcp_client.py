@@ -18,7 +18,7 @@ Json = dict[str, Any]
 
 DISCOVER_TIMEOUT_S = 3.0
 """How long a server that has started may take to say which versions it speaks."""
-_OWN_HANDSHAKE = {"protocolVersion": HANDSHAKE_VERSIONS[0], "capabilities": {}, "clientInfo": CLIENT}
+_OWN_HANDSHAKE: Json = {"protocolVersion": HANDSHAKE_VERSIONS[0], "capabilities": {}, "clientInfo": CLIENT}
 
 
 def meta_of(params: Json) -> Json:

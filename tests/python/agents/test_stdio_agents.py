@@ -125,6 +125,18 @@ async def test_a_server_that_knows_only_the_handshake_takes_a_request_with_an_en
         assert response["result"] == {"resultType": "complete", "_meta": {"progressToken": 1}}
 
 
+async def test_a_server_that_was_silent_is_asked_for_the_newer_protocol_again(node, tmp_path, monkeypatch):
+    monkeypatch.setattr("peercore.agents.stdio._ROOM_WAIT_S", 0.3)
+    monkeypatch.setattr("peercore.agents.stdio._MIN_DISCOVER_DELAY_S", 0.0)
+    node.register_agent("b", [*UNRULY, f"discover={tmp_path}/awake"])
+    version = "io.modelcontextprotocol/protocolVersion"
+    params = {"_meta": {version: "2026-07-28", "io.modelcontextprotocol/clientCapabilities": {"elicitation": {}}}}
+    assert version not in (await node.call_agent("b", "echo", params))["result"]["_meta"]
+    monkeypatch.undo()
+    (tmp_path / "awake").touch()
+    assert version in (await node.call_agent("b", "echo", params))["result"]["_meta"]
+
+
 async def test_a_refused_initialize_gives_its_reason_and_is_tried_again(node, tmp_path, caplog):
     node.register_agent("b", [*UNRULY, f"login={tmp_path}/token"])
     error = (await node.call_agent("b", "pid"))["error"]
