@@ -29,11 +29,20 @@ ADD = {"name": "add", "arguments": {"a": 1, "b": 2}}
 
 @asynccontextmanager
 async def listening(app, port=0):
-    """Yield the port of a server that demands a header, and that drops its connections at the end."""
+    """Yield the port of a server that demands a header, and that drops its connections at the end.
+
+    A request's scope has `cut`, which drops its connection.
+    """
+
+    def cut(client):
+        for connection in [each for each in server.server_state.connections if each.client == client]:
+            connection.transport.abort()
 
     async def guarded(scope, receive, send):
         is_refused = scope["type"] == "http" and (b"x-key", b"hunter2") not in scope["headers"]
-        await (Response(status_code=401) if is_refused else app)(scope, receive, send)
+        await (Response(status_code=401) if is_refused else app)(
+            scope | {"cut": lambda: cut(scope["client"])}, receive, send
+        )
 
     server = uvicorn.Server(uvicorn.Config(guarded, log_config=None, access_log=False, ws="none"))
     server.capture_signals = nullcontext
@@ -85,7 +94,7 @@ async def test_calls_and_sessions_outlive_a_restart(meshes, caplog, path, mode):
 
 
 @pytest.mark.parametrize(
-    ("more", "cause"), [({}, "another origin"), ({"headers": {}}, "OAuth"), ({"type": "a2a"}, "HTTP 307")]
+    ("more", "cause"), [({}, "another origin"), ({"headers": {}}, "OAuth"), ({"type": "a2a"}, "another origin")]
 )
 async def test_a_server_that_cannot_be_used_is_shown(meshes, more, cause):
     async with listening(Starlette()) as other, listening(RedirectResponse(f"http://127.0.0.1:{other}")) as port:

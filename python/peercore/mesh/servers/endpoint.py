@@ -4,19 +4,20 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 from contextlib import aclosing, asynccontextmanager
+from functools import partial
 from typing import Any
 
 from peercore.agents import rpc
-from peercore.agents.rpc import Interrupted, Refused, RpcError
+from peercore.agents.rpc import Interrupted, RpcError
 from peercore.base.extras import needs_extra
+from peercore.mesh.servers import http_rules
 from peercore.mesh.servers.config import Entry
 
 with needs_extra("gateway", "A server with a URL"):
     import httpx2
     from mcp.shared import inbound
 
-_CONNECT_TIMEOUT_S = 10.0
-_MAX_REDIRECTS = 5
+CUTS = http_rules.cuts(httpx2)
 
 
 class Rejected(RpcError):
@@ -27,10 +28,10 @@ class Rejected(RpcError):
         self.status, self.is_mcp = status, "jsonrpc" in message and "error" in message
         self.may_be_expiry = status == 404 or (status == 400 and (b"session" in body.lower() or b"initializ" in body))
         """The server may have forgotten the session. MCP prescribes 404 for that, but many servers give 400."""
-        hint = ': it needs a valid token in "headers", and OAuth is not supported' if status == 401 else ""
-        error = RpcError(rpc.INTERNAL_ERROR, f"the server has responded with HTTP {status}{hint}")
+        error = RpcError(rpc.INTERNAL_ERROR, http_rules.describe(status))
         error = RpcError.from_json(message["error"]) if self.is_mcp else error
-        super().__init__(error.code, error.message, error.data)
+        is_passing = status in http_rules.PASSING and error.data is None  # it tells nothing about the server
+        super().__init__(error.code, error.message, {"may_have_run": status != 429} if is_passing else error.data)
 
 
 class Endpoint:
@@ -38,52 +39,29 @@ class Endpoint:
 
     def __init__(self, entry: Entry) -> None:
         self._url = entry.url
-        timeout, limits = httpx2.Timeout(None, connect=_CONNECT_TIMEOUT_S), httpx2.Limits(max_connections=None)
+        timeout = httpx2.Timeout(None, connect=http_rules.CONNECT_TIMEOUT_S)
+        limits = httpx2.Limits(max_connections=None)
         self._client = httpx2.AsyncClient(headers=entry.headers, timeout=timeout, limits=limits)
         self.close = self._client.aclose
 
     @asynccontextmanager
     async def request(
-        self, method: str, headers: dict[str, str], body: bytes | None = None, path: str = ""
+        self, method: str, headers: dict[str, str], body: bytes | None = None, path: str = "", insists: bool = False
     ) -> AsyncIterator[httpx2.Response]:
         """Give a successful response whose body is yet to be read. Raises RpcError, also for a failure in reading."""
         usual = {"accept": "text/event-stream"}
         if body is not None:
             usual = {"accept": "application/json, text/event-stream", "content-type": "application/json"}
         try:
-            async with aclosing(await self._send(method, path, usual | headers, body)) as response:
+            url = http_rules.within_origin(httpx2.URL(self._url), path) if path else self._url
+            request = self._client.build_request(method, url, headers=usual | headers, content=body)
+            sending = http_rules.send(httpx2, partial(self._client.send, stream=True), request, insists)
+            async with aclosing(await sending) as response:
                 if not response.is_success:
-                    raise Rejected(response.status_code, await read_body(response))
+                    raise Rejected(response.status_code, await http_rules.read_body(response))
                 yield response
-        except (httpx2.ConnectError, httpx2.ConnectTimeout) as error:
-            raise Refused(rpc.INTERNAL_ERROR, f"cannot connect to the server: {error!r}") from None
         except (httpx2.HTTPError, httpx2.InvalidURL, ValueError) as error:
             raise Interrupted(f"the request to the server has failed: {type(error).__name__}: {error}") from None
-
-    async def _send(self, method: str, path: str, headers: dict[str, str], body: bytes | None) -> httpx2.Response:
-        own = httpx2.URL(self._url)
-        for _ in range(_MAX_REDIRECTS):
-            url = own.join(path) if path else own
-            if (url.scheme, url.netloc) != (own.scheme, own.netloc):
-                raise ValueError('it refers to another origin; if you trust that, put it into "url"')
-            url = url.copy_with(userinfo=own.userinfo)
-            request = self._client.build_request(method, url, headers=headers, content=body)
-            response = await self._client.send(request, stream=True)
-            if not response.has_redirect_location:
-                return response
-            await response.aclose()
-            path = response.headers["location"]
-        raise ValueError(f"it has redirected {_MAX_REDIRECTS} times")
-
-
-async def read_body(response: httpx2.Response) -> bytes:
-    """Return a body of at most 16 MiB. Raises ValueError."""
-    body = bytearray()
-    async for chunk in response.aiter_bytes():
-        body += chunk
-        if len(body) > rpc.MAX_MESSAGE_BYTES:
-            raise ValueError(rpc.too_large(len(body)))
-    return bytes(body)
 
 
 def events_of(response: httpx2.Response) -> httpx2.EventSource:

@@ -6,6 +6,7 @@ import asyncio
 import copy
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import aclosing, suppress
+from functools import partial
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -17,6 +18,7 @@ from peercore.agents.stdio import START_TIMEOUT_S
 from peercore.base.attempts import Attempts
 from peercore.base.extras import needs_extra
 from peercore.base.waiting import wait_for
+from peercore.mesh.servers import http_rules
 from peercore.mesh.servers.config import Entry
 
 with needs_extra("a2a", "A2A"):
@@ -25,12 +27,23 @@ with needs_extra("a2a", "A2A"):
     from a2a.client.card_resolver import parse_agent_card
     from a2a.client.errors import A2AClientError
     from a2a.extensions.common import HTTP_EXTENSION_HEADER
-    from a2a.types import AgentCard
-    from a2a.utils.errors import A2AError
+    from a2a.types import AgentCard, GetTaskRequest, StreamResponse, SubscribeToTaskRequest, Task, TaskState
+    from a2a.utils.errors import A2AError, UnsupportedOperationError
 
 _CARD_PATH = "/.well-known/agent-card.json"
-_CONNECT_TIMEOUT_S, _MAX_RETRY_DELAY_S = 10.0, 30.0
+_PAUSE_S, _MAX_RETRY_DELAY_S = 1.0, 30.0
 _STREAMS = {"on_message_send_stream": "send_message", "on_subscribe_to_task": "subscribe"}
+
+
+class _Client(httpx.AsyncClient):
+    """Puts the `http_rules` below the official client."""
+
+    async def send(self, request: httpx.Request, **options: Any) -> httpx.Response:
+        response: httpx.Response = await http_rules.send(httpx, partial(super().send, **options), request)
+        if response.status_code in (401, 429):
+            await response.aclose()
+            raise Refused(rpc.INTERNAL_ERROR, http_rules.describe(response.status_code))
+        return response
 
 
 class HttpA2aAgent(A2aAgent):
@@ -45,9 +58,9 @@ class HttpA2aAgent(A2aAgent):
 
     async def run(self) -> None:
         """Hold the pool of connections, and ask for the card until it comes."""
-        timeout, limits = httpx.Timeout(None, connect=_CONNECT_TIMEOUT_S), httpx.Limits(max_connections=None)
-        async with httpx.AsyncClient(headers=self._entry.headers, timeout=timeout, limits=limits) as self._http:
-            async for _ in Attempts(1.0, _MAX_RETRY_DELAY_S):
+        timeout, limits = httpx.Timeout(None, connect=http_rules.CONNECT_TIMEOUT_S), httpx.Limits(max_connections=None)
+        async with _Client(headers=self._entry.headers, timeout=timeout, limits=limits) as self._http:
+            async for _ in Attempts(_PAUSE_S, _MAX_RETRY_DELAY_S):
                 with suppress(Refused):
                     await self._card()
                 self.set_tools([])
@@ -56,8 +69,9 @@ class HttpA2aAgent(A2aAgent):
 
     def as_rpc_error(self, error: Exception, method: str) -> RpcError:
         """Mask the error, since those of the client quote the URL."""
-        if isinstance(error, A2AClientError) or not isinstance(error, A2AError | RpcError):
+        if isinstance(error, A2AClientError | Refused) or not isinstance(error, A2AError | RpcError):
             self._known = None  # the server may come back with another card
+        if isinstance(error, A2AClientError) or not isinstance(error, A2AError | RpcError):
             error = Interrupted(f"the request to the agent {self.name!r} has failed: {error}")
         made = super().as_rpc_error(error, method)
         made.message, made.data = self._mask(made.message), self._mask(made.data)
@@ -68,7 +82,7 @@ class HttpA2aAgent(A2aAgent):
         try:
             response = await wait_for(self._http.get(url.geturl()), self._entry.start_timeout or START_TIMEOUT_S)
             if not response.is_success:
-                raise ValueError(f"the server has responded with HTTP {response.status_code}")
+                raise ValueError(http_rules.describe(response.status_code))
             card = parse_agent_card(rpc.decode(response.content))
             for interface in card.supported_interfaces:
                 named = urlsplit(interface.url)
@@ -100,10 +114,25 @@ class HttpA2aAgent(A2aAgent):
         return await getattr(client, name)(request, context=context)
 
     async def _stream(self, name: str, request: Any, context: ClientCallContext) -> AsyncIterator[Any]:
-        client = await self._client(streaming=True)
-        async with aclosing(getattr(client, name)(request, context=context)) as events:
-            while (event := await self._in_time(anext(events, None))) is not None:
-                yield _payload(event)
+        """Yield the events. After a cut, follow the task anew, which begins with all that it has by then."""
+        client, task_id = await self._client(streaming=True), ""
+        events = getattr(client, name)(request, context=context)
+        while True:
+            is_resumed, has_events = bool(task_id), False
+            try:
+                async with aclosing(events):
+                    while (event := await self._in_time(anext(events, None))) is not None:
+                        has_events, payload = True, _payload(event)
+                        task_id = payload.id if isinstance(payload, Task) else payload.task_id
+                        yield payload
+                return
+            except A2AClientError as error:
+                if not (has_events and task_id and isinstance(error.__cause__, http_rules.cuts(httpx))):
+                    raise
+            except Refused as refusal:
+                raise rpc.after_running(refusal) if is_resumed else refusal from None
+            await asyncio.sleep(_PAUSE_S)
+            events = _rest_of(client, task_id, context)
 
     async def _client(self, *, streaming: bool) -> Any:
         bindings = ["JSONRPC", "HTTP+JSON"]
@@ -117,6 +146,18 @@ class HttpA2aAgent(A2aAgent):
             return await wait_for(work, seconds)
         except asyncio.TimeoutError:
             raise rpc.TimedOut(self.name, seconds) from None
+
+
+async def _rest_of(client: Any, task_id: str, context: ClientCallContext) -> AsyncIterator[Any]:
+    try:
+        async with aclosing(client.subscribe(SubscribeToTaskRequest(id=task_id), context=context)) as events:
+            async for event in events:
+                yield event
+    except UnsupportedOperationError:  # as for a task that has ended meanwhile
+        task = await client.get_task(GetTaskRequest(id=task_id), context=context)
+        yield StreamResponse(task=task)
+        if task.status.state in (TaskState.TASK_STATE_SUBMITTED, TaskState.TASK_STATE_WORKING):
+            raise Interrupted("the stream was cut, and the server cannot go on with it") from None
 
 
 def _payload(event: Any) -> Any:

@@ -6,20 +6,24 @@ The SDK's transports would parse each message into its own types, and end at the
 from __future__ import annotations
 
 import asyncio
+import itertools
 from collections.abc import AsyncIterator
 from contextlib import suppress
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from peercore.agents import rpc
 from peercore.agents.lines import Output, is_response
+from peercore.agents.mcp_setup import ACKNOWLEDGED, INITIALIZED, Setup, missed_by
 from peercore.agents.rpc import Interrupted, RpcError
-from peercore.agents.mcp_setup import LIST_CHANGES
+from peercore.agents.stdio import START_TIMEOUT_S
 from peercore.agents.stdio_session import as_json
 from peercore.base.attempts import Attempts
 from peercore.base.task_group import TaskGroup
 from peercore.base.waiting import poll_until, wait_for
 from peercore.mesh.servers.config import Entry
-from peercore.mesh.servers.endpoint import Endpoint, Rejected, events_of, read_body, routing_headers
+from peercore.mesh.servers.endpoint import CUTS, Endpoint, Rejected, events_of, routing_headers
+from peercore.mesh.servers.http_rules import PASSING, is_harmless, read_body
 from peercore.mesh.servers.outputs import Outputs
 
 if TYPE_CHECKING:
@@ -27,9 +31,26 @@ if TYPE_CHECKING:
 
 Json = dict[str, Any]
 
-_SESSION, _INITIALIZED = "mcp-session-id", "notifications/initialized"
-_MAX_REQUESTS = _MAX_SETUP = 1000
-_FAREWELL_S, _MAX_RETRY_DELAY_S = 2.0, 30.0
+_SESSION, _CANCELLED = "mcp-session-id", "notifications/cancelled"
+_MAX_REQUESTS = _MAX_QUESTIONS = _MAX_SETUP = 1000
+_MAX_REPEATS = 2
+_FAREWELL_S, _PAUSE_S, _MAX_RETRY_DELAY_S = 2.0, 1.0, 30.0
+_STABLE_S = _GUESS_S = 10.0
+
+
+@dataclass
+class _Reading:
+    """How far the messages for a request, or for none, have been read. It outlives their connections."""
+
+    request: Json | None = None
+    waiter: asyncio.Future[Output] | None = None
+    event_id: str = ""
+    pause_s: float = 0.0  # what the server has asked for
+    is_cut: bool = False
+    is_acknowledged: bool = False
+
+    def position(self) -> dict[str, str]:
+        return {"last-event-id": self.event_id} if self.event_id else {}
 
 
 class HttpConnection:
@@ -44,8 +65,12 @@ class HttpConnection:
         self._waiters: dict[Any, asyncio.Future[Output]] = {}
         self._headers: dict[str, str] = {}  # of the session; each new one has a new dict
         self._post_path = ""  # which the older transport names in its first event
-        self._setup: dict[tuple[str, str], Json] = {}  # what a new session is told, by method and resource
-        self._is_lost, self._in_order = False, asyncio.Lock()
+        self._sse: asyncio.Task[RpcError] | None = None  # reads that transport's stream
+        self._listener: asyncio.Task[None] | None = None
+        self._setup, self._restores, self._start_timeout = Setup(_MAX_SETUP), 0, entry.start_timeout or START_TIMEOUT_S
+        self._is_lost, self._has_listened, self._in_order = False, False, asyncio.Lock()
+        self._questions: dict[Any, tuple[Any, dict[Any, asyncio.Task[None]]]] = {}
+        """The server's requests by the client's id for them, with their own and the requests that may wait."""
 
     def write(self, message: Json, data: bytes) -> bool:
         """Begin to send a message."""
@@ -55,7 +80,7 @@ class HttpConnection:
             case {"method": "notifications/cancelled", "params": {"requestId": given}}:
                 if request := self._requests.pop(rpc.find_id(given, self._requests), None):
                     request.cancel()
-        task = self._sending.spawn(self._deliver(message, data))
+        task = self._sending.spawn(self._reply(message, data) if is_response(message) else self._deliver(message, data))
         if _is_request(message):
             self._requests[message["id"]] = task
         return True
@@ -107,48 +132,49 @@ class HttpConnection:
             response = Output(rpc.error_response(message.get("id"), error))
         if response and _is_request(message):
             self._requests.pop(message["id"], None)
+            self._setup.note(message, response.message)
             self._outputs.put(response)
+
+    async def _reply(self, response: Json, data: bytes) -> None:
+        """Respond to a question. If that fails, end the requests that would wait for it for ever."""
+        if (key := rpc.find_id(response.get("id"), self._questions)) is None:  # a lost session has asked
+            return
+        own_id, requests = self._questions.pop(key)
+        try:
+            await self._exchange(response, data if own_id == response["id"] else as_json(response | {"id": own_id}))
+        except RpcError as error:
+            failure = Interrupted(f"the reply to the server's question cannot be delivered: {error}")
+            for request_id in [each for each, task in requests.items() if self._requests.get(each) is task]:
+                self._outputs.fail(request_id, failure)
+                self.write(cancellation := _cancellation(request_id), as_json(cancellation))
 
     async def _send(self, message: Json, data: bytes, may_repeat: bool = True) -> Output | None:
         """Send a message. Repeat it only if the server has refused it for its session or its transport."""
-        session = self._headers
+        session = None
         try:
             async with self._in_order:
                 await self._restore()
                 session = self._headers
-                if message.get("method") in ("initialize", _INITIALIZED):
+                if message["method"] in ("initialize", INITIALIZED["method"]):
                     return await self._exchange(message, data)
             return await self._exchange(message, data)
-        except Rejected as error:
-            if not (may_repeat and _is_request(message)):
+        except RpcError as error:
+            self._is_lost |= message["method"] == INITIALIZED["method"]  # the server would refuse all that follows
+            if session is None or not (isinstance(error, Rejected) and may_repeat and _is_request(message)):
                 raise
-            if error.may_be_expiry and (_SESSION in session or self._post_path):
-                self._is_lost |= session is self._headers
-            elif not self._type and not error.is_mcp and error.status in (400, 404, 405):
-                await self._open_sse()
-            else:
+            # A server of the older protocol refuses the newer one with 400 or 404 too, whatever its transport.
+            of_sse = (400, 404, 405) if message["method"] == "initialize" else (405,)
+            if not self._type and not error.is_mcp and error.status in of_sse:
+                await self._open_sse(_GUESS_S)
+            elif not await self._has_expired(session, error):
                 raise
         return await self._send(message, data, may_repeat=False)
 
-    async def _restore(self) -> None:
-        """Open a session in place of a lost one."""
-        if self._is_lost:
-            await self._listening.stop(_FAREWELL_S)
-            self._headers = {}
-        if self._type == "sse" and not self._post_path:
-            await self._open_sse()
-        if self._is_lost:
-            for message in list(self._setup.values()):
-                again = message | ({"id": "peercore-setup"} if "id" in message else {})
-                await self._exchange(again, as_json(again))
-            self._is_lost = False
-            for method in LIST_CHANGES if self._setup else ():
-                self._outputs.put(Output({"jsonrpc": "2.0", "method": method}))
-
     async def _exchange(self, message: Json, data: bytes) -> Output | None:
         if not _is_request(message):
-            async with self._endpoint.request("POST", self._headers, data, self._post_path):
-                self._remember(message, {})
+            async with self._endpoint.request("POST", self._headers, data, self._post_path, insists=True):
+                if message.get("method") == INITIALIZED["method"]:
+                    self._begin_listening()
             return None
         waiter = self._waiters[message["id"]] = asyncio.get_running_loop().create_future()
         try:
@@ -157,96 +183,187 @@ class HttpConnection:
         finally:
             self._waiters.pop(message["id"], None)
         self.has_responded = True
-        if isinstance(result := response.message.get("result"), dict):
-            self._remember(message, result)
+        match message["method"], response.message.get("result"):
+            case "initialize", {"protocolVersion": str(version)}:
+                self._headers["mcp-protocol-version"] = version
+            case "tools/list", {"tools": list(tools)}:
+                with suppress(TypeError, KeyError):
+                    self._schemas.update((tool["name"], tool["inputSchema"]) for tool in tools)
         return response
 
     async def _post(self, request: Json, data: bytes, waiter: asyncio.Future[Output]) -> None:
-        headers = routing_headers(request, self._schemas) or self._headers
-        async with self._endpoint.request("POST", headers, data, self._post_path) as response:
-            if self._type == "sse":
+        headers, reading = routing_headers(request, self._schemas) or self._headers, _Reading(request, waiter)
+        is_first = request["method"] == "initialize"
+
+        async def post(insists: bool) -> None:
+            sent = {} if is_first else headers
+            async with self._endpoint.request("POST", sent, data, self._post_path, insists) as response:
+                if self._type != "sse":
+                    self._type = "http"
+                    if is_first and _SESSION in response.headers:
+                        self._headers[_SESSION] = response.headers[_SESSION]
+                    await self._read(response, reading)
+
+        await post(insists=False)
+        for repeats in itertools.count():
+            if waiter.done() or self._type == "sse":
                 return
-            self._type = "http"
-            if request["method"] == "initialize" and _SESSION in response.headers:
-                self._headers[_SESSION] = response.headers[_SESSION]
-            last = await self._read(response, waiter)
-        while not waiter.done():  # a server may close the stream, and have the client poll for the rest
-            if last is None:
-                raise Interrupted("the server has ended its response without a result")
-            await asyncio.sleep(min((last.retry or 1000) / 1000, _MAX_RETRY_DELAY_S))
+            may_repeat = reading.is_acknowledged or (is_harmless(request) and repeats < _MAX_REPEATS)
+            if not (reading.event_id or (reading.is_cut and may_repeat)):
+                how = "connection was cut before" if reading.is_cut else "response has ended without"
+                raise Interrupted(f"the server's {how} a result")
+            await asyncio.sleep(reading.pause_s or _PAUSE_S)
             try:
-                async with self._endpoint.request("GET", headers | {"last-event-id": last.id}) as response:
-                    last = await self._read(response, waiter) or last
-            except RpcError as error:  # the request has run, so it must not be repeated
+                if reading.event_id:  # a server may also close the stream itself, and have the client poll
+                    async with self._endpoint.request("GET", headers | reading.position(), insists=True) as response:
+                        await self._read(response, reading)
+                else:
+                    await post(insists=True)
+            except RpcError as error:  # the request has run, so `_send` must not repeat it
                 raise Interrupted(error.message) from None
 
-    def _remember(self, message: Json, result: Json) -> None:
-        match message.get("method"), message.get("params"), result:
-            case "initialize" as method, _, {"protocolVersion": str(version)}:
-                self._headers["mcp-protocol-version"], self._setup[method, ""] = version, message
-            case "notifications/initialized" | "logging/setLevel" as method, _, _:
-                self._setup[method, ""] = message
-                if method == _INITIALIZED and not self._listening:
-                    self._listening.spawn(self._listen())
-            case "resources/subscribe" as method, {"uri": str(uri)}, _ if len(self._setup) < _MAX_SETUP:
-                self._setup[method, uri] = message
-            case "resources/unsubscribe", {"uri": str(uri)}, _:
-                self._setup.pop(("resources/subscribe", uri), None)
-            case "tools/list", _, {"tools": list(tools)}:
-                with suppress(TypeError, KeyError):
-                    self._schemas.update((tool["name"], tool["inputSchema"]) for tool in tools)
+    # -- lost sessions
+
+    async def _has_expired(self, session: dict[str, str], error: Rejected) -> bool:
+        """Return whether a refusal means that the session is lost. Some servers refuse an unknown method alike."""
+        if not (error.may_be_expiry and (_SESSION in session or self._type == "sse")):
+            return False
+        async with self._in_order:
+            if session is self._headers and not self._is_lost:
+                known = f"{self._setup.lists[0]}/list" if self._setup.lists else "ping"
+                try:
+                    await self._exchange_own({"jsonrpc": "2.0", "id": 0, "method": known})
+                except Rejected as again:
+                    self._is_lost |= again.may_be_expiry
+            return self._is_lost or session is not self._headers
+
+    async def _restore(self) -> None:
+        """Open a session in place of a lost one. The caller holds `_in_order`."""
+        if self._is_lost:
+            await self._listening.stop(_FAREWELL_S)
+            self._report([_cancellation(key) for key in self._questions])
+            self._headers, self._questions, self._restores = {}, {}, self._restores + 1
+            if self._setup:
+                self._begin_listening()  # which tries again if this fails
+        if self._type == "sse" and not self._post_path:
+            await self._open_sse(self._start_timeout)
+        if self._is_lost:
+            for message in self._setup.messages():
+                try:
+                    if response := await self._exchange_own(message):
+                        self._setup.check(message, response.message)
+                except Rejected as error:
+                    if message["method"] == "initialize" or error.status in PASSING:
+                        raise
+            self._is_lost = False
+            self._report(self._setup.missed())
+
+    async def _exchange_own(self, message: Json) -> Output | None:
+        """Exchange a message that no client waits for, so that no client's timeout would end it."""
+        message = message | {"id": "peercore-setup"} if "id" in message else message
+        try:
+            return await wait_for(self._exchange(message, as_json(message)), self._start_timeout)
+        except asyncio.TimeoutError:
+            raise Interrupted(f"no response to {message['method']} within {self._start_timeout:g} s") from None
+
+    def _report(self, notifications: list[Json]) -> None:
+        for notification in notifications:
+            self._outputs.put(Output(notification))
 
     # -- receiving
 
-    async def _read(
-        self, response: httpx2.Response, until: asyncio.Future[Output] | None = None
-    ) -> httpx2.ServerSentEvent | None:
-        """Take the messages in a body. Return the last event that has an id."""
-        last = None
-        if "text/event-stream" not in response.headers.get("content-type", ""):
-            await self._take(await read_body(response))
-            return None
-        async for event in events_of(response):
-            last = event if event.id else last
-            if event.event == "endpoint" and self._type != "http":
-                self._post_path = event.data
-            elif event.event == "message":
-                await self._take(event.data.encode())
-            if until and until.done():
-                break
-        return last
+    async def _read(self, response: httpx2.Response, reading: _Reading) -> None:
+        """Take the messages in a body, until its end or a cut."""
+        reading.is_cut = False
+        try:
+            if "text/event-stream" not in response.headers.get("content-type", ""):
+                return await self._take(await read_body(response), reading)
+            async for event in events_of(response):
+                reading.event_id = event.id or reading.event_id
+                reading.pause_s = min(event.retry / 1000, _MAX_RETRY_DELAY_S) if event.retry else reading.pause_s
+                if event.event == "endpoint" and self._type != "http":
+                    self._post_path = event.data
+                elif event.event == "message":
+                    await self._take(event.data.encode(), reading)
+                if reading.waiter and reading.waiter.done():
+                    return
+        except CUTS:
+            reading.is_cut = True
 
-    async def _take(self, data: bytes) -> None:
-        message = rpc.salvage(data)
-        if not is_response(message):
-            self._outputs.put(Output(message))
-            await self._outputs.drain()
-        elif (request_id := rpc.find_id(message.get("id"), self._waiters)) is not None:
-            self._respond(message | {"id": request_id})
+    async def _take(self, data: bytes, reading: _Reading) -> None:
+        news = [message := rpc.salvage(data)]
+        match message:
+            case _ if is_response(message):
+                if (request_id := rpc.find_id(message.get("id"), self._waiters)) is not None:
+                    self._respond(message | {"id": request_id})
+                return
+            case {"id": own_id} if rpc.is_id(own_id):
+                if len(self._questions) == _MAX_QUESTIONS:
+                    del self._questions[next(iter(self._questions))]
+                asker = reading.request and reading.request["id"]
+                requests = {key: task for key, task in self._requests.items() if asker in (None, key)}
+                message["id"] = self._id_for_client(own_id)
+                self._questions[message["id"]] = own_id, requests
+            case {"method": method, "params": {"requestId": own_id} as params} if method == _CANCELLED:
+                params["requestId"] = self._id_for_client(own_id)
+            case {"method": method} if method == ACKNOWLEDGED and reading.request:
+                news, reading.is_acknowledged = missed_by(reading.request) if reading.is_acknowledged else news, True
+        self._report(news)
+        await self._outputs.drain()
+
+    def _id_for_client(self, own_id: Any) -> Any:
+        """A new session counts its ids from the start, and must not get the late reply to an old question."""
+        return f"peercore-{self._restores}-{own_id}" if self._restores else own_id
 
     def _respond(self, response: Json) -> None:
         if not (waiter := self._waiters[response["id"]]).done():
             waiter.set_result(Output(response))
 
-    async def _listen(self) -> None:
-        """Read the messages that belong to no request, until the server has none or has forgotten the session."""
-        async for _ in Attempts(1.0, _MAX_RETRY_DELAY_S):
-            try:
-                async with self._endpoint.request("GET", self._headers) as response:
-                    await self._read(response)
-            except RpcError as error:
-                if isinstance(error, Rejected) and error.status < 500:
-                    return
+    def _begin_listening(self) -> None:
+        if self._listener is None or self._listener.done():
+            self._listener = self._listening.spawn(self._listen())
 
-    async def _open_sse(self) -> None:
-        reading = self._listening.spawn(self._read_sse())
+    async def _listen(self) -> None:
+        """Read the messages that belong to no request, and restore the session for them, unless the server has none."""
+        session, reading, is_told = self._headers, _Reading(), False
+        async for attempt in Attempts(_PAUSE_S, _MAX_RETRY_DELAY_S, stable_s=_STABLE_S):
+            try:
+                async with self._in_order:
+                    await self._restore()
+                if session is not self._headers:
+                    session, reading, is_told = self._headers, _Reading(), False
+                if self._sse and self._type == "sse":
+                    attempt.succeeded()
+                    await asyncio.wait([self._sse])
+                    continue
+                async with self._endpoint.request("GET", session | reading.position(), insists=True) as response:
+                    attempt.succeeded()
+                    self._has_listened, is_told = True, False
+                    if reading.is_cut and not reading.event_id:
+                        self._report(self._setup.missed())
+                    await self._read(response, reading)
+            except RpcError as error:
+                reading.is_cut = True
+                if isinstance(error, Rejected) and error.status < 500 and error.status not in PASSING:
+                    with suppress(RpcError):
+                        if not (self._is_lost or await self._has_expired(session, error) or self._has_listened):
+                            return
+                    if self._is_lost and session is self._headers:  # the next round restores it
+                        continue
+                    reading.event_id = ""  # which the server may no longer know
+                if not is_told:  # the client reads again, and so gets the news or the error
+                    self._report(self._setup.missed())
+                is_told = True
+
+    async def _open_sse(self, timeout: float) -> None:
+        reading = self._sse = self._listening.spawn(self._read_sse())
         try:
-            await poll_until(lambda: self._post_path or reading.done())
+            await poll_until(lambda: self._post_path or reading.done(), timeout)
         finally:
             if not self._post_path:
                 reading.cancel()
-        if reading.done():
-            raise reading.result()
+        if not self._post_path:
+            raise reading.result() if reading.done() else Interrupted("the server's stream of events names no endpoint")
         self._type = "sse"
 
     async def _read_sse(self) -> RpcError:
@@ -254,7 +371,7 @@ class HttpConnection:
         ended = Interrupted("the server has closed its stream of events")
         try:
             async with self._endpoint.request("GET", {}) as response:
-                await self._read(response)
+                await self._read(response, _Reading())
         except RpcError as error:
             return error
         finally:
@@ -266,3 +383,7 @@ class HttpConnection:
 
 def _is_request(message: Json) -> bool:
     return "method" in message and "id" in message
+
+
+def _cancellation(request_id: Any) -> Json:
+    return {"jsonrpc": "2.0", "method": _CANCELLED, "params": {"requestId": request_id}}
