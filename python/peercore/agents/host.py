@@ -33,6 +33,10 @@ _DRAIN_S = 2.0
 """For running calls, when their agent is withdrawn."""
 _IDLE_CHECK_S = 0.05
 _HAS_FAILED = "the cause is in its member's log, and in the error of an allowed call"
+_MCP_SERVERS = [("mcp.server", name) for name in ("MCPServer", "Server", "FastMCP")] + [
+    ("fastmcp.server.server", "FastMCP")
+]
+"""The SDK's own `FastMCP` is of version 1, which the import of `McpAgent` names as too old."""
 
 
 class Host(Protocol):
@@ -217,7 +221,7 @@ def _make_agent(name: str, agent: Any, server: Server, roots: Roots, launch: Lau
         made = StdioAgent(name, partial(Process.start, name, command, launch and replace(launch, mask=mask)), roots)
         made.mask = mask
         return made
-    if _is_instance(agent, "mcp.server", "MCPServer"):
+    if any(_is_instance(agent, *kind) for kind in _MCP_SERVERS):
         from peercore.agents.mcp_sdk import McpAgent
 
         return McpAgent(name, agent, roots)
@@ -228,7 +232,7 @@ def _make_agent(name: str, agent: Any, server: Server, roots: Roots, launch: Lau
     if callable(agent) and not isinstance(agent, type):
         return FunctionAgent(name, agent)
     raise TypeError(
-        "an agent is an MCPServer, a command as a list, an A2A DefaultRequestHandler "
+        "an agent is an MCPServer, a FastMCP, an MCP Server, a command as a list, an A2A DefaultRequestHandler "
         f"or an async function of (method, params), not {type(agent).__name__}"
     )
 

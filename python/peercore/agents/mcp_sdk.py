@@ -1,4 +1,4 @@
-"""An `MCPServer` of the official SDK as an agent."""
+"""An `MCPServer` or `Server` of the official SDK, or a FastMCP server, as an agent."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import asyncio
 from collections import Counter
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
-from functools import cached_property
+from functools import cached_property, partial
 from typing import Any
 from weakref import WeakValueDictionary
 
@@ -14,13 +14,16 @@ from peercore.agents import rpc
 from peercore.agents.access import caller, logger
 from peercore.agents.agent import Agent
 from peercore.agents.masking import without_usual_secrets
+from peercore.agents.mcp_client import pages
 from peercore.agents.roots import Roots
 from peercore.agents.rpc import Refused, RpcError
 from peercore.agents.session import MAX_CALLS, Session
 from peercore.agents.stream import StreamClosed
 from peercore.base.attempts import Attempts
+from peercore.base.backoff import backoff_delay
 from peercore.base.eager_task import start_eagerly
 from peercore.base.extras import needs_extra
+from peercore.base.waiting import is_set_within, wait_for
 
 with needs_extra("mcp", "MCP (Python 3.11 or later)"):
     import anyio.to_thread
@@ -34,7 +37,8 @@ with needs_extra("mcp", "MCP (Python 3.11 or later)"):
     from mcp_types.version import LATEST_HANDSHAKE_VERSION, MODERN_PROTOCOL_VERSIONS
 
 _TOOLS_POLL_S = 1.0  # `add_tool` tells nobody
-_MAX_RETRY_DELAY_S = 60.0
+_MAX_RETRY_DELAY_S = _MAX_POLL_S = _LIST_TIMEOUT_S = 60.0
+_MAX_PAGES = 100
 _RESPONSES = (types.JSONRPCResponse, types.JSONRPCError)
 
 
@@ -44,12 +48,12 @@ class _Lifespan:
     One that fails is run again with back-off, or by the next call.
     """
 
-    def __init__(self, server: MCPServer[Any], previous: _Lifespan | None) -> None:
+    def __init__(self, server: Server[Any], previous: _Lifespan | None) -> None:
         self.agents = 0
         self.state: Any = None
         self.failure: str | None = None
         self.started, self._wanted = asyncio.Event(), asyncio.Event()
-        self.task = asyncio.create_task(self._run(server._lowlevel_server, previous))
+        self.task = asyncio.create_task(self._run(server, previous))
 
     async def settle(self) -> None:
         """Wait until it runs, or has failed anew."""
@@ -89,31 +93,31 @@ _lifespans: WeakValueDictionary[object, _Lifespan] = WeakValueDictionary()  # by
 
 
 class McpAgent(Agent):
-    """An `MCPServer` in this process. Its calls and sessions share one run of its lifespan."""
+    """An MCP server in this process. Its calls and sessions share one run of its lifespan."""
 
     kind = "mcp"
     _lifespan: _Lifespan
     _threads: anyio.CapacityLimiter
 
-    def __init__(self, name: str, server: MCPServer[Any], roots: Roots) -> None:
+    def __init__(self, name: str, server: Any, roots: Roots) -> None:
         super().__init__(name)
-        self._server, self._lowlevel, self._roots = server, server._lowlevel_server, roots
+        self._server, self._roots = server, roots
+        self._lowlevel: Server[Any] = server
+        if not isinstance(server, Server):
+            self._lowlevel = server._lowlevel_server if isinstance(server, MCPServer) else server._mcp_server
+        self._was_used = asyncio.Event()
         self._work_by_caller: Counter[str | None] = Counter()
 
     async def run(self) -> None:
         """Hold the lifespan, and follow the server's tools."""
-        lifespan = _lifespans.get(key := (self._server, asyncio.get_running_loop()))
+        lifespan = _lifespans.get(key := (self._lowlevel, asyncio.get_running_loop()))
         if lifespan is None or not lifespan.agents:
-            lifespan = _lifespans[key] = _Lifespan(self._server, lifespan)
+            lifespan = _lifespans[key] = _Lifespan(self._lowlevel, lifespan)
         self._lifespan, self._threads = lifespan, anyio.to_thread.current_default_thread_limiter()
         lifespan.agents += 1
         try:
             await lifespan.started.wait()
-            while not lifespan.task.done():
-                with suppress(Exception):  # a subclass's; `tools/list` reports it
-                    self.set_tools([] if lifespan.failure else [tool.name for tool in await self._server.list_tools()])
-                self.set_tools(self.tools)
-                await asyncio.sleep(_TOOLS_POLL_S)
+            await self._follow_tools(lifespan)
         finally:
             self.set_tools([])
             lifespan.agents -= 1
@@ -121,10 +125,34 @@ class McpAgent(Agent):
                 lifespan.task.cancel()
                 await lifespan.task
 
+    async def _follow_tools(self, lifespan: _Lifespan) -> None:
+        """An `MCPServer` has its list at hand. The others run code for it, so they are asked ever more seldom."""
+        self._was_used, quiet = asyncio.Event(), 0
+        while not lifespan.task.done():
+            self._was_used.clear()
+            with suppress(Exception):  # `tools/list` reports it
+                self.set_tools([] if lifespan.failure else await self._tool_names(lifespan.state))
+            self.set_tools(self.tools)
+            await asyncio.sleep(_TOOLS_POLL_S)
+            if not isinstance(self._server, MCPServer):
+                delay = backoff_delay(quiet, _TOOLS_POLL_S, _MAX_POLL_S)
+                quiet = 0 if await is_set_within(self._was_used, delay) else quiet + 1
+
+    async def _tool_names(self, state: Any) -> list[str]:
+        if isinstance(self._server, MCPServer):
+            return [tool.name for tool in await self._server.list_tools()]
+
+        async def read() -> list[str]:
+            listed = pages(partial(self._call, state), "tools/list", _MAX_PAGES)
+            return [tool["name"] async for page in listed for tool in page["tools"]]
+
+        return await wait_for(read(), _LIST_TIMEOUT_S)
+
     async def call(self, method: str, params: Any) -> Any:
         """Run a request in the last protocol with a handshake, unless it has the envelope of a later one."""
-        state = await self._lifespan_state()
-        params = rpc.mcp_params(params)
+        return await self._call(await self._lifespan_state(), method, rpc.mcp_params(params))
+
+    async def _call(self, state: Any, method: str, params: dict[str, Any]) -> Any:
         self._roots.screen({"params": params})
         meta = params["_meta"] if isinstance(params.get("_meta"), dict) else {}
         version = meta.get(types.PROTOCOL_VERSION_META_KEY)
@@ -168,6 +196,7 @@ class McpAgent(Agent):
             await serve_dual_era_loop(self._lowlevel, streams, streams, lifespan_state=state)
 
     async def _lifespan_state(self) -> Any:
+        self._was_used.set()
         await (self._lifespan.settle() if self.started.is_set() else self.started.wait())
         if failure := self._lifespan.failure:
             raise Refused(rpc.INTERNAL_ERROR, f"the lifespan of the agent {self.name!r} failed: {failure}")

@@ -4,6 +4,7 @@ import asyncio
 import sys
 import threading
 import time
+import types
 from contextlib import asynccontextmanager
 
 import anyio.to_thread
@@ -11,9 +12,9 @@ import mcp
 import mcp_example
 import pytest
 from agent_mesh import providers
-from mcp.server import MCPServer
+from mcp.server import MCPServer, Server
 from mcp.shared.exceptions import MCPError
-from mcp_types import ElicitResult
+from mcp_types import CallToolResult, ElicitResult, ListToolsResult, TextContent, Tool
 from waiting import until
 
 
@@ -238,3 +239,32 @@ async def test_a_response_that_the_client_cannot_read_fails_its_request(start_no
     async with node.mcp_transport("a") as streams, mcp.ClientSession(*streams) as session:
         with pytest.raises(MCPError, match="not valid in MCP"):
             await session.initialize()
+
+
+@pytest.mark.parametrize("is_wrapped", [False, True])
+async def test_a_low_level_server_is_an_agent_also_within_fastmcp(start_node, monkeypatch, is_wrapped):
+    names = ["first", "second"]
+
+    @asynccontextmanager
+    async def lifespan(_):
+        yield "state"
+
+    async def list_tools(context, params):
+        number = int(params.cursor) if params and params.cursor else 0
+        following = str(number + 1) if number + 1 < len(names) else None
+        return ListToolsResult(tools=[Tool(name=names[number], input_schema={"type": "object"})], next_cursor=following)
+
+    async def call_tool(context, params):
+        names[2:] = ["third"]
+        return CallToolResult(content=[TextContent(text=context.lifespan_context)])
+
+    server = Server("low", lifespan=lifespan, on_list_tools=list_tools, on_call_tool=call_tool)
+    if is_wrapped:  # as the package holds it, which is no dependency
+        server = type("FastMCP", (), {"_mcp_server": server})()
+        monkeypatch.setitem(sys.modules, "fastmcp.server.server", types.SimpleNamespace(FastMCP=type(server)))
+    node = await start_node(agents={"a": server})
+    response = await node.call_agent("a", "tools/call", {"name": "second"})
+    assert response["result"]["content"][0]["text"] == "state"
+    async with mcp.Client(node.mcp_transport("a")) as client:
+        assert await text_of(client, "first") == "state"
+    await until(lambda: node.peer_registry.offers[node.node_id]["a"] == ["any", "first", "second", "third"])
