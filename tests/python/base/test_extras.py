@@ -28,3 +28,10 @@ def test_a_missing_library_names_its_extra():
 )
 def test_credentials_are_left_out_of_a_url(url, shown):
     assert without_credentials(url) == shown
+
+
+@pytest.mark.parametrize(("version", "cause"), [("1.26.0", "mcp 1.26.0 is too old"), ("2.10.0", "needs the module")])
+def test_an_mcp_that_is_too_old_is_named_as_that(monkeypatch, version, cause):
+    monkeypatch.setattr("importlib.metadata.version", lambda name: version)
+    with pytest.raises(ModuleNotFoundError, match=cause), needs_extra("mcp", "MCP"):
+        raise ModuleNotFoundError(name="mcp_types")
