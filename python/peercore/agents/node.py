@@ -212,7 +212,7 @@ class P2PNode:
         name
             The agent's name. It must not contain ":" or "/", and must not be "node".
         agent
-            One of four things: an ``MCPServer``, the command of a stdio MCP server as a list, an A2A
+            An MCP server (``MCPServer``, ``Server`` or ``FastMCP``), the command of a stdio one as a list, an A2A
             ``DefaultRequestHandler``, or an async function of ``(method, params)``. The function returns the result or
             raises `RpcError`.
         capabilities

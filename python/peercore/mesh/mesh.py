@@ -11,7 +11,7 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import AbstractAsyncContextManager, suppress
 from dataclasses import dataclass
-from functools import partial
+from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, TypeVar, overload
 
 from peercore import cbor
@@ -57,6 +57,7 @@ if TYPE_CHECKING:  # these need extras
     from a2a.types import AgentCard
 
     from peercore.mesh.gateway.app import Gateway
+    from peercore.mesh.gateway.catalog import Catalog
 
 _Callback = TypeVar("_Callback", bound=Callable[[Member], object])
 _Handler = TypeVar("_Handler", bound=Handler)
@@ -272,7 +273,7 @@ class Mesh(Participant):
         name
             The agent's name. It must not contain ":" or "/", and must not be "node".
         agent
-            One of five things: an ``MCPServer``, the command of a stdio MCP server as a list, an A2A
+            An MCP server (``MCPServer``, ``Server`` or ``FastMCP``), the command of a stdio one as a list, an A2A
             ``DefaultRequestHandler``, a `Space`, or an async function of ``(method, params)``. The function returns the
             result or raises `RpcError`. A space is offered as an MCP server.
         capabilities
@@ -306,12 +307,19 @@ class Mesh(Participant):
         """
         return await self.agents.find_agents(capability)
 
-    def mcp_transport(self, target: str) -> AbstractAsyncContextManager[tuple[Any, Any]]:
-        """Return a transport with which ``mcp.Client`` opens one session with an agent.
+    def mcp_transport(self, target: str | None = None) -> AbstractAsyncContextManager[tuple[Any, Any]]:
+        """Return a transport with which ``mcp.Client`` opens one session with an agent, or with the whole mesh.
 
-        The target is chosen as in `call`. Entering the transport raises ``MCPError`` if the session cannot be opened.
+        The target is chosen as in `call`. Without one, the session has the tools, prompts and resources of all members.
+        Entering the transport raises ``MCPError`` if the session cannot be opened.
         """
-        return self.agents.mcp_transport(target)
+        return self._catalog.mcp_transport() if target is None else self.agents.mcp_transport(target)
+
+    @cached_property
+    def _catalog(self) -> Catalog:
+        from peercore.mesh.gateway.catalog import Catalog
+
+        return Catalog(self.agents)
 
     async def a2a_card(self, target: str) -> AgentCard:
         """Return an A2A agent's card, whose interface is ``peercore://<member>/<agent>``.
