@@ -11,12 +11,13 @@ import pytest
 from gateways import AUTHORIZED, mcp_client, serving
 from mcp.server import MCPServer
 from mcp.server.mcpserver import Context
+from mcp_example import make_server
 from mesh_commands import MESH
 from pydantic import BaseModel
 from waiting import until
 
 from peercore.agents.mcp_transport import transport
-from peercore.mesh.gateway import catalog_session
+from peercore.mesh.gateway import catalog_session, upstream
 from peercore.mesh.gateway.catalog import Catalog
 
 both_versions = pytest.mark.parametrize("mode", ["legacy", "auto"])
@@ -55,6 +56,28 @@ for request in map(json.loads, sys.stdin):
         print(json.dumps({"jsonrpc": "2.0", "id": request["id"], "result": result}))
 """
 
+# After its start it treats `server/discover` as its argument says. A call's result is the protocol of that call.
+SLOW = """
+import json, sys, time
+time.sleep(0.5)
+way, is_greeted, is_asked = sys.argv[1], False, False
+for line in sys.stdin:
+    request, is_stateless = json.loads(line), "2026-07-28" in line
+    text = {"type": "text", "text": "modern" if is_stateless and (way == "late" or not is_greeted) else "legacy"}
+    outcome = {"result": {"tools": [{"name": "where"}], "content": [text], "supportedVersions": ["2026-07-28"]}}
+    if request["method"] == "server/discover":
+        was_asked, is_asked = is_asked, True
+        if way == "exits":
+            sys.exit(1)
+        if way == "ignores" or (way == "late" and not was_asked):
+            continue
+    elif request["method"] == "initialize":
+        is_greeted = not (is_asked and way == "binds")
+        outcome = outcome if is_greeted else {"error": {"code": -32022, "message": "no"}}
+    if "id" in request:
+        print(json.dumps({"jsonrpc": "2.0", "id": request["id"], **outcome}), flush=True)
+"""
+
 
 def disk(place):
     server = MCPServer("disk")
@@ -66,7 +89,7 @@ def disk(place):
 
 
 def host_of(mesh, **options):
-    return mcp.Client(transport(Catalog(mesh.agents).open_session), **options)
+    return mcp.Client(mesh.mcp_transport(), **options)
 
 
 async def tools_of(host):
@@ -240,3 +263,55 @@ async def test_connect_offers_servers_of_either_version(meshes, tmp_path, mode):
     words = [*MESH[1:], "connect", "--home", str(tmp_path / "host"), "--join", await server.invite()]
     async with mcp.Client(mcp.StdioServerParameters(command=MESH[0], args=words), mode=mode) as host:
         assert [await text_of(host, name) for name in await tools_of(host)] == ["legacy", "modern"]
+
+
+@pytest.mark.parametrize(
+    ("way", "first", "later"),
+    [
+        ("binds", "modern", "modern"),
+        ("takes both", "modern", "modern"),
+        ("exits", "legacy", "legacy"),
+        ("ignores", "legacy", "legacy"),
+        ("late", "legacy", "modern"),
+    ],
+)
+async def test_silence_counts_only_after_the_start_and_is_not_remembered(meshes, monkeypatch, way, first, later):
+    monkeypatch.setattr(upstream, "_SILENCE_S", 0.05)
+    monkeypatch.setattr(upstream, "DISCOVER_TIMEOUT_S", 0.3)
+    mesh = await meshes.found()
+    mesh.register_agent("a", [sys.executable, "-Sc", SLOW, way])
+    async with host_of(mesh) as host:
+        assert await text_of(host, "a_where") == first
+        assert [await text_of(host, "a_where") for _ in range(3)][-1] == later
+
+
+async def test_further_rounds_go_to_the_member_that_began_the_request(meshes):
+    a = await meshes.found("a")
+    members = {"a": a, "b": await meshes.join(a, "b")}
+    for each in members.values():
+        each.register_agent("x", make_server([]))
+        each.agents._core.server.agents["x"].spread = True
+    await until(lambda: len(a.agents.offers()) == 2)
+
+    async def answer(*_):
+        return types.ElicitResult(action="accept", content={"name": "Ann"})
+
+    async with host_of(a, elicitation_callback=answer) as host:
+        await host.list_tools()
+        assert [await text_of(host, "x_welcome") for _ in range(4)] == ["Welcome Ann"] * 4
+        begun = [await host.session.call_tool("x_welcome", allow_input_required=True) for _ in range(2)]
+        [state] = [each.request_state for each in begun if each.request_state.startswith("peercore/b/")]
+        members["b"].unregister_agent("x")
+        await until(lambda: len(a.agents.offers()) == 1)
+        with pytest.raises(mcp.MCPError, match="'b' began this request"):
+            await host.session.call_tool("x_welcome", request_state=state, allow_input_required=True)
+
+
+async def test_the_whole_mesh_is_a_transport_while_it_runs(meshes):
+    mesh = await meshes.found()
+    mesh.register_agent("disk", disk("here"))
+    async with host_of(mesh) as host:
+        assert await tools_of(host) == ["disk_where"]
+    await mesh.stop()
+    with pytest.raises(mcp.MCPError, match="not running"):
+        await mesh.mcp_transport().__aenter__()

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import AbstractAsyncContextManager, contextmanager
 from dataclasses import dataclass, field
 from functools import partial
+from typing import Any
 
 from peercore.agents import rpc
 from peercore.agents.rpc import Refused, RpcError
@@ -54,6 +55,18 @@ class Catalog:
         near, far = Stream.pair()
         self._sessions.spawn(CatalogSession(self, far, on_agent).run())
         return near
+
+    def mcp_transport(self) -> AbstractAsyncContextManager[tuple[Any, Any]]:
+        """As `Mesh.mcp_transport` without a target."""
+        from peercore.agents.mcp_transport import transport
+
+        async def open_session() -> Stream:
+            if not self.agents.host.running:
+                raise Refused(rpc.INTERNAL_ERROR, "this mesh is not running: use `async with mesh`")
+            await self.agents.host.settled()  # the program may have registered an agent just now
+            return await self.open_session()
+
+        return transport(open_session)
 
     @property
     def index(self) -> Index:
