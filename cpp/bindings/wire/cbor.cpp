@@ -12,6 +12,8 @@ namespace {
 
 PyObject* encode(PyObject*, PyObject* value) { return cbor_bytes(value); }
 
+PyObject* encode_in_order(PyObject*, PyObject* value) { return cbor_bytes_in_order(value); }
+
 PyObject* decode(PyObject*, PyObject* data) {
   if (PyBytes_CheckExact(data)) {
     return read_cbor({PyBytes_AS_STRING(data), static_cast<std::size_t>(PyBytes_GET_SIZE(data))});
@@ -43,9 +45,11 @@ PyObject* isoformat(PyObject*, PyObject* datetime) {
   return PyUnicode_FromStringAndSize(text.data(), static_cast<Py_ssize_t>(write_iso(time, text.data())));
 }
 
-std::array<PyMethodDef, 4> private_functions = {
+std::array<PyMethodDef, 5> private_functions = {
     {{"encode_cbor2", method(Guarded<encode_cbor2>::call), METH_FASTCALL,
       "encode_cbor2(value, convert): what cbor2.dumps writes; convert(object) gives (tag, content) for other types."},
+     {"encode_cbor_in_order", Guarded<encode_in_order>::call, METH_O,
+      "encode_cbor_in_order(value): encode_cbor, but the keys of each dict stay in their order."},
      {"decode_cbor_with_tags", method(Guarded<decode_with_tags>::call), METH_FASTCALL,
       "decode_cbor_with_tags(data, tags): decode_cbor, with tags[number](content) for other tags."},
      {"isoformat", Guarded<isoformat>::call, METH_O, "isoformat(time): time.isoformat()."},

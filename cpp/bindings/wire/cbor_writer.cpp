@@ -5,6 +5,7 @@
 #include <bit>
 #include <cmath>
 #include <new>
+#include <utility>
 #include <vector>
 
 #include "base/datetime.hpp"
@@ -19,10 +20,15 @@ namespace {
 
 constexpr wire::cbor::Limits kLimits;
 
-// Walks over a value and writes it. A careful one holds on to all that it visits. With `convert` it writes like cbor2.
+struct Style {
+  PyObject* convert = nullptr;  ///< makes it write like cbor2
+  bool sorts_keys = true;
+};
+
+// Walks over a value and writes it. A careful one holds on to all that it visits.
 class Writer : public CborScalars {
  public:
-  Writer(CborOutput& out, bool careful, PyObject* convert) : CborScalars(out, careful), convert_(convert) {}
+  Writer(CborOutput& out, bool careful, Style style) : CborScalars(out, careful), style_(style) {}
 
   bool value(PyObject* value) {
     if (PyUnicode_CheckExact(value)) {
@@ -65,6 +71,9 @@ class Writer : public CborScalars {
     if (PyFloat_Check(value)) {
       return floating(value);
     }
+    if (!style_.sorts_keys && PyODict_Check(value)) {
+      return careful() && nested(value, &Writer::ordered_dict);
+    }
     if (PyDict_Check(value)) {
       return nested(value, &Writer::dict);
     }
@@ -83,7 +92,7 @@ class Writer : public CborScalars {
     return like_cbor2() ? careful() && converted(value) : refusal_.wrong_type(value);
   }
 
-  [[nodiscard]] bool like_cbor2() const noexcept { return convert_ != nullptr; }
+  [[nodiscard]] bool like_cbor2() const noexcept { return style_.convert != nullptr; }
 
   bool floating(PyObject* number) {
     if (!like_cbor2() || !std::isfinite(PyFloat_AS_DOUBLE(number))) {
@@ -95,7 +104,7 @@ class Writer : public CborScalars {
   }
 
   bool converted(PyObject* object) {
-    const Ref pair = Ref::steal(PyObject_CallOneArg(convert_, object));
+    const Ref pair = Ref::steal(PyObject_CallOneArg(style_.convert, object));
     PyObject *tag = nullptr, *content = nullptr;
     if (!pair || PyArg_UnpackTuple(pair.get(), "convert", 2, 2, &tag, &content) == 0) {
       return false;
@@ -182,6 +191,16 @@ class Writer : public CborScalars {
     return entries_of(dict, entries.data(), ordered.data(), count);
   }
 
+  // Its order is kept beside the dict from which it derives.
+  bool ordered_dict(PyObject* ordered) {
+    const Ref plain = Ref::steal(PyDict_New());
+    if (!plain || PyDict_Merge(plain.get(), ordered, 1) != 0) {
+      return false;
+    }
+    hold(plain.get());
+    return dict(plain.get());
+  }
+
   bool unsorted_dict(PyObject* dict, std::size_t count) {
     PyObject *key = nullptr, *item = nullptr;
     Py_ssize_t position = 0;
@@ -220,7 +239,9 @@ class Writer : public CborScalars {
       *entry = {order_of(ascii_of(key)), key, item};
       *end++ = entry++;
     }
-    sort_entries(ordered, end);
+    if (style_.sorts_keys) [[likely]] {
+      sort_entries(ordered, end);
+    }
     for (const CborEntry** next = ordered; next != end; ++next) {
       put_key(**next);
       if (!value((*next)->value)) {
@@ -254,10 +275,11 @@ class Writer : public CborScalars {
     if (pieces.size() != count) {
       return refusal_.because("the dict was changed while it was written");
     }
+    const std::vector<CborPiece> as_given = style_.sorts_keys ? std::vector<CborPiece>() : pieces;
     if (!sort_pieces(pieces)) {
       return refusal_.because("two keys have the same encoding");
     }
-    for (const CborPiece& piece : pieces) {
+    for (const CborPiece& piece : style_.sorts_keys ? std::as_const(pieces) : as_given) {
       out_.put(piece.bytes);
       if (!value(piece.value)) {
         return refusal_.inside(dict, piece.key);
@@ -292,17 +314,17 @@ class Writer : public CborScalars {
     return true;
   }
 
-  PyObject* const convert_;
+  const Style style_;
   std::size_t depth_ = 0;
   std::size_t items_ = 0;
   std::vector<Ref> held_;
 };
 
 // With the text as it was when there is an error.
-bool write(CborOutput& out, PyObject* value, std::string_view name, PyObject* convert = nullptr) {
+bool write(CborOutput& out, PyObject* value, std::string_view name, Style style = {}) {
   const std::size_t start = out.size();
   for (const bool careful : {false, true}) {
-    Writer writer(out, careful, convert);
+    Writer writer(out, careful, style);
     if (writer.value(value)) {
       return true;
     }
@@ -345,11 +367,11 @@ class KeptRoom {
 std::string KeptRoom::kept_;
 bool KeptRoom::taken_ = false;
 
-PyObject* new_bytes(PyObject* value, std::string_view name, PyObject* convert) {
+PyObject* new_bytes(PyObject* value, std::string_view name, Style style) {
   try {
     KeptRoom room;
     CborOutput output(room.text(), 0);
-    return write(output, value, name, convert)
+    return write(output, value, name, style)
                ? PyBytes_FromStringAndSize(room.text().data(), static_cast<Py_ssize_t>(output.size()))
                : nullptr;
   } catch (const std::bad_alloc&) {
@@ -369,8 +391,10 @@ std::size_t write_cbor(std::string& room, PyObject* value, std::string_view name
   }
 }
 
-PyObject* cbor_bytes(PyObject* value, std::string_view name) { return new_bytes(value, name, nullptr); }
+PyObject* cbor_bytes(PyObject* value, std::string_view name) { return new_bytes(value, name, {}); }
 
-PyObject* cbor2_bytes(PyObject* value, PyObject* convert) { return new_bytes(value, "frame", convert); }
+PyObject* cbor_bytes_in_order(PyObject* value) { return new_bytes(value, "value", {.sorts_keys = false}); }
+
+PyObject* cbor2_bytes(PyObject* value, PyObject* convert) { return new_bytes(value, "frame", {.convert = convert}); }
 
 }  // namespace peercore::bindings

@@ -23,6 +23,9 @@ namespace peercore::bindings {
 /// The same as a new bytes object; null with the error set.
 [[nodiscard]] PyObject* cbor_bytes(PyObject* value, std::string_view name = "value");
 
+/// The same with the keys of each dict in their order, for the values of users.
+[[nodiscard]] PyObject* cbor_bytes_in_order(PyObject* value);
+
 /// The same with the bytes that the cbor2 package writes by default: keys and sets in the order of iteration, finite
 /// floats in 64 bits. `convert` is called with an object of any other kind, and with a datetime that is not in UTC. It
 /// returns a tuple: a tag or None, and what is to be written.

@@ -14,6 +14,7 @@ import pytest
 from cbor_values import MESSAGE, VALUES, same
 from hypothesis import given
 
+from peercore._core import encode_cbor_in_order
 from peercore.cbor import CborError, decode, encode
 
 EXAMPLES = json.loads((Path(__file__).parents[2] / "data/cbor/rfc8949_appendix_a.json").read_text())
@@ -143,3 +144,22 @@ def test_functions_are_public_ones(function: Any) -> None:
     assert pickle.loads(pickle.dumps(function)) is function
     assert (function.__module__, len(inspect.signature(function).parameters)) == ("peercore.cbor", 1)
     assert "Raises" in function.__doc__
+
+
+@given(VALUES)
+def test_keeping_the_order_changes_neither_value_nor_size(value: Any) -> None:
+    in_order = encode_cbor_in_order(value)
+    assert (encode(decode(in_order)), len(in_order)) == (encode(decode(encode(value))), len(encode(value)))
+
+
+def test_dicts_of_every_kind_can_keep_their_order() -> None:
+    (moved := collections.OrderedDict(a=1, b=2)).move_to_end("a")
+    dicts = [{"b": 1, "a": 2}, {"ü": 1, 2: 2, 1: 3}, dict.fromkeys(map(str, range(99, 0, -1))), moved]
+    assert [list(each) for each in decode(encode_cbor_in_order({"all": dicts}))["all"]] == [
+        list(each) for each in dicts
+    ]
+    with pytest.raises(ValueError, match="same encoding"):
+        encode_cbor_in_order({float("nan"): 1, float("nan"): 2})
+    moved["itself"] = moved
+    with pytest.raises(ValueError, match="itself"):
+        encode_cbor_in_order(moved)

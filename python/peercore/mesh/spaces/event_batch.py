@@ -11,7 +11,6 @@ from typing import Any, NamedTuple
 
 from peercore import _core, cbor
 from peercore.base.options import check_text
-from peercore.base.ordered_cbor import encode_in_order
 from peercore.identity import Identity
 from peercore.mesh.names import check_name
 from peercore.mesh.spaces.part import MAX_ITEM_BYTES
@@ -153,7 +152,7 @@ def encode_item(kind: str, payload: Any, to: str | Iterable[str] | None) -> byte
     names = [to] if isinstance(to, str) else list(to or ())
     for name in names:
         check_name(name)
-    item = cbor.encode([kind, names, None])[:-1] + encode_in_order(payload)  # None is one byte
+    item = _core.encode_cbor_in_order([kind, names, payload])
     _check_item(item)  # an event that the others refuse would hold up all that follow it
     return item
 

@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 from peercore import cbor
-from peercore._core import StateBatch
+from peercore._core import StateBatch, encode_cbor_in_order
 from peercore.base import clock
-from peercore.base.ordered_cbor import encode_in_order
 from peercore.mesh.spaces.part import MAX_ITEM_BYTES
 from peercore.signed import FromLaterRelease
 
@@ -35,7 +34,7 @@ def checked_size(what: str, text: object, max_bytes: int) -> int:
 
 def encode_value(value: object) -> bytes:
     """Return a value as CBOR that every receiver accepts. Raises TypeError and ValueError."""
-    encoded = encode_in_order(value)
+    encoded = encode_cbor_in_order(value)
     if len(encoded) > MAX_ITEM_BYTES:
         raise ValueError(f"the value has {len(encoded)} bytes as CBOR, and the limit is {MAX_ITEM_BYTES} (1 MiB)")
     cbor.decode(encoded)  # one that receivers refused would hold up all later writes
