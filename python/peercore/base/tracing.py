@@ -1,0 +1,105 @@
+"""Spans for OpenTelemetry, if the program has set a tracer provider. Without one, nothing here imports the package.
+
+A context travels and is stored as a short text: W3C's ``traceparent``, and after a space any ``tracestate``. Spans
+hold no payloads, and therefore no error messages, which often quote them.
+"""
+
+from __future__ import annotations
+
+import re
+import sys
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from functools import lru_cache
+from importlib import import_module
+from typing import Any
+
+_API = "opentelemetry.trace"
+_PARENT = re.compile(r"[0-9a-f]{2}-[0-9a-f]{32}-[0-9a-f]{16}-[0-9a-f]{2}")
+_STATE = re.compile(r"[ -~]{1,512}")
+_MAX_NAME_CHARS = 256
+
+
+def provider() -> Any:
+    """Return the program's tracer provider, or None. A path that every call takes asks this before it uses `span`."""
+    # `get_tracer_provider` searches the environment each time, which every user of the MCP SDK would pay for.
+    return getattr(sys.modules[_API], "_TRACER_PROVIDER", None) if _API in sys.modules else None
+
+
+@contextmanager
+def span(name: str, kind: str, attributes: Mapping[str, Any], parent: object = None) -> Iterator[str]:
+    """Run the block in a span, and yield that span's context. Without a provider, yield "".
+
+    `kind` names a ``SpanKind``. A "SERVER" or "CONSUMER" span continues the untrusted context `parent`, or else begins
+    a trace. The other kinds belong to the current span. An exception marks the span with its ``code`` or its type.
+    """
+    if (found := provider()) is None:
+        yield ""
+        return
+    api = sys.modules[_API]
+    context = _extract(parent) if kind in ("SERVER", "CONSUMER") else None
+    with _tracer(found).start_as_current_span(
+        name[:_MAX_NAME_CHARS], context, api.SpanKind[kind], attributes, record_exception=False,
+        set_status_on_exception=False,
+    ) as current:  # fmt: skip
+        try:
+            yield _capture()
+        except Exception as error:
+            code = getattr(error, "code", None)
+            current.set_attribute("error.type", str(code) if type(code) is int else type(error).__qualname__)
+            current.set_status(api.StatusCode.ERROR)
+            raise
+
+
+@contextmanager
+def continuing(context: str) -> Iterator[None]:
+    """Let the spans in the block belong to a context that `of_headers` has returned."""
+    if not context:
+        yield
+        return
+    api = import_module("opentelemetry.context")
+    token = api.attach(_extract(context))
+    try:
+        yield
+    finally:
+        api.detach(token)
+
+
+def of_headers(headers: Mapping[str, str]) -> str:
+    """Return the context of an HTTP request, or "" if it has none or there is no provider."""
+    if provider() is None or not (given := _join(headers)):
+        return ""
+    current = _capture()  # the server's own instrumentation may have opened a span for this request
+    return current if current.split("-")[1:2] == given.split("-")[1:2] else given
+
+
+def as_fields(context: object) -> dict[str, str]:
+    """Return an untrusted context under W3C's names, without what is malformed."""
+    parent, _, state = context.partition(" ") if isinstance(context, str) else ("", "", "")
+    if not _PARENT.fullmatch(parent):
+        return {}
+    return {"traceparent": parent} | ({"tracestate": state} if _STATE.fullmatch(state) else {})
+
+
+def _join(fields: Mapping[str, str]) -> str:
+    return " ".join(as_fields(f"{fields.get('traceparent', '')} {fields.get('tracestate', '')}").values())
+
+
+def _capture() -> str:
+    _propagator().inject(fields := dict[str, str]())
+    return _join(fields)
+
+
+def _extract(context: object) -> Any:
+    return _propagator().extract(as_fields(context))  # which builds on an empty context, not on the current one
+
+
+@lru_cache(1)
+def _propagator() -> Any:
+    """Not the global one, which may add baggage of any size, and may differ from member to member."""
+    return import_module(f"{_API}.propagation.tracecontext").TraceContextTextMapPropagator()
+
+
+@lru_cache(1)
+def _tracer(provider: Any) -> Any:
+    return provider.get_tracer("peercore")
