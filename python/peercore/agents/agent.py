@@ -4,19 +4,25 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-from collections.abc import Awaitable, Callable, Coroutine
-from contextlib import suppress
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Generator
+from contextlib import closing, suppress
+from functools import partial
 from types import CoroutineType
 from typing import Any
 
 from peercore.agents import rpc
 from peercore.agents.access import logger
+from peercore.agents.items import Writer
 from peercore.agents.masking import Mask, without_usual_secrets
 from peercore.agents.records import MAX_FAILURE_CHARS, Details
 from peercore.agents.rpc import Interrupted, Refused, RpcError
 from peercore.agents.session import Session
 from peercore.agents.stream import Stream, StreamClosed
 from peercore.base import randomness
+from peercore.base.blocking import name_of, warning_if_blocking
+
+_MAX_WRAPPERS = 100
+_END = object()
 
 
 class Agent:
@@ -25,6 +31,8 @@ class Agent:
     kind = "function"
     mask = Mask(())
     """Has the secrets that the agent was given."""
+    may_yield = must_yield = False
+    """They differ for a decorated generator function, since a decorator may also collect the items."""
 
     def __init__(self, name: str) -> None:
         self.name = name
@@ -77,6 +85,10 @@ class Agent:
         """Return the result of a request outside a session. Raises RpcError."""
         raise NotImplementedError
 
+    async def stream(self, method: str, params: Any, writer: Writer) -> None:
+        """Send the items of an agent that `may_yield`. Raises RpcError."""
+        raise NotImplementedError
+
     async def serve(self, session: Session) -> None:
         """Respond to a session's requests, until StreamClosed. Here each one is a `call`."""
         await self._serve_requests(session, lambda _, method, params: self.call(method, params))
@@ -88,7 +100,8 @@ class Agent:
         async def respond(request_id: Any, method: str, params: Any) -> None:
             with suppress(StreamClosed):
                 try:
-                    data = self.encode(rpc.result_response(request_id, await call(request_id, method, params)))
+                    self._check_result(result := await call(request_id, method, params))
+                    data = self.encode(rpc.result_response(request_id, result))
                 except Exception as error:
                     await session.send_error(request_id, self.as_rpc_error(error, method))
                 except asyncio.CancelledError:
@@ -119,7 +132,21 @@ class Agent:
         try:
             return encode(result)
         except ValueError as error:
+            self._check_result(result)
             raise Interrupted(f"the result of the agent {self.name!r} cannot be sent: {error}") from None
+
+    def _check_result(self, result: object) -> None:
+        if inspect.isasyncgen(result) or inspect.isgenerator(result):
+            raise Interrupted(self.why_not_called())
+
+    def why_not_called(self) -> str:
+        """Return what a call is told of an agent that has a generator in place of a result."""
+        if self.may_yield:
+            return f"the agent {self.name!r} yields items: read them with `mesh.stream`, or `peercore mesh stream`"
+        return (
+            f"the agent {self.name!r} has returned a generator: for `stream`, its function must itself yield, "
+            "or wrap one that does with functools.wraps"
+        )
 
     def as_rpc_error(self, error: Exception, method: str) -> RpcError:
         """Return what the caller is told of an exception, and log those that are unexpected."""
@@ -130,20 +157,56 @@ class Agent:
 
 
 class FunctionAgent(Agent):
-    """An async function of ``(method, params)``."""
+    """A function of ``(method, params)``, which returns a result or yields items."""
 
-    def __init__(self, name: str, function: Callable[[str, Any], Awaitable[Any]]) -> None:
+    def __init__(self, name: str, function: Callable[[str, Any], Any]) -> None:
         super().__init__(name)
-        self._function = function
+        role = f"the agent {name!r}"
+        self._function = warning_if_blocking(function, role, logger)
+        self._next = warning_if_blocking(next, role, logger, name_of(function))
+        self.must_yield, self.may_yield = _yields(function, False), _yields(function, True)
 
     def call(self, method: str, params: Any) -> Coroutine[Any, Any, Any]:
         """Return what the function returns. Its own coroutine is awaited without another around it."""
         result: Any = self._function(method, params)
         return result if type(result) is CoroutineType else _outcome_of(result)
 
+    async def stream(self, method: str, params: Any, writer: Writer) -> None:
+        """Send what the function yields."""
+        items = self._function(method, params)
+        if inspect.isawaitable(items):
+            items = await items
+        if isinstance(items, AsyncGenerator):
+            await writer.run(items, shares_frames=True)
+        elif isinstance(items, Generator):  # it waits by blocking, and then the items before could not leave
+            await writer.run(self._step_through(items), shares_frames=False)
+        else:
+            raise Interrupted(f"the agent {self.name!r} has returned a {type(items).__name__}, not items: use `call`")
+
+    async def _step_through(self, items: Generator[Any, None, object]) -> AsyncGenerator[Any, None]:
+        with closing(items):
+            while (item := self._next(items, _END)) is not _END:
+                yield item
+
     def as_rpc_error(self, error: Exception, method: str) -> RpcError:
         """As `Agent.as_rpc_error`. A refusal is that of a call which the function has made."""
         return rpc.after_running(error) if isinstance(error, Refused) else super().as_rpc_error(error, method)
+
+
+def _yields(function: Any, looks_inside: bool) -> bool:
+    """Return whether a callable is a generator function, or with `looks_inside` is a decorator's wrapper of one."""
+    for _ in range(_MAX_WRAPPERS):
+        if inspect.isasyncgenfunction(function) or inspect.isgeneratorfunction(function):
+            return True
+        if isinstance(function, partial):
+            function = function.func
+        elif looks_inside and hasattr(function, "__wrapped__"):
+            function = function.__wrapped__
+        elif callable(function) and inspect.isfunction(type(function).__call__):
+            function = type(function).__call__
+        else:
+            break
+    return False
 
 
 async def _outcome_of(result: Any) -> Any:

@@ -14,6 +14,7 @@ from peercore.agents import rpc
 from peercore.agents.access import proving_user
 from peercore.agents.directory import wait_until
 from peercore.agents.interruption import Interruption
+from peercore.agents.items import Reader
 from peercore.agents.rpc import Interrupted, Refused, RpcError, Unreachable
 from peercore.agents.stream import CANCEL, LEAVE, FrameSender, Stream
 from peercore.base import clock, randomness
@@ -44,6 +45,7 @@ class _Callee:
     token: str = ""
     reads_texts: bool = False
     """Whether the process that has given the token reads texts beside the JSON."""
+    has_streams: bool = False
     fresh_until: float = 0.0
     is_stopping: bool = False
     is_refusing: bool = False
@@ -98,10 +100,21 @@ class Client(Protocol):
         self._loop: asyncio.AbstractEventLoop | None = None
         self._callees: dict[str, _Callee] = {}
         self._numbers = itertools.count(int.from_bytes(randomness.token(6), "big"))  # not those of a predecessor
+        self._readers: dict[tuple[str, int], Reader] = {}  # by node id and the number of the call
         self.claim(rpc.CHECK, self._on_check)
+        self.claim(rpc.ITEM, lambda message: self.on_frame(message.sender, message.payload))
 
-    async def call(self, node_id: str, name: str, method: str, body: bytes, is_last: bool = False) -> Any:
-        """Return an agent's result. Raises RpcError."""
+    async def call(
+        self,
+        node_id: str,
+        name: str,
+        method: str,
+        body: bytes,
+        trace: str | None = None,
+        reader: Reader | None = None,
+        is_last: bool = False,
+    ) -> Any:
+        """Return an agent's result. With a `reader`, the call is a stream. Raises RpcError."""
         # Every call takes this path, so it awaits the request itself: each coroutine in between costs time.
         loads = self.loads
         loads[node_id] = loads.get(node_id, 0) + 1
@@ -113,15 +126,18 @@ class Client(Protocol):
                 payload = [callee.token, next(self._numbers), name, method, body, True]
             else:
                 payload = [callee.token, next(self._numbers), name, method, rpc.as_plain_json(body)]
-            is_small = len(body) <= _SMALL_BYTES and method == callee.light_method
+            if trace and callee.has_streams:
+                payload.append(trace)
+            kind = rpc.CALL if reader is None else self._connect(node_id, callee, payload[1], reader)
+            is_small = len(body) <= _SMALL_BYTES and (method == callee.light_method or reader is not None)
             is_burst = not is_small and loads[node_id] > _BURST and callee.may_be_burst(method, len(body))
             callee.calls.add(wait := Interruption(self._loop))
             try:
                 try:
                     if is_burst:  # it must not fill the lane that all small messages share
-                        response = await self.node.request(node_id, rpc.CALL, payload, timeout=None, priority="low")
+                        response = await self.node.request(node_id, kind, payload, timeout=None, priority="low")
                     else:
-                        response = await self.node.request(node_id, rpc.CALL, payload, timeout=None)
+                        response = await self.node.request(node_id, kind, payload, timeout=None)
                 except asyncio.CancelledError:
                     wait.check()
                     callee.sender.post([payload[1], 0, CANCEL, None])
@@ -130,6 +146,8 @@ class Client(Protocol):
                 raise self._failure(node_id, callee.name, error) from None
             finally:
                 callee.calls.remove(wait)
+                if reader is not None:
+                    del self._readers[node_id, payload[1]]
             result = self._read(node_id, callee, response)
             callee.light_method = method if len(response[1]) <= _SMALL_BYTES else None
             if self.on_success:
@@ -141,7 +159,15 @@ class Client(Protocol):
         finally:
             if load := loads.pop(node_id) - 1:
                 loads[node_id] = load
-        return await self.call(node_id, name, method, body, is_last=True)
+        return await self.call(node_id, name, method, body, trace, reader, is_last=True)
+
+    def _connect(self, node_id: str, callee: _Callee, number: Any, reader: Reader) -> str:
+        """Let a reader get the frames of a call, and return the type of its request. Raises RpcError."""
+        if not callee.has_streams:
+            raise Refused(rpc.INVALID_REQUEST, f"the node {callee.name} runs a release without `stream`: upgrade it")
+        reader.connect(lambda *frame: callee.sender.post([number, *frame]))
+        self._readers[node_id, number] = reader
+        return rpc.STREAM
 
     async def open(self, node_id: str, name: str) -> Stream:
         """Return a session with an agent. Raises RpcError."""
@@ -365,6 +391,7 @@ class Client(Protocol):
                 stream.pause(False)
             callee.token, callee.fresh_until = str(token), clock.monotonic() + _FRESH_S
             callee.reads_texts = rpc.READS_TEXTS in callee.token
+            callee.has_streams = rpc.HAS_STREAMS in callee.token
             if callee.is_stopping or callee.is_replaced:
                 callee.fresh_until = 0.0
             return callee.wake(None)
@@ -403,8 +430,10 @@ class Client(Protocol):
     def on_frame(self, node_id: str, frame: object) -> None:
         """Take a called node's frame, which is untrusted."""
         match frame:
-            case [int(number), int(sequence), int(kind), value, *_] if callee := self._callees.get(node_id):
-                if stream := callee.streams.get(number):
+            case [int(number), int(sequence), int(kind), value, *_]:
+                if reader := self._readers.get((node_id, number)):
+                    reader.on_frame(sequence, kind, value)
+                elif (callee := self._callees.get(node_id)) and (stream := callee.streams.get(number)):
                     stream.on_frame(sequence, kind, value)
 
 

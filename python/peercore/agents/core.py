@@ -10,6 +10,7 @@ from peercore.agents.balancer import Balancer
 from peercore.agents.client import Client
 from peercore.agents.directory import Directory, wait_until
 from peercore.agents.host import START_WAIT_S, Host
+from peercore.agents.items import Reader
 from peercore.agents.server import Server
 from peercore.agents.stream import MAX_FRAME_BYTES, Stream
 from peercore.base import clock
@@ -62,16 +63,18 @@ class Agents(Protocol):
     def _frames(self, message_type: str, end: Server | Client) -> OrderedStream:
         return OrderedStream(self, message_type, end.on_frame, max_bytes=MAX_FRAME_BYTES, accepts_large=end.has_session)
 
-    def call(self, node_id: str, name: str, method: str, body: bytes) -> Awaitable[Any]:
-        """Return an agent's result. Raises RpcError."""
+    def call(
+        self, node_id: str, name: str, method: str, body: bytes, trace: str | None = None, reader: Reader | None = None
+    ) -> Awaitable[Any]:
+        """Return an agent's result. With a `reader`, the call is a stream. Raises RpcError."""
         if node_id == self._own_id:
-            return self._call_own(name, method, body)
-        return self.client.call(node_id, name, method, body)
+            return self._call_own(name, method, body, trace, reader)
+        return self.client.call(node_id, name, method, body, trace, reader)
 
-    async def _call_own(self, name: str, method: str, body: bytes) -> Any:
+    async def _call_own(self, name: str, method: str, body: bytes, trace: str | None, reader: Reader | None) -> Any:
         self.balancer.add_load(self._own_id, 1)
         try:
-            return await self.server.call(name, method, body)
+            return await self.server.call(name, method, body, trace, reader)
         finally:
             self.balancer.add_load(self._own_id, -1)
 

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 import json
 import math
 from collections.abc import Callable, Collection
+from functools import partial
 from typing import Any
 
 from peercore import _core
@@ -14,17 +16,21 @@ from peercore.node.errors import version_mismatch
 
 OLD_VERSION, VERSION = 1, 2
 HELLO, CHECK, CALL, OPEN, UP, DOWN = (f"agents.{name}" for name in ("hello", "check", "call", "open", "up", "down"))
+STREAM, ITEM = "agents.stream", "agents.item"
 RESULT, ERROR, REFUSED, STALE, STOPPING = range(5)
 """The status of a response. REFUSED: the call did not run. STALE: its token is of an earlier process or link."""
 READS_TEXTS = "+texts"
 """In the token of a node that reads texts beside the JSON. Release 0.7.0 refuses a hello with one more field."""
+HAS_STREAMS = "+streams"
+"""In the token of a node that serves streams, and takes the context of a trace."""
 
 PARSE_ERROR, INVALID_REQUEST, METHOD_NOT_FOUND, INVALID_PARAMS, INTERNAL_ERROR = -32700, -32600, -32601, -32602, -32603
 MAX_MESSAGE_BYTES = 16 << 20
 _SEARCHES = 256
 """So many searches in vain cost about what one that finds 100 kB of text saves."""
 
-_encode = json.JSONEncoder(ensure_ascii=False, allow_nan=False, check_circular=False, separators=(",", ":")).encode
+_encoder = partial(json.JSONEncoder, ensure_ascii=False, allow_nan=False, check_circular=False, separators=(",", ":"))
+_encode = _encoder().encode
 
 
 class RpcError(Exception):
@@ -110,9 +116,9 @@ def encode(value: Any) -> bytes:
     return _encode_in_python(value)
 
 
-def _encode_in_python(value: Any) -> bytes:
+def _encode_in_python(value: Any, as_text: Callable[[Any], str] = _encode) -> bytes:
     try:
-        data = _encode(value).encode(errors="backslashreplace")  # which is JSON's own escape for a lone surrogate
+        data = as_text(value).encode(errors="backslashreplace")  # which is JSON's own escape for a lone surrogate
     except (TypeError, RecursionError) as error:
         raise ValueError(str(error)) from None
     if len(data) > MAX_MESSAGE_BYTES:
@@ -172,12 +178,36 @@ def encode_params(method: object, params: object, encode: Callable[[Any], bytes]
     """Return the body of a call's params. Raises Refused."""
     if not isinstance(method, str) or not method or not method.isprintable():
         raise Refused(INVALID_REQUEST, f"a method is a printable text, not {method!r:.200}")
-    if params is not None and not isinstance(params, (dict, list, tuple)):
-        raise Refused(INVALID_PARAMS, f"params are a dict or a list, not {type(params).__name__}")
+    if params is None:
+        return b"{}"
+    if isinstance(params, (dict, list, tuple)):
+        try:
+            return encode(params)
+        except ValueError:
+            pass  # they may hold models, which the quick way does not know
     try:
-        return b"{}" if params is None else encode(params)
+        if isinstance(params, (dict, list, tuple)) or _is_model(params):
+            body = _encode_in_python(params, _encoder(default=_json_of_model).encode)
+            if body[0] in b"{[":
+                return body
     except ValueError as error:
         raise Refused(INVALID_PARAMS, f"the params cannot be sent: {error}") from None
+    raise Refused(INVALID_PARAMS, f"params are a dict or a list, not {type(params).__name__}")
+
+
+def _is_model(value: object) -> bool:
+    return dataclasses.is_dataclass(type(value)) or hasattr(type(value), "__pydantic_serializer__")
+
+
+def _json_of_model(value: Any) -> Any:
+    """Return what stands for a dataclass or a pydantic model in JSON. Raises TypeError, ValueError."""
+    if not _is_model(value):
+        raise TypeError(f"Object of type {type(value).__name__} is not JSON serializable")
+    if hasattr(type(value), "model_dump_json"):
+        return json.loads(value.model_dump_json())
+    if hasattr(type(value), "__pydantic_serializer__"):  # one of pydantic's dataclasses
+        return json.loads(value.__pydantic_serializer__.to_json(value))
+    return {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
 
 
 def read_message(data: bytes) -> dict[str, Any]:

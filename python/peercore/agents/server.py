@@ -12,10 +12,12 @@ from typing import Any
 from peercore.agents import rpc
 from peercore.agents.access import current_caller, is_same_user, logger, permits, principal_of
 from peercore.agents.agent import Agent
+from peercore.agents.items import END, READ, Reader, Writer
 from peercore.agents.rpc import Interrupted, Refused
 from peercore.agents.session import MAX_SESSIONS, Quota, Session
 from peercore.agents.stream import CANCEL, CLOSE, LEAVE, MESSAGE, FrameSender, Stream, StreamClosed
-from peercore.base import randomness
+from peercore.agents.traces import rpc_span, with_context
+from peercore.base import randomness, tracing
 from peercore.node.errors import NodeError
 from peercore.node.message import Message
 from peercore.node.node import Node
@@ -36,11 +38,14 @@ class Caller:
 
     peer_id: str
     quota: Quota
+    stream_quota: Quota
+    """Streams last as long as their readers like, so they must not take the places of calls."""
     nonce: bytes = b""
     sender: FrameSender | None = None
-    token: str = field(default_factory=lambda: randomness.token(8).hex() + rpc.READS_TEXTS)
+    token: str = field(default_factory=lambda: randomness.token(8).hex() + rpc.READS_TEXTS + rpc.HAS_STREAMS)
     calls: dict[int, asyncio.Task[Any]] = field(default_factory=dict)
     streams: dict[int, Stream] = field(default_factory=dict)
+    writers: dict[int, Writer] = field(default_factory=dict)
     seen: set[int] = field(default_factory=set)
     seen_before: set[int] = field(default_factory=set)
     encode: Callable[[Any], bytes] = field(default_factory=lambda: rpc.BodyEncoder().encode)
@@ -88,12 +93,13 @@ class Server(Protocol):
         self.on_success: Callable[[str], object] | None = None  # gets the peer id of the caller
         self._allow, self._give_up_after, self._name_of = allow, give_up_after, name_of
         self._callers: dict[str, Caller] = {}
-        self._quotas: weakref.WeakValueDictionary[str, Quota] = weakref.WeakValueDictionary()
+        self._quotas: weakref.WeakValueDictionary[tuple[str, str], Quota] = weakref.WeakValueDictionary()
         self._sessions: dict[Session, Caller] = {}
         self._loop: asyncio.AbstractEventLoop | None = None
-        self._own = Caller(node.peer_id, Quota(1 << 30))
+        self._own = Caller(node.peer_id, Quota(1 << 30), Quota(1 << 30))
         self.claim(rpc.HELLO, self._on_hello)
         self.claim(rpc.CALL, self._on_call)
+        self.claim(rpc.STREAM, partial(self._on_call, is_stream=True))
         self.claim(rpc.OPEN, self._on_open)
 
     @property
@@ -103,9 +109,15 @@ class Server(Protocol):
 
     # -- this node's own calls
 
-    async def call(self, name: str, method: str, body: bytes) -> Any:
-        """Return the result of a local agent. Raises RpcError."""
-        task = asyncio.create_task(self._run_call(self._own, None, name, method, body, None, self._own.encode))
+    async def call(
+        self, name: str, method: str, body: bytes, trace: str | None = None, reader: Reader | None = None
+    ) -> Any:
+        """Return the result of a local agent. With a `reader`, the call is a stream. Raises RpcError."""
+        own, writer = self._own, None
+        if reader is not None:
+            writer = Writer(reader.on_frame)
+            reader.connect(writer.on_frame)
+        task = asyncio.create_task(self._run_call(own, None, name, method, body, None, own.encode, trace, writer))
         try:
             await asyncio.wait([task])
         finally:
@@ -141,8 +153,8 @@ class Server(Protocol):
             if not (is_same_user(link, nonce) if needs_proof else permits(self._allow, peer_id)):
                 self.counts["callers_denied"] += 1
                 return rpc.pack_error(self._denied(peer_id, f"the node {self.name}"))
-            quota = self._quotas.setdefault(peer_id, Quota())
-            caller = self._callers[link] = Caller(peer_id, quota, nonce, FrameSender(self.frames, link))
+            calls, streams = (self._quotas.setdefault((peer_id, kind), Quota()) for kind in (rpc.CALL, rpc.STREAM))
+            caller = self._callers[link] = Caller(peer_id, calls, streams, nonce, FrameSender(self.frames, link))
         return [rpc.RESULT, rpc.encode(caller.token)]
 
     def on_link(self, peer_id: str, up: bool) -> None:
@@ -230,16 +242,27 @@ class Server(Protocol):
 
     # -- calls
 
-    def _on_call(self, message: Message) -> Any:
+    def _on_call(self, message: Message, is_stream: bool = False) -> Any:
         if type(payload := message.payload) is not list or len(payload) < 5:
             return _STALE
-        token, number, name, method, body, reads_texts = payload if len(payload) == 6 else [*payload, False][:6]
+        if len(payload) == 6:
+            (token, number, name, method, body, reads_texts), trace = payload, None
+        else:
+            token, number, name, method, body, reads_texts, trace = [*payload, None, None][:7]
         if type(name) is type(method) is str and type(body) is bytes:
             caller = self._callers.get(message.sender)
             if caller is not None and caller.token == token and type(number) is int and caller.is_new(number):
                 encode = caller.encode if reads_texts is True else rpc.encode
-                return self._run_call(caller, number, name, method, body, message, encode)
+                writer = self._writer_to(message.sender, number) if is_stream else None
+                return self._run_call(caller, number, name, method, body, message, encode, trace, writer)
         return _STALE
+
+    def _writer_to(self, link: str, number: int) -> Writer:
+        return Writer(
+            lambda *frame: self.frames.post(link, [number, *frame], key=number),
+            lambda *frame: self.node.request(link, rpc.ITEM, [number, *frame], timeout=None, priority="low"),
+            partial(self.frames.drain, link),
+        )
 
     async def _run_call(
         self,
@@ -250,12 +273,16 @@ class Server(Protocol):
         body: bytes,
         request: Message | None,
         encode: Callable[[Any], bytes],
+        trace: object,
+        writer: Writer | None,
     ) -> list[Any]:
         # Naming the loop saves a system call before CPython 3.12. An own call may also come while the node is stopped.
         task, quota = asyncio.current_task(None if request is None else self._loop), caller.quota
         assert task is not None
         key = id(task) if number is None else number
         caller.calls[key], outcome = task, "calls_cancelled"
+        if writer is not None:
+            caller.writers[key], quota = writer, caller.stream_quota
         try:
             if (size := len(name) + len(method)) > _MAX_NAMES:
                 raise Refused(
@@ -269,6 +296,10 @@ class Server(Protocol):
                 if request is not None and self.node._handlers._late:  # mostly no response waits for room
                     await self.wait_for_earlier_responses(request)
                 agent = self._find(caller, name)
+                if writer is None and agent.must_yield:
+                    raise Refused(rpc.INVALID_REQUEST, agent.why_not_called())
+                if writer is not None and not agent.may_yield:
+                    raise Refused(rpc.INVALID_REQUEST, f"the agent {name!r} is no function that yields: use `call`")
                 try:
                     params = rpc.decode_body(body)
                 except ValueError as error:
@@ -276,7 +307,15 @@ class Server(Protocol):
                 current_caller.set(caller.peer_id)
                 agent.work.add(task)
                 try:
-                    result, outcome = agent.encode(await agent.call(method, params), encode), "calls_succeeded"
+                    if writer is None and trace is None and tracing.provider() is None:
+                        result = agent.encode(await agent.call(method, params), encode)
+                    else:
+                        with rpc_span("SERVER", name, method, trace) as context:
+                            if agent.kind == "mcp":  # a member without a provider passes its caller's context on
+                                params = with_context(params, context or trace)
+                            work = agent.stream(method, params, writer) if writer else agent.call(method, params)
+                            result = agent.encode(await work, encode)
+                    outcome = "calls_succeeded"
                     if self.on_success:
                         self.on_success(caller.peer_id)
                     return [rpc.RESULT, result]
@@ -297,6 +336,8 @@ class Server(Protocol):
         finally:
             self.counts[outcome] += 1
             del caller.calls[key]
+            if writer is not None:
+                del caller.writers[key]
 
     def why_withdrawn(self, name: str) -> str:
         """Return what the callers of an agent are told when it goes."""
@@ -365,6 +406,8 @@ class Server(Protocol):
             case [int(number), int(sequence), int(kind), value, *_]:
                 if caller and (stream := caller.streams.get(number)):
                     stream.on_frame(sequence, kind, value)
+                elif caller and kind in (READ, END) and (writer := caller.writers.get(number)):
+                    writer.on_frame(sequence, kind, value)
                 elif kind == MESSAGE and not self.frames.is_congested(link):
                     FrameSender(self.frames, link).post([number, 0, CLOSE, "the session has ended"])
                 elif caller and kind == LEAVE and value == caller.nonce:

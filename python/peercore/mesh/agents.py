@@ -13,13 +13,16 @@ from typing import TYPE_CHECKING, Any
 from peercore.agents import rpc
 from peercore.agents.core import Agents
 from peercore.agents.interruption import Interruption
+from peercore.agents.items import Items, Reader
 from peercore.agents.launch import Launch
 from peercore.agents.records import Details
 from peercore.agents.rpc import Refused, RpcError, Unreachable
 from peercore.agents.stream import Stream
+from peercore.agents.traces import rpc_span
+from peercore.base import tracing
 from peercore.base.monitored import monitored
 from peercore.base.options import check_seconds
-from peercore.mesh.member_list import REMOVED
+from peercore.mesh.member_list import REMOVED, TRACES
 from peercore.node.connector import Allow
 from peercore.node.node import Node
 
@@ -155,8 +158,15 @@ class MeshAgents:
         timeout: float | None = None,
         where: Where = None,
         prefer: str | None = None,
+        reader: Reader | None = None,
+        trace: str | None = None,
     ) -> Any:
-        """As `Mesh.call`."""
+        """As `Mesh.call`. With a `reader` the call is a stream, and with a `trace` its span is open already."""
+        if trace is None and tracing.provider() is not None and isinstance(target, str) and isinstance(method, str):
+            with rpc_span("CLIENT", target.rpartition(":")[2], method) as trace:
+                return await self.call(
+                    target, method, params, timeout=timeout, where=where, prefer=prefer, reader=reader, trace=trace
+                )
         if prefer is not None and not (isinstance(prefer, str) and prefer in self._weights):
             raise ValueError(f'prefer must be "coupled" or None, not {prefer!r:.100}')
         core, timer = self._core, None
@@ -169,15 +179,17 @@ class MeshAgents:
             try:
                 body = rpc.encode_params(method, params, core.encode)
                 if where is None and type(target) is str and (known := self._targets.get(target)):
-                    return await core.client.call(known[0], known[1], method, body)
+                    return await core.client.call(known[0], known[1], method, body, trace, reader)
                 choices = self._resolve(target, where) or await self._resolve_later(target, where)
                 if len(choices) == 1:
-                    return await core.call(*choices[0], method, body)
-                call = partial(core.call, method=method, body=body)
+                    return await core.call(*choices[0], method, body, trace, reader)
+                call = partial(core.call, method=method, body=body, trace=trace, reader=reader)
                 return await core.balancer.call(target, choices, call, self._rank, self._weights[prefer])
             except asyncio.CancelledError:
                 if timer:
                     wait.check()
+                if reader is not None and reader.failure:  # so that it counts, and marks the span
+                    raise reader.failure from None
                 raise
         except RpcError:
             core.calls_made_failed += 1
@@ -185,6 +197,37 @@ class MeshAgents:
         finally:
             if timer:
                 timer.cancel()
+
+    def stream(
+        self,
+        target: str,
+        method: str,
+        params: Any = None,
+        *,
+        timeout: float | None = None,
+        where: Where = None,
+        prefer: str | None = None,
+    ) -> Items:
+        """As `Mesh.stream`."""
+        seconds = None if timeout is None else check_seconds("timeout", timeout, allow_zero=True, allow_infinite=True)
+        reader = Reader(target, seconds)
+        return Items(reader, partial(self.call, target, method, params, where=where, prefer=prefer, reader=reader))
+
+    async def mcp_capabilities(self, target: str) -> set[str] | None:
+        """Return the capabilities of the agents that a target may mean, if all are MCP servers. Raises RpcError."""
+        choices, known = self._resolve(target, None) or await self._resolve_later(target, None), self._core.directory
+        if all(self._kind_of(*each) == "mcp" for each in choices):
+            return {each for peer_id, name in choices for each in known.offers[peer_id][name]}
+        return None
+
+    def takes_context(self, member: str, agent: str) -> bool:
+        """Return whether an agent is an MCP server to which a session's requests may bring the context of a trace."""
+        if (found := self._members.get(member)) is None or self._kind_of(found.peer_id, agent) != "mcp":
+            return False
+        return found is self._members.own or self._members.understands(found.peer_id, TRACES)
+
+    def _kind_of(self, peer_id: str, agent: str) -> str:
+        return self._core.directory.details.get(peer_id, {}).get(agent, Details()).kind
 
     async def open_session(self, target: str) -> Stream:
         """Return a session with an agent, which is chosen as in `call`. Raises RpcError."""

@@ -275,7 +275,7 @@ class Mesh(Participant):
         agent
             An MCP server (``MCPServer``, ``Server`` or ``FastMCP``), the command of a stdio one as a list, an A2A
             ``DefaultRequestHandler``, a `Space`, or an async function of ``(method, params)``. The function returns the
-            result or raises `RpcError`. A space is offered as an MCP server.
+            result or raises `RpcError`, or it yields items for `stream`. A space is offered as an MCP server.
         capabilities
             Further names by which callers find the agent. The names of its MCP tools count as capabilities too.
         allow

@@ -1,0 +1,300 @@
+"""The items of an agent that yields, on their way to the caller (docs/formats/agents.md).
+
+A stream is a call that lasts until its last item has arrived. So it is admitted, counted, cancelled and lost as any
+call is, and only its response says that it is complete. The items travel beside it, in numbered frames.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import weakref
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine
+from contextlib import aclosing
+from typing import Any
+
+from peercore import cbor
+from peercore.agents import rpc
+from peercore.agents.rpc import Interrupted, RpcError
+from peercore.base import clock
+from peercore.base.task_group import TaskGroup
+from peercore.node.errors import NodeError
+
+ITEMS, BYTES, END, READ = range(6, 10)
+"""Kinds of frames, after those of sessions."""
+
+Post = Callable[[int, int, Any], object]
+"""Sends a frame's sequence, kind and value to the other end."""
+
+_MAX_ITEM_BYTES = rpc.MAX_MESSAGE_BYTES + 5  # with the head of its CBOR, so that 16 MiB of bytes fit
+_BATCH_BYTES = 60_000  # an ordered stream sends so many in one piece
+_WINDOW = 4 << 20
+_MAX_UNREAD = _WINDOW + 3 * _BATCH_BYTES + _MAX_ITEM_BYTES  # a frame may begin while the window has any room
+_FRAME_OVERHEAD, _ITEM_OVERHEAD = 256, 40  # what each takes in memory beyond its bytes
+_SLICE_S = 0.001
+"""A generator that never waits gives the event loop a turn after so long."""
+
+
+class Writer:
+    """The agent's end.
+
+    `send_large` is as `post`, for frames that would hold up the small ones of all other streams. They may arrive out
+    of turn. `drain` waits while too many small ones are queued.
+    """
+
+    def __init__(
+        self,
+        post: Post,
+        send_large: Callable[[int, int, Any], Awaitable[object]] | None = None,
+        drain: Callable[[], Awaitable[None]] | None = None,
+    ) -> None:
+        self._post, self._send_large, self._drain = post, send_large, drain
+        self._batch: list[bytes] = []
+        self._sending = TaskGroup()
+        self._sequence, self._credit = 0, _WINDOW
+        self._has_receipt, self._changed = False, asyncio.Event()
+        self._failure: str | None = None
+
+    async def run(self, items: AsyncGenerator[Any, None], shares_frames: bool) -> None:
+        """Send all items, and return or raise the generator's error once they have arrived."""
+        # In a task of its own, so that a generator which swallows its cancellation cannot pass for a complete one.
+        pump = asyncio.create_task(self._pump(items, shares_frames))
+        try:
+            await asyncio.wait([pump])
+            self._flush()
+            self._send(END, [])
+            await self._until(lambda: self._has_receipt)
+        finally:
+            self._failure = self._failure or "the stream was closed"
+            self._batch.clear()
+            self._sending.cancel()
+            pump.add_done_callback(_retrieve)
+            if pump.cancel():
+                await asyncio.wait([pump])
+        if pump.cancelled():
+            raise Interrupted("the agent has awaited something that was cancelled")
+        pump.result()
+
+    def on_frame(self, sequence: int, kind: int, value: object) -> None:
+        """Take a frame of the reader, which is untrusted."""
+        if kind == READ and type(value) is int and value > 0:
+            self._credit = min(self._credit + value, _WINDOW)
+        self._has_receipt |= kind == END
+        self._changed.set()
+
+    async def _pump(self, items: AsyncGenerator[Any, None], shares_frames: bool) -> None:
+        batch, encode, now = self._batch, cbor.encode, clock.monotonic
+        room, slice_end = 0, 0.0
+        async with aclosing(items):
+            async for item in items:
+                if batch and now() < slice_end:  # the common case in a burst
+                    try:
+                        room -= len(data := encode(item)) + _ITEM_OVERHEAD
+                        if room >= 0:
+                            batch.append(data)
+                            continue
+                    except (TypeError, ValueError):
+                        pass  # `_begin_frame` reports it
+                self._flush()
+                room = self._begin_frame(item)
+                item = data = b""  # either may be large, and the wait long
+                if batch and shares_frames and self._credit > 0 and now() < slice_end:
+                    asyncio.get_running_loop().call_soon(self._flush)  # which is as soon as the generator waits
+                else:
+                    await self._pause()
+                    slice_end = now() + _SLICE_S
+
+    def _begin_frame(self, item: Any) -> int:
+        """Send a large item, or put a small one into the empty batch. Return how many more bytes that takes."""
+        self._check()
+        is_raw = type(item) is bytes and _BATCH_BYTES < len(item) <= rpc.MAX_MESSAGE_BYTES  # it saves two copies
+        try:
+            data = item if is_raw else cbor.encode(item)
+            if len(data) > _MAX_ITEM_BYTES:
+                raise ValueError(f"its {len(data)} bytes exceed the limit of 16 MiB")
+        except (TypeError, ValueError) as error:
+            raise Interrupted(f"an item of the stream cannot be sent: {error}") from None
+        if len(data) > _BATCH_BYTES:
+            self._send(BYTES if is_raw else ITEMS, [data])
+        else:
+            self._batch.append(data)
+        return _BATCH_BYTES - len(data) - _ITEM_OVERHEAD
+
+    async def _pause(self) -> None:
+        """Send what there is, and return when the generator may go on."""
+        self._flush()
+        await asyncio.sleep(0)
+        if self._drain:
+            await self._drain()
+        await self._until(lambda: self._credit > 0)
+
+    def _flush(self) -> None:
+        if self._batch:
+            self._send(ITEMS, self._batch.copy())
+            self._batch.clear()
+
+    def _send(self, kind: int, parts: list[bytes]) -> None:
+        self._sequence += 1
+        self._credit -= _cost_of(parts)
+        if self._send_large and parts and len(parts[0]) > _BATCH_BYTES:
+            self._sending.spawn(self._deliver(self._send_large, self._sequence, kind, parts))
+            return
+        try:
+            self._post(self._sequence, kind, parts)
+        except NodeError as error:
+            self._fail(error)
+
+    async def _deliver(self, send: Callable[..., Awaitable[object]], *frame: object) -> None:
+        try:
+            await send(*frame)
+        except NodeError as error:
+            self._fail(error)
+
+    def _fail(self, error: NodeError) -> None:
+        self._failure = self._failure or f"a part of the stream was lost: {error}"
+        self._changed.set()
+
+    def _check(self) -> None:
+        if self._failure:
+            raise Interrupted(self._failure)
+
+    async def _until(self, condition: Callable[[], bool]) -> None:
+        while not (self._failure or condition()):
+            self._changed.clear()
+            await self._changed.wait()
+        self._check()
+
+
+class Reader:
+    """The caller's end. `timeout` limits each wait for an item, and `target` is for its error."""
+
+    _post: Post
+
+    def __init__(self, target: str, timeout: float | None) -> None:
+        self._target, self._timeout = target, timeout
+        self._frames: dict[int, tuple[int, list[bytes], int]] = {}  # by sequence: kind, parts and cost
+        self._arrived = self._taken = 0  # the sequence up to which all have
+        self._unread = self._unreported = 0  # bytes; the first include the second
+        self._is_complete, self._changed = False, asyncio.Event()
+        self.failure: RpcError | None = None
+        """Why this end has given up."""
+        self.has_read_all = False
+
+    def connect(self, post: Post) -> None:
+        """Say how frames reach the provider that is asked next. Raises Interrupted."""
+        if self._arrived or self._frames:
+            raise Interrupted("a provider has refused the stream after it had begun")
+        self._post = post
+
+    def on_frame(self, sequence: int, kind: int, value: object) -> None:
+        """Take a frame of the writer, which is untrusted."""
+        if self.failure or not sequence:  # of a later release, and no part of the stream
+            return
+        parts = value if kind in (ITEMS, BYTES) else []  # a later release's kind only counts in the sequence
+        if type(parts) is not list or not set(map(type, parts)) <= {bytes}:
+            return self._fail(Interrupted("the stream got a malformed frame"))
+        self._unread += (cost := _cost_of(parts))
+        if sequence <= self._arrived or sequence in self._frames or self._unread > _MAX_UNREAD:
+            return self._fail(Interrupted("the stream got a frame twice, or more than its window"))
+        self._frames[sequence] = kind, parts, cost
+        while frame := self._frames.get(self._arrived + 1):
+            self._arrived += 1
+            if frame[0] == END:
+                self._is_complete = True
+                self._post(0, END, None)
+        self._changed.set()
+
+    async def read(self, call: Callable[[], Coroutine[Any, Any, Any]]) -> AsyncGenerator[Any, None]:
+        """Make the call, and yield its items. Raises RpcError."""
+        task = asyncio.create_task(call())
+        task.add_done_callback(_retrieve)
+        task.add_done_callback(lambda _: self._changed.set())
+        try:
+            while await self._wait(task):
+                kind, parts = self._take()
+                try:
+                    for item in parts if kind == BYTES else map(cbor.decode, parts):
+                        yield item
+                except cbor.CborError as error:
+                    raise Interrupted(f"an item of the stream cannot be read: {error}") from None
+            self.has_read_all = True
+        finally:
+            task.cancel()  # without a wait, so that it also works where the garbage collector closes this generator
+
+    async def _wait(self, call: asyncio.Task[Any]) -> bool:
+        """Return whether there is a further frame."""
+        if self._taken < self._arrived:
+            await asyncio.sleep(0)  # or a reader that never waits would keep its member from responding
+            return True
+        timer = None if self._timeout is None else call.get_loop().call_later(self._timeout, self._time_out, call)
+        try:
+            while not (self._taken < self._arrived or self.failure or call.done()):
+                self._changed.clear()
+                await self._changed.wait()
+        finally:
+            if timer:
+                timer.cancel()
+        if self._taken < self._arrived:
+            return True
+        if self.failure:
+            raise self.failure
+        if not call.cancelled():
+            call.result()
+        if call.cancelled() or not self._is_complete:
+            raise Interrupted(f"the stream of {self._target!r} was cut off")
+        return False
+
+    def _take(self) -> tuple[int, list[bytes]]:
+        self._taken += 1
+        kind, parts, cost = self._frames.pop(self._taken)
+        self._unreported += cost
+        if self._unreported >= _WINDOW // 4 and not self._is_complete:
+            read, self._unreported = self._unreported, 0
+            self._unread -= read
+            self._post(0, READ, read)
+        return kind, parts
+
+    def _time_out(self, call: asyncio.Task[Any]) -> None:
+        if self._taken == self._arrived and not call.done():  # either may have happened in this turn of the loop
+            self._fail(rpc.TimedOut(self._target, self._timeout or 0.0))
+
+    def _fail(self, error: RpcError) -> None:
+        self.failure = self.failure or error
+        self._changed.set()
+
+
+class Items(AsyncIterator[Any]):
+    """What `Mesh.stream` returns. A loop gets the only reference to the generator, so leaving the loop closes it."""
+
+    def __init__(self, reader: Reader, call: Callable[[], Coroutine[Any, Any, Any]]) -> None:
+        generator: Any = reader.read(call)
+        self._reader, self._held = reader, generator
+        self._find = weakref.ref(generator)
+
+    def __aiter__(self) -> AsyncIterator[Any]:
+        generator, self._held = self._generator(), None
+        return generator
+
+    def __anext__(self) -> Coroutine[Any, Any, Any]:
+        return self._generator().__anext__()
+
+    async def aclose(self) -> None:
+        """End the stream."""
+        if generator := self._find():
+            await generator.aclose()
+
+    def _generator(self) -> AsyncGenerator[Any, None]:
+        generator: AsyncGenerator[Any, None] | None = self._find()
+        # A generator that a cancelled wait has closed would seem to have reached its end.
+        if generator is None or not (getattr(generator, "ag_frame", None) or self._reader.has_read_all):
+            raise RuntimeError("this stream was closed when its reader left it: call `stream` again")
+        return generator
+
+
+def _cost_of(parts: list[bytes]) -> int:
+    return _FRAME_OVERHEAD + _ITEM_OVERHEAD * len(parts) + sum(map(len, parts))
+
+
+def _retrieve(task: asyncio.Task[Any]) -> None:
+    """Keep asyncio from logging an error that came after its stream was closed."""
+    if not task.cancelled():
+        task.exception()
