@@ -12,6 +12,7 @@ from peercore.agents import rpc
 from peercore.agents.access import delegate
 from peercore.agents.core import NODE_DEFAULTS
 from peercore.agents.interruption import Interruption
+from peercore.agents.items import Items
 from peercore.base import clock, life_cycle
 from peercore.base.options import check_int, check_seconds, check_text, read_flag
 from peercore.base.waiting import is_set_within
@@ -251,7 +252,8 @@ class Participant:
             call prefers those without a low score, and then those in this member's region. Among the rest it takes the
             provider that runs the fewest of this member's calls.
         method, params
-            The JSON-RPC method and its parameters, such as ``"tools/call"`` and a dict for an MCP server.
+            The JSON-RPC method and its parameters, such as ``"tools/call"`` and a dict for an MCP server. Dataclasses
+            and pydantic models in the params are sent as their JSON.
         timeout
             The seconds to wait for the result. None sets no limit.
         where
@@ -268,6 +270,31 @@ class Participant:
         if self._own_id not in self._roster.members and self.is_removed:
             raise rpc.Refused(rpc.INVALID_REQUEST, REMOVED)
         return await self.agents.call(target, method, params, timeout=timeout, where=where, prefer=prefer)
+
+    def stream(
+        self,
+        target: str,
+        method: str,
+        params: Any = None,
+        *,
+        timeout: float | None = None,
+        where: Callable[[Member], object] | None = None,
+        prefer: str | None = None,
+    ) -> Items:
+        """Call an agent that yields, and return its items for ``async for``.
+
+        The arguments are those of `call`, but `timeout` limits the wait for each item. The agent starts when the first
+        item is awaited, and a slow reader slows it. Leaving the loop closes the agent's generator, and so does the
+        result's ``aclose()``.
+
+        Raises
+        ------
+        RpcError
+            The agent does not yield, or as in `call`. The loop first gets the items that came before the error.
+        """
+        if self._own_id not in self._roster.members and self.is_removed:
+            raise rpc.Refused(rpc.INVALID_REQUEST, REMOVED)
+        return self.agents.stream(target, method, params, timeout=timeout, where=where, prefer=prefer)
 
     # -- an admin's acts
 
