@@ -26,6 +26,7 @@ from weakref import WeakValueDictionary
 
 from peercore import cbor
 from peercore.base import clock, randomness
+from peercore.base.blocking import warning_if_blocking
 from peercore.base.eager_task import start_eagerly
 from peercore.base.log_throttle import LogThrottle
 from peercore.base.logs import get_logger
@@ -101,7 +102,7 @@ class Inbox:
 
     def assign(self, message_type: str, handler: Handler) -> None:
         """Set the handler of a type."""
-        self._handlers[message_type] = handler
+        self._handlers[message_type] = warning_if_blocking(handler, f"the handler of {message_type!r}", logger)
         self.epoch = randomness.token(EPOCH_BYTES)  # tells the holders to offer what they have passed over
 
     async def receive(
