@@ -12,6 +12,7 @@ from starlette.responses import Response
 from peercore.agents import rpc
 from peercore.agents.rpc import Interrupted, Refused, RpcError
 from peercore.agents.stream import StreamClosed
+from peercore.base import tracing
 from peercore.base.task_group import TaskGroup
 from peercore.mesh.agents import MeshAgents
 from peercore.mesh.gateway.responses import Replies, Reply, error_json, error_response, public_url, read_body, status_of
@@ -53,7 +54,8 @@ class A2aEndpoint:
         try:
             if reply.can_stream:
                 return await self._stream(_target_of(request), call, reply)
-            result = await self._agents.call(_target_of(request), call["method"], call["params"])
+            with tracing.continuing(tracing.of_headers(request.headers)):
+                result = await self._agents.call(_target_of(request), call["method"], call["params"])
             if call["method"] in _CARD_METHODS:
                 result = _through_gateway(result, request)
             reply.finish(rpc.encode(rpc.result_response(call["id"], result)))

@@ -50,7 +50,7 @@ class Gateway:
         self._backend, self._replies, self._tasks = mesh, Replies(outage), TaskGroup()
         self._outage, self._requests = outage, 0
         self._catalog = Catalog(mesh.agents)
-        self._mcp = McpEndpoint(self._open_session, mesh.members, self._replies, self._tasks)
+        self._mcp = McpEndpoint(self._open_session, mesh.members, self._replies, self._tasks, mesh.agents.takes_context)
         self._monitor = Monitor(mesh=mesh.owner)
         self._paths = self._routes()
         self._router = Router(self._paths, redirect_slashes=False, default=self._on_other_path, lifespan=self._lifespan)

@@ -24,6 +24,7 @@ from peercore.agents.mcp_versions import (
 )
 from peercore.agents.rpc import Interrupted, Refused, RpcError
 from peercore.agents.stream import Stream, StreamClosed
+from peercore.agents.traces import take_pending_context, with_context
 from peercore.base.task_group import TaskGroup
 from peercore.mesh.agents import MeshAgents
 from peercore.mesh.gateway.catalog_index import Index, Source
@@ -229,6 +230,9 @@ class CatalogSession:
             upstream = self._upstreams[target] = Upstream(self._send, self._question_ids, self._tasks, lists)
             self._on_agent(target)
             upstream.start(partial(self._catalog.agents.open_session, target), self._handshake)
+        params, context = take_pending_context(params)
+        if context and self._catalog.agents.takes_context(member, listing.agent):
+            params = with_context(params, context)
         result = await upstream.request(method, params)
         await upstream.lists.settle()
         if isinstance(result, dict):

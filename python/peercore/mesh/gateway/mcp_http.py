@@ -16,9 +16,10 @@ from peercore.agents import rpc
 from peercore.agents.mcp_versions import HANDSHAKE_VERSIONS
 from peercore.agents.rpc import RpcError
 from peercore.agents.stream import Stream
-from peercore.base import randomness
+from peercore.agents.traces import PENDING_CONTEXT, with_context
+from peercore.base import randomness, tracing
 from peercore.base.task_group import TaskGroup
-from peercore.mesh.gateway.mcp_channel import Channel, Json, SessionChannel
+from peercore.mesh.gateway.mcp_channel import Channel, Json, SessionChannel, object_at
 from peercore.mesh.gateway.mcp_stateless import SharedChannel, check_request
 from peercore.mesh.gateway.responses import Replies, accepts_events, error_response, read_body
 from peercore.mesh.member_list import MemberList
@@ -43,7 +44,15 @@ OpenTarget = Callable[[Target, Callable[[str], object]], Awaitable[Stream]]
 class McpEndpoint:
     """Serves ``/mcp`` and the paths below it."""
 
-    def __init__(self, open_session: OpenTarget, members: MemberList, replies: Replies, tasks: TaskGroup) -> None:
+    def __init__(
+        self,
+        open_session: OpenTarget,
+        members: MemberList,
+        replies: Replies,
+        tasks: TaskGroup,
+        takes_context: Callable[[str, str], bool],
+    ) -> None:
+        self._takes_context = takes_context
         self._open_session, self._members, self._replies, self._tasks = open_session, members, replies, tasks
         self.counts: Counter[str] = Counter()  # of the calls that the mesh does not count as made
         self._sessions: dict[tuple[Target, str], SessionChannel] = {}
@@ -78,11 +87,27 @@ class McpEndpoint:
             message = rpc.read_message(data)
             if message.get("jsonrpc") != "2.0" or not isinstance(message.get("params"), dict | None):
                 raise RpcError(rpc.INVALID_REQUEST, 'a message has "jsonrpc": "2.0", and its params are an object')
+            if "method" in message and "id" in message and (context := tracing.of_headers(request.headers)):
+                message, data = self._traced(target, message, data, context)
             if request.headers.get(_VERSION_HEADER) in (None, *HANDSHAKE_VERSIONS):
                 return await self._post_in_session(request, target, message, data)
             return self._post_stateless(request, target, message)
         except RpcError as error:
             return error_response(404 if error.code == rpc.METHOD_NOT_FOUND else 400, error, rpc.request_id_in(data))
+
+    def _traced(self, target: Target, message: Json, data: bytes, context: str) -> tuple[Json, bytes]:
+        """Return a request with the context of its HTTP headers, unless it cannot or must not carry one."""
+        params = message.get("params") or {}
+        if target.member and self._takes_context(*target):
+            params = with_context(params, context)
+        elif not target.member and isinstance(params.get("_meta", {}), dict):
+            params = params | {"_meta": object_at(params, "_meta") | {PENDING_CONTEXT: context}}
+        else:
+            return message, data
+        try:
+            return (traced := message | {"params": params}), rpc.encode(traced)
+        except ValueError:  # it is at the limit of its size, or holds NaN
+            return message, data
 
     async def _post_in_session(self, request: Request, target: Target, message: Json, data: bytes) -> Response:
         if "method" not in message or "id" not in message:
