@@ -348,18 +348,22 @@ def _read_input(bridge: Bridge, loop: asyncio.AbstractEventLoop) -> None:
 
 
 async def _write_output(bridge: Bridge, unwritten: bytearray) -> None:
-    """Write in pieces that cannot block. A thread that waits for the host would keep the program from exiting."""
-    loop, writable = asyncio.get_running_loop(), asyncio.Event()
     with open(os.dup(1), "wb", buffering=0) as stdout:  # noqa: ASYNC230  # SIGTERM may redirect the original
         while (data := await bridge.receive()) is not None:
             unwritten += data.replace(b"\n", b" ").replace(b"\r", b" ") + b"\n"
-            while unwritten:
-                if select.select([], [stdout], [], 0)[1]:
-                    del unwritten[: os.write(stdout.fileno(), unwritten[: select.PIPE_BUF])]
-                    continue
-                writable.clear()
-                loop.add_writer(stdout, writable.set)
-                try:
-                    await writable.wait()
-                finally:
-                    loop.remove_writer(stdout)
+            await write_all(stdout.fileno(), unwritten)
+
+
+async def write_all(descriptor: int, unwritten: bytearray) -> None:
+    """Write in pieces that cannot block. A thread that waits for the reader would keep the program from exiting."""
+    loop, writable = asyncio.get_running_loop(), asyncio.Event()
+    while unwritten:
+        if select.select([], [descriptor], [], 0)[1]:
+            del unwritten[: os.write(descriptor, unwritten[: select.PIPE_BUF])]
+            continue
+        writable.clear()
+        loop.add_writer(descriptor, writable.set)
+        try:
+            await writable.wait()
+        finally:
+            loop.remove_writer(descriptor)
