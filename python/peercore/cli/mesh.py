@@ -7,6 +7,7 @@ such as `Mesh`, spaces and tasks, inside those commands.
 from __future__ import annotations
 
 import asyncio
+import json
 import logging
 import re
 import shlex
@@ -19,6 +20,7 @@ from typer.core import TyperGroup
 
 from peercore.agents import RpcError, rpc
 from peercore.agents.host import check_agent_name
+from peercore.base import json_form
 from peercore.base.logs import printable
 from peercore.cli import PROGRAM, agent, mesh_jobs, mesh_space, mesh_worker
 from peercore.cli.commands import new_app
@@ -54,6 +56,9 @@ from peercore.mesh.ticket import Ticket
 
 _TICKET = re.compile(r"""[\s"']*peercore\d+_\w{60}""", re.IGNORECASE)
 _MEMBER_FIELDS = "name peer_id status region labels presence rtt score is_admin is_hub version"
+_MCP_METHOD = re.compile(
+    r"initialize|ping|(tools|prompts|resources|completion|logging|notifications|server|subscriptions|tasks)/.*"
+)
 _EPILOG = f"""\
 Each command acts for one member, whose key and state are in the folder that --home names. Only one `up` or `worker` can
 run on a folder at a time. Any number of the other commands can use the folder at once, whether or not the member is
@@ -332,7 +337,13 @@ def remove(
 
 
 @app.command()
-def ls(join: Join = None, name: Name = None, home: Home = None, network_key: NetworkKey = None) -> None:
+def ls(
+    as_json: Annotated[bool, typer.Option("--json", help="Print the agents as a JSON list of objects.")] = False,
+    join: Join = None,
+    name: Name = None,
+    home: Home = None,
+    network_key: NetworkKey = None,
+) -> None:
     """List the agents of the running members.
 
     Each line has MEMBER:AGENT and the agent's capabilities. If an agent cannot start, its line gives the reason.
@@ -340,6 +351,8 @@ def ls(join: Join = None, name: Name = None, home: Home = None, network_key: Net
 
     async def act(mesh: DelegatedMesh) -> None:
         _warn_if_alone(mesh)
+        if as_json:
+            return print_json(_listed_agents(mesh))
         details = mesh.agents.details()
         for member, agents in sorted(mesh.agents.offers().items()):
             failed = {name: [f"cannot start: {each.failure}"] for name, each in details[member].items() if each.failure}
@@ -351,7 +364,14 @@ def ls(join: Join = None, name: Name = None, home: Home = None, network_key: Net
 @app.command()
 def call(
     target: Target,
-    method: agent.Method,
+    method: Annotated[
+        str,
+        argument(
+            "METHOD",
+            "The JSON-RPC method to call, such as tools/list. At an MCP server it may also be the name of a tool, and "
+            "JSON then holds the tool's arguments.",
+        ),
+    ],
     params: agent.Params = "{}",
     timeout: Annotated[
         Seconds,
@@ -370,11 +390,47 @@ def call(
     value = agent.params_in(method, params)
 
     async def act(mesh: DelegatedMesh) -> None:
+        request = method, value
         try:
-            response = rpc.result_response(0, await mesh.call(target, method, value, timeout=timeout))
+            if await _is_tool(mesh, target, method):
+                request = "tools/call", {"name": method, "arguments": value}
+            response = rpc.result_response(0, await mesh.call(target, *request, timeout=timeout))
         except RpcError as error:
             response = rpc.error_response(0, error)
-        agent.print_response(method, response)
+        agent.print_response(request[0], response)
+
+    run_delegate(open_mesh(DelegatedMesh, home, join, network_key, name=name), act)
+
+
+@app.command()
+def stream(
+    target: Target,
+    method: Annotated[str, argument("METHOD", "The method that the agent gets.")],
+    params: agent.Params = "{}",
+    timeout: Annotated[
+        Seconds,
+        option("SECONDS", "How many seconds to wait for each item. Default: no limit.", positive),
+    ] = None,
+    join: Join = None,
+    name: Name = None,
+    home: Home = None,
+    network_key: NetworkKey = None,
+) -> None:
+    """Call an agent that yields, and write its items as they come.
+
+    Text and bytes are written as they are, and any other item as a line of JSON. If the stream fails, the command
+    prints the JSON-RPC error on stderr and exits with 1.
+    """
+    value = agent.params_in(method, params)
+
+    async def act(mesh: DelegatedMesh) -> None:
+        try:
+            async for item in mesh.stream(target, method, value, timeout=timeout):
+                if not isinstance(item, str | bytes):
+                    item = json.dumps(json_form.as_json(item, allow_nan=False)) + "\n"
+                await agent.write_all(1, bytearray(item.encode() if isinstance(item, str) else item))
+        except RpcError as error:
+            agent.print_response(method, rpc.error_response(0, error))
 
     run_delegate(open_mesh(DelegatedMesh, home, join, network_key, name=name), act)
 
@@ -416,6 +472,28 @@ def connect(
 
 app.command()(mesh_worker.worker)
 app.command()(mesh_jobs.jobs)
+
+
+async def _is_tool(mesh: DelegatedMesh, target: str, method: str) -> bool:
+    """Return whether a call means a tool. A server may also have a method of its own, such as "acme/status"."""
+    if _MCP_METHOD.fullmatch(method) or (tools := await mesh.agents.mcp_capabilities(target)) is None:
+        return False
+    return method in tools or "/" not in method
+
+
+def _listed_agents(mesh: DelegatedMesh) -> list[dict[str, Any]]:
+    offers = mesh.agents.offers()
+    return [
+        {
+            "member": member,
+            "agent": name,
+            "kind": details.kind or None,
+            "capabilities": offers[member][name],
+            "failure": details.failure or None,
+        }
+        for member, agents in sorted(mesh.agents.details().items())
+        for name, details in sorted(agents.items())
+    ]
 
 
 def _servers_in(given: list[str]) -> dict[str, list[str]]:
