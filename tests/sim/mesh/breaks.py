@@ -41,6 +41,8 @@ BREAKS = {
     "a-changed-record-is-not-newer": Break("members/driver.py", "self._version += 1", "self._version = 1"),
     "removals-do-not-spread": Break("mesh/roster_sync.py", "[0][:_BATCH])\n", "[0][:0])\n", (REPLACE,)),
     "allow-admits-everybody": Break("agents/access.py", "return bool(allowed)", "return True"),
+    "a-lost-stream-just-ends": Break("agents/items.py", "    call.result()\n", "    return False\n", (KILL, RESTART)),
+    "items-keep-no-order": Break("agents/items.py", "self._frames[sequence] = ", "self._frames[self._arrived + 1] = "),
     "mail-is-handled-again": Break("mesh/mail/store.py", "self._guard.has_seen(sender, serial)", "False", (CUT,)),
     "newest-mail-goes-first": Break(
         "mesh/mail/order.py",

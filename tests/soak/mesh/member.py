@@ -30,7 +30,7 @@ from tests.soak.journal import ANSWER, ARRIVED, WRONG, obey, tell
 from tests.soak.mesh.holdings import heap_bytes, trim_heap
 from tests.soak.mesh.ledger import ACKNOWLEDGED, ROSTER, STALL, SUBSCRIBED
 from tests.soak.mesh.seats import FOUNDER, GATEWAY, SEATS, VISITOR, seat_of
-from tests.soak.mesh.traffic import Traffic, Work, checked, is_of_a_full_disk
+from tests.soak.mesh.traffic import Traffic, Work, checked, is_of_a_full_disk, items_of
 from tests.soak.mesh.ways import CALL, EVENT, GROUP, MAIL, TOPIC, WRITE
 
 _TICK_S = 0.5
@@ -77,12 +77,15 @@ class Member:
         self._beat = [part.life, 0]
         self._retained: dict[str, Any] = {}
         self._changes: dict[str, str] = {}  # the map of the latest writes, as `on_change` has reported it
+        self._generators = 0  # that are open
         mesh.tasks.serve(Work, concurrency=2, grace=2)
         mesh.on(MAIL, lambda message: tell(ARRIVED, MAIL, checked(message.payload, message.sender)))
         mesh.groups.on_message(lambda message: tell(ARRIVED, GROUP, checked(message.payload)))
         if part.name != VISITOR:
             mesh.register_agent("echo", self._echo)
             mesh.register_agent("vault", self._echo, allow=[FOUNDER])
+            mesh.register_agent("echo-stream", self._yield_items)
+            mesh.register_agent("vault-stream", self._yield_items, allow=[FOUNDER])
         if part.name != VISITOR and GATEWAY in part.seats:
             tool = [sys.executable, "-m", "tests.soak.tool", f"/proc/{os.getpid()}/fd/1"]
             mesh.register_agent(f"{part.name}-tools", tool)
@@ -118,6 +121,18 @@ class Member:
     async def _echo(self, _: str, params: dict[str, str]) -> str:
         tell(ARRIVED, CALL, checked(params))
         return params["id"]
+
+    async def _yield_items(self, _: str, params: dict[str, str]) -> AsyncIterator[str]:
+        """It takes long enough for faults to hit it."""
+        tell(ARRIVED, CALL, checked(params))
+        self._generators += 1
+        try:
+            for number, item in enumerate(items_of(params["id"])):
+                if number % 4 == 2:
+                    await asyncio.sleep(1)
+                yield item
+        finally:
+            self._generators -= 1
 
     def _note_change(self, change: Change) -> None:
         if change.name == "latest" and change.deleted:
@@ -207,7 +222,7 @@ class Member:
 
     def do_look(self) -> dict[str, Any]:
         """Return what `MeshLedger.compare` judges."""
-        members, stats = self.mesh.members, self.mesh.get_stats()
+        members, stats = self.mesh.members, self.mesh.get_stats() | {"generators": self._generators}
         in_group = [peer_id for team in self.mesh.groups.all() for peer_id in team.members]
         return {
             "name": self.mesh.name,
@@ -216,7 +231,7 @@ class Member:
             "presence": {name: each.presence["beat"] for name, each in members.items() if each.presence},
             "retained": {name: beat for name, beat in self._retained.items() if name in members},
             "group": {members[each].name if each in members else each: True for each in in_group},
-            "backlog": {name: stats[name] for name in _BACKLOGS if stats[name]},
+            "backlog": {name: stats[name] for name in (*_BACKLOGS, "generators") if stats[name]},
             "lost": stats["topics_lost"],
             "changes": dict(self._changes),
             "space": None if self.part.name == VISITOR else self._copy(),

@@ -27,7 +27,7 @@ Outcome = tuple[object, ...]
 
 _WEIGHTS = {CALL: 6, MAIL: 4, TOPIC: 2, GROUP: 1, WRITE: 1, EVENT: 1, TASK: 2}
 _CALL_TIMEOUT_S = 25.0
-_BEAT_EVERY = 40
+_BEAT_EVERY, _STREAM_EVERY, _LEAVE_EVERY = 40, 4, 20
 _LONGEST = {CALL: 300_000, MAIL: 300_000, TOPIC: 20_000, GROUP: 20_000}
 """Of the text in a message. Mail above 256 KiB takes another path. What is stored for good stays short."""
 _HELLO = {"protocolVersion": "2025-06-18", "capabilities": {}, "clientInfo": {"name": "soak", "version": "1"}}
@@ -45,6 +45,13 @@ def checked(message: Message, sender: str | None = None) -> str:
     if message["text"] != _text(message_id, len(message["text"])) or sender not in (None, Id.read(message_id).sender):
         tell(WRONG, "message", message_id, f"is damaged, or not from {sender}")
     return message_id
+
+
+def items_of(message_id: str) -> list[str]:
+    """Return what a stream yields. An item above 60 kB takes another path, on which small ones overtake it."""
+    dice = random.Random(message_id)
+    lengths = [dice.choices((10, 1000, 70_000), (20, 4, 1))[0] for _ in range(dice.randrange(16))]
+    return [_text(f"{message_id} {number}", length) for number, length in enumerate(lengths)]
 
 
 def is_of_a_full_disk(error: object) -> bool:
@@ -157,16 +164,33 @@ class Traffic:
         tell(mark, way, message["id"], clock.monotonic(), *words)
 
     async def _call(self, to: str, message: Message) -> Outcome:
-        """Now and then it tries the agent that only the founder may call."""
+        """Now and then it tries the agent that only the founder may call. Some calls are streams."""
         agent = "vault" if self._dice.random() < 0.05 else "echo"
         may = agent == "echo" or self._part.name == FOUNDER
         try:
-            result = await self._mesh.call(f"{to}:{agent}", "echo", message, timeout=_CALL_TIMEOUT_S)
+            if Id.read(message["id"]).number % _STREAM_EVERY == 0:
+                result = await self._stream(f"{to}:{agent}-stream", message)
+            else:
+                result = await self._mesh.call(f"{to}:{agent}", "echo", message, timeout=_CALL_TIMEOUT_S)
         except RpcError as error:
             return _failure(error.as_json()) if may else (REFUSED, NO_RIGHT)
         assert may, "the call was allowed"
         assert result == message["id"], result
         return (ACCEPTED,)
+
+    async def _stream(self, target: str, message: Message) -> str:
+        """The items come once and in order, and only an error may keep any back. Now and then it leaves the loop."""
+        message_id, count = message["id"], 0
+        expected = items_of(message_id)
+        async for item in self._mesh.stream(target, "echo", message, timeout=_CALL_TIMEOUT_S):
+            if [item] != expected[count : count + 1]:
+                tell(WRONG, "stream", message_id, f"has a wrong item at {count}")
+            count += 1
+            if Id.read(message_id).number % _LEAVE_EVERY == 0:
+                return message_id
+        if count != len(expected):
+            tell(WRONG, "stream", message_id, f"has ended without an error after {count} of {len(expected)} items")
+        return message_id
 
     async def _tool(self, to: str, message: Message) -> Outcome:
         """One MCP session, with the agent itself or with the catalog of the whole mesh."""
