@@ -17,7 +17,7 @@ import sys
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 
-PROGRAM = "python -m peercore"
+PROGRAM = "peercore"
 
 _MISSING_EXTRA = f"""\
 {PROGRAM}: this command needs the packages typer and rich: pip install 'peercore[cli]'

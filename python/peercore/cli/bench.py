@@ -100,8 +100,8 @@ def bench(
 
     \b
     Examples:
-      python -m peercore bench --json report.json --plot report.png
-      python -m peercore bench rate_limiter message_router --against ~/stack/services
+      peercore bench --json report.json --plot report.png
+      peercore bench rate_limiter message_router --against ~/stack/services
     """
     for name in components or ():
         if name not in COMPONENTS:
@@ -118,11 +118,11 @@ def bench(
     try:
         report = _measure(components or (), against, folder, quick)
     except (NoBaseline, NotADisk) as error:
-        typer.echo(f"python -m peercore bench: {error}", err=True)
+        typer.echo(f"peercore bench: {error}", err=True)
         raise typer.Exit(_USAGE_ERROR) from None
     except ResultsDiffer as error:
         typer.echo(
-            f"python -m peercore bench: the sides gave different results, so their times are not comparable: {error}",
+            f"peercore bench: the sides gave different results, so their times are not comparable: {error}",
             err=True,
         )
         raise typer.Exit(_CHECK_FAILED) from None

@@ -57,15 +57,15 @@ def demo(
 
     \b
     Examples:
-      python -m peercore demo switch team
-      python -m peercore demo --seconds 5 --no-compare --json
+      peercore demo switch team
+      peercore demo --seconds 5 --no-compare --json
     """
     program = {act.name: act for act in acts.program(seconds)}
     if unknown := [name for name in names or () if name not in program]:
         raise typer.BadParameter(f"no act {unknown[0]!r}; choose from {', '.join(program)}", param_hint="ACT")
     missing = [name for name in ("fastapi", "uvicorn") if importlib.util.find_spec(name) is None]
     if missing:
-        typer.echo(f"python -m peercore demo needs {' and '.join(missing)}: pip install {' '.join(missing)}", err=True)
+        typer.echo(f"peercore demo needs {' and '.join(missing)}: pip install {' '.join(missing)}", err=True)
         raise typer.Exit(_USAGE_ERROR)
     console = stdout_console(80, markup=True, quiet=as_json)
     try:
@@ -78,7 +78,7 @@ def demo(
         raise
     except (ProcessFailed, ResultsDiffer, OSError, EOFError, asyncio.TimeoutError) as error:
         reason = str(error) or type(error).__name__
-        typer.echo(f"python -m peercore demo: a process of the demonstration failed: {reason}", err=True)
+        typer.echo(f"peercore demo: a process of the demonstration failed: {reason}", err=True)
         raise typer.Exit(_CHECK_FAILED) from None
     if as_json:
         typer.echo(json.dumps(outcome, indent=2))

@@ -24,7 +24,7 @@ from peercore.base.paths import user_path
 from peercore.overlay import children
 
 HELP = """\
-Usage: python -m peercore run [OPTIONS] (-m MODULE | -c CODE | SCRIPT) [ARGS]...
+Usage: peercore run [OPTIONS] (-m MODULE | -c CODE | SCRIPT) [ARGS]...
 
 Run a Python program with its v1.2 services replaced by the native ones. The
 services are also replaced in the Python processes that the program starts. The
@@ -61,12 +61,12 @@ Options:
 The exit code is the program's own, or 2 for wrong usage.
 
 Examples:
-  python -m peercore run -m uvicorn services.api_server:app --workers 2
-  python -m peercore run --module rate_limiter run_agent.py --port 9000
-  python -m peercore run --module all --module peer_messaging run_agent.py
-  python -m peercore run --compat v1.2 run_agent.py
-  python -m peercore run --limiter-store shm://api run_agent.py
-  python -m peercore run -m pytest tests/
+  peercore run -m uvicorn services.api_server:app --workers 2
+  peercore run --module rate_limiter run_agent.py --port 9000
+  peercore run --module all --module peer_messaging run_agent.py
+  peercore run --compat v1.2 run_agent.py
+  peercore run --limiter-store shm://api run_agent.py
+  peercore run -m pytest tests/
 """
 
 _PROGRAM_FAILED = 1
@@ -111,7 +111,7 @@ def main(args: Sequence[str]) -> int:
             return 0
         _install(command)
     except (UsageError, ValueError, ImportError, peercore.OverlayError) as error:
-        print(f"python -m peercore run: {error}\nTry: python -m peercore run --help", file=sys.stderr)
+        print(f"peercore run: {error}\nTry: peercore run --help", file=sys.stderr)
         return _USAGE_ERROR
     prepare = {"module": _prepare_module, "code": _prepare_code, "script": _prepare_script}[command.kind]
     try:

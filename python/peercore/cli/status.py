@@ -65,8 +65,8 @@ def status(
 
     \b
     Examples:
-      python -m peercore status tcp://127.0.0.1:7400 --identity operator.pem
-      python -m peercore status http://127.0.0.1:8000 --json
+      peercore status tcp://127.0.0.1:7400 --identity operator.pem
+      peercore status http://127.0.0.1:8000 --json
     """
     is_url, timeout = _is_url(target), min(timeout, _MAX_TIMEOUT_S)
 

@@ -228,7 +228,7 @@ def test_help_lists_every_command_with_examples_and_exit_codes(capsys):
 def test_every_command_has_help_with_examples(command, capsys):
     assert call(command, "--help") == 0
     printed = capsys.readouterr().out
-    assert f"python -m peercore {command}" in printed
+    assert f"peercore {command}" in printed
     assert "Example" in printed
 
 

@@ -40,7 +40,7 @@ async def test_the_commands_share_a_network_with_programs(tmp_path: Path) -> Non
                 )
                 assert (stored, await agent.dht.get("n")) == ((0, ""), "42")
                 assert text == (0, "grün\\x1b[2J\n")
-                assert missing == (1, "python -m peercore dht: no value for the key 'missing'\n")
+                assert missing == (1, "peercore dht: no value for the key 'missing'\n")
                 assert json.loads(found[1])["peer_id"] == agent.node.peer_id
         finally:
             serve.terminate()

@@ -64,7 +64,7 @@ def test_too_few_relays_are_a_line_and_an_exit_code(relays: list[RelayProcess]) 
     first, _, last = relays
     code, output, errors = run("send", last.peer_id, "note", "--join", first.address, "--hops", "5", "--timeout", "3")
     assert (code, output) == (1, "")
-    assert errors == "python -m peercore: 5 relays are needed, 2 are known\n"
+    assert errors == "peercore: 5 relays are needed, 2 are known\n"
 
 
 @pytest.mark.parametrize(

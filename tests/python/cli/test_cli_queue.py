@@ -149,7 +149,7 @@ def test_inspect_takes_any_message_also_one_that_is_not_readable(capsys, tmp_pat
 
 def test_inspect_of_an_unknown_message_fails(capsys, file):
     assert call("inspect", file, "no\x1bsuch") == 1
-    assert capsys.readouterr() == ("", f"python -m peercore queue inspect: no message 'no\\x1bsuch' in {file}\n")
+    assert capsys.readouterr() == ("", f"peercore queue inspect: no message 'no\\x1bsuch' in {file}\n")
 
 
 def test_inspect_shows_who_delivers(capsys, file):
@@ -213,7 +213,7 @@ def test_reading_commands_make_no_file(command, capsys, tmp_path):
     missing = tmp_path / "folder" / "queue.db"
     assert call(*words(command, missing)) == 1
     name = command[0]
-    assert capsys.readouterr() == ("", f"python -m peercore queue {name}: no such file: {missing}\n")
+    assert capsys.readouterr() == ("", f"peercore queue {name}: no such file: {missing}\n")
     assert not missing.parent.exists()
 
 

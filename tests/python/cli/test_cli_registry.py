@@ -191,7 +191,7 @@ def test_show_of_an_id_that_is_there_twice_shows_what_readers_have(capsys, tmp_p
 
 def test_show_of_an_unknown_agent_fails(capsys, file):
     assert call("show", file, "no\x1bsuch") == 1
-    assert capsys.readouterr() == ("", f"python -m peercore registry show: no agent 'no\\x1bsuch' in {file}\n")
+    assert capsys.readouterr() == ("", f"peercore registry show: no agent 'no\\x1bsuch' in {file}\n")
 
 
 # -- files
@@ -201,7 +201,7 @@ def test_show_of_an_unknown_agent_fails(capsys, file):
 def test_a_missing_file_is_an_error_and_none_is_made(command, capsys, tmp_path):
     missing = tmp_path / "folder" / "registry.json"
     assert call(*words(command, missing)) == 1
-    said = f"python -m peercore registry {command[0]}: no such file: {missing}\n"
+    said = f"peercore registry {command[0]}: no such file: {missing}\n"
     assert capsys.readouterr() == ("", said)
     assert not missing.parent.exists()
 
