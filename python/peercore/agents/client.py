@@ -122,13 +122,14 @@ class Client(Protocol):
             callee = self._callees.get(node_id)
             if callee is None or clock.monotonic() > callee.fresh_until:
                 callee = await self._greeted(node_id)
+            number = next(self._numbers)
             if callee.reads_texts:
-                payload = [callee.token, next(self._numbers), name, method, body, True]
+                payload = [callee.token, number, name, method, body, True]
             else:
-                payload = [callee.token, next(self._numbers), name, method, rpc.as_plain_json(body)]
+                payload = [callee.token, number, name, method, rpc.as_plain_json(body)]
             if trace and callee.has_streams:
                 payload.append(trace)
-            kind = rpc.CALL if reader is None else self._connect(node_id, callee, payload[1], reader)
+            kind = rpc.CALL if reader is None else self._connect(node_id, callee, number, reader)
             is_small = len(body) <= _SMALL_BYTES and (method == callee.light_method or reader is not None)
             is_burst = not is_small and loads[node_id] > _BURST and callee.may_be_burst(method, len(body))
             callee.calls.add(wait := Interruption(self._loop))
@@ -140,14 +141,14 @@ class Client(Protocol):
                         response = await self.node.request(node_id, kind, payload, timeout=None)
                 except asyncio.CancelledError:
                     wait.check()
-                    callee.sender.post([payload[1], 0, CANCEL, None])
+                    callee.sender.post([number, 0, CANCEL, None])
                     raise
             except NodeError as error:
                 raise self._failure(node_id, callee.name, error) from None
             finally:
                 callee.calls.remove(wait)
                 if reader is not None:
-                    del self._readers[node_id, payload[1]]
+                    del self._readers[node_id, number]
             result = self._read(node_id, callee, response)
             callee.light_method = method if len(response[1]) <= _SMALL_BYTES else None
             if self.on_success:
@@ -161,7 +162,7 @@ class Client(Protocol):
                 loads[node_id] = load
         return await self.call(node_id, name, method, body, trace, reader, is_last=True)
 
-    def _connect(self, node_id: str, callee: _Callee, number: Any, reader: Reader) -> str:
+    def _connect(self, node_id: str, callee: _Callee, number: int, reader: Reader) -> str:
         """Let a reader get the frames of a call, and return the type of its request. Raises RpcError."""
         if not callee.has_streams:
             raise Refused(rpc.INVALID_REQUEST, f"the node {callee.name} runs a release without `stream`: upgrade it")

@@ -1,11 +1,15 @@
 """Calls between members: targets, the choice of a provider, access and scores."""
 
 import asyncio
+from dataclasses import dataclass
+from datetime import date
+from types import SimpleNamespace
 
 import pytest
 from agent_mesh import Probe
 from waiting import until
 
+from peercore.base import blocking
 from peercore.errors import RpcError
 
 
@@ -133,3 +137,68 @@ async def test_allow_takes_a_peer_id(pair):
     laptop, server, _ = pair
     server.register_agent("b", Probe(), allow=[laptop.node.peer_id])
     assert await laptop.call("b", "m")
+
+
+@dataclass
+class Point:
+    x: object
+    y: int = 0
+
+
+async def test_params_may_hold_dataclasses_and_models(pair):
+    pydantic = pytest.importorskip("pydantic")
+    laptop, _, _ = pair
+
+    class Order(pydantic.BaseModel):
+        due: date
+        extra: object = None
+
+    @pydantic.dataclasses.dataclass
+    class Checked:
+        due: date
+
+    async def sent(params):
+        return (await laptop.call("a", "m", params))["params"]
+
+    order, as_json = Order(due=date(2030, 1, 2)), {"due": "2030-01-02", "extra": None}
+    assert await sent(order) == as_json
+    assert await sent(Point([order])) == {"x": [as_json], "y": 0}
+    assert await sent({"all": (Point(1), Checked(order.due))}) == {"all": [{"x": 1, "y": 0}, {"due": "2030-01-02"}]}
+    circle = Point(None)
+    circle.x = circle
+    unfit = [Point, [Point], Point({1}), circle, Order(due=order.due, extra=object()), pydantic.RootModel[int](1)]
+    for params in unfit:
+        error = await failure(sent(params))
+        assert (error.code, error.data) == (-32602, {"may_have_run": False})
+
+
+async def test_a_plain_function_that_blocks_is_named_once(pair, monkeypatch, caplog):
+    laptop, server, _ = pair
+    monkeypatch.setattr(blocking, "clock", time := SimpleNamespace(now=0.0, monotonic=lambda: time.now))
+
+    def slow(*arguments):
+        time.now += 1.5
+
+    def slow_items(method, params):
+        yield slow()
+
+    def quick(*arguments):
+        time.now += 0.9
+
+    async def waiting(*arguments):
+        slow()
+
+    for function in (slow, quick, waiting):
+        server.register_agent(function.__name__, function)
+        server.on(function.__name__, function)
+        for _ in range(2):
+            await laptop.call(f"server:{function.__name__}", "m")
+            await laptop.send("server", function.__name__)
+    server.register_agent("items", slow_items)
+    await anext(laptop.stream("server:items", "m"))
+    warned = [each.partition("<locals>.")[2].partition(", has")[0] for each in caplog.messages if "to_thread" in each]
+    assert warned == [
+        "slow, which is the agent 'slow'",
+        "slow, which is the handler of 'slow'",
+        "slow_items, which is the agent 'items'",
+    ]

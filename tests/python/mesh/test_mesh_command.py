@@ -260,3 +260,26 @@ async def test_members_shows_the_release_and_a_removal_can_keep_the_ticket(meshe
         assert await output_of("revoke - --force", stdin=f"Ann → me: “{fleet}”") == ""
     with pytest.raises(InvalidTicket, match="revoked"):
         await Mesh(None, join=fleet, listen=None).start()
+
+
+async def test_a_tool_is_called_by_its_name_and_agents_are_listed_as_json(meshes):
+    tools = pytest.importorskip("mcp.server", reason="it needs Python 3.11").MCPServer("tools", log_level="CRITICAL")
+
+    def double(number: int) -> int:
+        return 2 * number
+
+    for name in ("double", "ping"):
+        tools.add_tool(double, name)
+    server = await meshes.found()
+    server.register_agent("tools", tools)
+    server.register_agent("echo", lambda method, params: method, ["double"])
+    await server.find_agents("ping")
+    assert json.loads(await output_of(f"ls --json --join {await server.invite()}")) == [
+        {"member": "server", "agent": "echo", "kind": "function", "capabilities": ["double"], "failure": None},
+        {"member": "server", "agent": "tools", "kind": "mcp", "capabilities": ["double", "ping"], "failure": None},
+    ]
+    assert json.loads(await output_of('call tools double {"number":2}'))["structuredContent"] == {"result": 4}
+    assert await output_of("call server:tools ping") == "{}\n"
+    assert await output_of("call echo double") == '"double"\n'
+    code, output, _ = await run("call tools triple")
+    assert (code, "triple" in output) == (1, True)

@@ -44,6 +44,7 @@ class Pair:
         for each in (ann, bob):
             each.register_agent("tool", self.tool)
             each.on_member(lambda member: self.statuses.add(member.status))
+        ann.register_agent("reader", self.read)
         bob.on("note", lambda message: self.note("send", message.payload))
         bob.on_member(lambda member: member.presence and self.note("presence", member.presence["mood"]))
         bob.groups.on_message(lambda message: self.note(*message.payload))
@@ -55,6 +56,13 @@ class Pair:
 
     async def tool(self, method, params):
         return Random(params[0]).randbytes(params[1]).hex() if method == "read" else None
+
+    async def read(self, method, params):
+        for each in blobs(params[0]) if params[0] else ["x"]:
+            yield each
+
+    async def stream(self, size):
+        assert [each async for each in self.bob.stream("ann:reader", "read", [size])] == blobs(size)
 
     def note(self, kind, value):
         self.got[kind].append(value)
@@ -122,9 +130,12 @@ BURSTS = {
     "session": lambda pair: pair.session(texts(50_000)),
     "call": lambda pair: pair.calls(texts(25_000)),
     "call results": lambda pair: pair.results(25_000),
+    "stream of small items": lambda pair: pair.stream(1000),
+    "stream of large items": lambda pair: pair.stream(1_000_000),
 }
 SMALL = {
     "call": lambda pair: pair.calls(["x"]),
+    "item of a stream": lambda pair: anext(pair.bob.stream("ann:reader", "read", [0])),
     "send": Pair.send,
     "topic": lambda pair: pair.topic("small", [1]),
     "group": lambda pair: pair.group("small", [1]),

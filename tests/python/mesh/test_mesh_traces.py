@@ -1,0 +1,152 @@
+"""A trace follows calls and streams from member to member, and through the gateway."""
+
+import asyncio
+import sys
+
+import pytest
+from gateways import serving
+from waiting import until
+
+from peercore.base import tracing
+from peercore.errors import RpcError
+
+trace = pytest.importorskip("opentelemetry.trace")
+sdk = pytest.importorskip("opentelemetry.sdk.trace")
+
+TRACE_ID = "4bf92f3577b34da6a3ce929d0e0e4736"
+PARENT = f"00-{TRACE_ID}-00f067aa0ba902b7-01"
+META_SERVER = """
+import json, sys
+for line in sys.stdin:
+    request = json.loads(line)
+    result = {
+        "initialize": {"protocolVersion": "2025-06-18", "capabilities": {"tools": {}}, "serverInfo": {"name": "meta"}},
+        "tools/list": {"tools": [{"name": "show", "inputSchema": {"type": "object"}}]},
+    }.get(request["method"], {"content": [], "seen": request.get("params", {}).get("_meta")})
+    if "id" in request:
+        print(json.dumps({"jsonrpc": "2.0", "id": request["id"], "result": result}), flush=True)
+"""
+
+
+@pytest.fixture
+def spans(monkeypatch):
+    """The spans that have ended, under a provider that lasts for one test."""
+
+    class Keeper(sdk.SpanProcessor):
+        def on_end(self, span):
+            ended.append(span)
+
+    ended, provider = [], sdk.TracerProvider(shutdown_on_exit=False)
+    provider.add_span_processor(Keeper())
+    monkeypatch.setattr(trace, "_TRACER_PROVIDER", provider)
+    return ended
+
+
+def span(name):
+    return trace.get_tracer("test").start_as_current_span(name)
+
+
+def path_to(name, spans):
+    """Return the names and kinds of a span's ancestors and of itself."""
+    by_id = {each.context.span_id: each for each in spans}
+    path = [next(each for each in spans if each.name == name)]
+    while path[0].parent:
+        path.insert(0, by_id[path[0].parent.span_id])
+    return [f"{each.kind.name} {each.name}" for each in path]
+
+
+async def test_a_trace_follows_calls_and_streams_and_holds_no_payloads(meshes, spans):
+    with span("start"):  # in whose context all handlers of a member run
+        server = await meshes.found()
+    laptop = await meshes.join(server, "laptop")
+
+    async def outer(method, params):
+        yield await server.call("inner", "look", params)
+
+    async def inner(method, params):
+        with span("work"):
+            assert params == {"text": "secret"}
+        raise RpcError(7, "secret")
+
+    server.register_agent("outer", outer)
+    server.register_agent("inner", inner)
+    with span("root"), pytest.raises(RpcError):
+        await anext(laptop.stream("server:outer", "write", {"text": "secret"}))
+    hops = ["CLIENT outer/write", "SERVER outer/write", "CLIENT inner/look", "SERVER inner/look"]
+    assert path_to("work", spans) == ["INTERNAL root", *hops, "INTERNAL work"]
+    ours = [each for each in spans if "/" in each.name]
+    assert [(each.attributes["error.type"], each.status.is_ok) for each in ours] == [("7", False)] * 4
+    assert not any("secret" in each.to_json() for each in spans)
+
+
+async def test_a_stream_that_is_left_ends_its_spans_and_is_not_the_readers_parent(meshes, spans):
+    async def endless(method, params):
+        yield 1
+        await asyncio.Event().wait()
+
+    (server := await meshes.found()).register_agent("a", endless)
+    with span("root") as root:
+        async for _ in server.stream("a", "m"):
+            assert trace.get_current_span() is root
+            break
+    await until(lambda: len(spans) == 3)
+    assert all(each.status.is_ok for each in spans)
+
+
+@pytest.mark.parametrize("parent", [None, 7, "", "00-zz", f"{PARENT}\n", PARENT.replace(TRACE_ID, "0" * 32)])
+def test_work_with_a_malformed_context_begins_a_trace(spans, parent):
+    with span("other"), tracing.span("work", "CONSUMER", {}, parent):
+        pass
+    assert spans[0].parent is None
+
+
+def test_a_context_keeps_its_state_within_a_bound(spans):
+    for state, kept in (("a=b,c=d", ["a=b,c=d"]), ("a=" + "b" * 600, [])):
+        with tracing.span("work", "CONSUMER", {}, f"{PARENT} {state}") as context:
+            assert (context.split("-")[1], context.split()[1:]) == (TRACE_ID, kept)
+
+
+async def test_a_tool_gets_the_context_in_its_meta(meshes, spans, monkeypatch):
+    server = await meshes.found()
+    laptop = await meshes.join(server, "laptop")
+    server.register_agent("meta", [sys.executable, "-c", META_SERVER])
+
+    async def seen(**params):
+        return (await laptop.call("show", "tools/call", {"name": "show", **params}))["seen"]
+
+    meta = await seen(_meta={"a": 1})
+    served = next(each for each in spans if each.kind.name == "SERVER").context
+    assert (meta["a"], meta["traceparent"][3:52]) == (1, f"{served.trace_id:032x}-{served.span_id:016x}")
+    assert await seen(_meta={"traceparent": PARENT}) == {"traceparent": PARENT}
+
+    monkeypatch.setattr(trace, "_TRACER_PROVIDER", None)
+    assert await seen() is None
+    passed_on = await laptop.agents.call("show", "tools/call", {"name": "show"}, trace=PARENT)
+    assert passed_on["seen"] == {"traceparent": PARENT}
+
+
+@pytest.mark.parametrize("is_understood", [True, False])
+async def test_a_header_passes_through_the_gateway(meshes, spans, monkeypatch, is_understood):
+    server = await meshes.found()
+    laptop = await meshes.join(server, "laptop")
+    server.register_agent("meta", [sys.executable, "-c", META_SERVER])
+    server.register_agent("echo", lambda method, params: params)
+    await laptop.call("show", "tools/list")
+    monkeypatch.setattr(laptop.members, "understands", lambda peer_id, feature: is_understood)
+    given = {"traceparent": PARENT, "tracestate": "a=b"}
+    hello = {"protocolVersion": "2025-06-18", "capabilities": {}, "clientInfo": {"name": "test", "version": "1"}}
+
+    async with serving(laptop) as http:
+
+        async def post(path, method, params, **headers):
+            request = {"jsonrpc": "2.0", "id": 1, "method": method, "params": params}
+            return await http.post(path, json=request, headers={"accept": "application/json", **headers})
+
+        for path, tool in (("/mcp/server/meta", "show"), ("/mcp", "meta_show")):
+            session = {"mcp-session-id": (await post(path, "initialize", hello)).headers["mcp-session-id"]}
+            for headers, expected in ((given, given if is_understood else None), ({"traceparent": "x"}, None)):
+                response = await post(path, "tools/call", {"name": tool}, **session, **headers)
+                assert response.json()["result"]["seen"] == expected
+        assert (await post("/mcp/server/echo", "initialize", hello, **given)).json()["result"] == hello
+        await post("/a2a/server/echo", "SendMessage", {}, **given)
+    assert [f"{each.context.trace_id:032x}" for each in spans if each.name == "echo/SendMessage"] == [TRACE_ID] * 2
