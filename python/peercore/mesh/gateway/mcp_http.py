@@ -100,7 +100,8 @@ class McpEndpoint:
         params = message.get("params") or {}
         if target.member and self._takes_context(*target):
             params = with_context(params, context)
-        elif not target.member and isinstance(params.get("_meta", {}), dict):
+        # The catalog repeats the params of `initialize` to each agent, long after that request.
+        elif not target.member and message["method"] != "initialize" and isinstance(params.get("_meta", {}), dict):
             params = params | {"_meta": object_at(params, "_meta") | {PENDING_CONTEXT: context}}
         else:
             return message, data
