@@ -18,6 +18,7 @@ PARENT = f"00-{TRACE_ID}-00f067aa0ba902b7-01"
 META_SERVER = """
 import json, sys
 for line in sys.stdin:
+    assert "io.peercore" not in line
     request = json.loads(line)
     result = {
         "initialize": {"protocolVersion": "2025-06-18", "capabilities": {"tools": {}}, "serverInfo": {"name": "meta"}},
@@ -143,7 +144,7 @@ async def test_a_header_passes_through_the_gateway(meshes, spans, monkeypatch, i
             return await http.post(path, json=request, headers={"accept": "application/json", **headers})
 
         for path, tool in (("/mcp/server/meta", "show"), ("/mcp", "meta_show")):
-            session = {"mcp-session-id": (await post(path, "initialize", hello)).headers["mcp-session-id"]}
+            session = {"mcp-session-id": (await post(path, "initialize", hello, **given)).headers["mcp-session-id"]}
             for headers, expected in ((given, given if is_understood else None), ({"traceparent": "x"}, None)):
                 response = await post(path, "tools/call", {"name": tool}, **session, **headers)
                 assert response.json()["result"]["seen"] == expected

@@ -58,7 +58,7 @@ class Pair:
         return Random(params[0]).randbytes(params[1]).hex() if method == "read" else None
 
     async def read(self, method, params):
-        for each in blobs(params[0]) if params[0] else ["x"]:
+        for each in blobs(params[0]):
             yield each
 
     async def stream(self, size):
@@ -135,7 +135,6 @@ BURSTS = {
 }
 SMALL = {
     "call": lambda pair: pair.calls(["x"]),
-    "item of a stream": lambda pair: anext(pair.bob.stream("ann:reader", "read", [0])),
     "send": Pair.send,
     "topic": lambda pair: pair.topic("small", [1]),
     "group": lambda pair: pair.group("small", [1]),

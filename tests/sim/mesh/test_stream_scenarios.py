@@ -138,3 +138,20 @@ async def test_the_timeout_is_for_each_item(team):
     assert (isinstance(await task, TimeoutError), numbers) == (True, [0])
     await until(lambda: not counter.open, within=1)
     assert bob.get_stats()["agents_calls_made_failed"] == 1
+
+
+@pytest.mark.parametrize("size", [1000, 2_000_000])
+@simulated
+async def test_a_stream_does_not_wait_for_the_burst_of_another(team, size):
+    async def burst(method, params):
+        for number in itertools.count():
+            yield Random(number).randbytes(size)
+
+    _, bob, cal, _ = await trio(team)
+    cal.register_agent("burst", burst)
+    with team.slow("bob", bytes_per_s=125_000, delay_s=0.02):
+        first = asyncio.create_task(anext(items := bob.stream("cal:burst", "m")))
+        await asyncio.sleep(3)
+        assert await reading(bob, timeout=5, count=4)[1] is None
+        await first
+        await items.aclose()
