@@ -20,12 +20,13 @@ _Outcome = tuple[Any, Exception | None]
 
 _BUSY_TIMEOUT_S = 30.0
 _LOG_PAGES = 64  # SQLite's 1,000 would make the log many times larger than a small database
+_LOG_BYTES = 2 * _LOG_PAGES * 4096
 _LOG_SETTINGS = (
     "journal_mode = WAL",
     "synchronous = FULL",
     "secure_delete = FAST",
     f"wal_autocheckpoint = {_LOG_PAGES}",
-    f"journal_size_limit = {2 * _LOG_PAGES * 4096}",
+    f"journal_size_limit = {_LOG_BYTES}",
 )
 
 
@@ -156,9 +157,17 @@ class Database:
             with self._db:
                 return work(self._db), None
         except (sqlite3.Error, ValueError) as error:
+            self._release_log()
             return None, self.unusable(error)
         except Exception as error:
             return None, error
+
+    def _release_log(self) -> None:
+        """Give back the room that a write has taken before it failed. That may be all the room on the disk."""
+        with suppress(sqlite3.Error, OSError):
+            if self.path and Path(f"{self.path}-wal").stat().st_size > 2 * _LOG_BYTES:
+                self._db.rollback()
+                self._db.execute("PRAGMA wal_checkpoint(TRUNCATE)")
 
     def _prepare(self, db: sqlite3.Connection) -> None:
         (version,) = db.execute("PRAGMA user_version").fetchone()

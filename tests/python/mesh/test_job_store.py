@@ -26,6 +26,9 @@ class Owner:
         self.adopted += records
         self.jobs |= {each.id: each for each in records}
 
+    def recall(self, job_id):
+        return (self.jobs[job_id], ()) if job_id in self.jobs else None
+
     def lose(self, ids):
         self.jobs |= dict.fromkeys(ids, "lost")
 

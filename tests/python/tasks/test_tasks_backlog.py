@@ -12,6 +12,10 @@ from peercore.mesh.tasks.store import Record
 CAPACITY = Room({"A.process": 1, "B.process": 1}, {"gpu": 2})
 
 
+def suits(lane):
+    return lane.suits(["worker"], CAPACITY)
+
+
 def queue(backlog, number, kind="A", **options):
     job = JobState(str(number), kind, Spec(b"\xa0", **options))
     job.number = number
@@ -36,7 +40,7 @@ def test_choices_are_those_of_a_sorted_list(seed):
                     free["gpu"] -= job.spec.needs["gpu"]
                     expected.append(job)
                     model.remove(job)
-            assert backlog.choose(["worker"], CAPACITY, room, 99, 0).jobs == expected
+            assert backlog.choose(suits, room, 99, 0).jobs == expected
 
 
 def test_a_large_job_claims_room_for_ever_longer_but_never_for_good():
@@ -44,7 +48,7 @@ def test_a_large_job_claims_room_for_ever_longer_but_never_for_good():
     queue(backlog, 0, needs={"gpu": 2})
     for now in range(60):
         queue(backlog, now + 1, needs={"gpu": 1})
-        choice = backlog.choose(["worker"], CAPACITY, Room({"A.process": 5}, {"gpu": 1}, False), 99, now)
+        choice = backlog.choose(suits, Room({"A.process": 5}, {"gpu": 1}, False), 99, now)
         assert bool(choice.jobs) != (choice.claim == ["gpu"])
         claimed_at += [now] * (not choice.jobs)
     assert claimed_at == [*range(3), *range(10, 15), *range(30, 40)]
@@ -64,7 +68,8 @@ def test_a_job_of_format_1_is_read_and_written():
     assert job.spec == Spec(b"\xa0", 5, 3, None, {"gpu": 1}, ["a"], True)
     assert (job.key(), job.deaths, job.allowed, job.placement) == (("b", 7, 3), [2], {"w"}, Placement("p", b"r", 3))
     assert (job.spec.encode(), job.record().state) == (spec, state)
-    later = JobState.read(Record("b", "A", b"\x89%b\0" % spec[1:], "running", b"\x89%b\x84apAr\3\0\0" % state[1:-6]))
+    later_spec, later_state = b"\x8a%b\xf6\0" % spec[1:], b"\x8a%b\x84apAr\3\0\0\0" % state[1:-6]
+    later = JobState.read(Record("b", "A", later_spec, "running", later_state))
     assert (later.spec, later.record().state) == (job.spec, state), "appended fields are left out"
     with pytest.raises(ValueError, match="format 2"):
         JobState.read(Record("b", "A", b"\x81\x02"))

@@ -8,7 +8,7 @@ import pytest
 from task_steps import Step, Team
 
 from peercore.errors import NotPermitted, TaskFailed
-from peercore.mesh.tasks import dispatcher, recovery, submitter
+from peercore.mesh.tasks import dispatcher, hooks, recovery
 from tests.sim.mesh.scenario import Event, simulated, until
 
 
@@ -50,7 +50,7 @@ async def test_a_hook_that_hangs_holds_up_nothing_and_runs_again_after_a_restart
         await steps.run("a")
         begun = team.now
         await steps.boss.stop()
-        assert team.now - begun < submitter._HOOKS_GRACE_S + 1
+        assert team.now - begun < hooks.GRACE_S + 1
     await steps.boss.start()
     await until(lambda: steps.hooks == [("a", "success")])
 

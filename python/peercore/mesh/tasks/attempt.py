@@ -12,10 +12,14 @@ from contextlib import suppress
 from typing import Any
 
 from peercore.mesh.tasks.base_task import BaseTask
+from peercore.mesh.tasks.exits import ACTOR
 from peercore.mesh.tasks.room import Demand
-from peercore.mesh.tasks.wire import MAX_RESULT_BYTES, Key, Session, encode_error, encode_exception, encode_within
+from peercore.mesh.tasks.values import Unfit, encode_result
+from peercore.mesh.tasks.wire import Key, Session, encode_error, encode_exception
 
 _PROGRESS_S = 0.05
+_DOUBT_S = 0.25
+"""How long a failure is kept back. A signal to all processes may end a task's child before the worker stops."""
 
 
 class Attempt:
@@ -24,7 +28,7 @@ class Attempt:
     Attributes
     ----------
     status
-        "running", then "done", "failed" or "returned". After `abort` the task's code may still be running.
+        "running", then "done", "failed", "returned" or "refused". After `abort` the task's code may still be running.
     """
 
     def __init__(self, key: Key, demand: Demand, session: Session) -> None:
@@ -35,15 +39,19 @@ class Attempt:
         self._task: BaseTask | None = None
         self._interruptible: asyncio.Task[Any] | None = None
         self._progress: float | None = None
-        self._is_reporting = self._has_thread_failed = False
+        self._is_reporting = self._has_thread_failed = self._is_stopping = False
+        self._doubt: asyncio.TimerHandle | None = None
 
     async def run(self, build: Callable[[], BaseTask], timeout: float | None) -> None:
         """Return when the task's code has ended, whatever it raises."""
-        runner = asyncio.current_task()
+        runner = asyncio.current_task(self._loop)
+        ACTOR.set(self)
         timer = None if timeout is None else self._loop.call_later(timeout, self._time_out, timeout)
         try:
             if self.status == "running":
-                self.end("done", encode_within("the result", await self._process(build()), MAX_RESULT_BYTES))
+                self.end("done", encode_result(await self._process(build())))
+        except Unfit as error:
+            self.end("refused", encode_error("Unfit", str(error)))
         except asyncio.CancelledError as error:
             self._interruptible = None
             await asyncio.sleep(0)  # if all tasks were cancelled, the worker hands this one back first
@@ -64,7 +72,31 @@ class Attempt:
             self.status, self.outcome, self.ended_at = status, outcome, self._loop.time()
             if self._task is not None:
                 self._task.cancelled = status != "done"
-            self.report(*self.watchers.values())
+            if status != "failed":
+                self.report(*self.watchers.values())
+            elif self._is_stopping:
+                self.conclude("returned")
+            else:
+                self._doubt = self._loop.call_later(_DOUBT_S, self.conclude, status, outcome)
+
+    def conclude(self, status: str, outcome: bytes = b"") -> None:
+        """Report an outcome in place of one that has not been reported."""
+        if self._doubt:
+            self._doubt.cancel()
+        self.status, self.outcome, self._doubt = status, outcome, None
+        self.report(*self.watchers.values())
+
+    def on_worker_stopping(self) -> None:
+        """Hand the job back if the attempt fails from now on, or has just failed. The stop may be the cause."""
+        self._is_stopping = True
+        if self._doubt:
+            self.conclude("returned")
+
+    def on_own_exit(self, error: SystemExit) -> None:
+        """Fail, because this attempt's code has ended the worker."""
+        if self.status == "running":
+            self.ended_at = self._loop.time()
+            self.conclude("failed", encode_exception(error))
 
     def abort(self, status: str = "returned", outcome: bytes = b"") -> None:
         """End the attempt now if it runs, and ask its code to stop."""
@@ -75,7 +107,7 @@ class Attempt:
 
     def report(self, *sessions: Session) -> None:
         """Send the status, the progress and the outcome."""
-        for session in sessions:
+        for session in () if self._doubt else sessions:
             session.send("report", self.key, self.status, self._progress, self.outcome, size=len(self.outcome))
 
     async def _process(self, task: BaseTask) -> Any:

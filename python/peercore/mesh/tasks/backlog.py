@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import heapq
 import math
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from typing import NamedTuple
 
 from peercore.mesh.tasks.job_state import JobState
@@ -18,18 +18,26 @@ class Lane(NamedTuple):
 
     demand: Demand
     allowed: frozenset[str] | None
+    field_names: tuple[str, ...]
+    foreign_author: str | None
 
     def suits(self, names: Collection[str], capacity: Room) -> bool:
         """Return whether a worker with this name and id could run the jobs if it were idle."""
         return capacity.fits(self.demand) and (self.allowed is None or not self.allowed.isdisjoint(names))
 
 
+def lane_of(job: JobState) -> Lane:
+    """Return the lane in which a job would wait now."""
+    return Lane(job.demand(), job.allowed, job.field_names, job.foreign_author)
+
+
 class Choice(NamedTuple):
-    """The response to an offer. `has_more` says that other jobs suit the worker."""
+    """The response to an offer. `has_more` says that other jobs suit the worker, and `size` counts bytes."""
 
     jobs: list[JobState]
     has_more: bool
     claim: Claim
+    size: int
 
 
 class Backlog:
@@ -37,38 +45,41 @@ class Backlog:
 
     def __init__(self) -> None:
         self.lanes: dict[Lane, list[tuple[int, int]]] = {}
-        self._jobs: dict[int, tuple[JobState, list[tuple[int, int]]]] = {}
+        self._jobs: dict[int, tuple[JobState, list[tuple[int, int]], Lane]] = {}
 
     def __len__(self) -> int:
         return len(self._jobs)
 
     def add(self, job: JobState) -> Lane | None:
         """Queue a job. Return its lane if the job is the first there."""
-        heap = self.lanes.setdefault(lane := Lane(job.demand(), job.allowed), [])
+        heap = self.lanes.setdefault(lane := lane_of(job), [])
         heapq.heappush(heap, (job.spec.priority, job.number))
-        self._jobs[job.number] = job, heap
+        self._jobs[job.number] = job, heap, lane
         return lane if heap[0][1] == job.number else None
 
     def discard(self, job: JobState) -> bool:
         """Take a job out, and return whether it was queued. Its entry in the heap is skipped later."""
-        if was_queued := self._jobs.pop(job.number, None) is not None:
-            self._head(Lane(job.demand(), job.allowed))
-        return was_queued
+        if entry := self._jobs.pop(job.number, None):
+            self._head(entry[2])
+        return entry is not None
 
-    def choose(self, names: Collection[str], capacity: Room, room: Room, limit: int, now: float) -> Choice:
-        """Take out the first jobs, at most `limit`, that fit into a worker's free `room`."""
-        suitable = [lane for lane in self.lanes if lane.suits(names, capacity)]
+    def choose(
+        self, suits: Callable[[Lane], bool], room: Room, limit: int, now: float, max_size: float = math.inf
+    ) -> Choice:
+        """Take out the first jobs, at most `limit`, that a worker may get and that fit into its free `room`."""
+        suitable = list(filter(suits, self.lanes))
         heads = [(head, lane) for lane in suitable if (head := self._head(lane))]
         heapq.heapify(heads)
         jobs: list[JobState] = []
         claim: Claim = False
-        while heads and len(jobs) < limit:
+        size = 0
+        while heads and len(jobs) < limit and size < max_size:
             (_, number), lane = heapq.heappop(heads)
             job, demand = self._jobs[number][0], lane.demand
             if room.fits(demand):
                 room.take(demand)
                 jobs.append(self._jobs.pop(number)[0])
-                job.blocked_since = None
+                job.blocked_since, size = None, size + job.size()
                 if head := self._head(lane):
                     heapq.heappush(heads, (head, lane))
             elif not claim and room.slots.get(demand.route, 0) >= 1:
@@ -77,7 +88,7 @@ class Backlog:
                 if (demand.is_alone or short) and _may_claim(job, now):
                     claim = demand.is_alone or short
                     room.withhold(claim)
-        return Choice(jobs, any(lane in self.lanes for lane in suitable), claim)
+        return Choice(jobs, any(lane in self.lanes for lane in suitable), claim, size)
 
     def _head(self, lane: Lane) -> tuple[int, int] | None:
         heap = self.lanes.get(lane)

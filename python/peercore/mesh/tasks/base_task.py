@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import dataclasses
 from collections.abc import Awaitable, Callable, Generator, Sequence
 from typing import Any
 
@@ -56,9 +55,9 @@ def route_of(kind: str) -> str:
     return f"{kind}.process"
 
 
-def fields_of(task: Any) -> dict[str, Any]:
-    """Return the arguments from which a worker builds the task again."""
-    return {each.name: getattr(task, each.name) for each in dataclasses.fields(task) if each.init}
+def kind_of(route: str) -> str:
+    """Return the name of the class in a route."""
+    return route.rpartition(".")[0]
 
 
 def has_hooks(cls: type[BaseTask]) -> bool:

@@ -17,16 +17,20 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import math
+from functools import partial
 from typing import Any, Protocol
 
-from peercore import cbor
 from peercore.base import randomness
+from peercore.base.logs import printable
 from peercore.members import Members
 from peercore.mesh.member_list import Member, MemberList, logger
-from peercore.mesh.tasks.backlog import Backlog, Choice, Lane
+from peercore.mesh.tasks.backlog import Backlog, Choice, Lane, lane_of
+from peercore.mesh.tasks.base_task import kind_of
+from peercore.mesh.tasks.blame import Blame
 from peercore.mesh.tasks.job_state import JobState, Placement
 from peercore.mesh.tasks.room import Room, amounts_in
 from peercore.mesh.tasks.store import JobStore
+from peercore.mesh.tasks.values import decode_result
 from peercore.mesh.tasks.wire import (
     MAX_RESULT_BYTES,
     RESET,
@@ -41,17 +45,23 @@ from peercore.mesh.tasks.wire import (
     encode_exception,
     read_error,
     read_key,
+    read_section,
 )
 
 _ITEMS = ("held", "ready", "offer", "report", "ping")
 _UNSERVED_S = 30.0
 """How long jobs wait without a suitable worker before the log says so. A worker that restarts is back sooner."""
+_MIN_BUDGET_BYTES, _BUDGET_S = 64_000, 0.5
+"""An offer gets what the line carries in this time and two round trips. So an urgent job overtakes a burst."""
+_REFUSAL_S = 5.0
+"""How long a worker gets no job like one that it has refused. Its class or the verdict of its `allow` may change."""
 
 
 class Jobs(Protocol):
     """What the dispatcher uses of the `Submitter`, which describes each member."""
 
     store: JobStore
+    blame: Blame
     placed: dict[str, dict[JobState, None]]
 
     def running_at(self, peer_id: str) -> list[JobState]: ...
@@ -60,7 +70,7 @@ class Jobs(Protocol):
     def save(self, job: JobState) -> asyncio.Future[bool]: ...
     def on_held(self, worker: Member, run: bytes, held: dict[Key, bool]) -> None: ...
     def on_report(self, peer_id: str, key: Key, progress: float | None, status: str, outcome: bytes) -> None: ...
-    def on_lost(self, job: JobState, has_died: bool) -> None: ...
+    def on_lost(self, job: JobState, *, may_have_died: bool) -> None: ...
 
 
 class _Remote(Session):
@@ -70,8 +80,12 @@ class _Remote(Session):
     names: tuple[str, str]
     capacity: Room
     held: dict[Key, bool]  # what it has listed so far, and whether each is done
+    refusals: dict[Lane, tuple[float, str]]  # when and why
+    denied: frozenset[str] = frozenset()  # the routes whose `allow` does not admit this member
     is_ready = False  # it has listed all
     is_wanted = False
+    budget: float = _MIN_BUDGET_BYTES  # for the jobs of one offer, which may exceed it by one job
+    last_burst: tuple[float, int] | None = None  # when the budget was used up, and by how many bytes
 
 
 class Dispatcher:
@@ -83,7 +97,7 @@ class Dispatcher:
         self.backlog = Backlog()
         self.workers: dict[str, _Remote] = {}
         self._unwatch: list[Any] = []
-        self._warn_at: dict[str, float] = {}  # by route, while none of its waiting jobs suits a worker
+        self._warn_at: dict[tuple[str, str], float] = {}  # by route and cause, while such jobs find no worker
 
     def start(self) -> None:
         """Begin to receive, now that the store is open."""
@@ -116,25 +130,29 @@ class Dispatcher:
         """Follow a change of a member's status or record."""
         if not self._unwatch:
             return
-        # To a removed member all workers would seem to die, and such deaths must not count against its jobs.
         member = None if self._members.is_removed(self._wire.node.peer_id) else self._members.get(peer_id)
         worker = self.workers.get(peer_id)
         entry = self._membership.own if peer_id == self._wire.node.peer_id else self._membership.get(peer_id)
-        run, routes = _read_section(entry.sections.get(SECTION) if entry and member and member.is_living else None)
+        run, routes = read_section(entry.sections.get(SECTION) if entry and member and member.is_living else None)
         if worker and worker.run != run:
             self.workers.pop(peer_id).close()
             for job in self._submitter.running_at(peer_id):
-                self._submitter.on_lost(job, has_died=member is not None and member.status != "left")
+                self._submitter.on_lost(job, may_have_died=True)
         if member and run:
             worker = self.workers.get(peer_id) or self._open(peer_id, run)
             self._describe(worker, member, routes)
+
+    def call_roll(self) -> None:
+        """Have all workers list what they hold, which they do only when a session begins."""
+        self.reopen(*self.workers)
+        self.activate()
 
     def reopen(self, *peer_ids: str) -> None:
         """Begin new sessions, in which the workers list again what they hold."""
         for peer_id in peer_ids:
             (old := self.workers[peer_id]).close()
             new = self._open(peer_id, old.run)
-            new.names, new.capacity = old.names, old.capacity
+            new.names, new.capacity, new.refusals = old.names, old.capacity, old.refusals
 
     def enqueue(self, job: JobState) -> None:
         """Queue a job that could start, and ask for offers."""
@@ -151,11 +169,23 @@ class Dispatcher:
 
     def check(self) -> None:
         """Look for lost frames, renew claims, and report the jobs that no worker can take."""
+        now = self._wire.loop.time()
         for worker in self.workers.values():
+            if worker.refusals:
+                # A refusal outlasts its pause, so that the next one continues it and the warning is not put off.
+                worker.refusals = {key: each for key, each in worker.refusals.items() if now < each[0] + 2 * _REFUSAL_S}
+                self._ask(worker, *self.backlog.lanes)
             if worker.is_wanted or not worker.is_ready or worker.peer_id in self._submitter.placed:
                 worker.send("ping")
         if not self._members.own.is_removed:
-            self._report_unserved(self._wire.loop.time())
+            self._report_unserved(now)
+
+    def _may_get(self, worker: _Remote, lane: Lane) -> bool:
+        """Return whether a worker is to be given the jobs of a lane when it has room."""
+        refusal = worker.refusals.get(lane) if worker.refusals else None
+        if refusal and self._wire.loop.time() < refusal[0] + _REFUSAL_S:
+            return False
+        return lane.suits(worker.names, worker.capacity)
 
     def why_waiting(self, job: JobState) -> str:
         """Return what a job waits for, or "" unless it waits."""
@@ -172,23 +202,30 @@ class Dispatcher:
         return "no running worker meets its needs= and where=" if is_offered else "no running member serves it"
 
     def _report_unserved(self, now: float) -> None:
-        """Warn once for each class of tasks. A forgotten `serve` or a misspelt name would otherwise just hang."""
-        waiting = {lane.demand.route for lane in self.backlog.lanes}
-        served = set()
-        for lane in self.backlog.lanes:
-            route = lane.demand.route
-            if route not in served and any(lane.suits(each.names, each.capacity) for each in self.workers.values()):
-                served.add(route)
-        self._warn_at = {route: self._warn_at.get(route, now + _UNSERVED_S) for route in waiting - served}
-        for route in [route for route, due in self._warn_at.items() if due <= now]:
-            self._warn_at[route] = math.inf
-            is_offered = any(route in each.capacity.slots for each in self.workers.values())
-            cause = "no running worker meets their needs= and where=" if is_offered else "no running member serves it"
-            logger.warning("Jobs of the task %s are waiting, because %s", route.rpartition(".")[0], cause)
+        """Warn once for each class and cause. A forgotten `serve` or a misspelt name would otherwise just hang."""
+        found = ((lane.demand.route, cause) for lane in self.backlog.lanes if (cause := self._why_unserved(lane)))
+        self._warn_at = {each: self._warn_at.get(each, now + _UNSERVED_S) for each in found}
+        for route, cause in [each for each, due in self._warn_at.items() if due <= now]:
+            self._warn_at[route, cause] = math.inf
+            logger.warning("Jobs of the task %s are waiting, because %s", kind_of(route), cause)
+
+    def _why_unserved(self, lane: Lane) -> str | None:
+        route, causes = lane.demand.route, []
+        for worker in self.workers.values():
+            if lane in worker.refusals:
+                causes.append(f"the worker {worker.names[0]} refuses them: {worker.refusals[lane][1]}")
+            elif self._may_get(worker, lane):
+                if route not in worker.denied:
+                    return None
+                causes.append(f"the allow= of the worker {worker.names[0]} does not admit {self._members.own.name}")
+        if causes:
+            return min(causes)
+        is_offered = any(route in each.capacity.slots for each in self.workers.values())
+        return "no running worker meets their needs= and where=" if is_offered else "no running member serves it"
 
     def _open(self, peer_id: str, run: bytes) -> _Remote:
         worker = self.workers[peer_id] = _Remote(self._wire, peer_id, TO_WORKER, randomness.token(8))
-        worker.run, worker.held, store = run, {}, self._submitter.store
+        worker.run, worker.held, worker.refusals, store = run, {}, {}, self._submitter.store
         # With the secret itself, one worker could read and drop the results that the others hold.
         scope = hashlib.sha256((store.scope + peer_id).encode()).hexdigest() if store.is_shared else ""
         worker.send("hello", run, scope)
@@ -201,7 +238,7 @@ class Dispatcher:
         self._ask(worker, *self.backlog.lanes)
 
     def _ask(self, worker: _Remote, *lanes: Lane) -> None:
-        if worker.is_ready and any(lane.suits(worker.names, worker.capacity) for lane in lanes):
+        if worker.is_ready and any(self._may_get(worker, lane) for lane in lanes):
             worker.is_wanted = True
             worker.send("want")
 
@@ -226,24 +263,37 @@ class Dispatcher:
     def _on_item(self, worker: _Remote, item: Any) -> None:
         match item:
             case ["report", key, str(status), float() | None as part, bytes(outcome), *_] if 0 <= (part or 0) <= 1:
+                if status == "refused" and outcome:
+                    self._on_refusal(worker, read_key(key), read_error(outcome)[1])
                 self._submitter.on_report(worker.peer_id, read_key(key), part, *_checked(status, outcome))
             case ["offer", dict(slots), dict(amounts), bool(is_idle), *_]:
                 self._on_offer(worker, Room(amounts_in(slots), amounts_in(amounts), is_idle))
             case ["held", key, bool(is_done), *_] if len(worker.held) < 1_000_000:
                 worker.held[read_key(key)] = is_done
+            case ["ready", list(crashed), *_]:
+                self._on_ready(worker, crashed)
             case ["ready", *_]:
-                self._on_ready(worker)
+                self._on_ready(worker, [])
+            case ["ping", list(denied), *_]:
+                worker.denied = frozenset(each for each in denied if isinstance(each, str))
             case ["ping", *_]:
                 pass
             case _:
                 check_unknown(item, _ITEMS)
 
-    def _on_ready(self, worker: _Remote) -> None:
+    def _on_refusal(self, worker: _Remote, key: Key, reason: str) -> None:
+        for job in self._submitter.placed.get(worker.peer_id, ()):
+            if job.id == key[0]:
+                worker.refusals[lane_of(job)] = self._wire.loop.time(), printable(reason[:200])
+                return
+
+    def _on_ready(self, worker: _Remote, crashed: list[Any]) -> None:
         held, worker.held = worker.held, {}
         for job in self._submitter.running_at(worker.peer_id):
             if job.placement and job.key() not in held:
                 # If the worker is still in the same run, the attempt only failed to reach it or was dropped.
-                self._submitter.on_lost(job, has_died=job.placement.run != worker.run)
+                self._submitter.on_lost(job, may_have_died=job.placement.run != worker.run)
+        self._submitter.blame.on_return(worker.peer_id, crashed)
         self._submitter.on_held(self._members[worker.peer_id], worker.run, held)
         worker.is_ready = True
         self._ask(worker, *self.backlog.lanes)
@@ -251,7 +301,15 @@ class Dispatcher:
     def _on_offer(self, worker: _Remote, room: Room) -> None:
         # The first worker to offer gets only its share, so that a few jobs spread over idle workers.
         share = math.ceil(len(self.backlog) / max(1, sum(each.is_wanted for each in self.workers.values())))
-        choice = self.backlog.choose(worker.names, worker.capacity, room, share, self._wire.loop.time())
+        now = self._wire.loop.time()
+        if worker.last_burst:  # this offer shows that all of it has arrived
+            (sent_at, size), worker.last_burst = worker.last_burst, None
+            rate = size / max(now - sent_at, 0.001)
+            seconds = _BUDGET_S + 2 * (self._members[worker.peer_id].rtt or 0)
+            worker.budget = max(_MIN_BUDGET_BYTES, min(rate * seconds, 4 * size))
+        choice = self.backlog.choose(partial(self._may_get, worker), room, share, now, worker.budget)
+        if choice.size >= worker.budget:
+            worker.last_burst = now, choice.size
         for job in choice.jobs:
             assert job.status == "waiting", "a job that runs or has ended gets no further attempt"
             assert job.allowed is None or not job.allowed.isdisjoint(worker.names), "a job keeps to its `where`"
@@ -261,7 +319,7 @@ class Dispatcher:
             saved = asyncio.gather(*map(self._submitter.save, choice.jobs))
             saved.add_done_callback(lambda _: self._give(worker, choice, ask_again=True))
         else:
-            self._give(worker, choice, ask_again=len(choice.jobs) == share)
+            self._give(worker, choice, ask_again=len(choice.jobs) == share or worker.last_burst is not None)
 
     def _give(self, worker: _Remote, choice: Choice, ask_again: bool) -> None:
         for job in choice.jobs:
@@ -269,20 +327,13 @@ class Dispatcher:
             if job.placement and job.placement.peer_id == worker.peer_id:
                 spec, demand, inputs = job.spec, job.demand(), [each.outcome or b"" for each in job.inputs]
                 terms = demand.route, spec.needs or {}, demand.is_alone, spec.timeout
-                size = len(spec.fields) + sum(map(len, inputs))
-                worker.send("run", job.key(), *terms, spec.fields, inputs, size=size)
+                signature = None if job.foreign_author is None else spec.signature or []
+                worker.send("run", job.key(), *terms, spec.fields, inputs, signature, size=job.size())
         worker.is_wanted = choice.has_more
         worker.send("pass", choice.has_more, choice.claim)
         if ask_again:
             self._ask(worker, *self.backlog.lanes)
         worker.flush()
-
-
-def _read_section(section: Any) -> tuple[bytes | None, list[str]]:
-    match section:
-        case [bytes(run), list(routes), *_] if len(run) == 8:
-            return run, [each for each in routes if isinstance(each, str)]
-    return None, []
 
 
 def _checked(status: str, outcome: bytes) -> tuple[str, bytes]:
@@ -291,7 +342,7 @@ def _checked(status: str, outcome: bytes) -> tuple[str, bytes]:
         if len(outcome) > MAX_RESULT_BYTES:
             raise ValueError(f"the result takes {len(outcome)} bytes, and the limit is {MAX_RESULT_BYTES}")
         if status == "done":
-            cbor.decode(outcome)
+            decode_result(outcome)
         elif status == "failed":
             read_error(outcome)
     except ValueError as error:

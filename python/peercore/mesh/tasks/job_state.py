@@ -25,12 +25,13 @@ from peercore.mesh.member_list import Member
 from peercore.mesh.tasks.base_task import BaseTask, route_of
 from peercore.mesh.tasks.room import Demand, read_needs
 from peercore.mesh.tasks.store import Record
+from peercore.mesh.tasks.values import decode_fields, decode_result
 from peercore.mesh.tasks.wire import Key, read_error
 
 FINAL = ("done", "failed", "cancelled")
 DEATHS_UNTIL_ALONE = 2
 _VERSION = 1
-_STATE_FIELDS = 8  # a later release that shares the store may append more
+_FIRST_SPEC_FIELDS, _FIRST_STATE_FIELDS = 7, 8  # what was appended since is left out while it is empty
 
 
 class Spec(NamedTuple):
@@ -43,10 +44,14 @@ class Spec(NamedTuple):
     needs: dict[str, float] | None = None
     after: Sequence[str] = ()
     has_hooks: bool = False
+    signature: list[Any] | None = None  # its author's
 
     def encode(self) -> bytes:
         """Return it as it is stored."""
-        return cbor.encode([_VERSION, *self])
+        count = len(self)
+        while count > _FIRST_SPEC_FIELDS and self[count - 1] is None:
+            count -= 1
+        return cbor.encode([_VERSION, *self[:count]])
 
 
 class Placement(NamedTuple):
@@ -72,11 +77,15 @@ class JobState:
     delay = due_at = 0.0
     allowed: frozenset[str] | None = None  # the names or ids of those who may work
     placement: Placement | None = None
+    hook_restarts = 0  # that have not come to an end
 
     # These last for one run of the submitter.
     number = 0  # in order of submission
     is_final = False  # the outcome is on disk
-    task: BaseTask | None = None
+    cls: type[BaseTask] | None = None  # if it was submitted in this run
+    field_names: tuple[str, ...] = ()
+    foreign_author: str | None = None  # a peer id or `authors.UNKNOWN`, if the job was taken over
+    open_cases = 0  # lost attempts whose workers may have died
     where: Callable[[Member], object] | None = None
     inputs: Sequence[JobState] = ()
     missing_inputs = 0
@@ -101,6 +110,7 @@ class JobState:
             job = cls(record.id, record.kind, Spec(*spec[: len(Spec._fields)]))
             job.load(record)
             job.submitted_at = float(record.submitted_at)
+            job.field_names = tuple(decode_fields(job.spec.fields))
         except (TypeError, ValueError) as error:
             raise ValueError(f"the job {record.id!r} cannot be read: {error}") from None
         return job
@@ -109,7 +119,9 @@ class JobState:
         """Take what can change from a record."""
         self.status, self.outcome, self.attempt = record.status, record.outcome, record.attempt
         self.worker, self.progress, self.is_final = record.worker, record.progress, record.status in FINAL
-        *history, allowed, placement = cbor.decode(record.state)[:_STATE_FIELDS]
+        state = cbor.decode(record.state)
+        *history, allowed, placement = state[:_FIRST_STATE_FIELDS]
+        self.hook_restarts = state[_FIRST_STATE_FIELDS] if len(state) > _FIRST_STATE_FIELDS else 0
         self.generation, self.failures, self.last_failed, self.deaths, self.delay, self.due_at = history
         self.allowed = None if allowed is None else frozenset(allowed)
         self.placement = placement and Placement(*placement[: len(Placement._fields)])
@@ -117,7 +129,8 @@ class JobState:
     def record(self, *, spec: bytes = b"", is_settled: bool = False) -> Record:
         """Return what the store keeps."""
         history = self.generation, self.failures, self.last_failed, self.deaths, self.delay, self.due_at
-        state = cbor.encode([*history, None if self.allowed is None else sorted(self.allowed), self.placement])
+        fields = [*history, None if self.allowed is None else sorted(self.allowed), self.placement]
+        state = cbor.encode([*fields, self.hook_restarts] if self.hook_restarts else fields)
         latest = self.outcome, self.attempt, self.worker, self.progress
         return Record(self.id, self.kind, spec, self.status, state, *latest, is_settled)
 
@@ -131,7 +144,16 @@ class JobState:
 
     def demand(self) -> Demand:
         """Return what its next attempt takes of a worker."""
-        return _demand(self.kind, read_needs(self.spec.needs), len(self.deaths) >= DEATHS_UNTIL_ALONE)
+        return _demand(self.kind, read_needs(self.spec.needs), self.losses() >= DEATHS_UNTIL_ALONE)
+
+    def size(self) -> int:
+        """Return the bytes of its fields and inputs."""
+        size = len(self.spec.fields)
+        return size + sum(len(each.outcome or b"") for each in self.inputs) if self.inputs else size
+
+    def losses(self) -> int:
+        """Return how many of its workers have died, or may have."""
+        return len(self.deaths) + self.open_cases
 
     def key(self) -> Key:
         """Return the name of its current attempt."""
@@ -168,7 +190,7 @@ class JobState:
 
     def result(self) -> Any:
         """Return the result of a job that is done."""
-        return cbor.decode(self.outcome or b"")
+        return decode_result(self.outcome or b"")
 
     def error(self) -> TaskFailed:
         """Return the error of a job that has failed or was cancelled."""
@@ -183,8 +205,8 @@ def _demand(kind: str, needs: tuple[tuple[str, float], ...], is_alone: bool) -> 
 def describe(record: Record) -> dict[str, Any]:
     """Return a stored job's fields and options, and its `result` or `error`. Raises ValueError."""
     job = JobState.read(record)
-    details = job.spec._asdict() | {"fields": cbor.decode(job.spec.fields)}
-    del details["has_hooks"]
+    details = job.spec._asdict() | {"fields": decode_fields(job.spec.fields)}
+    del details["has_hooks"], details["signature"]
     if job.status == "done":
         details["result"] = job.result()
     elif job.outcome:

@@ -6,7 +6,7 @@ adopted     `_adopted`                 all parts of the mesh have started
 roll call   a call of `_resume`        every worker has listed its attempts, or `_ROLL_CALL_S` is over
 connecting  a call of `_connect`       its inputs are read; from then on it is like a fresh job
 stranded    `placed`, with no session  its worker returns or is known to be gone, or `_ROLL_CALL_S` is over
-foreign     `Submitter.foreign`        the store shows it final, it is adopted, or nobody refers to it
+foreign     `Submitter.foreign`        the store shows it final or lacks it, it is adopted, or nobody refers to it
 
 A stored job that is final skips all of these, and only has its hook run.
 """
@@ -16,10 +16,12 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
+from weakref import WeakValueDictionary
 
 from peercore.base.waiting import poll_until
 from peercore.members import Members
 from peercore.mesh.member_list import Member, logger
+from peercore.mesh.tasks import authors
 from peercore.mesh.tasks.base_task import CLASSES
 from peercore.mesh.tasks.host import Host
 from peercore.mesh.tasks.job_state import FINAL, JobState
@@ -31,6 +33,8 @@ from peercore.node.errors import NodeClosed
 _POLL_S = 0.2
 _ROLL_CALL_S = 8.0
 """How long stored jobs wait for workers that may hold their attempts. One that only dials needs some seconds."""
+_MISSING_POLLS = 75
+"""How often another member's job is not found before it fails here. A living owner stores it again sooner."""
 
 
 class Recovery:
@@ -41,6 +45,7 @@ class Recovery:
         self._store, self._dispatcher = submitter.store, submitter.dispatcher
         self._foreign = submitter.foreign
         self._adopted: dict[JobState, int] = {}  # with their numbers, which change if they are lost and adopted again
+        self._final: WeakValueDictionary[tuple[str, bytes], JobState] = WeakValueDictionary()  # by id and state
         self._polling: asyncio.Task[None] | None = None
 
     def knows(self, kind: str) -> bool:
@@ -58,12 +63,12 @@ class Recovery:
         for record in records:
             try:
                 if record.request == "repeat" and record.status in FINAL:
-                    self._repeat(JobState.read(record))
+                    self.repeat(record)
                 elif record.id not in self._submitter.jobs and not record.is_settled:
                     # A `Job` handle may refer to the foreign state, so the same object goes on.
                     job = self._foreign.pop(record.id, None) or JobState.read(record)
                     job.load(record)
-                    self._take(job)
+                    self._take(job, record)
             except ValueError as error:
                 logger.error("A job is left in the store, because %s", error)
             if record.request == "cancel" and record.id in self._submitter.jobs:
@@ -76,6 +81,11 @@ class Recovery:
                 self._submitter.release(job)
                 self._follow(job)
 
+    def recall(self, job_id: str) -> tuple[Record, Sequence[str]] | None:
+        """Return one of this member's jobs with its spec, and the ids of its inputs."""
+        job = self._submitter.jobs.get(job_id)
+        return job and (job.record(spec=job.spec.encode()), job.spec.after)
+
     async def find(self, ids: Sequence[str]) -> dict[str, JobState]:
         """Return those of the jobs that exist. Raises OSError."""
         found = {each: self._submitter.jobs[each] for each in ids if each in self._submitter.jobs}
@@ -85,7 +95,11 @@ class Recovery:
     def state_of(self, record: Record) -> JobState:
         """Return the object that follows a stored job."""
         known = self._submitter.jobs.get(record.id) or self._foreign.get(record.id)
-        return known or self._follow(JobState.read(record))
+        if known or record.status not in FINAL:
+            return known or self._follow(JobState.read(record))
+        if (job := self._final.get(key := (record.id, record.state))) is None:  # many jobs may have it as an input
+            job = self._final[key] = JobState.read(record)
+        return job
 
     def resubmitted(self, record: Record, where: Callable[[Member], object] | None) -> JobState:
         """Return the stored job whose id was submitted again, with this `where`."""
@@ -94,18 +108,24 @@ class Recovery:
             self._submitter.select(job, where)  # a restart has lost the function
         return job
 
-    def _repeat(self, old: JobState) -> None:
-        if self._submitter.jobs.get(old.id, old).is_final:
-            job = JobState(old.id, old.kind, old.spec)
-            job.allowed = old.allowed
-            self._take(job)
-            self._submitter.save(job)
+    def repeat(self, record: Record) -> asyncio.Future[bool] | None:
+        """Start a final job of this member again, and return its write. Return None if it has been started again."""
+        old = JobState.read(record)
+        if not self._submitter.jobs.get(old.id, old).is_final:
+            return None
+        job = JobState(old.id, old.kind, old.spec)
+        job.allowed, job.field_names = old.allowed, old.field_names
+        self._take(job, record)
+        return self._submitter.save(job)
 
-    def _take(self, job: JobState) -> None:
+    def _take(self, job: JobState, record: Record) -> None:
+        own_id, signature = self._host.node.peer_id, job.spec.signature
+        author = authors.claimed_by(signature) if signature else authors.UNKNOWN if record.is_taken else own_id
+        job.foreign_author = None if author == own_id else author
         job.missing_inputs = 1  # so that nothing queues it before `_resume` does
         self._submitter.own(job)
         if job.is_final:
-            self._submitter.settle(job)
+            self._submitter.settle(job, may_have_begun=True)
             job.notify()
             return
         if not self._adopted:
@@ -117,15 +137,14 @@ class Recovery:
         await poll_until(self._host.is_running)
         jobs, self._adopted = self._adopted, {}
         clock = self._wire.loop.time
-        # The workers list their attempts only when a session begins, and earlier lists did not meet these jobs.
-        self._dispatcher.reopen(*self._dispatcher.workers)
-        self._dispatcher.activate()
+        self._dispatcher.call_roll()  # earlier lists did not meet these jobs
         deadline = clock() + _ROLL_CALL_S
         await asyncio.sleep(_POLL_S)
         await poll_until(self._have_workers_reported, _ROLL_CALL_S, _POLL_S)
         with suppress(NodeClosed):
+            steps: WeakValueDictionary[str, JobState] = WeakValueDictionary()  # so that each input is read once
             for job, number in jobs.items():
-                await self._connect(job, number)
+                await self._connect(job, number, steps)
         while jobs := {job: number for job, number in jobs.items() if job.number == number and self._is_stranded(job)}:
             for job in jobs:
                 self._check_absent_worker(job, is_late=clock() > deadline)
@@ -142,15 +161,16 @@ class Recovery:
     def _check_absent_worker(self, job: JobState, is_late: bool) -> None:
         if job.placement and self._submitter.is_open:
             entry = Members.of(self._host.node).get(job.placement.peer_id)
-            if self._host.is_removed() or self._host.members.is_removed(job.placement.peer_id):
-                self._submitter.on_lost(job, has_died=False)
-            elif is_late or (entry and entry.is_gone):
-                self._submitter.on_lost(job, has_died=entry is None or entry.status != "left")
+            is_removed = self._host.is_removed() or self._host.members.is_removed(job.placement.peer_id)
+            if is_removed or is_late or (entry and entry.is_gone):
+                self._submitter.on_lost(job, may_have_died=True)
 
-    async def _connect(self, job: JobState, number: int) -> None:
+    async def _connect(self, job: JobState, number: int, read: WeakValueDictionary[str, JobState]) -> None:
         while job in self._submitter.unfinished:
             try:
-                steps = await self.find(job.spec.after)
+                steps = {each: step for each in job.spec.after if (step := read.get(each))}
+                steps |= await self.find([each for each in job.spec.after if each not in steps])
+                read.update(steps)
                 if job.number != number:  # it was adopted again, and a later `_resume` has it
                     return
                 job.inputs = [steps[each] for each in job.spec.after]
@@ -172,11 +192,22 @@ class Recovery:
         return job
 
     async def _poll(self) -> None:
+        misses: dict[str, int] = {}
         while self._foreign:
             await asyncio.sleep(_POLL_S)
             with suppress(OSError, NodeClosed):
-                for record in (await self._store.get(list(self._foreign))).values():
+                records = await self._store.get(ids := list(self._foreign))
+                for record in records.values():
                     self._update(record)
+                misses = {each: misses.get(each, 0) + 1 for each in ids if each not in records}
+                for job_id in [each for each, count in misses.items() if count >= _MISSING_POLLS]:
+                    self._give_up(job_id)
+
+    def _give_up(self, job_id: str) -> None:
+        if job := self._foreign.pop(job_id, None):
+            job.outcome = encode_error("LookupError", f"the store has lost the job {job_id!r}")
+            job.status, job.is_final = "failed", True
+            job.notify()
 
     def _update(self, record: Record) -> None:
         if job := self._foreign.get(record.id):

@@ -20,7 +20,6 @@ keeps an outcome until it is told to drop it, and it is told so only after the w
 from __future__ import annotations
 
 import asyncio
-import inspect
 import itertools
 from collections import Counter, deque
 from collections.abc import Callable
@@ -29,14 +28,13 @@ from functools import cache, partial
 from typing import Any
 from weakref import WeakValueDictionary
 
-from peercore import cbor
 from peercore.base import clock, randomness
 from peercore.base.backoff import backoff_delay
 from peercore.base.log_throttle import LogThrottle
-from peercore.base.waiting import poll_until
 from peercore.mesh.member_list import Member, logger
-from peercore.mesh.tasks.base_task import CLASSES
+from peercore.mesh.tasks.blame import Blame
 from peercore.mesh.tasks.dispatcher import Dispatcher
+from peercore.mesh.tasks.hooks import Hooks
 from peercore.mesh.tasks.host import Host
 from peercore.mesh.tasks.job_state import DEATHS_UNTIL_ALONE, FINAL, JobState, Placement
 from peercore.mesh.tasks.store import JobStore, Record
@@ -47,7 +45,8 @@ from peercore.node.protocol import Timer
 _ROUND_S = 0.25
 _ROUNDS_PER_CHECK = 4
 _FIRST_RETRY_S, _MAX_RETRY_S = 0.25, 300.0
-_HOOKS_GRACE_S = 2.0
+_VERDICT_S = 4.0
+"""How long a job waits for evidence that would fail it. The membership needs three seconds to be sure of an end."""
 _SUMMARIES_KEPT = 15
 _where_errors = LogThrottle(3, 60.0)
 
@@ -77,7 +76,8 @@ class Submitter:
         self.last_ended: deque[list[Any]] = deque(maxlen=_SUMMARIES_KEPT)
         self._selective: dict[JobState, None] = {}  # those with a function as `where`
         self._unsaved: dict[JobState, None] = {}  # changes that may be lost, and are saved in the next round
-        self._hooks: set[asyncio.Task[None]] = set()
+        self._hooks = Hooks(host, self._save_hook_count, self._on_settled)
+        self.blame = Blame(host, self._on_verdict)
         self._numbers, self._rounds = itertools.count(1), itertools.count(1)
         prefix = randomness.token(8).hex()
         self.new_ids = (f"{prefix}{each:08x}" for each in itertools.count())  # ascending ids are cheaper to index
@@ -89,15 +89,14 @@ class Submitter:
     async def stop(self) -> None:
         """Store what is known, and wake all who wait for a job."""
         try:
-            if self._hooks and not self._host.is_removed():
-                await asyncio.wait(self._hooks, timeout=_HOOKS_GRACE_S)
+            await self._hooks.finish()
         finally:
             self.is_open = False
             self._unwatch()
             self.dispatcher.stop()
             self._save_changes()
-            for hook in self._hooks:
-                hook.cancel()
+            self.blame.stop()
+            self._hooks.cancel()
             try:
                 await self.store.close()
             finally:
@@ -167,11 +166,13 @@ class Submitter:
 
     def _allow(self, job: JobState, allowed: frozenset[str]) -> None:
         if allowed != job.allowed:
-            # `allowed` is part of the key of its lane, so the job leaves the backlog before that changes.
-            was_queued, job.allowed = self.dispatcher.backlog.discard(job), allowed
-            self._unsaved[job] = None
-            if was_queued:
-                self.dispatcher.enqueue(job)
+            job.allowed = allowed
+            self._change_lane(job)
+
+    def _change_lane(self, job: JobState) -> None:
+        self._unsaved[job] = None
+        if self.dispatcher.backlog.discard(job):
+            self.dispatcher.enqueue(job)
 
     # -- waiting
 
@@ -287,26 +288,32 @@ class Submitter:
         elif status == "refused":
             # The task has not started, so the next attempt takes the same number.
             job.attempt -= 1
-            self.on_lost(job, has_died=False)
+            self.on_lost(job, may_have_died=False)
         else:
             if status == "failed":
                 job.postpone(backoff_delay(job.failures, _FIRST_RETRY_S, _MAX_RETRY_S, jitter=0.2))
                 job.failures, job.last_failed = job.failures + 1, key[2]
-            self.on_lost(job, has_died=False)
+            self.on_lost(job, may_have_died=False)
             self._drop_when_saved(job, peer_id, key)
 
-    def on_lost(self, job: JobState, has_died: bool) -> None:
-        """Let a job wait again, unless too many of its workers have died."""
-        if has_died:
-            job.deaths = [*job.deaths, job.key()[2]]
+    def on_lost(self, job: JobState, *, may_have_died: bool) -> None:
+        """Let a job wait again."""
+        placement = job.placement
+        self._unplace(job)
+        job.status, job.progress = "waiting", None
+        self._unsaved[job] = None
+        if placement and may_have_died:
+            self.blame.open_case(job, placement)
+            if job.open_cases and job.losses() > DEATHS_UNTIL_ALONE:
+                job.postpone(_VERDICT_S)
+        self._schedule(job)
+
+    def _on_verdict(self, job: JobState) -> None:
         if len(job.deaths) > DEATHS_UNTIL_ALONE:
-            text = f"{len(job.deaths)} workers died with this task, and {job.worker} ran nothing else"
+            text = f"{len(job.deaths)} workers died with this task, and the last of them ran nothing else"
             self.finish(job, "failed", encode_error("WorkerDied", text))
-        else:
-            self._unplace(job)
-            job.status, job.progress = "waiting", None
-            self._unsaved[job] = None
-            self._schedule(job)
+        elif job in self.unfinished:
+            self._change_lane(job)
 
     def _unplace(self, job: JobState) -> None:
         if job.placement:
@@ -332,8 +339,16 @@ class Submitter:
     # -- the end
 
     def cancel(self, job: JobState) -> None:
-        """End a job as cancelled, unless it has ended."""
-        self.finish(job, "cancelled", encode_error("TaskCancelled", f"the job {job.id!r} was cancelled"))
+        """End a job as cancelled, unless it has ended. A result for which the store has no room gives way too."""
+        outcome = encode_error("TaskCancelled", f"the job {job.id!r} was cancelled")
+        if job.status != "done":
+            self.finish(job, "cancelled", outcome)
+        elif self.is_open and not job.is_final and self.jobs.get(job.id) is job:
+            if self.store.lacks_room_for(job.id):
+                job.status, job.outcome = "cancelled", outcome
+                self.save(job)  # it shares its future with the write of the result
+            else:
+                self._wire.call_later(_ROUND_S, partial(self.cancel, job))
 
     def finish(self, job: JobState, status: str, outcome: bytes) -> None:
         """End a job, unless it has ended. Nobody learns of it before it is on disk."""
@@ -352,35 +367,24 @@ class Submitter:
             self.last_ended.appendleft(job.summary())
             if placement:
                 self.dispatcher.send(placement.peer_id, "drop", key)
-            self.settle(job)
+            self.settle(job, may_have_begun=False)
             job.notify()
 
-    def settle(self, job: JobState) -> None:
+    def settle(self, job: JobState, *, may_have_begun: bool) -> None:
         """Run the hook of a final job, and then leave the job to the store."""
         assert job.is_final, "no hook learns of an outcome before it is on disk"
         if job.spec.has_hooks and self.is_open:
-            self._hooks.add(hook := self._wire.loop.create_task(self._run_hook(job)))
-            hook.add_done_callback(self._hooks.discard)
+            self._hooks.start(job, may_have_begun)
         elif self.jobs.get(job.id) is job:
             del self.jobs[job.id]
 
-    async def _run_hook(self, job: JobState) -> None:
-        def may_run() -> bool:
-            # After a restart, the application may import the class later.
-            return self._host.is_running() and not self._host.is_removed() and job.kind in CLASSES
+    def _save_hook_count(self, job: JobState) -> asyncio.Future[bool]:
+        if self.jobs.get(job.id) is job:
+            return self.save(job)
+        (saved := self._wire.loop.create_future()).set_result(False)  # it was lost or repeated
+        return saved
 
-        await poll_until(may_run, interval=_ROUND_S)
-        try:
-            task = CLASSES[job.kind](**cbor.decode(job.spec.fields)) if job.task is None else job.task
-            task.id, task.attempt = job.id, job.attempt
-            task.submitter, task.mesh = self._host.members.own.name, self._host.task_mesh
-            called = task.success(job.result()) if job.status == "done" else task.failure(job.error())
-            if inspect.isawaitable(called):
-                await called
-        except Exception:
-            if self._host.is_removed():  # which may be the cause, so the hook is still due
-                return self.settle(job)
-            logger.exception("The hook of the %s job %r failed", job.kind, job.id)
+    def _on_settled(self, job: JobState) -> None:
         if self.is_open and self.jobs.get(job.id) is job:
             del self.jobs[job.id]
             self.store.save(job.record(is_settled=True))
@@ -400,6 +404,7 @@ class Submitter:
         self._save_changes()
         assert len(self.dispatcher.backlog) <= len(self.unfinished) <= len(self.jobs), "a released job is in no queue"
         if next(self._rounds) % _ROUNDS_PER_CHECK == 0:
+            self.blame.check()
             self.dispatcher.check()
             if self._timer and not self.unfinished:
                 self._timer.cancel()

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import dataclasses
 import inspect
+from dataclasses import is_dataclass
 from typing import TYPE_CHECKING, Any
 
 from peercore.mesh.tasks.base_task import CLASSES, BaseTask
@@ -34,7 +35,7 @@ class Task(BaseTask):
     attempt
         The number of this attempt, from 1.
     submitter
-        The name of the member that submitted the task.
+        The name of the member that submitted the task, also after another member has taken the job over.
     mesh
         The `Mesh` of the member on which the method runs.
     inputs
@@ -48,7 +49,8 @@ class Task(BaseTask):
     def __init_subclass__(cls, kw_only: bool = False, **options: Any) -> None:
         super().__init_subclass__(**options)
         reserved = {*inspect.get_annotations(BaseTask), *vars(BaseTask), *vars(Task)}
-        if taken := inspect.get_annotations(cls).keys() & reserved:
+        inherited = {each.name for base in cls.__mro__[1:] if is_dataclass(base) for each in dataclasses.fields(base)}
+        if taken := (inspect.get_annotations(cls).keys() | inherited) & reserved:
             raise TypeError(f"{cls.__name__} cannot have a field {min(taken)!r}, because Task uses that name")
         declared = {name: each for name, each in vars(cls).items() if isinstance(each, dataclasses.Field)}
         if "__dataclass_fields__" not in vars(cls):

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import copy
 import inspect
 from collections import Counter, deque
 from collections.abc import AsyncGenerator, Callable, Iterable, Iterator, Mapping
@@ -15,19 +14,22 @@ from peercore.base.eager_task import start_eagerly
 from peercore.base.options import check_int, check_seconds, check_text
 from peercore.groups.errors import NotPermitted
 from peercore.mesh.member_list import REMOVED, Member
-from peercore.mesh.tasks.base_task import BaseTask, fields_of, has_hooks, route_of
+from peercore.mesh.tasks import authors
+from peercore.mesh.tasks.base_task import BaseTask, has_hooks, route_of
 from peercore.mesh.tasks.host import Host
 from peercore.mesh.tasks.job_state import FINAL, JobState, Spec
 from peercore.mesh.tasks.recovery import Recovery
 from peercore.mesh.tasks.room import read_names, read_needs
 from peercore.mesh.tasks.store import JobStore
 from peercore.mesh.tasks.submitter import Submitter, accepted_by
-from peercore.mesh.tasks.wire import MAX_FIELDS_BYTES, Wire, encode_within
+from peercore.mesh.tasks.values import encode_fields
+from peercore.mesh.tasks.wire import Wire
 from peercore.mesh.tasks.worker import Service, Worker
 from peercore.node.errors import NodeClosed
 
 _COUNTERS = ("submitted", "done", "failed", "cancelled", "attempts", "wait_ms", "run_ms")
 _MAX_CONCURRENCY = 100_000
+_OWNER_POLL_S, _OWNER_TIMEOUT_S = 0.1, 30.0
 
 
 class Job:
@@ -83,12 +85,31 @@ class Job:
         """
         if not (state := await self._current()).is_final:
             self._tasks._check_not_removed()
-        if self._submitter.jobs.get(self.id) is state:
+        if is_own := self._submitter.jobs.get(self.id) is state:
             self._submitter.cancel(state)
         elif not state.is_final:
             await self._submitter.store.request(self.id, "cancel")
+        was_running = state.status == "running"
         await self._wait()
+        if was_running and not is_own:
+            self._submitter.dispatcher.call_roll()  # if its owner is gone, nobody else stops the attempt
         return self.status == "cancelled"
+
+    async def repeat(self) -> None:
+        """Start a job that has ended again, under the same id. From then on, this object follows the new run.
+
+        Raises
+        ------
+        ValueError
+            The job has not ended.
+        KeyError
+            The job is no longer stored.
+        TimeoutError
+            The job is another member's, and nobody has started it within 30 s. The request stays in the store.
+        OSError, NodeClosed, NotPermitted
+            As in `Tasks.submit`.
+        """
+        self._submitter, self._state = await self._tasks._repeat(self.id)
 
     async def _current(self) -> JobState:
         """Return the job's state, which is a new object after each start of the mesh."""
@@ -139,6 +160,14 @@ class Tasks:
         if self._services:
             self._announce()
 
+    async def begin_stop(self) -> None:
+        """Learn that the mesh stops, before any part that a task may use does. The mesh calls this.
+
+        :meta private:
+        """
+        if self._worker:
+            self._worker.begin_stop()
+
     async def stop(self) -> None:
         """Finish or hand back the running tasks, and close the store. The mesh calls this.
 
@@ -166,7 +195,7 @@ class Tasks:
             How many of these tasks may run on this member at once.
         allow
             The names or peer ids of the other members that may submit these tasks, or a function of the name. With
-            None, every member may submit them.
+            None, every member may submit them. After a takeover, it must admit both a job's author and its new owner.
         grace
             The seconds that running tasks get to finish when the mesh stops.
         """
@@ -230,7 +259,8 @@ class Tasks:
         self._check_not_removed()
         if not isinstance(task, BaseTask):
             raise TypeError(f"submit takes an instance of a Task, not {task!r:.100}")
-        fields = encode_within("the task's fields", fields_of(task), MAX_FIELDS_BYTES)
+        fields, field_names = encode_fields(task)
+        job_id, cls = next(submitter.new_ids) if id is None else _check_id(id), type(task)
         if isinstance(after, Job):
             raise TypeError("after takes a list of jobs: write after=[job]")
         inputs = [await self._read_input(each) for each in after]
@@ -241,10 +271,11 @@ class Tasks:
             None if timeout is None else check_seconds("timeout", timeout, allow_infinite=True),
             dict(read_needs(needs)) or None,
             tuple(each.id for each in inputs),
-            has_hooks(type(task)),
+            has_hooks(cls),
+            authors.sign(self._host, job_id, cls.__name__, fields) if self._store.is_shared else None,
         )
-        job = JobState(next(submitter.new_ids) if id is None else _check_id(id), type(task).__name__, spec)
-        job.inputs, job.task = tuple(inputs), copy.copy(task) if spec.has_hooks else None
+        job = JobState(job_id, cls.__name__, spec)
+        job.inputs, job.cls, job.field_names = tuple(inputs), cls, field_names
         if check_seconds("delay", delay, allow_zero=True):
             job.postpone(delay)
         if callable(where) and not inspect.iscoroutinefunction(where):
@@ -344,19 +375,43 @@ class Tasks:
     def _announce(self) -> None:
         submitter = self._running()
         if self._worker is None:
-            self._worker = Worker(self._host, self._wire, self._services)
+            self._worker = Worker(self._host, self._wire, self._services, self._store.folder)
             self._exit.push_async_callback(self._worker.stop)
         self._worker.announce()
         submitter.dispatcher.refresh(self._host.node.peer_id)
 
-    def _read_allow(self, allow: Any) -> Callable[[Member], object]:
+    def _read_allow(self, allow: Any) -> Callable[[str, str], object] | None:
         own_id = self._host.node.peer_id
         if allow is None:
-            return lambda member: True
+            return None
         if callable(allow) and not inspect.iscoroutinefunction(allow):
-            return lambda member: member.peer_id == own_id or allow(member.name)
+            return lambda peer_id, name: peer_id == own_id or allow(name)
         names = read_names("allow", allow) | {own_id}
-        return lambda member: member.name in names or member.peer_id in names
+        return lambda peer_id, name: name in names or peer_id in names
+
+    async def _repeat(self, job_id: str) -> tuple[Submitter, JobState]:
+        submitter, recovery = self._running(), self._recovery
+        self._check_not_removed()
+        if (record := (await self._store.get([job_id])).get(job_id)) is None:
+            raise KeyError(f"there is no job {job_id!r}")
+        if record.owner != self._host.node.peer_id:
+            if await self._store.request(job_id, "repeat"):
+                await self._wait_for_owner(job_id)
+                return submitter, (await self.get(job_id))._state
+        elif record.status in FINAL and self._running() is submitter and (saved := recovery.repeat(record)):
+            state = submitter.jobs[job_id]
+            if not await asyncio.shield(saved):
+                self._running()
+                return await self._repeat(job_id)  # another member has just taken it over
+            return submitter, state
+        raise ValueError(f"the job {job_id!r} cannot be repeated, because it has not ended")
+
+    async def _wait_for_owner(self, job_id: str) -> None:
+        give_up = self._wire.loop.time() + _OWNER_TIMEOUT_S
+        while any(each.request == "repeat" for each in (await self._store.get([job_id])).values()):
+            if self._wire.loop.time() > give_up:
+                raise TimeoutError(f"the job {job_id!r} starts again when a member runs that has its class")
+            await asyncio.sleep(_OWNER_POLL_S)
 
     async def _read_input(self, job: Job) -> JobState:
         if not isinstance(job, Job):

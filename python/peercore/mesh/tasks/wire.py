@@ -138,6 +138,14 @@ def check_unknown(item: Any, known: Collection[str]) -> None:
     raise ValueError("malformed item")
 
 
+def read_section(section: Any) -> tuple[bytes | None, list[str]]:
+    """Return the run and the routes in a worker's section."""
+    match section:
+        case [bytes(run), list(routes), *_] if len(run) == 8:
+            return run, [each for each in routes if isinstance(each, str)]
+    return None, []
+
+
 def read_key(key: Any) -> Key:
     """Return a received key. Raises ValueError."""
     match key:
@@ -168,10 +176,3 @@ def read_error(outcome: bytes) -> tuple[str, str, str]:
         case [str(kind), str(text), str(trace), *_]:
             return kind, text, trace
     raise ValueError("expected an error's type, text and traceback")
-
-
-def encode_within(what: str, value: Any, limit: int) -> bytes:
-    """Return CBOR of at most `limit` bytes. Raises TypeError or ValueError."""
-    if len(encoded := cbor.encode(value)) > limit:
-        raise ValueError(f"{what} would take {len(encoded)} bytes, and the limit is {limit}")
-    return encoded

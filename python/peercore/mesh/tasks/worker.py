@@ -25,19 +25,23 @@ import asyncio
 import contextvars
 from collections import Counter
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
+from pathlib import Path
 from typing import Any, NamedTuple
 
-from peercore import cbor
 from peercore.base import randomness
 from peercore.base.waiting import poll_until
 from peercore.members import Members
-from peercore.mesh.member_list import Member, logger
+from peercore.mesh.member_list import REFUSALS, Member, logger
+from peercore.mesh.tasks import authors
 from peercore.mesh.tasks.attempt import Attempt
-from peercore.mesh.tasks.base_task import BaseTask
+from peercore.mesh.tasks.base_task import BaseTask, kind_of
+from peercore.mesh.tasks.exits import RunMark, exit_of
 from peercore.mesh.tasks.host import Host
 from peercore.mesh.tasks.room import Claim, Demand, Room, amounts_in, read_needs
 from peercore.mesh.tasks.store.table import KEEP_S
+from peercore.mesh.tasks.values import Unfit, build_task, decode_result
 from peercore.mesh.tasks.wire import (
     RESET,
     SECTION,
@@ -54,6 +58,8 @@ _ITEMS = ("hello", "want", "run", "pass", "watch", "drop", "ping")
 _OFFER_S = 0.25
 """How long, beyond two round trips, the others wait for a submitter that does not respond to an offer."""
 _LAST_REPORTS_S = 2.0
+_PAUSE_S = 1.0
+"""How long 0.7.0 gets no offer for a class after a job that did not fit the class. It would send that job again."""
 _POLL_S = 0.01
 _EXPIRY_ROUND_S = 600.0
 _MAX_KEPT_BYTES = 64 << 20
@@ -65,8 +71,19 @@ class Service(NamedTuple):
 
     cls: type[BaseTask]
     concurrency: int
-    allows: Callable[[Member], object]
+    allows: Callable[[str, str], object] | None  # of a peer id and its name
     grace: float
+
+
+class _Order(NamedTuple):
+    """What a "run" item asks for. `signature` is None for a job of its sender, and empty for an unknown author."""
+
+    key: Key
+    demand: Demand
+    timeout: float | None
+    fields: bytes
+    inputs: list[bytes]
+    signature: list[Any] | None
 
 
 class _Client(Session):
@@ -74,6 +91,7 @@ class _Client(Session):
 
     member: Member
     scope: tuple[str, str]
+    paused_until: dict[str, float]  # by route
     room: Room | None = None  # computed once for all items of a frame
     wants = False  # it has jobs for this worker
     has_offer = False  # and has yet to respond
@@ -83,9 +101,10 @@ class _Client(Session):
 class Worker:
     """One run of a member as a worker."""
 
-    def __init__(self, host: Host, wire: Wire, services: dict[str, Service]) -> None:
+    def __init__(self, host: Host, wire: Wire, services: dict[str, Service], folder: Path | None) -> None:
         self._host, self._wire, self._services = host, wire, services
         self._run, self._context = randomness.token(8), contextvars.copy_context()
+        self._mark = RunMark(folder, self._run)
         self._clients: dict[str, _Client] = {}
         self._claims: dict[_Client, Claim] = {}  # only the oldest holds, or two would block each other
         self._held: dict[tuple[tuple[str, str], Key], Attempt] = {}
@@ -106,9 +125,15 @@ class Worker:
         membership.announce()
         self._on_new_room()
 
+    def begin_stop(self) -> None:
+        """Take no more jobs, and blame no task for a failure."""
+        self._is_stopping = True
+        for attempt in self._held.values():
+            attempt.on_worker_stopping()
+
     async def stop(self) -> None:
         """Let the attempts finish within their grace periods, and hand back the rest."""
-        self._is_stopping = True
+        self.begin_stop()
         try:
             for attempt in self.working:
                 self._wire.call_later(self._services[attempt.demand.route].grace, attempt.abort)
@@ -121,6 +146,7 @@ class Worker:
             for client in list(self._clients.values()):
                 client.flush()
                 self._close(client)
+            self._mark.remove()
             self._unwatch()
             del self._wire.receivers[TO_WORKER]
 
@@ -174,10 +200,11 @@ class Worker:
             self._close(earlier)
         client = self._clients[peer_id] = _Client(self._wire, peer_id, TO_SUBMITTER, token)
         client.member, client.scope = member, ("shared", shared) if shared else ("member", peer_id)
+        client.paused_until = {}
         for (scope, key), attempt in self._held.items():
             if scope == client.scope:
                 client.send("held", key, attempt.status == "done")
-        client.send("ready")
+        client.send("ready", self._mark.crashed)
         return True
 
     def _close(self, client: _Client) -> None:
@@ -187,10 +214,14 @@ class Worker:
 
     def _on_item(self, client: _Client, item: Any) -> None:
         match item:
-            case ["run", key, str(route), dict(needs), bool(alone), limit, bytes(data), list(inputs), *_]:
+            case ["run", key, str(route), dict(needs), bool(alone), limit, bytes(data), list(inputs), *more]:
                 if limit is not None and not (isinstance(limit, float) and limit > 0):
                     raise ValueError("a timeout must be a float above zero")
-                self._start(client, read_key(key), Demand(route, read_needs(needs), alone), limit, data, inputs)
+                signature = more[0] if more else None
+                if signature is not None and not isinstance(signature, list):
+                    raise ValueError("an author's signature must be a list")
+                demand = Demand(route, read_needs(needs), alone)
+                self._start(client, _Order(read_key(key), demand, limit, data, inputs, signature))
             case ["drop", key, *_]:
                 self._drop(client.scope, read_key(key), client)
             case ["want", *_]:
@@ -202,7 +233,9 @@ class Worker:
                 self._watch(client, read_key(key))
             case ["ping", *_]:
                 client.has_seen_room = False  # claims and the verdicts of `allow` change with time
-                client.ping()
+                client.send(
+                    "ping", [each for each in self._services if client.wants and not self._allows(client, each)]
+                )
             case _:
                 check_unknown(item, _ITEMS)
 
@@ -213,14 +246,24 @@ class Worker:
             return Room({}, {})
         room = Room({}, amounts_in(self._host.members.own.labels))
         for route, service in self._services.items():
-            try:
-                if service.allows(client.member):
-                    room.slots[route] = service.concurrency
-            except Exception:
-                logger.exception("The allow function of %s failed, so %s is refused", route, client.member.name)
+            if client.paused_until.get(route, 0) <= self._wire.loop.time() and self._allows(client, route):
+                room.slots[route] = service.concurrency
         for demand, count in self._demands.items():
             room.take(demand, count)
         return room
+
+    def _allows(self, client: _Client, route: str) -> bool:
+        return self._admits(route, client.member.peer_id, client.member.name)
+
+    def _admits(self, route: str, peer_id: str, name: str | None) -> bool:
+        """Return whether `allow` admits a member. One without a name is admitted only if everybody is."""
+        if (allows := self._services[route].allows) is None:
+            return True
+        try:
+            return name is not None and bool(allows(peer_id, name))
+        except Exception:
+            logger.exception("The allow function of %s failed, so %s is refused", route, name)
+            return False
 
     def _offer(self) -> None:
         if self._turn:
@@ -275,9 +318,8 @@ class Worker:
 
     # -- attempts
 
-    def _start(
-        self, client: _Client, key: Key, demand: Demand, timeout: float | None, fields: bytes, inputs: list[bytes]
-    ) -> None:
+    def _start(self, client: _Client, order: _Order) -> None:
+        key, demand = order.key, order.demand
         client.room = client.room or self._room_for(client)
         if (client.scope, key) in self._held:
             self._watch(client, key)
@@ -289,29 +331,42 @@ class Worker:
             attempt = self._held[client.scope, key] = Attempt(key, demand, client)
             self._demands[demand] += 1
             client.room.take(demand)
-            build = partial(self._build, attempt, client.member.name, fields, inputs)
-            work = self._work(client, attempt, build, timeout)
-            self.working[attempt] = self._context.run(self._wire.loop.create_task, work)
+            self.working[attempt] = self._context.run(self._wire.loop.create_task, self._work(client, attempt, order))
 
     def _count_working(self, route: str) -> int:
         return sum(count for demand, count in self._demands.items() if demand.route == route)
 
-    def _build(self, attempt: Attempt, submitter: str, fields: bytes, inputs: list[bytes]) -> BaseTask:
-        task = self._services[attempt.demand.route].cls(**cbor.decode(fields))
-        task.id, _, task.attempt = attempt.key
-        task.submitter, task.mesh = submitter, self._host.task_mesh
-        task.inputs = [cbor.decode(each) for each in inputs]
+    def _build(self, client: _Client, order: _Order) -> BaseTask:
+        author = self._admit_author(client, order)  # first, since building a task runs its code
+        task = build_task(self._services[order.demand.route].cls, order.fields)
+        task.id, _, task.attempt = order.key
+        task.submitter, task.mesh = author, self._host.task_mesh
+        task.inputs = [decode_result(each) for each in order.inputs]
         return task
 
-    async def _work(
-        self, client: _Client, attempt: Attempt, build: Callable[[], BaseTask], timeout: float | None
-    ) -> None:
-        await attempt.run(build, timeout)
+    def _admit_author(self, client: _Client, order: _Order) -> str:
+        """Return what `Task.submitter` says. Raises `Unfit`, or ValueError for a signature that does not hold."""
+        if order.signature is None:
+            return client.member.name
+        route, peer_id, name = order.demand.route, authors.UNKNOWN, None
+        if order.signature:
+            peer_id, name = authors.verify(self._host, order.signature, order.key[0], kind_of(route), order.fields)
+        if not self._admits(route, peer_id, name):
+            raise Unfit(f"its allow= does not admit their author, {name or peer_id or 'who is unknown'}")
+        return name or peer_id or client.member.name
+
+    async def _work(self, client: _Client, attempt: Attempt, order: _Order) -> None:
+        await attempt.run(partial(self._build, client, order), order.timeout)
         assert attempt.status != "running", "every attempt ends with a report"
         del self.working[attempt]
         self._demands[attempt.demand] -= 1
         if not self._demands[attempt.demand]:
             del self._demands[attempt.demand]
+        if attempt.status == "refused":
+            self._drop(client.scope, attempt.key)
+            members = self._host.members
+            if not (client.member is members.own or members.understands(client.peer_id, REFUSALS)):
+                client.paused_until[order.demand.route] = self._wire.loop.time() + _PAUSE_S
         # The outcome counts against its submitter, which gets no more room while it leaves too much here.
         if self._held.get((client.scope, attempt.key)) is attempt:
             payer, size = self._charges[attempt] = client.member.peer_id, len(attempt.outcome) + _KEPT_OVERHEAD_BYTES
@@ -338,16 +393,16 @@ class Worker:
         assert self._kept_bytes[payer] >= 0, "an outcome is refunded once"
 
     async def _expire_outcomes(self) -> None:
-        try:
+        with suppress(asyncio.CancelledError):
             while True:
                 await asyncio.sleep(_EXPIRY_ROUND_S)
                 self._expire()
-        except asyncio.CancelledError:
-            # The end of `asyncio.run` cancels all tasks, also the attempts. That is no failure of theirs.
-            self._is_stopping = True
-            for attempt in self.working:
-                attempt.end("returned")
-            raise
+        # The end of `asyncio.run` cancels all tasks, also the attempts. That is a failure only of one that caused it.
+        self.begin_stop()
+        for attempt in self.working:
+            if error := exit_of(attempt):
+                attempt.on_own_exit(error)
+            attempt.end("returned")
 
     def _expire(self) -> None:
         oldest = self._wire.loop.time() - KEEP_S

@@ -79,10 +79,10 @@ _FIND = """SELECT c.oid::int AS id, quote_ident(nspname) AS schema, nspname = cu
 _LACKS_REPLICA_IDENTITY = """SELECT true FROM pg_class
     WHERE oid = 'peercore_queue'::regclass AND relreplident = 'd' AND pg_has_role(relowner, 'USAGE')"""
 _SUBSCRIPTION = """SELECT quote_ident(subname) FROM pg_subscription s JOIN pg_subscription_rel ON srsubid = s.oid
-    WHERE srrelid = 'peercore_messages'::regclass AND subenabled"""
+    WHERE srrelid = '{}'::regclass AND subenabled"""
 _IS_BEHIND = """SELECT CASE WHEN has_sequence_privilege(name, 'UPDATE') AND has_sequence_privilege(name, 'SELECT')
-    THEN (SELECT max(id) FROM peercore_messages) > coalesce(pg_sequence_last_value(name::regclass), 0) END
-    FROM pg_get_serial_sequence('peercore_messages', 'id') name"""
+    THEN (SELECT max({column}) FROM {table}) > coalesce(pg_sequence_last_value(name::regclass), 0) END
+    FROM pg_get_serial_sequence('{table}', '{column}') name"""
 
 ORDER = "priority, priority_tie, created_at NULLS FIRST, id"
 """The order of delivery."""
@@ -143,11 +143,11 @@ def _choose(db: Session, queues: list[Any]) -> Any:
     return None
 
 
-async def refuse_subscriber(db: Session) -> None:
+async def refuse_subscriber(db: Session, table: str, advice: str) -> None:
     """A row of ours would collide with one of the publisher's, and that stops the subscription for all its tables."""
-    if subscription := await db.connection.fetchval(_SUBSCRIPTION):
+    if subscription := await db.connection.fetchval(_SUBSCRIPTION.format(table)):
         raise Unavailable(
-            f"{db.url} is a copy that logical replication fills. Use the publisher or read_only=True; "
+            f"{db.url} is a copy that logical replication fills. {advice}; "
             f"to take over here, first run: ALTER SUBSCRIPTION {subscription} DISABLE"
         )
 
@@ -160,11 +160,11 @@ async def add_replica_identity(db: Session) -> None:
             await db.connection.execute(f"SET LOCAL lock_timeout = '1s'; {_REPLICA_IDENTITY}")
 
 
-async def advance_sequences(db: Session) -> None:
+async def advance_sequences(db: Session, column: str, *tables: str) -> None:
     """Logical replication copies rows but no sequences, so a former subscriber would give out ids that are taken."""
-    if await db.connection.fetchval(_IS_BEHIND):
+    if await db.connection.fetchval(_IS_BEHIND.format(table=tables[0], column=column)):
         async with db.transaction():
-            await db.connection.execute("LOCK peercore_messages IN EXCLUSIVE MODE")
-            for table in ("peercore_messages", "peercore_attempts"):
-                sequence = f"pg_get_serial_sequence('{table}', 'id')"
-                await db.connection.execute(f"SELECT setval({sequence}, max(id)) FROM {table}")
+            await db.connection.execute(f"LOCK {tables[0]} IN EXCLUSIVE MODE")
+            for table in tables:
+                sequence = f"pg_get_serial_sequence('{table}', '{column}')"
+                await db.connection.execute(f"SELECT setval({sequence}, max({column})) FROM {table}")

@@ -106,9 +106,10 @@ class Session:
         await self._configure(self.url.parameters.settings | {"search_path": path})
         self.last_free_id = 0
         if self._writes and not self.options.read_only:
-            await self._maintain(schema.refuse_subscriber(self), "tell whether a subscription fills its tables")
+            subscriber = schema.refuse_subscriber(self, "peercore_messages", "Use the publisher or read_only=True")
+            await self._maintain(subscriber, "tell whether a subscription fills its tables")
             await self._maintain(schema.add_replica_identity(self), "prepare its tables for logical replication")
-            await self.run(schema.advance_sequences(self))
+            await self.run(schema.advance_sequences(self, "id", "peercore_messages", "peercore_attempts"))
             await self._maintain(self._note_restart(), "extend the leases after the server's restart")
 
     def _note_outage(self) -> None:

@@ -19,6 +19,7 @@ from peercore.queue.location import server_url
 from peercore.queue.options import QueueOptions
 
 with needs_extra("postgres", "tasks_url"):
+    from peercore.queue.postgres import schema
     from peercore.queue.postgres.server import Loop, Server, ServerReplaced
     from peercore.queue.postgres.session import Session
 
@@ -35,7 +36,10 @@ _EXISTS = (
 )
 # A member that freezes within a transaction holds locks on the rows that its successor needs.
 # The number of jobs changes faster than the planner's statistics.
-_BEGIN = "SET LOCAL idle_in_transaction_session_timeout = '3s'; SET LOCAL enable_seqscan = off"
+_BEGIN = "SET LOCAL idle_in_transaction_session_timeout = {:.0f}; SET LOCAL enable_seqscan = off"
+_IDLE_MS, _READER_IDLE_MS = 3000, 60_000
+_MIN_BYTES_PER_MS = 50
+"""To the server a session is idle until a whole statement has arrived, and as soon as the response has left."""
 _DEADLOCK = "40P01"
 _MAX_TRIES = 5
 
@@ -44,19 +48,24 @@ class _JobSession(Session):
     async def _open_tables(self) -> None:
         if (version := await self.run(self._version())) != VERSION:
             raise OSError(f"the jobs in {self.url} have version {version}, and this release reads version {VERSION}")
+        subscriber = schema.refuse_subscriber(self, "peercore_jobs", "Use the publisher")
+        await self._maintain(subscriber, "tell whether a subscription fills the table of jobs")
+        await self.run(schema.advance_sequences(self, "number", "peercore_jobs"))
 
     async def _version(self) -> Any:
         async with self.transaction():
-            await self.connection.execute(f"{_BEGIN}; SELECT pg_advisory_xact_lock({_CREATION_LOCK})")
+            await self.connection.execute(f"{_BEGIN.format(_IDLE_MS)}; SELECT pg_advisory_xact_lock({_CREATION_LOCK})")
             if not await self.connection.fetchval(_EXISTS):
                 first_row = f"INSERT INTO peercore_job_store VALUES ({VERSION}, '{randomness.token(16).hex()}')"
                 await self.connection.execute(_translated(";".join([*TABLES, *_SHARED_TABLES, first_row])))
             return await self.connection.fetchval("SELECT max(version) FROM peercore_job_store")
 
-    async def transact(self, statements: Sequence[Statement]) -> list[Any]:
-        """Return the rows of the last statement."""
+    async def transact(self, statements: Sequence[Statement], size: int) -> list[Any]:
+        """Return the rows of the last statement. Their values take `size` bytes."""
+        takes_locks = not all(sql.startswith("SELECT") for sql, _ in statements)
+        idle_ms = _IDLE_MS + size / _MIN_BYTES_PER_MS if takes_locks else _READER_IDLE_MS
         async with self.transaction():
-            await self.connection.execute(_BEGIN)
+            await self.connection.execute(_BEGIN.format(idle_ms))
             results = [await self.connection.fetch(_translated(sql), *values) for sql, values in statements]
         return [tuple(row) for row in results[-1]]
 
@@ -64,7 +73,8 @@ class _JobSession(Session):
 class Postgres:
     """A `Backend` with one connection. It has a thread, since the session needs an event loop of its own kind."""
 
-    exists = True
+    exists = is_shared = True
+    connections = 0
 
     def __init__(self, url: str) -> None:
         check_text(tasks_url=url)
@@ -114,9 +124,10 @@ class Postgres:
     async def _try(self, statements: Sequence[Statement], tries: int) -> list[Any]:
         if not self._session.is_open:
             await self._session.open()
+            self.connections += 1
         size = sum(len(value) for _, values in statements for value in values if isinstance(value, bytes))
         try:
-            return list(await self._session.run(self._session.transact(statements), size))
+            return list(await self._session.run(self._session.transact(statements, size), size))
         except sqlite3.Error as error:
             is_undone = isinstance(error, ServerReplaced) or getattr(error.__cause__, "sqlstate", None) == _DEADLOCK
             if not is_undone or tries == 1:

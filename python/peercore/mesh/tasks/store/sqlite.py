@@ -16,6 +16,8 @@ _DIALECT = {"serial": "INTEGER", "blob": "BLOB", "now": "((julianday('now') - 24
 class Sqlite:
     """A `Backend` whose file is made when it is first needed."""
 
+    is_shared, connections = False, 0
+
     def __init__(self, folder: Path | None) -> None:
         self._path = folder / "jobs.db" if folder else None
         self._database = Database(self._path, VERSION, [table.format_map(_DIALECT) for table in TABLES])

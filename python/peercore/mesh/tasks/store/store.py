@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import heapq
+import math
 from collections import deque
 from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterable, Sequence
 from pathlib import Path
@@ -34,6 +36,9 @@ class Owner(Protocol):
     def lose(self, ids: Collection[str]) -> None:
         """Stop running jobs that another member has taken over."""
 
+    def recall(self, job_id: str) -> tuple[Record, Sequence[str]] | None:
+        """Return what `add` would take for a job that the store has lost, or None if the owner has forgotten it."""
+
     def knows(self, kind: str) -> bool:
         """Return whether this member can take over the jobs of a class."""
 
@@ -58,6 +63,8 @@ class JobStore:
 
     def __init__(self, folder: Path | None, url: str | None) -> None:
         self._backend, self.is_shared = backend_for(folder, url), url is not None
+        self.folder, self._connections = folder, 0
+        self._too_large = math.inf  # the size of a change for which the disk has no room
         self._is_in_memory = folder is None and url is None
         self._unwanted: list[str] = []
         self._additions: deque[_Addition] = deque()
@@ -88,6 +95,8 @@ class JobStore:
 
     async def close(self) -> None:
         """Finish the writes, unless the database fails. Safe to call at any time."""
+        if self._changes:
+            self._start(self._write_changes)  # the end of `asyncio.run` has cancelled all tasks
         self._is_open = False
         writers = [self._tasks[each] for each in (self._write_additions, self._write_changes) if each in self._tasks]
         for task in set(self._tasks.values()).difference(writers):
@@ -126,6 +135,10 @@ class JobStore:
         else:
             future.set_result(False)
         return future
+
+    def lacks_room_for(self, job_id: str) -> bool:
+        """Return whether the last change of a job waits for room on the disk."""
+        return job_id in self._changes and _size_of(self._changes[job_id][0]) >= self._too_large
 
     def forget(self, job_id: str) -> None:
         """Delete an ended job soon if it lies in memory. A later `save` of it succeeds, and stores nothing."""
@@ -173,18 +186,48 @@ class JobStore:
                 future.set_exception(error)
 
     async def _write_changes(self) -> None:
+        # After a failure the smallest change goes first, so that a large one holds up no other.
+        count = MAX_ROWS
         while self._changes:
-            batch = _first_batch((job, len(job.state) + len(job.outcome or b"")) for job, _ in self._changes.values())
+            jobs: Iterable[Record] = (job for job, _ in self._changes.values())
+            jobs = jobs if count == MAX_ROWS else heapq.nsmallest(count, jobs, key=_size_of)
+            batch = _first_batch((each, _size_of(each)) for each in jobs)
             try:
-                self._lose(await self._table.update(batch))
+                absent = await self._table.update(batch)
+                # In memory, only `forget` deletes a job.
+                restored = await self._restore(absent) if absent and not self._is_in_memory else ()
             except OSError as error:
                 self._report(error)
-                if not self._is_open:
+                if count == 1 and not self._is_open:
                     return
-                await asyncio.sleep(ROUND_S)
+                if count == 1:
+                    self._too_large = _size_of(batch[0]) if "disk is full" in str(error) else math.inf
+                    await asyncio.sleep(ROUND_S)
+                count = 1
             else:
+                count = min(2 * count, MAX_ROWS)
                 for record in batch:
-                    self._on_saved(record)
+                    if record.id not in restored:
+                        self._on_saved(record)
+        self._too_large = math.inf
+
+    async def _restore(self, ids: Collection[str]) -> list[str]:
+        """Handle jobs that are not this member's in the database. Return those that are now, and need their changes.
+
+        Only another owner's row shows a takeover. A missing row was lost, as in a failover, and is stored again.
+        """
+        owners, restored = await self._table.owners_of(sorted(ids)), []
+        for job_id in sorted(ids):
+            job = None if job_id in owners else self._owner.recall(job_id)
+            if job and not await self._table.insert([job[0]], {job_id: job[1]}):
+                logger.warning("The store had lost the job %r, which is now stored again", job_id)
+                owners[job_id] = self._table.owner
+            if owners.get(job_id) == self._table.owner:
+                restored.append(job_id)
+                if job_id not in self._changes and (job := self._owner.recall(job_id)):
+                    self.save(job[0])
+        self._lose(sorted(set(ids).difference(restored)))
+        return restored
 
     def _on_saved(self, record: Record) -> None:
         if (change := self._changes.pop(record.id, None)) is None:
@@ -219,7 +262,8 @@ class JobStore:
             self._report(error)
 
     async def _round(self) -> None:
-        if (self.is_shared and await self._takeover.beat()) or self._needs_reload:
+        may_have_lost = self.is_shared and await self._takeover.beat()
+        if may_have_lost or self._needs_reload or self._connections != self._backend.connections:
             await self._reload()
         if self.is_shared and (taken := await self._takeover.take()):
             logger.info("This member takes over %d jobs", len(taken))
@@ -233,9 +277,10 @@ class JobStore:
 
     async def _reload(self) -> None:
         """Make the owner's jobs those that the database says."""
-        self._needs_reload, held = False, set(self._held)
+        self._needs_reload, self._connections, held = False, self._backend.connections, set(self._held)
         own = await self._table.own_ids(requested=False)
-        self._lose(held.difference(own) & self._held)
+        # A job with a change on its way may just have been settled, and that write finds out what became of it.
+        await self._restore((held.difference(own) & self._held).difference(self._changes))
         for ids in batches([each for each in own if each not in self._held]):
             # A round hands each request over again, and only a cancellation can be done twice.
             records = await self._read_own(ids)
@@ -280,6 +325,10 @@ class JobStore:
     def _report(self, error: OSError) -> None:
         if self._log_throttle.admit() is not None:
             logger.warning("The store of jobs has failed, and is tried again: %s", error)
+
+
+def _size_of(change: Record) -> int:
+    return len(change.state) + len(change.outcome or b"")
 
 
 def _first_batch(sized: Iterable[tuple[Record, int]]) -> list[Record]:

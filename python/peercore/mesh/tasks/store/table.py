@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from peercore.base import randomness
-from peercore.mesh.tasks.store.schema import Backend, Statement, marks
+from peercore.mesh.tasks.store.schema import SPECS, Backend, Statement, marks
 from peercore.mesh.tasks.store.sqlite import Sqlite
 
 MAX_ROWS = 256
@@ -17,10 +17,16 @@ REQUESTS = {"cancel": ("waiting", "running"), "repeat": ("done", "failed", "canc
 """What an owner can be asked to do, and to jobs of which status."""
 
 _COLUMNS = """id, kind, spec, status, state, outcome, attempt, worker, progress, settled_at IS NOT NULL,
-    owner, request, submitted_at"""
+    owner, request, submitted_at, batch < 0"""
 _INSERT = """INSERT INTO peercore_jobs (mesh, owner, batch, id, kind, spec, status, state, attempt, submitted_at)
-    VALUES %s ON CONFLICT DO NOTHING"""
+    VALUES %s ON CONFLICT (id, mesh) DO NOTHING"""
 _INSERT_ROW = "(?, ?, ?, ?, ?, ?, 'waiting', ?, 0, {now})"
+_MAX_INLINE_BYTES = 32_000
+_APART = b"\x81\x02"
+"""In place of a spec that lies in `peercore_job_specs`. To 0.7.0 it is a later format, so it leaves the job alone."""
+_INSERT_SPEC = """INSERT INTO peercore_job_specs SELECT number, ? FROM peercore_jobs
+    WHERE id = ? AND mesh = ? AND batch = ?"""
+_SPEC = "SELECT specs.spec FROM peercore_job_specs specs JOIN peercore_jobs USING (number) WHERE id = ? AND mesh = ?"
 _INSERT_INPUTS = "INSERT INTO peercore_job_inputs VALUES %s ON CONFLICT DO NOTHING"
 # With `mesh = ?` and stale statistics, PostgreSQL would read the whole index for each batch.
 _UPDATE = """UPDATE peercore_jobs SET status = column2, state = column3, outcome = column4, attempt = column5,
@@ -47,6 +53,8 @@ class Record(NamedTuple):
         The outcome is final and its hook has run. The job is not loaded again, and is deleted after a day.
     owner, request, submitted_at
         The store sets these: a peer id, one of `REQUESTS`, and Unix time.
+    is_taken
+        The job has been taken over from the member that stored it.
     """
 
     id: str
@@ -62,6 +70,7 @@ class Record(NamedTuple):
     owner: str = ""
     request: str | None = None
     submitted_at: float = 0.0
+    is_taken: bool = False
 
 
 def backend_for(folder: Path | None, url: str | None) -> Backend:
@@ -82,33 +91,49 @@ class JobTable:
     async def insert(self, records: Sequence[Record], inputs: Mapping[str, Sequence[str]]) -> dict[str, Record]:
         """Store waiting jobs with the ids of their inputs. Return the stored jobs that had one of the ids already."""
         batch, ids = randomness.source.getrandbits(62), [each.id for each in records]
-        rows = [(self.mesh, self.owner, batch, each.id, each.kind, each.spec, each.state) for each in records]
+        apart = {each.id: each.spec for each in records if len(each.spec) > _MAX_INLINE_BYTES}
+        apart = {} if self.backend.is_shared else apart  # PostgreSQL does this itself
+        origin = self.mesh, self.owner, batch
+        rows = [(*origin, job.id, job.kind, _APART if job.id in apart else job.spec, job.state) for job in records]
         edges = [(self.mesh, each, job) for job in inputs for each in inputs[job]]
         older = f"SELECT {_COLUMNS} FROM peercore_jobs WHERE id IN ({marks(ids)}) AND mesh = ? AND batch <> ?"
         found = await self.backend.run(
+            *((sql, ()) for sql in SPECS if apart),
             *_for_rows(_INSERT, _INSERT_ROW, rows),
+            *((_INSERT_SPEC, (spec, job_id, self.mesh, batch)) for job_id, spec in apart.items()),
             *_for_rows(_INSERT_INPUTS, "(?, ?, ?)", edges),
             (older, [*ids, self.mesh, batch]),
         )
-        return {row[0]: Record(*row) for row in found}
+        return await self._records_of(found)
 
     async def update(self, records: Sequence[Record]) -> set[str]:
-        """Store what can change of jobs. Return the ids of those that have another owner, and stay as they were."""
+        """Store what can change of jobs. Return the ids of those that are not stored, or have another owner."""
         ids = [each.id for each in records]
         rows = [
             (job.id, job.status, job.state, job.outcome, job.attempt, job.worker, job.progress, job.is_settled)
             for job in records
         ]
-        foreign = f"SELECT id FROM peercore_jobs WHERE id IN ({marks(ids)}) AND mesh = ? AND owner <> ?"
-        updates = _for_rows(_UPDATE, _UPDATE_ROW, rows, self.mesh + self.owner)
-        return {row[0] for row in await self.backend.run(*updates, (foreign, [*ids, self.mesh, self.owner]))}
+        own = f"SELECT id FROM peercore_jobs WHERE id IN ({marks(ids)}) AND mesh || owner = ?"
+        updates = list(_for_rows(_UPDATE, _UPDATE_ROW, rows, self.mesh + self.owner))
+        values = [*ids, self.mesh + self.owner]
+        # One row in place of many, since sqlite3 has to get the GIL back for each.
+        if await self.backend.run(*updates, (f"SELECT count(*) FROM ({own}) AS own", values)) == [(len(ids),)]:
+            return set()
+        return set(ids).difference(row[0] for row in await self.backend.run(*updates, (own, values)))
 
     async def get(self, ids: Sequence[str]) -> dict[str, Record]:
         """Return those of the jobs that exist, whoever owns them."""
         rows = []
         for some in batches(ids):
             rows += await self._select(_COLUMNS, f"id IN ({marks(some)}) ORDER BY number", *some)
-        return {row[0]: Record(*row) for row in rows}
+        return await self._records_of(rows)
+
+    async def owners_of(self, ids: Sequence[str]) -> dict[str, str]:
+        """Return the owner of each of the jobs that exists."""
+        rows = []
+        for some in batches(ids):
+            rows += await self._select("id, owner", f"id IN ({marks(some)})", *some)
+        return dict(rows)
 
     async def own_ids(self, *, requested: bool) -> list[str]:
         """Return the owner's jobs that have a request, or else the unsettled ones, in order of submission."""
@@ -150,6 +175,15 @@ class JobTable:
         delete = f"DELETE FROM peercore_jobs WHERE number IN ({_PRUNABLE}) AND {_EXPIRED}", [KEEP_S, KEEP_S]
         while await self.backend.run(delete, (f"SELECT 1 WHERE EXISTS ({_PRUNABLE})", [KEEP_S])):
             pass  # short transactions, so that other writes get their turn
+
+    async def _records_of(self, rows: list[Any]) -> dict[str, Record]:
+        records = {row[0]: Record(*row) for row in rows}
+        for record in [each for each in records.values() if each.spec == _APART and not self.backend.is_shared]:
+            if found := await self.backend.run((_SPEC, (record.id, self.mesh))):
+                records[record.id] = record._replace(spec=found[0][0])
+            else:  # it has just been pruned
+                del records[record.id]
+        return records
 
     async def _select(self, columns: str, condition: str, *values: object) -> list[Any]:
         query = f"SELECT {columns} FROM peercore_jobs WHERE mesh = ? AND {condition}"

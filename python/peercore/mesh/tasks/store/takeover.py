@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import hashlib
+from collections import deque
 from collections.abc import Callable
 
 from peercore.base import randomness
 from peercore.mesh.tasks.store.schema import marks
 from peercore.mesh.tasks.store.table import JobTable
+from peercore.mesh.tasks.wire import encode_error
 
 GONE_ROUNDS = 3
 """Without a heartbeat, until a member that the mesh has lost too is gone. One that is only cut off keeps its jobs."""
@@ -19,8 +22,22 @@ _BEAT = """INSERT INTO peercore_job_owners VALUES (?, ?, ?, ?)
 _OWNERS = "SELECT owner, heartbeat, epoch FROM peercore_job_owners WHERE mesh = ?"
 _ITS_JOBS = f"mesh = ? AND owner = ? AND {_ACTIVE}"
 _STILL_SILENT = "mesh = ? AND owner = ? AND heartbeat = ?"
-_TAKE = f"""WITH gone AS (UPDATE peercore_job_owners SET epoch = epoch + 1 WHERE {_STILL_SILENT} RETURNING 1)
-    UPDATE peercore_jobs SET owner = ? WHERE {_ITS_JOBS} AND kind IN (%s) AND EXISTS (SELECT FROM gone) RETURNING id"""
+_GONE = f"WITH gone AS (UPDATE peercore_job_owners SET epoch = epoch + 1 WHERE {_STILL_SILENT} RETURNING 1)"
+# A job's `batch` has done its work once the row is stored. From a takeover on, it holds the mark of the first owner.
+_HAND_ON = "owner = ?, batch = CASE WHEN batch = ? THEN 0 WHEN batch < 0 THEN batch ELSE ? END"
+_TAKE = f"""{_GONE} UPDATE peercore_jobs SET {_HAND_ON}
+    WHERE {_ITS_JOBS} AND kind IN (%s) AND EXISTS (SELECT FROM gone) RETURNING id"""
+_IS_TO_CANCEL = "request = 'cancel' AND status IN ('waiting', 'running')"
+_CANCEL = f"""{_GONE} UPDATE peercore_jobs SET {_HAND_ON}, status = 'cancelled', outcome = ?, request = NULL
+    WHERE {_ITS_JOBS} AND {_IS_TO_CANCEL} AND EXISTS (SELECT FROM gone)"""
+_NOBODY = "nobody"
+"""The owner of a job that was cancelled for a gone owner. It has no heartbeat, so whoever can run the hook takes it."""
+_LENT = "mesh = ? AND batch = ? AND settled_at IS NULL AND status = 'waiting' AND owner <> ?"
+_TAKE_BACK = f"""WITH heirs AS (UPDATE peercore_job_owners SET epoch = epoch + 1
+        WHERE mesh = ? AND owner IN (SELECT owner FROM peercore_jobs WHERE {_LENT}))
+    UPDATE peercore_jobs SET owner = ?, batch = 0 WHERE {_LENT} AND kind IN (%s) RETURNING id"""
+_NOTICE_ROUNDS = 2
+"""How long jobs that were taken back rest. Their last owner still runs, and hands them out until its next round."""
 _FORGET = f"DELETE FROM peercore_job_owners WHERE {_STILL_SILENT}"
 # Such as a job that is to be repeated long after its owner was forgotten.
 _LIST_MISSING_OWNERS = f"""INSERT INTO peercore_job_owners SELECT DISTINCT mesh, owner, 0, CAST(? AS bigint)
@@ -36,7 +53,8 @@ class Takeover:
         self._is_living, self._knows = is_living, knows
         self._silent_rounds: dict[tuple[str, int], int] = {}  # by owner and heartbeat
         self._epoch: int | None = None
-        self._rounds = 0
+        self._rounds = self._takes = 0
+        self._resting: deque[list[str]] = deque([[]] * _NOTICE_ROUNDS)
 
     async def beat(self) -> bool:
         """Begin a round with a heartbeat. Return whether this member may have lost jobs since the last one."""
@@ -50,19 +68,39 @@ class Takeover:
         return self._epoch != before
 
     async def take(self) -> list[str]:
-        """Take the jobs of those who are gone, as far as this member knows their classes. Return their ids."""
-        taken = []
+        """Take the jobs of those who are gone, and this member's own waiting jobs back. Return their ids.
+
+        It takes only jobs whose classes it knows.
+        """
+        self._resting.append(await self._take_back() if self._takes % _LIST_ROUNDS == 0 else [])
+        self._takes += 1
+        taken = [*self._resting.popleft()]
         for (owner, heartbeat), rounds in self._silent_rounds.items():
             if rounds >= (SILENT_ROUNDS if self._is_living(owner) else GONE_ROUNDS):
                 taken += await self._take_from(owner, heartbeat)
         return taken
 
     async def _take_from(self, owner: str, heartbeat: int) -> list[str]:
-        gone = self._mesh, owner
-        kinds = await self._run((f"SELECT DISTINCT kind FROM peercore_jobs WHERE {_ITS_JOBS}", gone))
-        if not kinds:
+        gone, taken = (self._mesh, owner), []
+        query = f"SELECT kind, bool_or({_IS_TO_CANCEL}) FROM peercore_jobs WHERE {_ITS_JOBS} GROUP BY kind"
+        if not (kinds := await self._run((query, gone))):
             await self._run((_FORGET, (*gone, heartbeat)))
+        if known := [kind for kind, _ in kinds if self._knows(kind)]:
+            heir = self._own_id, _mark_of(self._own_id), _mark_of(owner)
+            taken = await self._run((_TAKE % marks(known), (*gone, heartbeat, *heir, *gone, *known)))
+        if any(is_to_cancel for kind, is_to_cancel in kinds if kind not in known):
+            outcome = encode_error("TaskCancelled", "the job was cancelled")
+            await self._run((_CANCEL, (*gone, heartbeat, _NOBODY, 0, _mark_of(owner), outcome, *gone)))
+        return [job_id for (job_id,) in taken]
+
+    async def _take_back(self) -> list[str]:
+        lent = self._mesh, _mark_of(self._own_id), self._own_id
+        kinds = await self._run((f"SELECT DISTINCT kind FROM peercore_jobs WHERE {_LENT}", lent))
         if not (known := [kind for (kind,) in kinds if self._knows(kind)]):
             return []
-        rows = await self._run((_TAKE % marks(known), (*gone, heartbeat, self._own_id, *gone, *known)))
+        rows = await self._run((_TAKE_BACK % marks(known), (self._mesh, *lent, self._own_id, *lent, *known)))
         return [job_id for (job_id,) in rows]
+
+
+def _mark_of(peer_id: str) -> int:
+    return -1 - int.from_bytes(hashlib.sha256(peer_id.encode()).digest()[:7], "big")

@@ -1,0 +1,43 @@
+"""Who has submitted a job. In a shared store a job may get another owner, so there it carries a signature."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from peercore import _core
+from peercore.mesh.tasks.host import Host
+from peercore.signed import Format
+
+_FORMAT = Format("job", 1, (bytes, str, str, bytes))
+UNKNOWN = ""
+"""Stands for the author of a job that 0.7.0 has stored without a signature, and that has changed its owner since."""
+
+
+def sign(host: Host, job_id: str, kind: str, fields: bytes) -> list[Any]:
+    """Return this member's signed record of a job. One without a folder is soon forgotten, so it adds its proof."""
+    record = _FORMAT.sign(host.node.identity, host.members.mesh_id, job_id, kind, _core.sha256(fields))
+    return [record, [] if host.members.own.is_lasting else host.members.proof]
+
+
+def claimed_by(signature: Any) -> str:
+    """Return the peer id that a signature names, without checking it. Raises ValueError."""
+    return _FORMAT.read_unchecked(_parts_of(signature)[0]).author
+
+
+def verify(host: Host, signature: Any, job_id: str, kind: str, fields: bytes) -> tuple[str, str | None]:
+    """Return the peer id of a job's author, and its name if it still has one in the mesh. Raises ValueError."""
+    record, proof = _parts_of(signature)
+    peer_id, _, content = _FORMAT.open(record)
+    if content != [host.members.mesh_id, job_id, kind, _core.sha256(fields)]:
+        raise ValueError(f"the job {job_id!r} is not the one that its author has signed")
+    if host.members.is_removed(peer_id):
+        return peer_id, None
+    member = host.members.get(peer_id)
+    return peer_id, member.name if member else host.members.name_in(peer_id, proof)
+
+
+def _parts_of(signature: Any) -> tuple[bytes, list[Any]]:
+    match signature:
+        case [bytes(record), list(proof), *_]:
+            return record, proof
+    raise ValueError("expected the signed record of a job's author, and a proof")

@@ -1,0 +1,91 @@
+"""Whether a worker that has vanished with an attempt has died. Only such deaths count against a job.
+
+Verdict   Evidence
+--------  --------
+died      this member saw the run alive, and then saw its process end without leaving, or silent for `SILENCE_S`
+died      the worker's next run reports that its folder shows an unclean end of that run
+innocent  the worker left, was removed, is back in the same run, or reports no unclean end; or no evidence comes
+
+The job does not wait for the verdict.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection
+from typing import NamedTuple
+from weakref import WeakSet
+
+from peercore.base import clock
+from peercore.members import Entry, Members
+from peercore.mesh.tasks.host import Host
+from peercore.mesh.tasks.job_state import JobState, Placement
+from peercore.mesh.tasks.wire import SECTION, read_section
+
+SILENCE_S = 300.0
+
+
+class _Case(NamedTuple):
+    job: JobState
+    placement: Placement
+    entry: Entry | None  # if this member has seen the worker alive
+    since: float
+
+
+class Blame:
+    """Keeps `JobState.deaths` and `JobState.open_cases`, and calls `on_verdict` when it has changed them."""
+
+    def __init__(self, host: Host, on_verdict: Callable[[JobState], None]) -> None:
+        self._host, self._membership, self._on_verdict = host, Members.of(host.node), on_verdict
+        self._cases: dict[str, list[_Case]] = {}  # by the worker's peer id
+        self._seen_alive = WeakSet(each for each in self._membership.all() if each.is_living)
+        self.stop = self._membership.watch(self._on_entry)
+
+    def open_case(self, job: JobState, placement: Placement) -> None:
+        """Begin to look for evidence on a lost attempt."""
+        entry = self._membership.get(placement.peer_id)
+        case = _Case(job, placement, entry if entry in self._seen_alive else None, clock.monotonic())
+        job.open_cases += 1
+        if (has_died := self._judge(case)) is None:
+            self._cases.setdefault(placement.peer_id, []).append(case)
+        else:
+            self._close(case, has_died)
+
+    def on_return(self, peer_id: str, crashed: Collection[bytes]) -> None:
+        """Close the cases of a worker that has said which of its runs have crashed."""
+        self._decide(peer_id, lambda case: case.placement.run in crashed)
+
+    def check(self) -> None:
+        """Close the cases whose time is up."""
+        for peer_id in list(self._cases):
+            self._decide(peer_id, self._judge)
+
+    def _on_entry(self, entry: Entry) -> None:
+        if entry.is_living:
+            self._seen_alive.add(entry)
+        self._decide(entry.peer_id, self._judge)
+
+    def _decide(self, peer_id: str, judge: Callable[[_Case], bool | None]) -> None:
+        for case in self._cases.pop(peer_id, ()):
+            if (has_died := judge(case)) is None:
+                self._cases.setdefault(peer_id, []).append(case)
+            else:
+                self._close(case, has_died)
+
+    def _judge(self, case: _Case) -> bool | None:
+        _, placement, entry, since = case
+        # To a removed member all workers seem to die.
+        if case.job.is_final or self._host.is_removed() or self._host.members.is_removed(placement.peer_id):
+            return False
+        is_late = clock.monotonic() - since > SILENCE_S
+        if entry and not entry.is_living and read_section(entry.sections.get(SECTION))[0] == placement.run:
+            if entry.status == "left":
+                return False
+            if entry.is_gone or is_late:
+                return True
+        return False if is_late else None
+
+    def _close(self, case: _Case, has_died: bool) -> None:
+        case.job.open_cases -= 1
+        if has_died:
+            case.job.deaths = [*case.job.deaths, case.placement.attempt]
+        self._on_verdict(case.job)

@@ -1,0 +1,133 @@
+"""Runs the `success` or `failure` of final jobs.
+
+A hook may end the process. So each start after the first is counted on disk beforehand, and the count is taken back if
+the mesh stops in good order. Hooks with a count take turns, so that only the guilty one reaches the limit.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+from collections.abc import Callable
+from contextlib import suppress
+
+from peercore.base.log_throttle import LogThrottle
+from peercore.base.waiting import poll_until
+from peercore.mesh.member_list import logger
+from peercore.mesh.tasks import authors
+from peercore.mesh.tasks.base_task import CLASSES, BaseTask
+from peercore.mesh.tasks.exits import ACTOR, exit_of
+from peercore.mesh.tasks.host import Host
+from peercore.mesh.tasks.job_state import JobState
+from peercore.mesh.tasks.values import build_task
+
+MAX_RESTARTS = 3
+GRACE_S = 2.0
+_POLL_S = 0.25
+_TURN_S = 5.0
+"""How long a hook that has not ended keeps the others from their turns."""
+
+
+class Hooks:
+    """`save` stores a job whose hook is still due, and `on_settled` learns of a job whose hook has run."""
+
+    def __init__(
+        self, host: Host, save: Callable[[JobState], asyncio.Future[bool]], on_settled: Callable[[JobState], None]
+    ) -> None:
+        self._host, self._save, self._on_settled = host, save, on_settled
+        self._tasks: set[asyncio.Task[object]] = set()
+        self._counted: dict[JobState, None] = {}
+        self._turn = asyncio.Lock()
+        self._log_throttle = LogThrottle(10, 60.0)
+
+    def start(self, job: JobState, may_have_begun: bool) -> None:
+        """Run a job's hook as soon as that is possible."""
+        self._tasks.add(task := asyncio.create_task(self._run(job, may_have_begun)))
+        task.add_done_callback(self._tasks.discard)
+
+    async def finish(self) -> None:
+        """Give the hooks their grace period."""
+        if self._tasks and not self._host.is_removed():
+            await asyncio.wait(self._tasks, timeout=GRACE_S)
+
+    def cancel(self) -> None:
+        """End the hooks. They stay due."""
+        for task in self._tasks:
+            task.cancel()
+        for job in list(self._counted):
+            self._take_count_back(job)
+
+    async def _run(self, job: JobState, may_have_begun: bool) -> None:
+        ACTOR.set(job)
+        with suppress(asyncio.CancelledError):
+            while not await self._try(job, await self._build(job), may_have_begun):
+                self._take_count_back(job)
+            self._counted.pop(job, None)
+            self._on_settled(job)
+            return
+        if exit_of(job):
+            self._counted.pop(job, None)
+
+    async def _build(self, job: JobState) -> BaseTask:
+        """Wait for a class that takes the job. After a restart, the application may import it later."""
+        unfit = None
+
+        def can_begin() -> bool:
+            is_member = self._host.is_running() and not self._host.is_removed()
+            return is_member and (job.cls or CLASSES.get(job.kind, unfit)) is not unfit
+
+        while True:
+            await poll_until(can_begin, interval=_POLL_S)
+            cls = job.cls or CLASSES[job.kind]
+            try:
+                task = build_task(cls, job.spec.fields)
+                task.id, task.attempt, task.mesh = job.id, job.attempt, self._host.task_mesh
+                task.submitter = self._author_of(job)
+            except (Exception, SystemExit) as error:
+                unfit, job.cls = cls, None
+                if self._log_throttle.admit() is not None:
+                    logger.error("The hook of the %s job %r cannot begin, and stays due: %r", job.kind, job.id, error)
+            else:
+                return task
+
+    def _author_of(self, job: JobState) -> str:
+        if not job.foreign_author:
+            return self._host.members.own.name
+        peer_id, name = authors.verify(self._host, job.spec.signature, job.id, job.kind, job.spec.fields)
+        return name or peer_id
+
+    async def _try(self, job: JobState, task: BaseTask, may_have_begun: bool) -> bool:
+        """Return False if the hook is still due."""
+        if job.hook_restarts >= MAX_RESTARTS:
+            text = "The hook of the %s job %r is given up, because the process has ended during it %d times"
+            logger.error(text, job.kind, job.id, job.hook_restarts)
+            return True
+        if not job.hook_restarts:
+            return await self._call(job, task, may_have_begun)
+        async with self._turn:
+            self._tasks.add(call := asyncio.create_task(self._call(job, task, True)))
+            call.add_done_callback(self._tasks.discard)
+            await asyncio.wait([call], timeout=_TURN_S)
+        return await call
+
+    async def _call(self, job: JobState, task: BaseTask, is_counted: bool) -> bool:
+        if is_counted:
+            job.hook_restarts += 1
+            self._counted[job] = None
+            if not await asyncio.shield(self._save(job)):
+                return True  # it is another member's now, or was repeated
+        try:
+            called = task.success(job.result()) if job.status == "done" else task.failure(job.error())
+            if inspect.isawaitable(called):
+                await called
+        except (Exception, SystemExit):
+            if self._host.is_removed():  # which may be the cause
+                return False
+            logger.exception("The hook of the %s job %r failed", job.kind, job.id)
+        return True
+
+    def _take_count_back(self, job: JobState) -> None:
+        if job in self._counted:
+            del self._counted[job]
+            job.hook_restarts -= 1
+            self._save(job)
