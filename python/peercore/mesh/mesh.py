@@ -235,7 +235,7 @@ class Mesh(Participant):
         last: list[Any] = [self.tasks, self._gateways, self._servers]
         if grace is not None:  # the period runs beside that of the tasks, and while all that a call may use still works
             last = [_AtStop(self._wait_for_running), *last, _AtStop(partial(self._begin_grace, grace))]
-        self._parts += [self._overview, *last]
+        self._parts += [self._overview, *last, _AtStop(self.tasks.begin_stop)]
         self._presence: dict[str, Any] = {}
 
     @property
