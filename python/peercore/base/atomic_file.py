@@ -60,10 +60,11 @@ def atomic_write(
     finally:
         with suppress(OSError):
             os.unlink(temporary)
-    _sync_folder(os.path.dirname(name) or os.curdir)
+    sync_folder(os.path.dirname(name) or os.curdir)
 
 
-def _sync_folder(folder: str) -> None:
+def sync_folder(folder: str) -> None:
+    """Make the names in a folder last through a loss of power."""
     try:
         descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
         try:
