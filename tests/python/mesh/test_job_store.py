@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import shutil
 import sqlite3
 from pathlib import Path
 
@@ -9,6 +10,7 @@ import pytest
 from queue_servers import pgbouncer, sql
 from waiting import until
 
+from benchmarks.servers import postgres
 from peercore.mesh.tasks.store import JobStore, Record, store, table, takeover
 from peercore.node.errors import NodeClosed
 
@@ -296,3 +298,50 @@ async def test_it_works_behind_a_transaction_pooler(shared, postgres_server):
         await opened.add(job("x"))
         assert await opened.save(settled("x"))
         await opened.close()
+
+
+async def test_a_sequence_that_is_behind_loses_no_job(shared):
+    opened, _ = await shared.open()
+    await asyncio.gather(opened.add(job("x")), opened.add(job("y")))
+    sql(shared.url, "SELECT setval('peercore_jobs_number_seq', 1, false)")
+    with pytest.raises(OSError, match="sequence is behind"):
+        await opened.add(job("z"))
+    await opened.close()
+    opened, _ = await shared.open()
+    assert await opened.add(job("z")) is None
+    assert list(await opened.get(["z", "y", "x"])) == ["x", "y", "z"]
+
+
+@pytest.mark.slow
+async def test_a_copy_that_a_subscription_fills_is_refused(shared):
+    with postgres("--fsync=off", "--wal_level=logical") as source, postgres("--fsync=off") as copy:
+        for shared.url in (source.url, copy.url):
+            await (await shared.open())[0].close()
+        sql(source.url, "CREATE PUBLICATION jobs FOR TABLE peercore_jobs")
+        sql(copy.url, f"CREATE SUBSCRIPTION copy CONNECTION '{source.url}' PUBLICATION jobs")
+        with pytest.raises(OSError, match="ALTER SUBSCRIPTION copy DISABLE"):
+            await shared.open()
+
+
+async def test_a_large_spec_has_a_file_for_as_long_as_its_row(local, monkeypatch):
+    opened, _ = await local.open()
+    large = job("x")._replace(spec=bytes(200_000))
+    assert await opened.add(large) is None
+    assert (await opened.add(large._replace(spec=b"1" * 200_000))).spec == large.spec
+    (file,) = (local.folder / "jobs").iterdir()
+    file.with_name("00.job.1-2.tmp").touch()
+    await opened._table.prune()
+    assert list((local.folder / "jobs").iterdir()) == [file]
+    await opened.save(settled("x"))
+    monkeypatch.setattr(table, "KEEP_S", -1)
+    await opened._table.prune()
+    assert not file.exists()
+
+
+async def test_the_sample_of_a_spec_in_a_file_opens(local):
+    shutil.copytree(SAMPLES / "spec_file", local.folder / "jobs")
+    with contextlib.closing(sqlite3.connect(local.folder / "jobs.db")) as db:
+        db.executescript((SAMPLES / "sqlite_1.sql").read_text())
+        db.executescript("UPDATE peercore_jobs SET spec = x'8202480102030405060708' WHERE id = 'second'")
+    _, owner = await local.open()
+    assert owner.jobs["second"].spec == b"spec"

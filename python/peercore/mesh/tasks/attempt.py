@@ -31,10 +31,10 @@ class Attempt:
         "running", then "done", "failed", "returned" or "refused". After `abort` the task's code may still be running.
     """
 
-    def __init__(self, key: Key, demand: Demand, session: Session) -> None:
+    def __init__(self, key: Key, demand: Demand, session: Session, loop: asyncio.AbstractEventLoop) -> None:
         self.key, self.demand, self.watchers = key, demand, {session.peer_id: session}
         self.status, self.outcome = "running", b""
-        self._loop = asyncio.get_running_loop()
+        self._loop = loop
         self.ended_at = float("inf")
         self._task: BaseTask | None = None
         self._interruptible: asyncio.Task[Any] | None = None
@@ -119,7 +119,7 @@ class Attempt:
             self._has_thread_failed = outcome.exception() is not None
             result = outcome.result()
         if inspect.isawaitable(result):  # also from an async def behind a plain decorator
-            self._interruptible = asyncio.current_task()
+            self._interruptible = asyncio.current_task(self._loop)
             return await result
         return result
 

@@ -262,7 +262,9 @@ class Dispatcher:
 
     def _on_item(self, worker: _Remote, item: Any) -> None:
         match item:
-            case ["report", key, str(status), float() | None as part, bytes(outcome), *_] if 0 <= (part or 0) <= 1:
+            case ["report", key, status, part, outcome, *_] if type(status) is str and type(outcome) is bytes:
+                if part is not None and not (type(part) is float and 0 <= part <= 1):
+                    raise ValueError("a progress must be a float from 0 to 1")
                 if status == "refused" and outcome:
                     self._on_refusal(worker, read_key(key), read_error(outcome)[1])
                 self._submitter.on_report(worker.peer_id, read_key(key), part, *_checked(status, outcome))

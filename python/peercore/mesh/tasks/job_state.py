@@ -25,12 +25,13 @@ from peercore.mesh.member_list import Member
 from peercore.mesh.tasks.base_task import BaseTask, route_of
 from peercore.mesh.tasks.room import Demand, read_needs
 from peercore.mesh.tasks.store import Record
-from peercore.mesh.tasks.values import decode_fields, decode_result
+from peercore.mesh.tasks.values import decode_fields, decode_result, encode_items
 from peercore.mesh.tasks.wire import Key, read_error
 
 FINAL = ("done", "failed", "cancelled")
 DEATHS_UNTIL_ALONE = 2
 _VERSION = 1
+_LARGE_BYTES = 100_000
 _FIRST_SPEC_FIELDS, _FIRST_STATE_FIELDS = 7, 8  # what was appended since is left out while it is empty
 
 
@@ -51,7 +52,7 @@ class Spec(NamedTuple):
         count = len(self)
         while count > _FIRST_SPEC_FIELDS and self[count - 1] is None:
             count -= 1
-        return cbor.encode([_VERSION, *self[:count]])
+        return (encode_items if len(self.fields) > _LARGE_BYTES else cbor.encode)([_VERSION, *self[:count]])
 
 
 class Placement(NamedTuple):
@@ -144,16 +145,13 @@ class JobState:
 
     def demand(self) -> Demand:
         """Return what its next attempt takes of a worker."""
-        return _demand(self.kind, read_needs(self.spec.needs), self.losses() >= DEATHS_UNTIL_ALONE)
+        needs = read_needs(self.spec.needs) if self.spec.needs else ()
+        return _demand(self.kind, needs, len(self.deaths) + self.open_cases >= DEATHS_UNTIL_ALONE)
 
     def size(self) -> int:
         """Return the bytes of its fields and inputs."""
         size = len(self.spec.fields)
         return size + sum(len(each.outcome or b"") for each in self.inputs) if self.inputs else size
-
-    def losses(self) -> int:
-        """Return how many of its workers have died, or may have."""
-        return len(self.deaths) + self.open_cases
 
     def key(self) -> Key:
         """Return the name of its current attempt."""

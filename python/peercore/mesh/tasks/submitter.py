@@ -114,11 +114,11 @@ class Submitter:
 
     # -- taking jobs on
 
-    async def add(self, job: JobState) -> Record | None:
-        """Store and run a job. If a stored job has its id already, return that one's record instead."""
+    def add(self, job: JobState) -> asyncio.Future[Record | None]:
+        """Store and run a job. If a stored job has its id already, the future has that one's record."""
         stored = self.store.add(job.record(spec=job.spec.encode()), job.spec.after)
         stored.add_done_callback(partial(self._on_added, job))  # also if the caller is cancelled at the last moment
-        return await stored
+        return stored
 
     def _on_added(self, job: JobState, stored: asyncio.Future[Record | None]) -> None:
         if self.is_open and not stored.cancelled() and not stored.exception() and stored.result() is None:
@@ -179,9 +179,10 @@ class Submitter:
     def await_inputs(self, job: JobState) -> None:
         """Queue a job once its inputs are done."""
         job.missing_inputs = len(job.inputs)
-        listener = partial(self._on_input, job, job.number)
         if not job.inputs:
             self._schedule(job)
+            return
+        listener = partial(self._on_input, job, job.number)
         for step in job.inputs:
             if step.is_final:
                 listener(step)
@@ -304,7 +305,7 @@ class Submitter:
         self._unsaved[job] = None
         if placement and may_have_died:
             self.blame.open_case(job, placement)
-            if job.open_cases and job.losses() > DEATHS_UNTIL_ALONE:
+            if job.open_cases and len(job.deaths) + job.open_cases > DEATHS_UNTIL_ALONE:
                 job.postpone(_VERDICT_S)
         self._schedule(job)
 

@@ -70,7 +70,8 @@ class Job:
         NotPermitted
             This member was removed from the mesh before the job ended. The job stays in the store.
         """
-        await self._wait()
+        if not self._state.is_final:
+            await self._wait()
         if self._state.status != "done":
             raise self._state.error()
         return self._state.result()
@@ -263,19 +264,19 @@ class Tasks:
         job_id, cls = next(submitter.new_ids) if id is None else _check_id(id), type(task)
         if isinstance(after, Job):
             raise TypeError("after takes a list of jobs: write after=[job]")
-        inputs = [await self._read_input(each) for each in after]
+        inputs = () if after == () else tuple([await self._read_input(each) for each in after])
         spec = Spec(
             fields,
             check_int("priority", priority, minimum=0),
             check_int("retries", retries, minimum=0),
             None if timeout is None else check_seconds("timeout", timeout, allow_infinite=True),
-            dict(read_needs(needs)) or None,
-            tuple(each.id for each in inputs),
+            None if needs is None else dict(read_needs(needs)) or None,
+            tuple(each.id for each in inputs) if inputs else (),
             has_hooks(cls),
             authors.sign(self._host, job_id, cls.__name__, fields) if self._store.is_shared else None,
         )
         job = JobState(job_id, cls.__name__, spec)
-        job.inputs, job.cls, job.field_names = tuple(inputs), cls, field_names
+        job.inputs, job.cls, job.field_names = inputs, cls, field_names
         if check_seconds("delay", delay, allow_zero=True):
             job.postpone(delay)
         if callable(where) and not inspect.iscoroutinefunction(where):

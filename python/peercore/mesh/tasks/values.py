@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import inspect
+from functools import lru_cache
 from itertools import chain
 from typing import Any
 
@@ -12,7 +13,7 @@ from peercore.mesh.tasks.base_task import BaseTask
 from peercore.mesh.tasks.wire import MAX_FIELDS_BYTES, MAX_RESULT_BYTES
 
 _FLAT = frozenset({type(None), bool, int, float, str, bytes})
-_ARRAY, _MAP = 0x80, 0xA0
+_BYTES, _ARRAY, _MAP = 0x40, 0x80, 0xA0
 
 
 class Unfit(Exception):
@@ -21,9 +22,10 @@ class Unfit(Exception):
 
 def encode_fields(task: Any) -> tuple[bytes, tuple[str, ...]]:
     """Return the arguments from which the task is built again, and their names. Raises TypeError or ValueError."""
-    fields = {each.name: getattr(task, each.name) for each in dataclasses.fields(task) if each.init}
+    names = _field_names(task.__class__)
+    fields = {name: getattr(task, name) for name in names}
     encoded = _encode_within("the task's fields", fields, MAX_FIELDS_BYTES)
-    return encoded if _FLAT.issuperset(map(type, fields.values())) else _in_order(fields), tuple(fields)
+    return encoded if _FLAT.issuperset(map(type, fields.values())) else _in_order(fields), names
 
 
 def decode_fields(fields: bytes) -> dict[str, Any]:
@@ -57,10 +59,28 @@ def decode_result(outcome: bytes) -> Any:
     return cbor.decode(outcome)
 
 
+def encode_items(items: list[Any]) -> bytes:
+    """Return ``cbor.encode(items)``, but copy a large byte string once and not three times."""
+    parts = [_head(_ARRAY, len(items))]
+    for each in items:
+        parts += (_head(_BYTES, len(each)), each) if type(each) is bytes else (cbor.encode(each),)
+    return b"".join(parts)
+
+
+@lru_cache(maxsize=256)
+def _field_names(cls: Any) -> tuple[str, ...]:
+    return tuple(each.name for each in dataclasses.fields(cls) if each.init)
+
+
 def _encode_within(what: str, value: Any, limit: int) -> bytes:
     if len(encoded := cbor.encode(value)) > limit:
         raise ValueError(f"{what} would take {len(encoded)} bytes, and the limit is {limit}")
     return encoded
+
+
+def _head(major: int, count: int) -> bytes:
+    number = cbor.encode(count)  # a head differs from a number only in its high bits
+    return b"%c%b" % (major | number[0], number[1:])
 
 
 def _in_order(value: Any) -> bytes:
@@ -71,8 +91,7 @@ def _in_order(value: Any) -> bytes:
         major, items = _ARRAY, list(value)
     else:
         return cbor.encode(value)
-    count = cbor.encode(len(items) // 2 if major == _MAP else len(items))  # a head is a number with other high bits
-    head = b"%c%b" % (major | count[0], count[1:])
+    head = _head(major, len(items) // 2 if major == _MAP else len(items))
     if len(items) < 24 and _FLAT.issuperset(map(type, items)):  # as a short array, whose head is one byte
         return head + cbor.encode(items)[1:]
     return b"".join([head, *map(_in_order, items)])

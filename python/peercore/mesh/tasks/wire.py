@@ -149,8 +149,9 @@ def read_section(section: Any) -> tuple[bytes | None, list[str]]:
 def read_key(key: Any) -> Key:
     """Return a received key. Raises ValueError."""
     match key:
-        case [str(job_id), int(generation), int(attempt), *_] if len(job_id) <= 200:
-            if 0 <= generation < 2**32 and 0 < attempt < 2**62:
+        # The items of each job use no class patterns, which are slow.
+        case [job_id, generation, attempt, *_] if type(job_id) is str and type(generation) is type(attempt) is int:
+            if len(job_id) <= 200 and 0 <= generation < 2**32 and 0 < attempt < 2**62:
                 return job_id, generation, attempt
     raise ValueError("expected a job's id, its generation and an attempt's number")
 

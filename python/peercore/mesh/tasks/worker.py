@@ -55,6 +55,7 @@ from peercore.mesh.tasks.wire import (
 )
 
 _ITEMS = ("hello", "want", "run", "pass", "watch", "drop", "ping")
+_RUN_TYPES = str, dict, bool, bytes, list
 _OFFER_S = 0.25
 """How long, beyond two round trips, the others wait for a submitter that does not respond to an offer."""
 _LAST_REPORTS_S = 2.0
@@ -214,14 +215,16 @@ class Worker:
 
     def _on_item(self, client: _Client, item: Any) -> None:
         match item:
-            case ["run", key, str(route), dict(needs), bool(alone), limit, bytes(data), list(inputs), *more]:
-                if limit is not None and not (isinstance(limit, float) and limit > 0):
-                    raise ValueError("a timeout must be a float above zero")
+            case ["run", key, route, needs, is_alone, timeout, fields, inputs, *more]:
                 signature = more[0] if more else None
+                if (type(route), type(needs), type(is_alone), type(fields), type(inputs)) != _RUN_TYPES:
+                    raise ValueError("malformed item")
+                if timeout is not None and not (isinstance(timeout, float) and timeout > 0):
+                    raise ValueError("a timeout must be a float above zero")
                 if signature is not None and not isinstance(signature, list):
                     raise ValueError("an author's signature must be a list")
-                demand = Demand(route, read_needs(needs), alone)
-                self._start(client, _Order(read_key(key), demand, limit, data, inputs, signature))
+                demand = Demand(route, read_needs(needs), is_alone)
+                self._start(client, _Order(read_key(key), demand, timeout, fields, inputs, signature))
             case ["drop", key, *_]:
                 self._drop(client.scope, read_key(key), client)
             case ["want", *_]:
@@ -328,7 +331,7 @@ class Worker:
         else:
             assert not (demand.is_alone and self.working), "a task that has killed workers starts alone"
             assert self._count_working(demand.route) < self._services[demand.route].concurrency, "`concurrency` holds"
-            attempt = self._held[client.scope, key] = Attempt(key, demand, client)
+            attempt = self._held[client.scope, key] = Attempt(key, demand, client, self._wire.loop)
             self._demands[demand] += 1
             client.room.take(demand)
             self.working[attempt] = self._context.run(self._wire.loop.create_task, self._work(client, attempt, order))

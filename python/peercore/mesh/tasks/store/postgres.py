@@ -40,6 +40,7 @@ _BEGIN = "SET LOCAL idle_in_transaction_session_timeout = {:.0f}; SET LOCAL enab
 _IDLE_MS, _READER_IDLE_MS = 3000, 60_000
 _MIN_BYTES_PER_MS = 50
 """To the server a session is idle until a whole statement has arrived, and as soon as the response has left."""
+_SEQUENCE_ADVICE = "; its sequence is behind, as after logical replication: start one member as the table's owner"
 _DEADLOCK = "40P01"
 _MAX_TRIES = 5
 
@@ -73,7 +74,7 @@ class _JobSession(Session):
 class Postgres:
     """A `Backend` with one connection. It has a thread, since the session needs an event loop of its own kind."""
 
-    exists = is_shared = True
+    exists = True
     connections = 0
 
     def __init__(self, url: str) -> None:
@@ -119,7 +120,8 @@ class Postgres:
             async with self._lock:
                 return await self._try(statements, _MAX_TRIES)
         except sqlite3.Error as error:  # the session raises what a queue's callers catch
-            raise OSError(str(error)) from None
+            is_behind = getattr(error.__cause__, "constraint_name", None) == "peercore_jobs_pkey"
+            raise OSError(f"{error}{_SEQUENCE_ADVICE if is_behind else ''}") from None
 
     async def _try(self, statements: Sequence[Statement], tries: int) -> list[Any]:
         if not self._session.is_open:

@@ -17,12 +17,6 @@ TABLES = (
     "CREATE TABLE peercore_job_inputs (mesh text, input text, job text, PRIMARY KEY (input, job, mesh))",
 )
 
-# SQLite rewrites a whole row at each change, so a large spec lies apart. The first of them makes the table.
-SPECS = (
-    "CREATE TABLE IF NOT EXISTS peercore_job_specs (number INTEGER PRIMARY KEY, spec BLOB NOT NULL)",
-    """CREATE TRIGGER IF NOT EXISTS peercore_job_deleted AFTER DELETE ON peercore_jobs
-        BEGIN DELETE FROM peercore_job_specs WHERE number = old.number; END""",
-)
 
 Statement = tuple[str, Sequence[Any]]
 
@@ -30,7 +24,6 @@ Statement = tuple[str, Sequence[Any]]
 class Backend(Protocol):
     """A database. In its SQL, ``?`` stands for a value, and it fills in ``{serial}``, ``{blob}`` and ``{now}``."""
 
-    is_shared: bool
     connections: int
     """How often it has connected. A new connection may lead to a server that lacks the last commits."""
 

@@ -4,22 +4,24 @@ from __future__ import annotations
 
 import asyncio
 import sqlite3
+from collections.abc import Callable
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
 from peercore.base.database import Database
 from peercore.mesh.tasks.store.schema import TABLES, VERSION, Statement
 
+_Result = TypeVar("_Result")
 _DIALECT = {"serial": "INTEGER", "blob": "BLOB", "now": "((julianday('now') - 2440587.5) * 86400)"}
 
 
 class Sqlite:
     """A `Backend` whose file is made when it is first needed."""
 
-    is_shared, connections = False, 0
+    connections = 0
 
     def __init__(self, folder: Path | None) -> None:
-        self._path = folder / "jobs.db" if folder else None
+        self.folder, self._path = folder, folder / "jobs.db" if folder else None
         self._database = Database(self._path, VERSION, [table.format_map(_DIALECT) for table in TABLES])
         self._is_open = False
         self._opening = asyncio.Lock()
@@ -35,6 +37,10 @@ class Sqlite:
         def work(db: sqlite3.Connection) -> list[Any]:
             return [db.execute(sql.format_map(_DIALECT), values).fetchall() for sql, values in statements][-1]
 
+        return await self.transact(work)
+
+    async def transact(self, work: Callable[[sqlite3.Connection], _Result]) -> _Result:
+        """As `Database.transact`."""
         async with self._opening:
             if not self._is_open:
                 await self._database.open()

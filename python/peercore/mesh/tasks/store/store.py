@@ -81,7 +81,7 @@ class JobStore:
         """
         self._table, self._owner, self.scope = JobTable(self._backend, mesh_id, peer_id), owner, peer_id
         self._takeover = Takeover(self._table, owner.is_living, owner.knows)
-        self._is_open = True
+        self._is_open, self._loop = True, asyncio.get_running_loop()
         try:
             if self.is_shared:
                 [(self.scope,)] = await self._backend.run(("SELECT scope FROM peercore_job_store", ()))
@@ -118,7 +118,7 @@ class JobStore:
         stored although the future failed or was cancelled, the owner adopts it.
         """
         self._check_open()
-        self._additions.append(addition := _Addition(record, after, asyncio.get_running_loop().create_future()))
+        self._additions.append(addition := _Addition(record, after, self._loop.create_future()))
         self._start(self._write_additions)
         return addition.future
 
@@ -128,7 +128,7 @@ class JobStore:
         The future has True once it is on disk, and False if another member has the job or the store was closed.
         """
         earlier = self._changes.get(record.id) if self._is_open else None
-        future = earlier[1] if earlier and not earlier[1].done() else asyncio.get_running_loop().create_future()
+        future = earlier[1] if earlier and not earlier[1].done() else self._loop.create_future()
         if self._is_open:
             self._changes[record.id] = record, future
             self._start(self._write_changes)

@@ -7,7 +7,8 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from peercore.base import randomness
-from peercore.mesh.tasks.store.schema import SPECS, Backend, Statement, marks
+from peercore.mesh.tasks.store.schema import Backend, Statement, marks
+from peercore.mesh.tasks.store.spec_files import SpecFiles
 from peercore.mesh.tasks.store.sqlite import Sqlite
 
 MAX_ROWS = 256
@@ -21,12 +22,6 @@ _COLUMNS = """id, kind, spec, status, state, outcome, attempt, worker, progress,
 _INSERT = """INSERT INTO peercore_jobs (mesh, owner, batch, id, kind, spec, status, state, attempt, submitted_at)
     VALUES %s ON CONFLICT (id, mesh) DO NOTHING"""
 _INSERT_ROW = "(?, ?, ?, ?, ?, ?, 'waiting', ?, 0, {now})"
-_MAX_INLINE_BYTES = 32_000
-_APART = b"\x81\x02"
-"""In place of a spec that lies in `peercore_job_specs`. To 0.7.0 it is a later format, so it leaves the job alone."""
-_INSERT_SPEC = """INSERT INTO peercore_job_specs SELECT number, ? FROM peercore_jobs
-    WHERE id = ? AND mesh = ? AND batch = ?"""
-_SPEC = "SELECT specs.spec FROM peercore_job_specs specs JOIN peercore_jobs USING (number) WHERE id = ? AND mesh = ?"
 _INSERT_INPUTS = "INSERT INTO peercore_job_inputs VALUES %s ON CONFLICT DO NOTHING"
 # With `mesh = ?` and stale statistics, PostgreSQL would read the whole index for each batch.
 _UPDATE = """UPDATE peercore_jobs SET status = column2, state = column3, outcome = column4, attempt = column5,
@@ -87,20 +82,27 @@ class JobTable:
 
     def __init__(self, backend: Backend, mesh_id: bytes, owner: str) -> None:
         self.backend, self.mesh, self.owner = backend, mesh_id[:8].hex(), owner
+        self._files = SpecFiles(backend, backend.folder) if isinstance(backend, Sqlite) and backend.folder else None
 
     async def insert(self, records: Sequence[Record], inputs: Mapping[str, Sequence[str]]) -> dict[str, Record]:
         """Store waiting jobs with the ids of their inputs. Return the stored jobs that had one of the ids already."""
+        if self._files is None:
+            return await self._insert(records, [each.spec for each in records], inputs)
+        async with self._files.put([each.spec for each in records]) as specs:
+            existing = await self._insert(records, specs, inputs)
+            await self._files.delete([spec for job, spec in zip(records, specs, strict=True) if job.id in existing])
+        return existing
+
+    async def _insert(
+        self, records: Sequence[Record], specs: list[bytes], inputs: Mapping[str, Sequence[str]]
+    ) -> dict[str, Record]:
         batch, ids = randomness.source.getrandbits(62), [each.id for each in records]
-        apart = {each.id: each.spec for each in records if len(each.spec) > _MAX_INLINE_BYTES}
-        apart = {} if self.backend.is_shared else apart  # PostgreSQL does this itself
         origin = self.mesh, self.owner, batch
-        rows = [(*origin, job.id, job.kind, _APART if job.id in apart else job.spec, job.state) for job in records]
+        rows = [(*origin, job.id, job.kind, spec, job.state) for job, spec in zip(records, specs, strict=True)]
         edges = [(self.mesh, each, job) for job in inputs for each in inputs[job]]
         older = f"SELECT {_COLUMNS} FROM peercore_jobs WHERE id IN ({marks(ids)}) AND mesh = ? AND batch <> ?"
         found = await self.backend.run(
-            *((sql, ()) for sql in SPECS if apart),
             *_for_rows(_INSERT, _INSERT_ROW, rows),
-            *((_INSERT_SPEC, (spec, job_id, self.mesh, batch)) for job_id, spec in apart.items()),
             *_for_rows(_INSERT_INPUTS, "(?, ?, ?)", edges),
             (older, [*ids, self.mesh, batch]),
         )
@@ -175,15 +177,14 @@ class JobTable:
         delete = f"DELETE FROM peercore_jobs WHERE number IN ({_PRUNABLE}) AND {_EXPIRED}", [KEEP_S, KEEP_S]
         while await self.backend.run(delete, (f"SELECT 1 WHERE EXISTS ({_PRUNABLE})", [KEEP_S])):
             pass  # short transactions, so that other writes get their turn
+        if self._files:
+            await self._files.prune()
 
     async def _records_of(self, rows: list[Any]) -> dict[str, Record]:
-        records = {row[0]: Record(*row) for row in rows}
-        for record in [each for each in records.values() if each.spec == _APART and not self.backend.is_shared]:
-            if found := await self.backend.run((_SPEC, (record.id, self.mesh))):
-                records[record.id] = record._replace(spec=found[0][0])
-            else:  # it has just been pruned
-                del records[record.id]
-        return records
+        records = [Record(*row) for row in rows]
+        if self._files:
+            records = [each._replace(spec=await self._files.get(each.spec)) for each in records]
+        return {each.id: each for each in records}
 
     async def _select(self, columns: str, condition: str, *values: object) -> list[Any]:
         query = f"SELECT {columns} FROM peercore_jobs WHERE mesh = ? AND {condition}"

@@ -1,0 +1,79 @@
+"""Large specs of a folder's jobs, as files. SQLite would write each twice, and again at each change of its row."""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import AsyncIterator, Collection
+from contextlib import asynccontextmanager, suppress
+from pathlib import Path
+
+from peercore.base import randomness
+from peercore.base.atomic_file import atomic_write, sync_folder
+from peercore.mesh.member_list import logger
+from peercore.mesh.tasks.store.sqlite import Sqlite
+
+_MAX_INLINE_BYTES = 100_000
+_REFERENCE = b"\x82\x02\x48"
+"""Begins the CBOR of ``[2, name]``. To 0.7.0 that is a spec of a later format, so it leaves the job alone."""
+_REFERENCES = f"SELECT spec FROM peercore_jobs WHERE length(spec) = 11 AND substr(spec, 1, 3) = x'{_REFERENCE.hex()}'"
+
+
+class SpecFiles:
+    """A file is on disk before the row that refers to it. Calls use the database's thread, and raise OSError."""
+
+    def __init__(self, backend: Sqlite, folder: Path) -> None:
+        self._transact, self._folder = backend.transact, folder / "jobs"
+        self._new: set[Path] = set()  # their rows may be yet to come
+
+    @asynccontextmanager
+    async def put(self, specs: list[bytes]) -> AsyncIterator[list[bytes]]:
+        """Write the large specs, and yield what the rows are to hold. The block stores the rows."""
+        stored = [_REFERENCE + randomness.token(8) if len(each) > _MAX_INLINE_BYTES else each for each in specs]
+        files = {self._path_of(each): spec for each, spec in zip(stored, specs, strict=True) if each is not spec}
+
+        def write(_: object) -> None:
+            if not self._folder.exists():
+                self._folder.mkdir(0o700)
+                sync_folder(str(self._folder.parent))
+            for path, spec in files.items():
+                with atomic_write(path, mode=0o600) as file:
+                    file.write(spec)
+
+        self._new.update(files)
+        try:
+            if files:
+                await self._transact(write)
+            yield stored
+        except OSError:
+            with suppress(OSError):
+                await self.delete(stored)
+            raise
+        finally:
+            self._new.difference_update(files)
+
+    async def get(self, stored: bytes) -> bytes:
+        """Return the spec that a row holds or refers to."""
+        if stored.startswith(_REFERENCE):
+            try:
+                return await self._transact(lambda _: self._path_of(stored).read_bytes())
+            except FileNotFoundError as error:  # an error would keep all other jobs from being read
+                logger.error("The file with a job's fields is missing: %s", error.filename)
+        return stored
+
+    async def delete(self, stored: Collection[bytes]) -> None:
+        """Delete the files of rows that were not stored."""
+        if paths := [self._path_of(each) for each in stored if each.startswith(_REFERENCE)]:
+            await self._transact(lambda _: [each.unlink(missing_ok=True) for each in paths])
+
+    async def prune(self) -> None:
+        """Delete the files to which no row refers, and those that a crash has left half written."""
+
+        def sweep(db: sqlite3.Connection) -> None:
+            if found := {each for each in self._folder.glob("*.job*") if each not in self._new}:
+                for path in found.difference(self._path_of(each) for (each,) in db.execute(_REFERENCES)):
+                    path.unlink(missing_ok=True)
+
+        await self._transact(sweep)
+
+    def _path_of(self, reference: bytes) -> Path:
+        return self._folder / f"{reference[len(_REFERENCE) :].hex()}.job"

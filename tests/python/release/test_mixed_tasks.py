@@ -1,0 +1,58 @@
+"""Jobs between 0.7.0 and this release: on the wire, in a shared database, and in a folder."""
+
+import pytest
+
+from tests.python.release.team import NEW, OLD
+
+pytestmark = pytest.mark.slow
+
+OTHER_CLASS = "type('Double', (peercore.tasks.Task,), {'__annotations__': {'n': int}, 'process': lambda self: 0})"
+RESULT = "(await mesh.tasks.get({!r})).result()"
+HELD = "sorted(mesh.tasks._submitter.jobs)"
+REFUSALS = "[why for each in mesh.tasks._submitter.dispatcher.workers.values() for _, why in each.refusals.values()]"
+
+
+async def test_a_new_worker_leaves_a_job_of_the_old_release_that_its_class_cannot_take(team):
+    old = await team.start(OLD, "old", create=True)
+    new = await team.join(NEW, "new", old)
+    await new.ask(f"mesh.tasks.serve({OTHER_CLASS})")
+    await old.ask("mesh.tasks.submit(Double(4), id='a', where='new')")
+    await old.until("mesh.tasks.get_stats()['attempts'] >= 2")
+    assert await old.ask("mesh.tasks.get_stats()['attempts']") < 10
+    await new.ask("mesh.tasks.serve(Double)")
+    assert await old.ask(RESULT.format("a")) == 8
+
+
+@pytest.mark.parametrize(("first", "second"), [(OLD, NEW), (NEW, OLD), (NEW, NEW)])
+async def test_either_release_takes_over_the_jobs_of_the_other(team, queue_url, first, second):
+    heir = await team.start(second, "heir", create=True, tasks_url=queue_url)
+    author = await team.join(first, "author", heir, tasks_url=queue_url)
+    await author.ask("mesh.tasks.submit(Double([{'b': 1, 'a': 2}]), id='a', where='worker')")
+    await author.stop()
+    await heir.until(HELD, ["a"])
+    await team.join(OLD, "worker", heir)
+    assert await heir.ask(RESULT.format("a")) == [{"b": 1, "a": 2}] * 2
+
+
+async def test_a_job_without_a_signature_passes_no_allow_until_its_upgraded_author_takes_it_back(team, queue_url):
+    heir = await team.start(NEW, "heir", create=True, tasks_url=queue_url)
+    author = await team.join(OLD, "author", heir, tasks_url=queue_url)
+    await heir.ask("mesh.tasks.serve(Double, allow=['author'])")
+    await author.ask("mesh.tasks.submit(Double(4), id='a', where='heir', delay=3)")
+    await author.stop()
+    await heir.until(REFUSALS, ["its allow= does not admit their author, who is unknown"])
+    author = await team.start(NEW, "author", tasks_url=queue_url)
+    assert await author.ask(RESULT.format("a")) == 8
+
+
+async def test_the_old_release_leaves_a_large_job_in_the_folder_alone(team):
+    member = await team.start(NEW, "member", create=True)
+    await member.ask("mesh.tasks.submit(Double('x' * 200_000), id='large', where='worker')")
+    await member.ask("mesh.tasks.submit(Double(4), id='small', where='worker')")
+    await member.stop()
+    member = await team.start(OLD, "member")
+    await team.join(NEW, "worker", member)
+    assert await member.ask(RESULT.format("small")) == 8
+    await member.stop()
+    member = await team.start(NEW, "member")
+    assert await member.ask(f"len(await {RESULT.format('large')})") == 400_000

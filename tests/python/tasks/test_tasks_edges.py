@@ -1,0 +1,142 @@
+"""What passes a task's edge unchanged, jobs that are repeated or recovered, and code that ends the process."""
+
+import asyncio
+import sys
+from collections import OrderedDict
+from contextlib import suppress
+from dataclasses import dataclass
+from datetime import datetime, timezone
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+from task_steps import Step
+from waiting import until
+
+from peercore import Mesh, cbor
+from peercore.errors import TaskFailed
+from peercore.mesh.tasks import hooks, values
+from peercore.tasks import Task
+
+LEAVES = st.none() | st.integers() | st.floats(allow_nan=False) | st.text() | st.binary()
+KEYS = st.text() | st.integers() | st.tuples(st.integers())
+VALUES = st.recursive(LEAVES, lambda inner: st.lists(inner) | st.dictionaries(KEYS, inner), max_leaves=12)
+
+
+class Echo(Task):
+    value: object
+
+    async def process(self):
+        return [self.value, *self.inputs]
+
+
+@settings(max_examples=40, deadline=None)
+@given(VALUES)
+def test_a_value_keeps_its_order_and_its_size(value):
+    encoded = values.encode_result(value)
+    assert repr(values.decode_result(encoded)) == repr(value)
+    assert len(encoded) == len(cbor.encode(value))
+    assert values.encode_items([value, b"x" * 300]) == cbor.encode([value, b"x" * 300])
+
+
+async def test_dicts_keep_their_order_in_fields_results_and_inputs(team):
+    recent = OrderedDict(a={1}, bb=datetime.now(timezone.utc), c=None)
+    recent.move_to_end("a")
+    long = dict.fromkeys(range(30, 0, -1))
+    await team.worker(cls=Echo)
+    first = await team.tasks.submit(Echo([recent]))
+    field, [[step]] = await (await team.tasks.submit(Echo(long), after=[first])).result()
+    assert (list(field), list(step.items())) == (list(long), list(recent.items()))
+
+
+@pytest.mark.parametrize("name", ["id", "attempt", "inputs", "progress"])
+def test_an_inherited_field_cannot_hide_what_a_task_has(name):
+    base = dataclass(type("Order", (), {"__annotations__": {name: int}}))
+    for bases in ((base, Task), (Task, base)):
+        with pytest.raises(TypeError, match=repr(name)):
+            type("Ship", bases, {})
+
+
+async def test_a_hook_gets_the_fields_as_they_were_submitted(team):
+    job = await team.submit(rows := [{"n": 1}])
+    rows[0]["n"] = 2
+    team.tasks.serve(Step)
+    await job.result()
+    await until(lambda: team.hooks)
+    assert team.hooks == [([{"n": 1}], "success")]
+
+
+async def test_recovered_jobs_share_an_input(team):
+    team.tasks.serve(Echo)
+    await (data := await team.tasks.submit(Echo(1))).result()
+    jobs = [await team.submit(n, after=[data]) for n in range(3)]
+    await team.boss.stop()
+    await team.boss.start()
+    jobs.append(await team.submit(3, after=[await team.tasks.get(data.id)]))
+    states = [team.tasks._submitter.jobs[job.id] for job in jobs]
+    await until(lambda: all(each.inputs for each in states))
+    assert len({id(each.inputs[0]) for each in states}) == 1
+
+
+async def test_a_job_is_repeated_with_its_inputs_and_its_hook(team):
+    await team.worker()
+    job = await team.submit("b", waits=True, after=[await team.submit("a")])
+    with pytest.raises(ValueError, match="has not ended"):
+        await job.repeat()
+    assert await job.cancel()
+    team.gates["b"].set()
+    for count in (1, 2):
+        await job.repeat()
+        assert job.status == "waiting"
+        assert await job.result() == ["b", "worker", 1, ["a", "worker", 1]]
+        await until(lambda count=count: team.hooks.count(("b", "success")) == count)
+    outcomes = await asyncio.gather(job.repeat(), job.repeat(), return_exceptions=True)
+    assert [type(each) for each in outcomes] == [type(None), ValueError]
+
+
+async def leave():
+    sys.exit("no such file")
+
+
+def run_until_exit(main):
+    with suppress(SystemExit):
+        asyncio.run(main())
+
+
+async def test_an_exit_in_a_subtask_fails_only_its_own_job(team):
+    class Convert(Task):
+        is_bad: bool
+
+        async def process(self):
+            await asyncio.gather(asyncio.Event().wait(), *[leave() for _ in range(self.is_bad)])
+
+    async def work():
+        async with Mesh(None, join=ticket, listen=None) as worker:
+            worker.tasks.serve(Convert, concurrency=2)
+            await asyncio.Event().wait()
+
+    ticket = await team.boss.invite()
+    good, bad = await team.tasks.submit(Convert(False)), await team.tasks.submit(Convert(True))
+    await asyncio.to_thread(run_until_exit, work)
+    with pytest.raises(TaskFailed, match="SystemExit: no such file"):
+        await bad.result()
+    assert good.status == "waiting"
+
+
+@pytest.mark.parametrize(("in_subtask", "expected"), [(False, 1), (True, hooks.MAX_RESTARTS + 1)])
+def test_a_hook_that_exits_does_not_do_so_at_every_start(tmp_path, in_subtask, expected):
+    class Report(Echo):
+        async def success(self, result):
+            calls.append(result)
+            await (asyncio.gather(leave()) if in_subtask else leave())
+
+    async def main():
+        async with Mesh(tmp_path, create=True, listen=None) as mesh:
+            mesh.tasks.serve(Report)
+            await mesh.tasks.submit(Report(1), id="a")
+            await until(lambda: not mesh.tasks._submitter.jobs)
+
+    calls = []
+    for _ in range(expected + 2):
+        run_until_exit(main)
+    assert len(calls) == expected

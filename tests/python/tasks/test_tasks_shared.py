@@ -1,0 +1,134 @@
+"""Jobs in PostgreSQL: their authors, owners that are gone, and rows that are lost."""
+
+import asyncio
+
+import pytest
+from queue_servers import pgbouncer, sql
+from task_steps import Step
+from waiting import until
+
+from peercore.errors import TaskFailed
+from peercore.mesh.tasks import authors, dispatcher, recovery
+from peercore.mesh.tasks.store import store
+from peercore.tasks import Task
+
+
+class Refund(Task):
+    amount: int
+
+    async def process(self):
+        return self.submitter
+
+    def success(self, result):
+        Step.team.hooks.append((self.mesh.name, self.submitter))
+
+
+@pytest.fixture
+def join(team, queue_url, monkeypatch):
+    monkeypatch.setattr(store, "ROUND_S", 0.02)
+    monkeypatch.setattr(dispatcher, "_REFUSAL_S", 0.05)
+    return lambda name, tasks_url=queue_url: team.meshes.join(team.boss, name, tasks_url=tasks_url)
+
+
+def owned_by(mesh):
+    return list(mesh.tasks._submitter.jobs)
+
+
+def refusals_to(mesh):
+    return [why for each in mesh.tasks._submitter.dispatcher.workers.values() for _, why in each.refusals.values()]
+
+
+@pytest.mark.parametrize("has_folder", [True, False])
+async def test_allow_must_admit_the_author_and_the_new_owner(team, join, queue_url, has_folder):
+    heir, ticket = await join("heir"), await team.boss.invite("author")
+    author = await (join("intern") if has_folder else team.meshes.start(None, join=ticket, tasks_url=queue_url))
+    await author.tasks.submit(Refund(1), id="a")
+    await author.stop()
+    worker = await team.worker(cls=Refund, allow=["heir"])
+    await until(lambda: refusals_to(heir))
+    assert refusals_to(heir) == [f"its allow= does not admit their author, {author.name}"]
+    worker.tasks.serve(Refund, allow=[author.name])
+    await until(lambda: heir.tasks._submitter.dispatcher.workers[worker.node.peer_id].denied)
+    worker.tasks.serve(Refund, allow=[author.name, "heir"])
+    assert await (await heir.tasks.get("a")).result() == author.name
+    await until(lambda: team.hooks == [("heir", author.name)])
+
+
+async def test_a_signature_holds_only_for_its_job(team):
+    host = team.tasks._host
+    signature = authors.sign(host, "a", "Refund", b"1")
+    assert authors.verify(host, signature, "a", "Refund", b"1") == (team.boss.node.peer_id, "boss")
+    for job in (("b", "Refund", b"1"), ("a", "Other", b"1"), ("a", "Refund", b"2")):
+        with pytest.raises(ValueError, match="has signed"):
+            authors.verify(host, signature, *job)
+    for damaged in ([signature[0][:-64] + bytes(64), []], [b"", []], [1], None):
+        with pytest.raises(ValueError):  # noqa: PT011
+            authors.verify(host, damaged, "a", "Refund", b"1")
+
+
+async def test_an_author_takes_its_waiting_jobs_back_also_from_a_second_heir(team, join):
+    await team.worker()
+    author, first = await join("author"), await join("first")
+    await author.tasks.submit(Step("running", True), id="running")
+    await author.tasks.submit(Refund(1), id="waiting")
+    await until(lambda: team.running)
+    await author.stop()
+    await until(lambda: len(owned_by(first)) == 2)
+    second = await join("second")
+    await first.stop()
+    await until(lambda: len(owned_by(second)) == 2)
+    await author.start()
+    await until(lambda: (owned_by(author), owned_by(second)) == (["waiting"], ["running"]))
+    await team.worker("strict", cls=Refund, allow=["author"])
+    assert await (await second.tasks.get("waiting")).result() == "author"
+
+
+async def test_cancel_needs_neither_the_owner_nor_the_class(team, join):
+    await team.worker()
+    owner, admin = await join("owner"), await join("admin")
+    admin.tasks._store._takeover._knows = lambda kind: False
+    await owner.tasks.submit(Step("a", True), id="a")
+    await until(lambda: team.running)
+    await owner.stop()
+    assert await (await admin.tasks.get("a")).cancel()
+    await until(lambda: not team.running)
+    await owner.start()
+    await until(lambda: team.hooks == [("a", "TaskCancelled")])
+    assert team.starts == ["a"]
+
+
+async def test_another_members_job_is_repeated(team, join):
+    await team.worker()
+    owner, admin = await join("owner"), await join("admin")
+    await (await owner.tasks.submit(Step("a"), id="a")).result()
+    await (job := await admin.tasks.get("a")).repeat()
+    await job.result()
+    assert team.starts == ["a", "a"]
+
+
+@pytest.mark.parametrize("has_pooler", [False, True])
+async def test_lost_commits_are_made_up_for_after_a_new_connection(team, join, queue_url, postgres_server, has_pooler):
+    with pgbouncer(postgres_server, "transaction") as pooler:
+        owner = await join("owner", queue_url.replace(postgres_server.url, pooler.url) if has_pooler else queue_url)
+        first = await owner.tasks.submit(Step("a"))
+        last = await owner.tasks.submit(Step("b"), after=[first])
+        sql(queue_url, "DELETE FROM peercore_jobs")
+        owner.tasks._store._backend._loop.call_soon_threadsafe(owner.tasks._store._backend._session.abort)
+        await until(lambda: len(sql(queue_url, "SELECT FROM peercore_jobs")) == 2)
+        await team.worker()
+        assert await last.result() == ["b", "worker", 1, ["a", "worker", 1]]
+        await owner.stop()
+
+
+async def test_a_lost_job_of_an_absent_owner_fails_with_those_that_follow_it(team, join, queue_url, monkeypatch):
+    monkeypatch.setattr(recovery, "_MISSING_POLLS", 3)
+    owner, other = await join("owner"), await join("other")
+    other.tasks._store._takeover._knows = lambda kind: False
+    await owner.tasks.submit(Step("a"), id="a")
+    await owner.stop()
+    lost = await other.tasks.get("a")
+    follower = await other.tasks.submit(Step("b"), after=[lost])
+    sql(queue_url, "DELETE FROM peercore_jobs WHERE id = 'a'")
+    for error in await asyncio.gather(lost.result(), follower.result(), return_exceptions=True):
+        assert isinstance(error, TaskFailed)
+        assert "the store has lost the job 'a'" in str(error)
