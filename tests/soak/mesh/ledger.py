@@ -8,6 +8,7 @@ The members' journals have these lines. An id is `MEMBER.LIFE.NUMBER`, and a tim
     < WAY ID                  it has arrived; a task arrives at its submitter when it ends
     ^ event ID                this member's reader has acknowledged it
     % task ID TIME            it is running on this member
+    # task ID                 it has failed because its workers have died
     * topic - TIME            this member has subscribed, for the rest of its life
     @ roster - TIME NAME …    the members that this one lists
     ~ stall - TIME TIME       this member's event loop stood still
@@ -27,6 +28,7 @@ from tests.soak.mesh.seats import HUBS, PUBLIC, STEADY, VISITOR, seat_of
 from tests.soak.mesh.ways import CALL, EVENT, GROUP, MAIL, TASK, TOOL, TOPIC, WRITE, Id
 
 ACKNOWLEDGED, RUNNING, SUBSCRIBED, ROSTER, STALL = "^", "%", "*", "@", "~"
+BLAMED, DEATHS_UNTIL_BLAMED = "#", 3
 PROMISES = {CALL: ONCE, TOOL: ONCE} | dict.fromkeys((MAIL, TOPIC, GROUP, EVENT, TASK), ONCE_A_LIFE)
 NO_RIGHT = "no-right"
 """Why a call was refused that the caller had no right to make."""
@@ -84,6 +86,8 @@ class MeshLedger(Ledger):
         self._accepted: set[tuple[str, str]] = set()
         self._raised: set[tuple[str, str]] = set()  # the mail whose `send` did
         self._runs: list[tuple[str, str, float]] = []  # of tasks: the id, the worker and the time
+        self._blamed: set[str] = set()
+        self._crashes = 0
         self._subscribed_at: dict[str, float] = {}
         self._windows: defaultdict[str, list[tuple[float, float]]] = defaultdict(list)
         self._stalls: list[tuple[str, float, float]] = []
@@ -122,6 +126,7 @@ class MeshLedger(Ledger):
 
     def crash(self, member: str, life: int) -> None:
         """Enter that a life was killed, once its whole journal is in."""
+        self._crashes += 1
         self._repeats[member].crash(life, is_saving=self._is_saving(member, life))
 
     def lose_power(self, member: str, life: int) -> None:
@@ -185,6 +190,8 @@ class MeshLedger(Ledger):
             self._repeats[agent].acknowledge(Id.read(message_id))
         elif mark == RUNNING:
             self._runs.append((message_id, agent, float(more[0])))
+        elif mark == BLAMED:
+            self._blamed.add(message_id)
         elif way == WRITE:
             self._note_write(agent, mark, Id.read(message_id), *more)
         elif mark == ARRIVED:
@@ -390,6 +397,10 @@ class MeshLedger(Ledger):
     def _faults_of_runs(self) -> list[str]:
         """Workers stop a removed submitter's tasks. A removed worker may finish its tasks, but gets no more."""
         found = []
+        if self._crashes < DEATHS_UNTIL_BLAMED:  # no fault keeps a worker silent for five minutes
+            found += [
+                f"task {task} is blamed after {self._crashes} crashes" for task in sorted(self._blamed)
+            ]
         for task, worker, at in self._runs:
             submitter = Id.read(task).sender
             for name, when in ((submitter, at), (worker, self._begun.get((TASK, task), 0.0))):

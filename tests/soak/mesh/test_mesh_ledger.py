@@ -115,6 +115,8 @@ STORIES = {
     "an event not on every copy": (EVENT, "to cal: lost"),
     "an event that a newcomer lacks": (EVENT + arrived("event", 1, at="cal 0") + "join dot", "to dot: lost"),
     "a task that ends": (sent("task", 1, "ann") + arrived("task", 1, at="ann 1"), ""),
+    "a task that is blamed after two crashes": ("crash bea 0; crash bea 1; ann 0 # task ann.0.1", "after 2 crashes"),
+    "a task that is blamed after three": ("crash bea 0; crash bea 1; crash cal 0; ann 0 # task ann.0.1", ""),
     "a task that never ends": (sent("task", 1, "ann"), "lost"),
     "a call that fails without a fault": (failed_call("bea"), "outside all faults: timed out"),
     "a call that fails in a fault": (failed_call("bea") + "disturb bea 104 120", ""),

@@ -14,7 +14,7 @@ from peercore.base import clock
 from peercore.errors import MailboxFull, NotPermitted, RpcError, TaskFailed
 from peercore.tasks import Task
 from tests.soak.journal import ACCEPTED, ARRIVED, REFUSED, SENDING, UNSURE, WRONG, tell
-from tests.soak.mesh.ledger import NO_RIGHT, RUNNING
+from tests.soak.mesh.ledger import BLAMED, NO_RIGHT, RUNNING
 from tests.soak.mesh.seats import FOUNDER, GATEWAY, VISITOR, seat_of
 from tests.soak.mesh.ways import CALL, EVENT, GROUP, KEYS, MAIL, TASK, TOOL, TOPIC, WRITE, Id
 
@@ -67,6 +67,8 @@ class Work(Task):
 
     async def process(self) -> str:
         tell(RUNNING, TASK, self.id, clock.monotonic())
+        if self.submitter != Id.read(self.id).sender:
+            tell(WRONG, TASK, self.id, f"is said to be from {self.submitter}")
         await self.progress(0.5)
         await asyncio.sleep(self.seconds)
         tell(RUNNING, TASK, self.id, clock.monotonic())
@@ -82,6 +84,8 @@ class Work(Task):
     async def failure(self, error: TaskFailed) -> None:
         if error.type != "WorkerDied":
             tell(WRONG, TASK, self.id, f"has failed: {error!r}")
+        else:
+            tell(BLAMED, TASK, self.id)
         tell(ARRIVED, TASK, self.id)
 
 
