@@ -13,6 +13,7 @@ from waiting import until
 from benchmarks.servers import postgres
 from peercore.mesh.tasks.store import JobStore, Record, store, table, takeover
 from peercore.node.errors import NodeClosed
+from tests.python.queue.test_postgres_deployments import new_database, new_role
 
 SAMPLES = Path(__file__).parents[2] / "data/jobs"
 
@@ -321,6 +322,19 @@ async def test_a_copy_that_a_subscription_fills_is_refused(shared):
         sql(copy.url, f"CREATE SUBSCRIPTION copy CONNECTION '{source.url}' PUBLICATION jobs")
         with pytest.raises(OSError, match="ALTER SUBSCRIPTION copy DISABLE"):
             await shared.open()
+
+
+async def test_a_user_who_may_not_add_the_column_works_without_it(shared, postgres_server, caplog):
+    shared.url = admin = new_database(postgres_server)
+    for statement in (SAMPLES / "postgres_1.sql").read_text().split(";")[:-1]:
+        sql(admin, statement)
+    grants = [f"GRANT ALL ON ALL {each} IN SCHEMA public TO {{0}}" for each in ("TABLES", "SEQUENCES")]
+    for shared.url, kept in ((new_role(admin, *grants)[1], None), (admin, b"extra")):
+        opened, _ = await shared.open()
+        await opened.add(job(job_id := str(kept), extra=b"extra"))
+        assert (await opened.get([job_id]))[job_id].extra == kept
+        await opened.close()
+    assert "ADD COLUMN extra bytea" in caplog.text
 
 
 async def test_a_large_spec_has_a_file_for_as_long_as_its_row(local, monkeypatch):

@@ -6,8 +6,9 @@ from tests.python.release.team import NEW, OLD
 
 pytestmark = pytest.mark.slow
 
-OTHER_CLASS = "type('Double', (peercore.tasks.Task,), {'__annotations__': {'n': int}, 'process': lambda self: 0})"
-RESULT = "(await mesh.tasks.get({!r})).result()"
+OTHER_BODY = "{'__module__': 'other', '__annotations__': {'n': int}, 'process': lambda self: 0}"
+OTHER_CLASS = f"type('Double', (peercore.tasks.Task,), {OTHER_BODY})"
+RESULT = "await (await mesh.tasks.get({!r})).result()"
 HELD = "sorted(mesh.tasks._submitter.jobs)"
 REFUSALS = "[why for each in mesh.tasks._submitter.dispatcher.workers.values() for _, why in each.refusals.values()]"
 
@@ -55,4 +56,4 @@ async def test_the_old_release_leaves_a_large_job_in_the_folder_alone(team):
     assert await member.ask(RESULT.format("small")) == 8
     await member.stop()
     member = await team.start(NEW, "member")
-    assert await member.ask(f"len(await {RESULT.format('large')})") == 400_000
+    assert await member.ask(f"len({RESULT.format('large')})") == 400_000

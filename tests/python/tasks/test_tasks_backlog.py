@@ -68,8 +68,10 @@ def test_a_job_of_format_1_is_read_and_written():
     assert job.spec == Spec(b"\xa0", 5, 3, None, {"gpu": 1}, ["a"], True)
     assert (job.key(), job.deaths, job.allowed, job.placement) == (("b", 7, 3), [2], {"w"}, Placement("p", b"r", 3))
     assert (job.spec.encode(), job.record().state) == (spec, state)
-    later_spec, later_state = b"\x8a%b\xf6\0" % spec[1:], b"\x8a%b\x84apAr\3\0\0\0" % state[1:-6]
-    later = JobState.read(Record("b", "A", later_spec, "running", later_state))
+    later = JobState.read(Record("b", "A", b"\x89%b\0" % spec[1:], "running", b"\x89%b\x84apAr\3\0\0" % state[1:-6]))
     assert (later.spec, later.record().state) == (job.spec, state), "appended fields are left out"
+    signed = JobState.read(Record("b", "A", spec, "running", state, extra=bytes.fromhex("82 82417280 00")))
+    assert signed.spec.signature == [b"r", []]
+    assert (signed.spec.encode(), signed.spec.encode_extra()) == (spec, bytes.fromhex("81 82417280"))
     with pytest.raises(ValueError, match="format 2"):
         JobState.read(Record("b", "A", b"\x81\x02"))

@@ -398,9 +398,7 @@ class MeshLedger(Ledger):
         """Workers stop a removed submitter's tasks. A removed worker may finish its tasks, but gets no more."""
         found = []
         if self._crashes < DEATHS_UNTIL_BLAMED:  # no fault keeps a worker silent for five minutes
-            found += [
-                f"task {task} is blamed after {self._crashes} crashes" for task in sorted(self._blamed)
-            ]
+            found += [f"task {task} is blamed after {self._crashes} crashes" for task in sorted(self._blamed)]
         for task, worker, at in self._runs:
             submitter = Id.read(task).sender
             for name, when in ((submitter, at), (worker, self._begun.get((TASK, task), 0.0))):

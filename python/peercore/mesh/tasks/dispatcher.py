@@ -23,7 +23,7 @@ from typing import Any, Protocol
 from peercore.base import randomness
 from peercore.base.logs import printable
 from peercore.members import Members
-from peercore.mesh.member_list import Member, MemberList, logger
+from peercore.mesh.member_list import TASKS_2, Member, MemberList, logger
 from peercore.mesh.tasks.backlog import Backlog, Choice, Lane, lane_of
 from peercore.mesh.tasks.base_task import kind_of
 from peercore.mesh.tasks.blame import Blame
@@ -77,6 +77,7 @@ class _Remote(Session):
     """The session with a worker."""
 
     run: bytes
+    takes_more: bool  # it skips the fields that it does not know, which 0.7.0 refuses
     names: tuple[str, str]
     capacity: Room
     held: dict[Key, bool]  # what it has listed so far, and whether each is done
@@ -228,7 +229,9 @@ class Dispatcher:
         worker.run, worker.held, worker.refusals, store = run, {}, {}, self._submitter.store
         # With the secret itself, one worker could read and drop the results that the others hold.
         scope = hashlib.sha256((store.scope + peer_id).encode()).hexdigest() if store.is_shared else ""
-        worker.send("hello", run, scope)
+        # The record that names this run also says what it understands. The worker's record of this member may be old.
+        worker.takes_more = peer_id == self._wire.node.peer_id or self._members.understands(peer_id, TASKS_2)
+        worker.send("hello", run, scope, *((True,) if worker.takes_more else ()))
         return worker
 
     def _describe(self, worker: _Remote, member: Member, routes: list[str]) -> None:
@@ -330,7 +333,8 @@ class Dispatcher:
                 spec, demand, inputs = job.spec, job.demand(), [each.outcome or b"" for each in job.inputs]
                 terms = demand.route, spec.needs or {}, demand.is_alone, spec.timeout
                 signature = None if job.foreign_author is None else spec.signature or []
-                worker.send("run", job.key(), *terms, spec.fields, inputs, signature, size=job.size())
+                more = (signature,) if worker.takes_more else ()
+                worker.send("run", job.key(), *terms, spec.fields, inputs, *more, size=job.size())
         worker.is_wanted = choice.has_more
         worker.send("pass", choice.has_more, choice.claim)
         if ask_again:

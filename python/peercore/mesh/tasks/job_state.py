@@ -32,7 +32,10 @@ FINAL = ("done", "failed", "cancelled")
 DEATHS_UNTIL_ALONE = 2
 _VERSION = 1
 _LARGE_BYTES = 100_000
-_FIRST_SPEC_FIELDS, _FIRST_STATE_FIELDS = 7, 8  # what was appended since is left out while it is empty
+_SPEC_FIELDS, _STATE_FIELDS = 7, 8
+"""0.7.0 shares the store, and refuses longer lists. So the later fields of a `Spec` lie in the column `extra`."""
+_HOOK = 0
+"""Stands in `JobState.deaths` for a repeated start of the hook that has come to no end."""
 
 
 class Spec(NamedTuple):
@@ -49,10 +52,12 @@ class Spec(NamedTuple):
 
     def encode(self) -> bytes:
         """Return it as it is stored."""
-        count = len(self)
-        while count > _FIRST_SPEC_FIELDS and self[count - 1] is None:
-            count -= 1
-        return (encode_items if len(self.fields) > _LARGE_BYTES else cbor.encode)([_VERSION, *self[:count]])
+        return (encode_items if len(self.fields) > _LARGE_BYTES else cbor.encode)([_VERSION, *self[:_SPEC_FIELDS]])
+
+    def encode_extra(self) -> bytes | None:
+        """Return the fields that `encode` leaves out, or None if all of them are None."""
+        extra = self[_SPEC_FIELDS:]
+        return None if extra.count(None) == len(extra) else cbor.encode(extra)
 
 
 class Placement(NamedTuple):
@@ -78,7 +83,6 @@ class JobState:
     delay = due_at = 0.0
     allowed: frozenset[str] | None = None  # the names or ids of those who may work
     placement: Placement | None = None
-    hook_restarts = 0  # that have not come to an end
 
     # These last for one run of the submitter.
     number = 0  # in order of submission
@@ -108,6 +112,7 @@ class JobState:
             version, *spec = cbor.decode(record.spec)
             if version != _VERSION:
                 raise ValueError(f"it has format {version}, and this release reads {_VERSION}")
+            spec = [*spec[:_SPEC_FIELDS], *(cbor.decode(record.extra) if record.extra else ())]
             job = cls(record.id, record.kind, Spec(*spec[: len(Spec._fields)]))
             job.load(record)
             job.submitted_at = float(record.submitted_at)
@@ -120,20 +125,27 @@ class JobState:
         """Take what can change from a record."""
         self.status, self.outcome, self.attempt = record.status, record.outcome, record.attempt
         self.worker, self.progress, self.is_final = record.worker, record.progress, record.status in FINAL
-        state = cbor.decode(record.state)
-        *history, allowed, placement = state[:_FIRST_STATE_FIELDS]
-        self.hook_restarts = state[_FIRST_STATE_FIELDS] if len(state) > _FIRST_STATE_FIELDS else 0
+        *history, allowed, placement = cbor.decode(record.state)[:_STATE_FIELDS]
         self.generation, self.failures, self.last_failed, self.deaths, self.delay, self.due_at = history
         self.allowed = None if allowed is None else frozenset(allowed)
         self.placement = placement and Placement(*placement[: len(Placement._fields)])
 
-    def record(self, *, spec: bytes = b"", is_settled: bool = False) -> Record:
-        """Return what the store keeps."""
+    def record(self, *, has_spec: bool = False, is_settled: bool = False) -> Record:
+        """Return what the store keeps. A change needs no spec."""
+        spec, extra = (self.spec.encode(), self.spec.encode_extra()) if has_spec else (b"", None)
         history = self.generation, self.failures, self.last_failed, self.deaths, self.delay, self.due_at
-        fields = [*history, None if self.allowed is None else sorted(self.allowed), self.placement]
-        state = cbor.encode([*fields, self.hook_restarts] if self.hook_restarts else fields)
+        state = cbor.encode([*history, None if self.allowed is None else sorted(self.allowed), self.placement])
         latest = self.outcome, self.attempt, self.worker, self.progress
-        return Record(self.id, self.kind, spec, self.status, state, *latest, is_settled)
+        return Record(self.id, self.kind, spec, self.status, state, *latest, is_settled, extra)
+
+    @property
+    def hook_restarts(self) -> int:
+        """How many starts of its hook, apart from the first, have come to no end."""
+        return self.deaths.count(_HOOK)
+
+    @hook_restarts.setter
+    def hook_restarts(self, count: int) -> None:
+        self.deaths = [*(each for each in self.deaths if each != _HOOK), *[_HOOK] * count]
 
     def summary(self, why_waiting: str = "") -> list[Any]:
         """Return what every member may know: its row of the page. That of a final job is made as it ends."""

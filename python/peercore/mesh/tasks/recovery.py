@@ -84,7 +84,7 @@ class Recovery:
     def recall(self, job_id: str) -> tuple[Record, Sequence[str]] | None:
         """Return one of this member's jobs with its spec, and the ids of its inputs."""
         job = self._submitter.jobs.get(job_id)
-        return job and (job.record(spec=job.spec.encode()), job.spec.after)
+        return (job.record(has_spec=True), job.spec.after) if job else None
 
     async def find(self, ids: Sequence[str]) -> dict[str, JobState]:
         """Return those of the jobs that exist. Raises OSError."""

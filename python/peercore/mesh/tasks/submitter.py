@@ -116,7 +116,7 @@ class Submitter:
 
     def add(self, job: JobState) -> asyncio.Future[Record | None]:
         """Store and run a job. If a stored job has its id already, the future has that one's record."""
-        stored = self.store.add(job.record(spec=job.spec.encode()), job.spec.after)
+        stored = self.store.add(job.record(has_spec=True), job.spec.after)
         stored.add_done_callback(partial(self._on_added, job))  # also if the caller is cancelled at the last moment
         return stored
 

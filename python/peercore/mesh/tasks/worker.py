@@ -33,7 +33,7 @@ from typing import Any, NamedTuple
 from peercore.base import randomness
 from peercore.base.waiting import poll_until
 from peercore.members import Members
-from peercore.mesh.member_list import REFUSALS, Member, logger
+from peercore.mesh.member_list import Member, logger
 from peercore.mesh.tasks import authors
 from peercore.mesh.tasks.attempt import Attempt
 from peercore.mesh.tasks.base_task import BaseTask, kind_of
@@ -92,6 +92,7 @@ class _Client(Session):
 
     member: Member
     scope: tuple[str, str]
+    takes_more: bool  # it skips the fields that it does not know, which 0.7.0 refuses
     paused_until: dict[str, float]  # by route
     room: Room | None = None  # computed once for all items of a frame
     wants = False  # it has jobs for this worker
@@ -192,7 +193,7 @@ class Worker:
 
     def _greet(self, peer_id: str, token: bytes, hello: Any) -> bool:
         match hello:
-            case ["hello", bytes(run), str(shared), *_] if len(shared) <= 200:
+            case ["hello", bytes(run), str(shared), *more] if len(shared) <= 200:
                 if run != self._run or (member := self._host.members.acting(peer_id)) is None:
                     return False
             case _:
@@ -201,11 +202,11 @@ class Worker:
             self._close(earlier)
         client = self._clients[peer_id] = _Client(self._wire, peer_id, TO_SUBMITTER, token)
         client.member, client.scope = member, ("shared", shared) if shared else ("member", peer_id)
-        client.paused_until = {}
+        client.takes_more, client.paused_until = more[:1] == [True], {}
         for (scope, key), attempt in self._held.items():
             if scope == client.scope:
                 client.send("held", key, attempt.status == "done")
-        client.send("ready", self._mark.crashed)
+        client.send("ready", *((self._mark.crashed,) if client.takes_more else ()))
         return True
 
     def _close(self, client: _Client) -> None:
@@ -236,9 +237,9 @@ class Worker:
                 self._watch(client, read_key(key))
             case ["ping", *_]:
                 client.has_seen_room = False  # claims and the verdicts of `allow` change with time
-                client.send(
-                    "ping", [each for each in self._services if client.wants and not self._allows(client, each)]
-                )
+                if client.takes_more and client.wants:
+                    client.send("ping", [route for route in self._services if not self._allows(client, route)])
+                client.ping()
             case _:
                 check_unknown(item, _ITEMS)
 
@@ -367,8 +368,7 @@ class Worker:
             del self._demands[attempt.demand]
         if attempt.status == "refused":
             self._drop(client.scope, attempt.key)
-            members = self._host.members
-            if not (client.member is members.own or members.understands(client.peer_id, REFUSALS)):
+            if not client.takes_more:
                 client.paused_until[order.demand.route] = self._wire.loop.time() + _PAUSE_S
         # The outcome counts against its submitter, which gets no more room while it leaves too much here.
         if self._held.get((client.scope, attempt.key)) is attempt:

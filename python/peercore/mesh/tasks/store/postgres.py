@@ -13,14 +13,15 @@ from typing import Any
 from peercore.base import randomness
 from peercore.base.extras import needs_extra
 from peercore.base.options import check_text
-from peercore.mesh.tasks.store.schema import TABLES, VERSION, Statement
+from peercore.mesh.member_list import logger
+from peercore.mesh.tasks.store.schema import ADD_EXTRA, TABLES, VERSION, Statement
 from peercore.queue.libpq import EXAMPLE
 from peercore.queue.location import server_url
 from peercore.queue.options import QueueOptions
 
 with needs_extra("postgres", "tasks_url"):
     from peercore.queue.postgres import schema
-    from peercore.queue.postgres.server import Loop, Server, ServerReplaced
+    from peercore.queue.postgres.server import Loop, Server, ServerReplaced, Unavailable
     from peercore.queue.postgres.session import Session
 
 _DIALECT = {"serial": "bigserial", "blob": "bytea", "now": "date_part('epoch', now())"}
@@ -34,6 +35,7 @@ _CREATION_LOCK = int.from_bytes(b"peerjobs", "big")
 _EXISTS = (
     "SELECT true FROM pg_tables WHERE tablename = 'peercore_job_store' AND schemaname = ANY(current_schemas(false))"
 )
+_HAS_EXTRA = "SELECT true FROM pg_attribute WHERE attrelid = 'peercore_jobs'::regclass AND attname = 'extra'"
 # A member that freezes within a transaction holds locks on the rows that its successor needs.
 # The number of jobs changes faster than the planner's statistics.
 _BEGIN = "SET LOCAL idle_in_transaction_session_timeout = {:.0f}; SET LOCAL enable_seqscan = off"
@@ -46,12 +48,30 @@ _MAX_TRIES = 5
 
 
 class _JobSession(Session):
+    has_extra = False
+
     async def _open_tables(self) -> None:
         if (version := await self.run(self._version())) != VERSION:
             raise OSError(f"the jobs in {self.url} have version {version}, and this release reads version {VERSION}")
         subscriber = schema.refuse_subscriber(self, "peercore_jobs", "Use the publisher")
         await self._maintain(subscriber, "tell whether a subscription fills the table of jobs")
         await self.run(schema.advance_sequences(self, "number", "peercore_jobs"))
+        try:
+            await self.run(self._add_extra())
+        except Unavailable:
+            raise
+        except sqlite3.OperationalError as error:  # such as a user who may only read and write the rows
+            text = "Jobs are stored without their authors' signatures, until the table's owner has run `%s`: %s"
+            logger.warning(text, _translated(ADD_EXTRA), error)
+
+    async def _add_extra(self) -> None:
+        self.has_extra = bool(await self.connection.fetchval(_HAS_EXTRA))
+        if not self.has_extra:
+            async with self.transaction():
+                add = _translated(ADD_EXTRA).replace("COLUMN", "COLUMN IF NOT EXISTS")
+                # Others would queue behind this statement while it waits for a backup to end.
+                await self.connection.execute(f"{_BEGIN.format(_IDLE_MS)}; SET LOCAL lock_timeout = '2s'; {add}")
+            self.has_extra = True
 
     async def _version(self) -> Any:
         async with self.transaction():
@@ -67,7 +87,9 @@ class _JobSession(Session):
         idle_ms = _IDLE_MS + size / _MIN_BYTES_PER_MS if takes_locks else _READER_IDLE_MS
         async with self.transaction():
             await self.connection.execute(_BEGIN.format(idle_ms))
-            results = [await self.connection.fetch(_translated(sql), *values) for sql, values in statements]
+            results = [
+                await self.connection.fetch(_translated(sql, self.has_extra), *values) for sql, values in statements
+            ]
         return [tuple(row) for row in results[-1]]
 
 
@@ -75,7 +97,7 @@ class Postgres:
     """A `Backend` with one connection. It has a thread, since the session needs an event loop of its own kind."""
 
     exists = True
-    connections = 0
+    has_extra, connections = False, 0
 
     def __init__(self, url: str) -> None:
         check_text(tasks_url=url)
@@ -126,7 +148,7 @@ class Postgres:
     async def _try(self, statements: Sequence[Statement], tries: int) -> list[Any]:
         if not self._session.is_open:
             await self._session.open()
-            self.connections += 1
+            self.has_extra, self.connections = self._session.has_extra, self.connections + 1
         size = sum(len(value) for _, values in statements for value in values if isinstance(value, bytes))
         try:
             return list(await self._session.run(self._session.transact(statements, size), size))
@@ -137,6 +159,6 @@ class Postgres:
         return await self._try(statements, tries - 1)
 
 
-def _translated(sql: str) -> str:
+def _translated(sql: str, has_extra: bool = True) -> str:
     numbers = itertools.count(1)
-    return re.sub(r"\?", lambda _: f"${next(numbers)}", sql.format_map(_DIALECT))
+    return re.sub(r"\?", lambda _: f"${next(numbers)}", sql.format(**_DIALECT, extra="extra" if has_extra else "NULL"))

@@ -17,13 +17,19 @@ TABLES = (
     "CREATE TABLE peercore_job_inputs (mesh text, input text, job text, PRIMARY KEY (input, job, mesh))",
 )
 
+ADD_EXTRA = "ALTER TABLE peercore_jobs ADD COLUMN extra {blob}"
+"""It needs no new version, because 0.7.0 names the columns that it uses."""
 
 Statement = tuple[str, Sequence[Any]]
 
 
 class Backend(Protocol):
-    """A database. In its SQL, ``?`` stands for a value, and it fills in ``{serial}``, ``{blob}`` and ``{now}``."""
+    """A database. In its SQL, ``?`` stands for a value, and it fills in ``{serial}``, ``{blob}`` and ``{now}``.
 
+    It also fills in ``{extra}``, with that column or, without `has_extra`, with NULL.
+    """
+
+    has_extra: bool
     connections: int
     """How often it has connected. A new connection may lead to a server that lacks the last commits."""
 

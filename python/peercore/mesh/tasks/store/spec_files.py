@@ -63,17 +63,21 @@ class SpecFiles:
     async def delete(self, stored: Collection[bytes]) -> None:
         """Delete the files of rows that were not stored."""
         if paths := [self._path_of(each) for each in stored if each.startswith(_REFERENCE)]:
-            await self._transact(lambda _: [each.unlink(missing_ok=True) for each in paths])
+            await self._transact(lambda _: _unlink(paths))
 
     async def prune(self) -> None:
         """Delete the files to which no row refers, and those that a crash has left half written."""
 
         def sweep(db: sqlite3.Connection) -> None:
             if found := {each for each in self._folder.glob("*.job*") if each not in self._new}:
-                for path in found.difference(self._path_of(each) for (each,) in db.execute(_REFERENCES)):
-                    path.unlink(missing_ok=True)
+                _unlink(found.difference(self._path_of(each) for (each,) in db.execute(_REFERENCES)))
 
         await self._transact(sweep)
 
     def _path_of(self, reference: bytes) -> Path:
         return self._folder / f"{reference[len(_REFERENCE) :].hex()}.job"
+
+
+def _unlink(paths: Collection[Path]) -> None:
+    for path in paths:
+        path.unlink(missing_ok=True)

@@ -9,16 +9,22 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from peercore.base.database import Database
-from peercore.mesh.tasks.store.schema import TABLES, VERSION, Statement
+from peercore.mesh.tasks.store.schema import ADD_EXTRA, TABLES, VERSION, Statement
 
 _Result = TypeVar("_Result")
-_DIALECT = {"serial": "INTEGER", "blob": "BLOB", "now": "((julianday('now') - 2440587.5) * 86400)"}
+_DIALECT = {"serial": "INTEGER", "blob": "BLOB", "now": "((julianday('now') - 2440587.5) * 86400)", "extra": "extra"}
+
+
+def _add_extra(db: sqlite3.Connection) -> None:
+    # If a command adds it at the same moment, this fails and runs again.
+    if "extra" not in [row[1] for row in db.execute("PRAGMA table_info(peercore_jobs)")]:
+        db.execute(ADD_EXTRA.format_map(_DIALECT))
 
 
 class Sqlite:
     """A `Backend` whose file is made when it is first needed."""
 
-    connections = 0
+    has_extra, connections = True, 0
 
     def __init__(self, folder: Path | None) -> None:
         self.folder, self._path = folder, folder / "jobs.db" if folder else None
@@ -44,6 +50,11 @@ class Sqlite:
         async with self._opening:
             if not self._is_open:
                 await self._database.open()
+                try:
+                    await self._database.transact(_add_extra)
+                except BaseException:
+                    self._database.close()
+                    raise
                 self._is_open = True
         return await self._database.transact(work)
 

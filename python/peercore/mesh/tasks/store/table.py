@@ -18,10 +18,10 @@ REQUESTS = {"cancel": ("waiting", "running"), "repeat": ("done", "failed", "canc
 """What an owner can be asked to do, and to jobs of which status."""
 
 _COLUMNS = """id, kind, spec, status, state, outcome, attempt, worker, progress, settled_at IS NOT NULL,
-    owner, request, submitted_at, batch < 0"""
-_INSERT = """INSERT INTO peercore_jobs (mesh, owner, batch, id, kind, spec, status, state, attempt, submitted_at)
-    VALUES %s ON CONFLICT (id, mesh) DO NOTHING"""
-_INSERT_ROW = "(?, ?, ?, ?, ?, ?, 'waiting', ?, 0, {now})"
+    {extra}, owner, request, submitted_at, batch < 0"""
+_INSERT = """INSERT INTO peercore_jobs (mesh, owner, batch, id, kind, spec, status, state, attempt, submitted_at
+    %s) VALUES %%s ON CONFLICT (id, mesh) DO NOTHING"""
+_INSERT_ROW = "(?, ?, ?, ?, ?, ?, 'waiting', ?, 0, {now}%s)"
 _INSERT_INPUTS = "INSERT INTO peercore_job_inputs VALUES %s ON CONFLICT DO NOTHING"
 # With `mesh = ?` and stale statistics, PostgreSQL would read the whole index for each batch.
 _UPDATE = """UPDATE peercore_jobs SET status = column2, state = column3, outcome = column4, attempt = column5,
@@ -36,11 +36,11 @@ _PRUNABLE = f"""SELECT number FROM peercore_jobs AS jobs WHERE {_EXPIRED} AND NO
 
 
 class Record(NamedTuple):
-    """A job as it is stored. The store does not look into `spec`, `state` and `outcome`.
+    """A job as it is stored. The store does not look into `spec`, `extra`, `state` and `outcome`.
 
     Attributes
     ----------
-    id, kind, spec
+    id, kind, spec, extra
         They never change. `kind` is the name of the task's class.
     worker
         The name of the member that has the latest attempt.
@@ -62,6 +62,7 @@ class Record(NamedTuple):
     worker: str | None = None
     progress: float | None = None
     is_settled: bool = False
+    extra: bytes | None = None
     owner: str = ""
     request: str | None = None
     submitted_at: float = 0.0
@@ -98,11 +99,15 @@ class JobTable:
     ) -> dict[str, Record]:
         batch, ids = randomness.source.getrandbits(62), [each.id for each in records]
         origin = self.mesh, self.owner, batch
+        rows: list[tuple[Any, ...]]
         rows = [(*origin, job.id, job.kind, spec, job.state) for job, spec in zip(records, specs, strict=True)]
+        column = mark = ""
+        if self.backend.has_extra and any(job.extra for job in records):
+            column, mark, rows = ", extra", ", ?", [(*row, job.extra) for row, job in zip(rows, records, strict=True)]
         edges = [(self.mesh, each, job) for job in inputs for each in inputs[job]]
         older = f"SELECT {_COLUMNS} FROM peercore_jobs WHERE id IN ({marks(ids)}) AND mesh = ? AND batch <> ?"
         found = await self.backend.run(
-            *_for_rows(_INSERT, _INSERT_ROW, rows),
+            *_for_rows(_INSERT % column, _INSERT_ROW % mark, rows),
             *_for_rows(_INSERT_INPUTS, "(?, ?, ?)", edges),
             (older, [*ids, self.mesh, batch]),
         )
