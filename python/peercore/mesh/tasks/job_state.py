@@ -136,7 +136,7 @@ class JobState:
         history = self.generation, self.failures, self.last_failed, self.deaths, self.delay, self.due_at
         state = cbor.encode([*history, None if self.allowed is None else sorted(self.allowed), self.placement])
         latest = self.outcome, self.attempt, self.worker, self.progress
-        return Record(self.id, self.kind, spec, self.status, state, *latest, is_settled, extra)
+        return Record(self.id, self.kind, spec, self.status, state, *latest, is_settled, extra=extra)
 
     @property
     def hook_restarts(self) -> int:

@@ -18,7 +18,7 @@ REQUESTS = {"cancel": ("waiting", "running"), "repeat": ("done", "failed", "canc
 """What an owner can be asked to do, and to jobs of which status."""
 
 _COLUMNS = """id, kind, spec, status, state, outcome, attempt, worker, progress, settled_at IS NOT NULL,
-    {extra}, owner, request, submitted_at, batch < 0"""
+    owner, request, submitted_at, batch < 0, {extra}"""
 _INSERT = """INSERT INTO peercore_jobs (mesh, owner, batch, id, kind, spec, status, state, attempt, submitted_at
     %s) VALUES %%s ON CONFLICT (id, mesh) DO NOTHING"""
 _INSERT_ROW = "(?, ?, ?, ?, ?, ?, 'waiting', ?, 0, {now}%s)"
@@ -62,11 +62,11 @@ class Record(NamedTuple):
     worker: str | None = None
     progress: float | None = None
     is_settled: bool = False
-    extra: bytes | None = None
     owner: str = ""
     request: str | None = None
     submitted_at: float = 0.0
     is_taken: bool = False
+    extra: bytes | None = None
 
 
 def backend_for(folder: Path | None, url: str | None) -> Backend:
