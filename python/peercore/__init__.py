@@ -27,6 +27,7 @@ with contextlib.suppress(ImportError):
 if TYPE_CHECKING:
     from peercore.identity import Identity
     from peercore.mesh.mesh import Mesh
+    from peercore.mesh.sync_mesh import SyncMesh
     from peercore.node.message import Message
     from peercore.node.node import Node
     from peercore.node.relay import Relay
@@ -38,6 +39,7 @@ __all__ = [
     "Node",
     "OverlayError",
     "Relay",
+    "SyncMesh",
     "__version__",
     "install",
     "installed",
@@ -50,6 +52,7 @@ _CLASSES = {
     "Message": "peercore.node.message",
     "Node": "peercore.node.node",
     "Relay": "peercore.node.relay",
+    "SyncMesh": "peercore.mesh.sync_mesh",
 }
 """Class -> its module."""
 

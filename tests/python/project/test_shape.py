@@ -234,7 +234,8 @@ MESH_LAYERS = [
     {"agents", "wake"},
     {"gateway", "participant", "servers"},
     {"delegated", "mesh"},
-    {"tasks.task"},
+    {"sync_parts", "tasks.task"},
+    {"sync_mesh"},
 ]
 
 

@@ -1,0 +1,138 @@
+"""An event loop on a thread of its own, for callers that cannot await."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import os
+import threading
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any
+
+from peercore.base.fork import reset_after_fork
+
+_inherited: list[object] = []
+"""In the child of a fork, the parent's tasks. If they were collected, their clean-up would act on shared files."""
+
+
+class _Call:
+    """One caller's wait. Its lock is free once there is an outcome."""
+
+    task: asyncio.Task[None] | None = None
+    result: Any = None
+    error: BaseException | None = None
+
+    def __init__(self) -> None:
+        self.ended = threading.Lock()
+        self.ended.acquire()
+
+    def cancel(self) -> None:
+        if self.task is not None:
+            self.task.cancel()
+
+
+class LoopThread:
+    """Runs functions for any other thread of its process, until `stop`.
+
+    Parameters
+    ----------
+    stopped
+        Makes the error for the calls that the end of the loop interrupts, and for all later ones.
+    """
+
+    def __init__(self, name: str, stopped: Callable[[], Exception]) -> None:
+        self._stopped, self._pid = stopped, os.getpid()
+        self._calls: set[_Call] = set()
+        self._lock, self._is_open = threading.Lock(), True  # the lock guards `_calls` and `_is_open`
+        self._loop = asyncio.new_event_loop()
+        self._thread = threading.Thread(target=self._serve, name=name, daemon=True)
+        self._thread.start()
+        reset_after_fork(self, lambda own: _inherited.append((own, asyncio.all_tasks(own._loop))))
+
+    @property
+    def is_inherited(self) -> bool:
+        """Whether this process is a fork of the one that has the thread."""
+        return os.getpid() != self._pid
+
+    @property
+    def is_current(self) -> bool:
+        """Whether the caller runs on the loop's thread."""
+        return threading.current_thread() is self._thread
+
+    def call(self, function: Callable[..., Any], *arguments: Any) -> Any:
+        """Return what `function` returns on the loop, awaited if need be. It runs in a copy of the caller's context.
+
+        An exception that ends the wait, such as that of Ctrl-C, cancels the work.
+        """
+        call = _Call()
+        try:
+            with self._lock:
+                if not self._is_open:
+                    raise self._stopped()
+                self._calls.add(call)
+                self._loop.call_soon_threadsafe(self._begin, call, function, arguments)
+            call.ended.acquire()
+        except BaseException:
+            with suppress(RuntimeError):  # the loop is closed
+                self._loop.call_soon_threadsafe(call.cancel)
+            raise
+        if call.error is not None:
+            raise call.error
+        return call.result
+
+    def stop(self) -> None:
+        """Cancel what still runs, and wait for the thread's end."""
+        with self._lock:
+            if self._is_open:
+                self._is_open = False
+                self._loop.call_soon_threadsafe(self._loop.stop)
+        self._thread.join()
+
+    def _begin(self, call: _Call, function: Callable[..., Any], arguments: tuple[Any, ...]) -> None:
+        try:
+            result = function(*arguments)
+        except BaseException as error:
+            return self._end(call, None, error)
+        if not inspect.isawaitable(result):
+            return self._end(call, result, None)
+        call.task = self._loop.create_task(self._await(call, result))
+        return None
+
+    async def _await(self, call: _Call, work: Any) -> None:
+        try:
+            self._end(call, await work, None)
+        except asyncio.CancelledError as error:
+            self._end(call, None, error if self._is_open else self._stopped())
+        except BaseException as error:  # a `sys.exit` concerns the caller, and must not end the loop
+            self._end(call, None, error)
+
+    def _end(self, call: _Call, result: Any, error: BaseException | None) -> None:
+        with self._lock:
+            if call not in self._calls:
+                return
+            self._calls.remove(call)
+        call.result, call.error, call.task = result, error, None
+        call.ended.release()
+
+    def _serve(self) -> None:
+        asyncio.set_event_loop(self._loop)
+        try:
+            self._loop.run_forever()
+        finally:
+            with self._lock:
+                self._is_open = False
+            try:
+                self._loop.run_until_complete(_end_tasks())
+            finally:
+                self._loop.close()
+                for call in list(self._calls):
+                    self._end(call, None, self._stopped())
+
+
+async def _end_tasks() -> None:
+    others = asyncio.all_tasks() - {asyncio.current_task()}
+    for task in others:
+        task.cancel()
+    await asyncio.gather(*others, return_exceptions=True)
+    await asyncio.get_running_loop().shutdown_asyncgens()

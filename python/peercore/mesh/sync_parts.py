@@ -1,0 +1,258 @@
+"""The parts of a `SyncMesh`. Each method hands its work to the mesh's thread, and waits for it."""
+
+from __future__ import annotations
+
+import asyncio
+import copy
+from collections import deque
+from collections.abc import AsyncGenerator, Awaitable, Callable, Generator, Iterable, Iterator, Mapping
+from contextlib import suppress
+from functools import partial
+from itertools import islice
+from typing import Any, Generic, TypeVar, cast, overload
+
+from peercore.base.options import check_int, check_seconds
+from peercore.base.waiting import wait_for
+from peercore.mesh.member_list import Member
+from peercore.mesh.spaces.events import Event
+from peercore.mesh.spaces.space import Space
+from peercore.mesh.spaces.state import SharedCounter, SharedMap, SharedSet
+from peercore.mesh.tasks.base_task import BaseTask
+from peercore.mesh.tasks.tasks import Job, Tasks
+from peercore.mesh.tasks.typed import AsyncTaskOf, Result, TaskOf
+from peercore.node.errors import NodeClosed
+from peercore.topics import Topics
+
+__all__ = ["SyncJob", "SyncSpace", "SyncTasks", "SyncTopics"]
+
+Run = Callable[..., Any]
+"""Calls a function with arguments on the mesh's thread, and returns its awaited result."""
+_Item = TypeVar("_Item")
+_END = object()
+
+
+class SyncJob(Generic[Result]):
+    """The handle of a task that a `SyncMesh` has submitted. It works like `Job`."""
+
+    def __init__(self, run: Run, job: Job[Result]) -> None:
+        self._run, self._job = run, job
+
+    @property
+    def id(self) -> str:
+        """The job's id, by which `SyncTasks.get` finds it again."""
+        return self._job.id
+
+    @property
+    def status(self) -> str:
+        """The same as `Job.status`."""
+        return self._job.status
+
+    @property
+    def progress(self) -> float:
+        """The same as `Job.progress`."""
+        return self._job.progress
+
+    def result(self, timeout: float | None = None) -> Result:
+        """Wait for the job's result, and return it, as `Job.result` does.
+
+        Raises
+        ------
+        TimeoutError
+            The job has not ended within `timeout` seconds. It goes on.
+        """
+        if timeout is not None:
+            check_seconds("timeout", timeout, allow_zero=True, allow_infinite=True)
+        return cast(Result, self._run(self._result, timeout))
+
+    def cancel(self) -> bool:
+        """Cancel the job, as `Job.cancel` does."""
+        return cast(bool, self._run(self._job.cancel))
+
+    async def _result(self, timeout: float | None) -> Result:
+        has_ended = self._job.status not in ("waiting", "running")
+        try:
+            return await wait_for(self._job.result(), None if has_ended else timeout)
+        except asyncio.TimeoutError:
+            raise TimeoutError(f"the job {self.id} is still {self.status} after {timeout} s") from None
+
+    def __repr__(self) -> str:
+        return repr(self._job).replace("<Job", "<SyncJob", 1)
+
+
+class SyncTasks:
+    """Submits tasks as `Tasks` does. Use it as ``mesh.tasks`` of a `SyncMesh`."""
+
+    def __init__(self, run: Run, tasks: Callable[[], Tasks]) -> None:
+        self._run, self._tasks = run, tasks
+
+    @overload
+    def submit(self, task: AsyncTaskOf[_Item], **options: Any) -> SyncJob[_Item]: ...
+
+    @overload
+    def submit(self, task: TaskOf[_Item], **options: Any) -> SyncJob[_Item]: ...
+
+    def submit(self, task: Any, **options: Any) -> SyncJob[Any]:
+        """Submit a task, and return its job once that is on disk. The options are those of `Tasks.submit`."""
+        return SyncJob(self._run, self._run(partial(self._tasks().submit, task, **_with_plain_jobs(options))))
+
+    def get(self, id: str) -> SyncJob[Any]:
+        """Return the job with this id, as `Tasks.get` does."""
+        return SyncJob(self._run, self._run(self._tasks().get, id))
+
+    @overload
+    def map(
+        self, tasks: Iterable[AsyncTaskOf[_Item]], *, window: int = 256, **options: Any
+    ) -> Generator[_Item, None, None]: ...
+
+    @overload
+    def map(
+        self, tasks: Iterable[TaskOf[_Item]], *, window: int = 256, **options: Any
+    ) -> Generator[_Item, None, None]: ...
+
+    def map(self, tasks: Iterable[Any], *, window: int = 256, **options: Any) -> Generator[Any, None, None]:
+        """Submit many tasks, and yield their results in order, as `Tasks.map` does.
+
+        `tasks` is read on the caller's thread, so it may block.
+        """
+        source = iter(tasks)
+        if not isinstance(tasks, list | tuple):
+            source = map(copy.deepcopy, source)  # it may refill a list for its next task
+        ahead: deque[BaseTask] = deque(islice(source, check_int("window", window)))
+        read: Any = iter(lambda: ahead.popleft() if ahead else _END, _END)
+        results = each_of(self._run, self._tasks().map(read, window=window, **_with_plain_jobs(options)))
+        try:
+            for result in results:
+                yield result
+                ahead.extend(islice(source, 1))  # for the place in the window that has become free
+        finally:
+            results.close()
+
+
+class SyncTopics:
+    """Publishes as `Topics` does. Use it as ``mesh.topics`` of a `SyncMesh`."""
+
+    def __init__(self, run: Run, topics: Callable[[], Topics]) -> None:
+        self._run, self._topics = run, topics
+
+    def publish(self, topic: str, payload: Any, qos: int = 0, retain: bool = False) -> bool | None:
+        """Send a message to every matching subscription, as `Topics.publish` does."""
+        return cast("bool | None", self._run(self._topics().publish, topic, payload, qos, retain))
+
+
+class SyncSpace:
+    """A `Space` that any thread may use, as may its maps, sets and counters. `SyncMesh.space` returns it.
+
+    Attributes
+    ----------
+    name, members
+        The same as those of a `Space`.
+    """
+
+    def __init__(self, run: Run, space: Space) -> None:
+        self._run, self._space = run, space
+        self.name, self.members = space.name, space.members
+
+    def map(self, name: str) -> SharedMap:
+        """Return the map of this name, as `Space.map` does."""
+        return _Map(self._run, self._run(self._space.map, name))
+
+    def set(self, name: str) -> SharedSet:
+        """Return the set of this name, as `Space.set` does."""
+        return _Set(self._run, self._run(self._space.set, name))
+
+    def counter(self, name: str) -> SharedCounter:
+        """Return the counter of this name, as `Space.counter` does."""
+        return _Counter(self._run, self._run(self._space.counter, name))
+
+    def append(self, kind: str, payload: Any = None, *, to: str | Iterable[str] | None = None) -> Event:
+        """Add an event to the log, as `Space.append` does."""
+        return cast(Event, self._run(partial(self._space.append, kind, payload, to=to)))
+
+    def history(self) -> list[Event]:
+        """Return all events, as `Space.history` does."""
+        return cast("list[Event]", self._run(self._space.history))
+
+    def flush(self) -> None:
+        """Wait until all earlier changes are on this member's disk, as `Space.flush` does."""
+        self._run(self._space.flush)
+
+    def sync(self) -> list[str]:
+        """Exchange changes with the reachable members, and return their names, as `Space.sync` does."""
+        return cast("list[str]", self._run(self._space.sync))
+
+    def __repr__(self) -> str:
+        return repr(self._space).replace("<Space", "<SyncSpace", 1)
+
+
+def _handed_over(name: str) -> Any:
+    """Return a method that runs whole on the mesh's thread, so that no other thread gets between its steps."""
+    return lambda self, *arguments, **options: self._run(partial(getattr(self._view, name), *arguments, **options))
+
+
+class _Proxy:
+    def __init__(self, run: Run, view: Any) -> None:
+        self._run, self._view = run, view
+
+    def __repr__(self) -> str:
+        return repr(self._view)
+
+
+class _KeyedProxy(_Proxy):
+    __contains__, __iter__, __len__ = map(_handed_over, ("__contains__", "__iter__", "__len__"))
+    clear, pop = map(_handed_over, ("clear", "pop"))
+
+
+class _Map(_KeyedProxy, SharedMap):
+    __getitem__, __setitem__, __delitem__ = map(_handed_over, ("__getitem__", "__setitem__", "__delitem__"))
+    items, values, popitem, setdefault = map(_handed_over, ("items", "values", "popitem", "setdefault"))
+
+
+class _Set(_KeyedProxy, SharedSet):
+    add, discard, remove = map(_handed_over, ("add", "discard", "remove"))
+
+
+class _Counter(_Proxy, SharedCounter):
+    add = _handed_over("add")
+
+    @property
+    def value(self) -> int:
+        return cast(int, self._run(getattr, self._view, "value"))
+
+
+class MemberCopies(Mapping[str, Member]):
+    """Copies of the members by name. A peer id works as a key too."""
+
+    def __init__(self, members: Mapping[str, Member]) -> None:
+        self._by_name = {name: copy.copy(each) for name, each in members.items()}
+        self._by_id = {each.peer_id: each for each in self._by_name.values()}
+
+    def __getitem__(self, key: str) -> Member:
+        return self._by_id.get(key) or self._by_name[key]
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._by_name)
+
+    def __len__(self) -> int:
+        return len(self._by_name)
+
+    def __repr__(self) -> str:
+        return f"<members: {', '.join(f'{name} ({each.status})' for name, each in self.items())}>"
+
+
+def each_of(run: Run, source: AsyncGenerator[_Item, None]) -> Generator[_Item, None, None]:
+    """Yield the items of a generator that runs on the mesh's thread."""
+    step: Callable[[], Awaitable[Any]] = partial(anext, source, _END)
+    while (item := run(step)) is not _END:
+        try:
+            yield item
+        except GeneratorExit:
+            # The collector may come here on any thread, or after the stop. The loop then closes the source itself.
+            with suppress(RuntimeError, NodeClosed):
+                run(source.aclose)
+            raise
+
+
+def _with_plain_jobs(options: dict[str, Any]) -> dict[str, Any]:
+    if isinstance(after := options.get("after", ()), SyncJob):
+        return options | {"after": after._job}  # for the error that says what to write
+    return options | {"after": [each._job if isinstance(each, SyncJob) else each for each in after]}

@@ -1,0 +1,230 @@
+"""Values that CBOR cannot hold, such as dataclasses. They travel as plain data, and an annotation rebuilds them.
+
+pydantic is imported only for such a value.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import datetime
+import inspect
+import sys
+import typing
+from collections.abc import Awaitable, Iterator, Mapping
+from decimal import Decimal
+from enum import Enum
+from functools import lru_cache
+from pathlib import PurePath
+from types import SimpleNamespace
+from typing import TYPE_CHECKING, Any, Protocol
+from uuid import UUID
+
+from peercore.base.extras import needs_extra
+
+if TYPE_CHECKING:
+    from typing_extensions import TypeVar
+
+    Result = TypeVar("Result", covariant=True, default=Any)  # so that a bare `Job` stays a valid annotation
+else:
+    Result = typing.TypeVar("Result", covariant=True)
+
+_AS_TEXT = UUID, Decimal, PurePath
+_AS_THEY_ARE = type(None), bool, int, float, str, bytes, bytearray, memoryview
+_NO_ANNOTATION = object()
+RESULT = "return"
+"""Stands for the result where a field's name is expected. No field can have this name."""
+
+
+class TaskOf(Protocol[Result]):
+    """For type checkers: a task whose plain `process` returns `Result`."""
+
+    def process(self) -> Result:
+        """As `Task.process`."""
+
+
+AsyncTaskOf = TaskOf[Awaitable[Result]]
+
+
+def to_plain(cls: type, name: str, value: Any) -> Any:
+    """Return a field or the result of a task as plain data.
+
+    Raises
+    ------
+    TypeError
+        The value has no plain form, or its annotation would not rebuild an equal value.
+    ValueError
+        The value contains itself.
+    """
+    what = _title(cls, name)
+    try:
+        plain = _plain(value, what)
+    except RecursionError:
+        raise ValueError(f"{what} contains itself, or is nested too deeply") from None
+    try:
+        if (adapter := _adapter(cls, name)) is None:
+            return plain
+        rebuilt = _rebuild(adapter, plain)
+    except Exception as error:  # also those of the user's validators
+        raise TypeError(f"{what} cannot be rebuilt by its annotation: {_reason(error)}") from error
+    if found := _first_difference(value, rebuilt, what):
+        raise TypeError(f"{found}. Give it an annotation that states its exact type")
+    return plain
+
+
+def from_plain(cls: type, name: str, plain: Any) -> Any:
+    """Return what `to_plain` was given, by this class's own annotation. Without one, return the plain data.
+
+    Raises
+    ------
+    TypeError
+        The data does not fit the annotation, or pydantic is missing.
+    """
+    what = _title(cls, name)
+    try:
+        if (adapter := _adapter(cls, name)) is None:
+            return plain
+        rebuilt = _rebuild(adapter, plain)
+    except Exception as error:
+        raise TypeError(f"{what} cannot be rebuilt by its annotation: {_reason(error)}") from error
+    # pydantic drops unknown keys. A task would then run without something that a newer release has asked for.
+    if name != RESULT and (lost := _first_unknown(plain, _plain(rebuilt, what), what)):
+        raise TypeError(f"{lost} is unknown to its annotation")
+    return rebuilt
+
+
+def _title(cls: type, name: str) -> str:
+    return f"the result of {cls.__name__}" if name == RESULT else f"{cls.__name__}.{name}"
+
+
+def _reason(error: Exception) -> str:
+    """pydantic's own text would repeat the value, which may be large or secret."""
+    if not callable(details := getattr(error, "errors", None)):
+        return str(error).partition("\n")[0]
+    first = details()[0]
+    return ": ".join([*filter(None, [".".join(map(str, first["loc"]))]), first["msg"]])
+
+
+# -- annotations
+
+
+@lru_cache(maxsize=1024)
+def _adapter(cls: Any, name: str) -> Any:
+    if (annotation := _annotation(cls, name)) is _NO_ANNOTATION:
+        return None
+    with needs_extra("typed", "it"):
+        from pydantic import TypeAdapter
+    return TypeAdapter(annotation)
+
+
+def _annotation(cls: Any, name: str) -> Any:
+    """Evaluate this one annotation, since another may name something that only type checkers import."""
+    if name == RESULT:
+        owner = inspect.unwrap(cls.process)
+    else:
+        owner = next((each for each in cls.__mro__ if name in inspect.get_annotations(each)), object)
+    if name not in (annotations := inspect.get_annotations(owner)):
+        return _NO_ANNOTATION
+    # The module goes first, because `date: date = None` also makes an attribute of the class.
+    names = {key: each for key, each in inspect.getmembers(cls, inspect.isclass)}
+    names |= getattr(owner, "__globals__", None) or vars(sys.modules[owner.__module__])
+    alone = SimpleNamespace(__annotations__={name: annotations[name]})
+    return typing.get_type_hints(alone, names, include_extras=True)[name]
+
+
+def _rebuild(adapter: Any, plain: Any) -> Any:
+    return adapter.validate_python(plain, strict=False, by_alias=False, by_name=True)
+
+
+# -- values
+
+
+def _is_model(value: object) -> bool:
+    return "pydantic" in sys.modules and isinstance(value, sys.modules["pydantic"].BaseModel)
+
+
+def _attributes(value: Any) -> dict[str, Any] | None:
+    """Return what a dataclass or a model consists of, and None for any other value."""
+    if dataclasses.is_dataclass(value) and not isinstance(value, type):
+        return {each.name: getattr(value, each.name) for each in dataclasses.fields(value)}
+    return dict(value) if _is_model(value) else None
+
+
+def _plain(value: Any, where: str) -> Any:
+    if isinstance(value, Enum):
+        return _plain(value.value, where)
+    if isinstance(value, _AS_THEY_ARE) or (isinstance(value, datetime.datetime) and value.utcoffset() is not None):
+        return value
+    if isinstance(value, _AS_TEXT):
+        return str(value)
+    if isinstance(value, datetime.date | datetime.time):
+        return value.isoformat()
+    if isinstance(value, list | tuple):
+        return [_plain(each, where) for each in value]
+    if isinstance(value, set | frozenset):
+        items = [_plain(each, where) for each in value]
+        return set(items) if all(isinstance(each, str | int | float | bytes) for each in items) else items
+    if isinstance(value, dict):
+        plain = {_plain_key(key, where): _plain(each, where) for key, each in value.items()}
+        if len(plain) < len(value):
+            raise TypeError(f"{where} has two keys that would arrive as one")
+        return plain
+    if _is_model(value):  # its serializers are the counterpart of its validators
+        return _plain(value.model_dump(by_alias=False, round_trip=True, warnings=False), where)
+    if (attributes := _attributes(value)) is not None:
+        return {key: _plain(each, f"{where}.{key}") for key, each in attributes.items()}
+    return _as_pydantic_writes(value, where)
+
+
+def _plain_key(key: Any, where: str) -> Any:
+    if isinstance(key, tuple):
+        return tuple(_plain_key(each, where) for each in key)
+    if isinstance(plain := _plain(key, where), dict | list | set):
+        raise TypeError(f"{where} has a key of type {type(key).__name__}, which cannot be encoded")
+    return plain
+
+
+def _as_pydantic_writes(value: Any, where: str) -> Any:
+    """Convert what models commonly hold, such as a URL or a timedelta."""
+    refusal = TypeError(f"{where}: an object of type {type(value).__name__} cannot be encoded")
+    # pydantic would use an iterator up, and write stars for a secret.
+    if "pydantic_core" not in sys.modules or isinstance(value, Iterator) or hasattr(value, "get_secret_value"):
+        raise refusal
+    try:
+        return sys.modules["pydantic"].TypeAdapter(type(value)).dump_python(value, mode="json")
+    except Exception:
+        raise refusal from None
+
+
+def _parts(value: Any) -> Mapping[Any, Any] | None:
+    if isinstance(value, list | tuple):
+        return dict(enumerate(value))
+    if _is_model(value):
+        return dict(value) | (value.__pydantic_private__ or {})
+    return value if isinstance(value, dict) else _attributes(value)
+
+
+def _first_difference(sent: Any, rebuilt: Any, where: str) -> str | None:
+    """As ``==``, but NaN equals NaN, a class needs no ``__eq__``, and a Decimal must not become an int."""
+    ours, theirs = _parts(sent), _parts(rebuilt)
+    if isinstance(sent, dict | list):
+        has_same_type = isinstance(rebuilt, dict if isinstance(sent, dict) else list)
+    else:
+        has_same_type = type(sent) is type(rebuilt) or (isinstance(sent, _AS_THEY_ARE) and not isinstance(sent, Enum))
+    if not has_same_type:
+        return f"{where} is of type {type(sent).__name__}, and would arrive as {type(rebuilt).__name__}"
+    if ours is None or theirs is None or ours.keys() != theirs.keys():
+        is_same = sent == rebuilt or (sent != sent and rebuilt != rebuilt)
+        return None if is_same else f"{where} would not arrive equal"
+    differences = (_first_difference(each, theirs[key], f"{where}[{key!r:.40}]") for key, each in ours.items())
+    return next(filter(None, differences), None)
+
+
+def _first_unknown(received: Any, kept: Any, where: str) -> str | None:
+    if not isinstance(received, dict | list) or type(kept) is not type(received):
+        return None
+    known = _parts(kept) or {}
+    for key, each in (_parts(received) or {}).items():
+        place = f"{where}[{key!r:.40}]"
+        if lost := _first_unknown(each, known[key], place) if key in known else place:
+            return lost
+    return None

@@ -1,0 +1,280 @@
+"""A mesh for code that does not await."""
+
+import asyncio
+import contextvars
+import inspect
+import signal
+import subprocess
+import sys
+import textwrap
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+from interpreter import in_threads
+from waiting import SAFETY_S
+
+from peercore import Mesh, SyncMesh
+from peercore.errors import InvalidTicket, NodeClosed, RpcError, TaskCancelled
+from peercore.mesh.spaces.space import Space
+from peercore.mesh.sync_parts import SyncSpace, SyncTopics
+from peercore.tasks import Task
+from peercore.topics import Topics
+
+LOCAL = "tcp://127.0.0.1:0"
+
+
+class Total(Task):
+    numbers: list
+
+    def process(self):
+        return sum(self.numbers) + sum(self.inputs)
+
+
+class Agents:
+    def __init__(self):
+        self.has_begun, self.has_ended = threading.Event(), threading.Event()
+
+    async def math(self, method, params):
+        if method == "add":
+            return sum(params)
+        self.has_begun.set()
+        try:
+            await asyncio.Future()
+        finally:
+            self.has_ended.set()
+
+    async def count(self, method, params):
+        try:
+            for number in range(params[0]):
+                yield number
+            await asyncio.sleep(params[1])
+            raise RpcError(7, "no more")
+        finally:
+            self.has_ended.set()
+
+
+@pytest.fixture
+def agents():
+    return Agents()
+
+
+@pytest.fixture
+def server(agents):
+    with SyncMesh(None, create=True, name="server", listen=LOCAL) as mesh:
+        mesh.run(lambda inner: inner.register_agent("math", agents.math))
+        yield mesh
+
+
+@pytest.fixture
+def client(server):
+    with SyncMesh(None, join=server.invite("client"), listen=None) as mesh:
+        yield mesh
+
+
+def test_the_methods_take_the_arguments_of_the_async_ones():
+    pairs = [(SyncMesh, Mesh, "__init__ call stream send invite space"), (SyncTopics, Topics, "publish")]
+    for ours, theirs, names in [*pairs, (SyncSpace, Space, "map set counter append history flush sync")]:
+        for name in names.split():
+            assert (
+                inspect.signature(getattr(ours, name)).parameters == inspect.signature(getattr(theirs, name)).parameters
+            )
+
+
+def test_calls_messages_and_topics(server, client):
+    seen, has_both = [], threading.Semaphore(0)
+
+    def note(message):
+        seen.append(message.payload)
+        has_both.release()
+
+    server.run(lambda inner: inner.on("note", note))
+    server.run(lambda inner: inner.topics.subscribe("news", note))
+    assert client.call("math", "add", [1, 2]) == 3
+    client.send("server", "note", "mail")
+    client.topics.publish("news", "topic", retain=True)
+    assert has_both.acquire(timeout=SAFETY_S) and has_both.acquire(timeout=SAFETY_S)
+    assert seen == ["mail", "topic"]
+    assert (client.name, list(client.members)) == ("client", ["client", "server"])
+    assert client.members[client.members["server"].peer_id].is_admin
+    with pytest.raises(RpcError):
+        client.call("math", "hang", timeout=0.01)
+
+
+def test_a_stream_gives_its_items_and_then_its_error(server, client, agents):
+    server.run(lambda inner: inner.register_agent("count", agents.count))
+    seen = []
+    with pytest.raises(RpcError, match="no more"):
+        seen.extend(client.stream("server:count", "go", [3, 0]))
+    assert seen == [0, 1, 2]
+    agents.has_ended.clear()
+    for _ in client.stream("server:count", "go", [1, 2 * SAFETY_S]):
+        break
+    assert agents.has_ended.wait(SAFETY_S)
+
+
+def test_jobs(server, client):
+    first = client.tasks.submit(Total([1, 2]), id="first")
+    with pytest.raises(TimeoutError, match="first is still waiting"):
+        first.result(timeout=0.01)
+    assert (never := client.tasks.submit(Total([]))).cancel()
+    with pytest.raises(TaskCancelled):
+        never.result(timeout=0)
+    server.run(lambda inner: inner.tasks.serve(Total))
+    assert client.tasks.submit(Total([4]), after=[first]).result(timeout=SAFETY_S) == 7
+    assert (client.tasks.get("first").result(timeout=0), first.status, first.progress) == (3, "done", 1)
+    assert never.repeat().result() == 0
+    with pytest.raises(TypeError, match=r"after=\[job\]"):
+        client.tasks.submit(Total([]), after=first)
+
+
+def test_map_reads_its_source_on_the_callers_thread_and_no_further_than_its_window(server):
+    server.run(lambda inner: inner.tasks.serve(Total))
+    refilled = [0]
+
+    def source():
+        for refilled[0] in range(10):
+            assert server.name == "server"  # which would raise on the mesh's thread
+            yield Total(refilled)
+
+    assert list(server.tasks.map(source(), window=3)) == list(range(10))
+    results = server.tasks.map(source(), window=3)
+    assert (next(results), refilled) == (0, [2])
+    results.close()
+
+
+def test_threads_share_a_space_and_lose_no_step(server, client):
+    space, taken = client.space("plan"), []
+    space.map("work").update({str(number): number for number in range(100)})
+
+    def work(number):
+        for _ in range(25):
+            space.counter("steps").add()
+            taken.append(space.map("work").popitem()[1])
+        space.set("threads").add(str(number))
+        space.map("owners").setdefault("first", number)
+
+    in_threads(work, 4)
+    event = space.append("done", 1)
+    space.flush()
+    copy = server.space("plan")
+    assert space.sync() == ["server"]
+    assert (sorted(taken), copy.counter("steps").value, copy.set("threads")) == (list(range(100)), 100, set("0123"))
+    assert copy.map("owners") == space.map("owners") and len(copy.map("work")) == 0
+    assert [each.id for each in copy.history()] == [event.id]
+
+
+def test_run_has_the_callers_context_and_gives_back_any_exception(server):
+    (variable := contextvars.ContextVar("request")).set("mine")
+
+    async def leave(inner):
+        sys.exit(variable.get())
+
+    with pytest.raises(SystemExit, match="mine"):
+        server.run(leave)
+    assert server.call("math", "add", [1]) == 1
+
+
+@pytest.mark.parametrize("use", [lambda mesh: mesh.call("math", "add", []), SyncMesh.stop, SyncMesh.start])
+def test_it_refuses_to_wait_on_its_own_thread(server, use):
+    with pytest.raises(RuntimeError, match="own thread"):
+        server.run(lambda inner: use(server))
+
+
+def test_ctrl_c_ends_the_wait_and_cancels_the_call(client, agents):
+    def interrupt():
+        assert agents.has_begun.wait(SAFETY_S)
+        signal.pthread_kill(threading.main_thread().ident, signal.SIGINT)
+
+    if threading.current_thread() is not threading.main_thread():
+        pytest.skip("only the main thread gets Ctrl-C")
+    earlier = signal.signal(signal.SIGINT, signal.default_int_handler)  # a background job ignores it
+    try:
+        threading.Thread(target=interrupt).start()
+        with pytest.raises(KeyboardInterrupt):
+            client.call("math", "hang")
+    finally:
+        signal.signal(signal.SIGINT, earlier)
+    assert agents.has_ended.wait(SAFETY_S)
+    assert client.call("math", "add", [2]) == 2
+
+
+def test_a_stop_ends_every_wait_and_the_mesh_can_start_again(client, agents):
+    async def for_ever(inner):
+        is_waiting.set()
+        await asyncio.Future()
+
+    is_waiting = threading.Event()
+    with ThreadPoolExecutor() as threads:
+        call, other = threads.submit(client.call, "math", "hang"), threads.submit(client.run, for_ever)
+        assert agents.has_begun.wait(SAFETY_S) and is_waiting.wait(SAFETY_S)
+        client.stop()
+        assert isinstance(call.exception(), RpcError | NodeClosed) and isinstance(other.exception(), NodeClosed)
+    with pytest.raises(NodeClosed, match="SyncMesh"):
+        client.call("math", "add", [])
+    with client:
+        assert client.call("math", "add", [3]) == 3
+
+
+def test_a_failed_start_leaves_no_thread(server, client):
+    ticket = server.invite("once")
+    server.run(lambda inner: inner.revoke(ticket))
+    with pytest.raises(InvalidTicket):
+        SyncMesh(None, join=ticket, listen=None).start()
+    assert [each.name for each in threading.enumerate()].count("peercore-mesh") == 2
+
+
+def run_program(text, *arguments):
+    command = [sys.executable, "-c", textwrap.dedent(text), *map(str, arguments)]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=SAFETY_S, check=False)
+    assert (done.returncode, done.stderr) == (0, "")
+    return done.stdout
+
+
+def test_the_exit_saves_what_threads_write_after_the_main_one_has_ended(tmp_path):
+    program = f"""
+        import sys, threading
+        from peercore import SyncMesh
+
+        mesh = SyncMesh(sys.argv[1], create=True, listen={LOCAL!r})
+        mesh.start()
+        space = mesh.space("plan")
+
+        def late():
+            threading.main_thread().join()
+            space.append("late")
+            space.map("owners")["task"] = "ann"
+
+        threading.Thread(target=late).start()
+    """
+    run_program(program, tmp_path)
+    with SyncMesh(tmp_path, listen=None) as mesh:
+        assert mesh.space("plan").map("owners") == {"task": "ann"} and len(mesh.space("plan").history()) == 1
+
+
+def test_a_forked_child_gets_an_error_and_can_become_a_member_of_its_own(server):
+    program = """
+        import gc, os, sys, warnings
+        from peercore import SyncMesh
+
+        warnings.simplefilter("ignore", DeprecationWarning)
+        with SyncMesh(None, join=sys.argv[1], listen=None) as mesh:
+            own_id, owners = mesh.members[mesh.name].peer_id, mesh.space("plan").map("owners")
+            for starts in (False, True):
+                if os.fork() == 0:
+                    for use in (lambda: mesh.call("math", "add", [1]), lambda: owners.get("task")):
+                        try:
+                            use()
+                        except RuntimeError as error:
+                            assert "fork" in str(error)
+                        else:
+                            sys.exit("it was not refused")
+                    if starts:
+                        mesh.start()
+                        gc.collect()
+                        print(mesh.call("math", "add", [2]), mesh.members[mesh.name].peer_id != own_id, flush=True)
+                    sys.exit()
+                assert os.wait()[1] == 0
+            print(mesh.call("math", "add", [3]))
+    """
+    assert run_program(program, server.invite(uses=None)) == "2 True\n3\n"
