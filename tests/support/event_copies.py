@@ -39,6 +39,9 @@ class Frame:
     async def make_room(self):
         pass
 
+    def check_loop(self):
+        pass
+
     def check_open(self):
         if not self.is_open:
             raise NodeClosed("stopped")

@@ -52,7 +52,7 @@ class Group:
         session: Session,
         peer_id_of: Callable[[str, Collection[str]], Awaitable[str]] = plain_peer_id,
     ) -> None:
-        self._peer_id_of = peer_id_of
+        self._peer_id_of, self._check_loop = peer_id_of, protocol.node._check_loop
         self._members, self._session, self._replica = Members.of(protocol.node), session, session.replica
 
     @property
@@ -88,6 +88,7 @@ class Group:
         UnknownPeer
             The mesh has no member of that name.
         """
+        self._check_loop()
         await self._session.change(await self._peer_id_of(peer_id, ()), _role_of(role))
 
     async def remove(self, peer_id: str) -> None:
@@ -96,6 +97,7 @@ class Group:
         In a mesh, `peer_id` may also be a name, even that of a member that was removed from the mesh. The method raises
         the same errors as `add`, and `NotAMember` if the peer is not in the group.
         """
+        self._check_loop()
         removed = await self._peer_id_of(peer_id, self._replica.roles)
 
         def check() -> None:
@@ -148,6 +150,7 @@ class Group:
         InvalidToken
             The token is damaged, or belongs to another group.
         """
+        self._check_loop()
         invitation = read_token(token)
         if invitation.group != self._replica.history.id:
             raise InvalidToken(f"the token is not of the group {self.name!r}")
@@ -168,6 +171,7 @@ class Group:
         MessageTooLarge, TypeError, ValueError
             The payload is larger than 256 MiB, or `peercore.cbor` cannot encode it.
         """
+        self._check_loop()
         message = cbor.encode(payload)
         if len(message) > MAX_MESSAGE_BYTES:
             raise MessageTooLarge(f"a group message may have {MAX_MESSAGE_BYTES} bytes, not {len(message)}: split it")

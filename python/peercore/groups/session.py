@@ -51,6 +51,7 @@ class Shared(NamedTuple):
     intake: Intake
     spawn: Spawn
     max_backlog_bytes: Callable[[], int]
+    check_loop: Callable[[], None]
 
 
 class Session:
@@ -89,7 +90,7 @@ class Session:
         self._positions: dict[str, tuple[bytes, int, int]] = {}  # recipient -> run, position and piece, as last told
         self._release_timer: asyncio.Handle | None = None
         self._released_at = float("-inf")
-        self._room = WaitQueue()
+        self._room, self._check_loop = WaitQueue(), shared.check_loop
         self.log.on_wait, self.log.on_wait_failed = self._on_wait, self._check_refusal
         replica.on_forged = self._presence.on_forged
 
@@ -430,6 +431,7 @@ class Session:
             self._release_timer = asyncio.get_running_loop().call_later(delay, self.release)
 
     def _on_wait(self) -> None:
+        self._check_loop()
         if not self._delivery.is_open or self._delivery.refusal:
             self.log.end_waits()
         elif self._release_timer is not None:

@@ -49,7 +49,7 @@ class MeshAgents:
     def __init__(
         self, node: Node, member_list: MemberList, give_up_after: float, delegation: list[bytes] | None = None
     ) -> None:
-        self._members = member_list
+        self._members, self.check_loop = member_list, node._check_loop
         self._core = Agents(node, self._is_member, give_up_after, self._name_of, member_list.lower_score)
         self._core.client.delegation, self._core.client.proves_user = delegation, False
         self.host = self._core.host
@@ -162,6 +162,7 @@ class MeshAgents:
         trace: str | None = None,
     ) -> Any:
         """As `Mesh.call`. With a `reader` the call is a stream, and with a `trace` its span is open already."""
+        self.check_loop()
         if trace is None and tracing.provider() is not None and isinstance(target, str) and isinstance(method, str):
             with rpc_span("CLIENT", target.rpartition(":")[2], method) as trace:
                 return await self.call(
@@ -231,6 +232,7 @@ class MeshAgents:
 
     async def open_session(self, target: str) -> Stream:
         """Return a session with an agent, which is chosen as in `call`. Raises RpcError."""
+        self.check_loop()
         choices = self._resolve(target, None) or await self._resolve_later(target, None)
         if len(choices) == 1:
             return await self._core.open(*choices[0])

@@ -305,6 +305,7 @@ class Mesh(Participant):
 
         This member's own agents are included.
         """
+        self.node._check_loop()
         return await self.agents.find_agents(capability)
 
     def mcp_transport(self, target: str | None = None) -> AbstractAsyncContextManager[tuple[Any, Any]]:
@@ -329,6 +330,7 @@ class Mesh(Participant):
         A2AClientError
             The card could not be fetched.
         """
+        self.node._check_loop()
         return await self.agents.a2a_card(target)
 
     def a2a_factory(self, config: ClientConfig | None = None) -> ClientFactory:
@@ -350,6 +352,7 @@ class Mesh(Participant):
         OSError, ValueError
             The file cannot be read, or is malformed. No agent changes in that case.
         """
+        self.node._check_loop()
         return await self._servers.load_config(path)
 
     def asgi_app(self, *, token: str | None = None, origins: str | Iterable[str] = ()) -> Gateway:
@@ -405,6 +408,7 @@ class Mesh(Participant):
             This member has no folder, and neither the receiver nor a hub has confirmed the message. The message may
             still arrive.
         """
+        self.node._check_loop()
         await self.mail.send(name, message_type, payload)
 
     @overload
@@ -446,6 +450,7 @@ class Mesh(Participant):
         NodeClosed
             The mesh is not running.
         """
+        self.node._check_loop()
         return await self._spaces.open(name, members=members, keep=keep)
 
     # -- this member and the others
@@ -466,6 +471,7 @@ class Mesh(Participant):
         OSError
             A space could not be synchronized, as in `Space.sync`.
         """
+        self.node._check_loop()
         self._check_running()
         await self._sleeper.catch_up(check_seconds("timeout", timeout, allow_infinite=True), self._spaces.sync)
 
@@ -492,6 +498,7 @@ class Mesh(Participant):
             `peercore.cbor` cannot encode a value, or all fields together take more than 4 KiB. No field changes in that
             case.
         """
+        self.node._check_loop()
         self._check_running()
         merged = {key: value for key, value in (self._presence | fields).items() if value is not None}
         presence = _bounded_copy("the fields of presence", merged)

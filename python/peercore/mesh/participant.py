@@ -114,6 +114,8 @@ class Participant:
         Running calls get two seconds to finish, unless the option ``grace`` sets another time. You can call this method
         at any time.
         """
+        if not self.node._has_outlived_its_loop():
+            self.node._check_loop()
         if self._starting is not None:
             self._starting.end_with(NodeClosed("the mesh was stopped while it started"))
         async with self._changing:
@@ -325,6 +327,7 @@ class Participant:
         TypeError, ValueError
             An argument is invalid, or no member that could redeem the ticket has an address.
         """
+        self.node._check_loop()
         self._check_running()
         if not isinstance(admin, bool):
             raise TypeError(f"admin must be True or False, got {admin!r}")
@@ -371,6 +374,7 @@ class Participant:
         ConnectionError
             No other member has been reached since the start, so the list may be out of date. Nothing was changed.
         """
+        self.node._check_loop()
         self._check_running()
         invitation, force = Ticket.read(ticket).invitation, read_flag("force", force)
         if invitation.mesh_id != self._roster.mesh_id:
@@ -406,6 +410,7 @@ class Participant:
         OSError
             The removal is in force, but this member could not write it to its disk.
         """
+        self.node._check_loop()
         self._check_running()
         check_text(name=name)
         revoke, force, roster = read_flag("revoke", revoke), read_flag("force", force), self._roster

@@ -884,12 +884,19 @@ class Node(_core.NodeCalls):
             check_text(peer_id=peer_id, message_type=message_type)
         if self._core is None:
             raise NodeClosed("the node is not running: use `async with node`, or await node.start()")
-        if asyncio.get_running_loop() is not self._loop:
-            raise RuntimeError("this node belongs to another event loop, the one on which it was started")
+        self._check_loop()
         for callback in self._before_send:
             if peer_id:
                 callback(peer_id)
         return self._core
+
+    def _check_loop(self) -> None:
+        """Raise RuntimeError unless the caller runs on the loop of this node, if that runs. A wait would never end."""
+        if self._core is not None and asyncio._get_running_loop() is not self._loop:
+            raise RuntimeError(
+                f"this mesh or node belongs to another event loop, {self._loop!r}, on which it was started: await it "
+                "there, or use peercore.SyncMesh, which any thread may call"
+            )
 
     def __repr__(self) -> str:
         state = ", ".join(self.addresses) or ("running" if self._core is not None else "not running")

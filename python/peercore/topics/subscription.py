@@ -67,6 +67,7 @@ class Subscription:
 
     async def cancel(self) -> None:
         """End the subscription. A handler call that has begun goes on. Cancelling again does nothing."""
+        self._owner.check_loop()
         if not self._is_cancelled:
             self._is_cancelled = True
             self._owner.remove(self)
@@ -124,8 +125,13 @@ class Subscription:
 class Subscriptions:
     """All of one node. `spawn` runs a task."""
 
-    def __init__(self, spawn: Callable[[Coroutine[Any, Any, None]], asyncio.Task[None]], counts: Counter[str]) -> None:
-        self.counts = counts
+    def __init__(
+        self,
+        spawn: Callable[[Coroutine[Any, Any, None]], asyncio.Task[None]],
+        counts: Counter[str],
+        check_loop: Callable[[], None],
+    ) -> None:
+        self.counts, self.check_loop = counts, check_loop
         self.taken = 0  # from the queues; counted by the batch, which is cheaper than by the message
         self.running: dict[Subscription, asyncio.Task[None]] = {}  # those that have messages
         self._spawn = spawn

@@ -8,6 +8,7 @@ import math
 from collections import Counter, deque
 from collections.abc import Callable
 from functools import partial
+from threading import get_ident
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from peercore import cbor
@@ -67,7 +68,7 @@ class Topics(Protocol):
         self._will = None if will is None else _encode_will(will)
         self._counts = Counter(dict.fromkeys(_COUNTERS.split(), 0))
         self._retained = Retained(clock.wall, self._counts)
-        self._subscriptions = Subscriptions(self.spawn, self._counts)
+        self._subscriptions = Subscriptions(self.spawn, self._counts, node._check_loop)
         self._overlay: Overlay | None = None
         self._checked_topic = "checked"
         self._batch: list[bytes] = []
@@ -129,6 +130,9 @@ class Topics(Protocol):
         NotPermitted
             This member was removed from its mesh.
         """
+        # Asking for the loop takes a system call before CPython 3.12, so a burst asks only once.
+        if qos or not self._step_is_scheduled or get_ident() != self._thread:
+            self.node._check_loop()
         if topic != self._checked_topic:
             check_name(topic)
             self._checked_topic = topic
@@ -142,6 +146,7 @@ class Topics(Protocol):
                 self._schedule_step()
             return await self._confirmation(self._running().position + len(self._batch)) if qos else None
         _check_size(len(message), wire.MAX_MESSAGE_BYTES)
+        self.node._check_loop()
         self._running()
         self._room = -1
         self._waiting.append((message, admitted := self._loop.create_future()))
@@ -171,6 +176,7 @@ class Topics(Protocol):
         NotPermitted
             This member was removed from its mesh.
         """
+        self.node._check_loop()
         check_filter(filter)
         check_handler(handler)
         _check_qos(qos)
@@ -235,7 +241,7 @@ class Topics(Protocol):
 
     def on_start(self) -> None:
         """Begin a new stream, and tell the members."""
-        self._loop = asyncio.get_running_loop()
+        self._loop, self._thread = asyncio.get_running_loop(), get_ident()
         identity, members, now = self.node.identity, self._members, clock.monotonic()
         overlay = Overlay(identity, members, self._will, self._retained, self._counts, randomness.source, now)
         members.set_section(wire.SECTION, [wire.VERSION, overlay.session])

@@ -61,6 +61,7 @@ class Catalog:
         from peercore.agents.mcp_transport import transport
 
         async def open_session() -> Stream:
+            self.agents.check_loop()
             if not self.agents.host.running:
                 raise Refused(rpc.INTERNAL_ERROR, "this mesh is not running: use `async with mesh`")
             await self.agents.host.settled()  # the program may have registered an agent just now

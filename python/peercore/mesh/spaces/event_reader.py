@@ -131,6 +131,7 @@ class EventReader:
         return self
 
     async def __anext__(self) -> Event:
+        self._log.frame.check_loop()
         while not self._is_closed:
             self._log.frame.check_open()
             if self._ready:
@@ -144,6 +145,7 @@ class EventReader:
 
     async def aclose(self) -> None:
         """End the iteration."""
+        self._log.frame.check_loop()
         self._is_closed = True
         self._log.wake_readers()
 
@@ -182,6 +184,7 @@ class EventReader:
         return EventsPruned(f"the consumer {self._consumer!r} has missed pruned events: read on to get what is left")
 
     async def _ack(self, place: bytes) -> None:
+        self._log.frame.check_loop()
         self._log.frame.check_open()
         query = f"UPDATE event_consumers SET acked = ?3 {_CONSUMER} AND acked < ?3"
         await self._log.query(lambda store: store.run(query, self._consumer, place))

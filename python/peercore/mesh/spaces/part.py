@@ -60,6 +60,9 @@ class Frame(Protocol):
     def check_open(self) -> None:
         """Raise NodeClosed once the mesh has stopped, and RuntimeError on another thread than its loop's."""
 
+    def check_loop(self) -> None:
+        """Raise RuntimeError on another event loop than that of the running mesh."""
+
     def check_member(self) -> None:
         """As `check_open`. Raise NotPermitted while this member is removed, or the space is not open to its name."""
 

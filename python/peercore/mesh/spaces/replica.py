@@ -66,7 +66,7 @@ class Replica:
         self._connect, self._roster, self._own_id = shared.connect, shared.roster, shared.identity.peer_id
         self.holders: set[str] = set()
         self.is_open, self.refusal = True, self._find_refusal()
-        self._thread = threading.get_ident()
+        self._thread, self.check_loop = threading.get_ident(), shared.protocol.node._check_loop
         self.state = state.State(_Frame(shared, self, 0), shared.unheard)
         self.events = events.Events(_Frame(shared, self, 1))
         self.parts: list[Part] = [self.state, self.events]
@@ -132,7 +132,9 @@ class Replica:
         if not self.is_open:
             raise NodeClosed("this space was closed when its mesh stopped: start the mesh, and open the space again")
         if threading.get_ident() != self._thread:
-            raise RuntimeError("a space belongs to the thread and process of its mesh: use it in an async function")
+            raise RuntimeError(
+                "a space belongs to the thread and process of its mesh: use it in an async function, or use SyncMesh"
+            )
 
     def check_member(self) -> None:
         """As `Frame.check_member`."""
@@ -146,7 +148,7 @@ class _Frame:
         self.space_id, self.number, self.identity = replica.id, replica.number, shared.identity
         self.name_of, self.check_open, self.check_member = replica.name_of, replica.check_open, replica.check_member
         self.transact, self.spawn, self.count = shared.store.transact, shared.protocol.spawn, shared.count
-        self.make_room = shared.store.make_room
+        self.make_room, self.check_loop = shared.store.make_room, replica.check_loop
         self._shared, self._replica, self._part = shared, replica, part
 
     def check_write(self, growth: int) -> None:

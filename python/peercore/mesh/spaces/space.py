@@ -101,6 +101,7 @@ class Space:
         OSError
             The event could not be stored. It has not been sent either.
         """
+        self._replica.check_loop()
         return await self._events.append(kind, payload, to=to)
 
     def events(self, *, consumer: str | None = None, kind: str | None = None, author: str | None = None) -> EventReader:
@@ -141,6 +142,7 @@ class Space:
 
     async def flush(self) -> None:
         """Wait until all earlier changes are on this member's disk. Raises OSError if they cannot be written."""
+        self._replica.check_loop()
         self._replica.check_open()
         await self._replica.flush()
 
@@ -161,6 +163,7 @@ class Space:
         NotPermitted
             This member was removed from the mesh, or has lost the name that the private space lists.
         """
+        self._replica.check_loop()
         return self._spaces.names_of(await self._replica.sync())
 
     def __repr__(self) -> str:
