@@ -6,13 +6,13 @@ import asyncio
 import sqlite3
 from collections import deque
 from collections.abc import Callable, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, TypeVar
 
 from peercore.base.log_mark import check_log, mark_log, unmark_log
 from peercore.base.owners import make_file_for_owner
+from peercore.base.serial_thread import SerialThread
 
 _Result = TypeVar("_Result")
 _Work = Callable[[sqlite3.Connection], Any]
@@ -48,12 +48,12 @@ class Database:
     ) -> None:
         self.path, self._version, self._tables, self._has_log = path, version, tables, has_log
         self._waiting: deque[tuple[_Work, asyncio.Future[Any]]] = deque()
-        self._thread: ThreadPoolExecutor | None = None
+        self._thread: SerialThread | None = None
 
     async def open(self, *, is_exclusive: bool = False) -> None:
         """Open the file, or make it. `is_exclusive` keeps other processes out. Raises OSError."""
         self._connect(is_exclusive, _BUSY_TIMEOUT_S)
-        self._thread = ThreadPoolExecutor(1, "peercore-database")
+        self._thread = SerialThread("peercore-database")
         try:
             await self.transact(self._prepare)
         except BaseException:
@@ -76,7 +76,7 @@ class Database:
             if isinstance(error, sqlite3.Error):
                 raise self.unusable(error) from error
             raise
-        self._thread = ThreadPoolExecutor(1, "peercore-database")
+        self._thread = SerialThread("peercore-database")
 
     def close(self) -> None:
         """Finish all work, and close the file. Safe to call at any time."""

@@ -72,6 +72,14 @@ def worker(
     home: Home = None,
     ephemeral: Ephemeral = False,
     network_key: NetworkKey = None,
+    processes: Annotated[
+        bool,
+        typer.Option(
+            "--processes",
+            help="Run the tasks of each class in a pool of child processes. They then use several cores, a timeout "
+            "or a cancellation kills them, and a crash fails only its own attempt.",
+        ),
+    ] = False,
 ) -> None:
     """Run this member as a worker for the tasks of a module.
 
@@ -88,7 +96,7 @@ def worker(
 
     async def run() -> None:
         for kind in kinds:
-            mesh.tasks.serve(kind, concurrency=concurrency, grace=grace, allow=allow or None)
+            mesh.tasks.serve(kind, concurrency=concurrency, grace=grace, allow=allow or None, processes=processes)
         await run_until(termination(), stay_up(mesh, tasks=[kind.__name__ for kind in kinds]))
 
     run_async(run())

@@ -170,6 +170,7 @@ class Mesh(Participant):
 
     def __init__(
         self,
+        /,
         folder: str | os.PathLike[str] | None,
         *,
         create: bool = False,

@@ -5,12 +5,13 @@ from __future__ import annotations
 import asyncio
 import copy
 from collections import deque
-from collections.abc import AsyncGenerator, Awaitable, Callable, Generator, Iterable, Iterator, Mapping
+from collections.abc import AsyncGenerator, Callable, Generator, Iterable, Iterator, Mapping
 from contextlib import suppress
 from functools import partial
 from itertools import islice
 from typing import Any, Generic, TypeVar, cast, overload
 
+from peercore.agents.items import Items
 from peercore.base.options import check_int, check_seconds
 from peercore.base.waiting import wait_for
 from peercore.mesh.member_list import Member
@@ -67,6 +68,10 @@ class SyncJob(Generic[Result]):
     def cancel(self) -> bool:
         """Cancel the job, as `Job.cancel` does."""
         return cast(bool, self._run(self._job.cancel))
+
+    def repeat(self) -> None:
+        """Start a job that has ended again, as `Job.repeat` does."""
+        self._run(self._job.repeat)
 
     async def _result(self, timeout: float | None) -> Result:
         has_ended = self._job.status not in ("waiting", "running")
@@ -239,10 +244,9 @@ class MemberCopies(Mapping[str, Member]):
         return f"<members: {', '.join(f'{name} ({each.status})' for name, each in self.items())}>"
 
 
-def each_of(run: Run, source: AsyncGenerator[_Item, None]) -> Generator[_Item, None, None]:
+def each_of(run: Run, source: AsyncGenerator[_Item, None] | Items) -> Generator[_Item, None, None]:
     """Yield the items of a generator that runs on the mesh's thread."""
-    step: Callable[[], Awaitable[Any]] = partial(anext, source, _END)
-    while (item := run(step)) is not _END:
+    while (item := run(anext, source, _END)) is not _END:
         try:
             yield item
         except GeneratorExit:

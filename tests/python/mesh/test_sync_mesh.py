@@ -93,7 +93,8 @@ def test_calls_messages_and_topics(server, client):
     assert client.call("math", "add", [1, 2]) == 3
     client.send("server", "note", "mail")
     client.topics.publish("news", "topic", retain=True)
-    assert has_both.acquire(timeout=SAFETY_S) and has_both.acquire(timeout=SAFETY_S)
+    assert has_both.acquire(timeout=SAFETY_S)
+    assert has_both.acquire(timeout=SAFETY_S)
     assert seen == ["mail", "topic"]
     assert (client.name, list(client.members)) == ("client", ["client", "server"])
     assert client.members[client.members["server"].peer_id].is_admin
@@ -117,13 +118,15 @@ def test_jobs(server, client):
     first = client.tasks.submit(Total([1, 2]), id="first")
     with pytest.raises(TimeoutError, match="first is still waiting"):
         first.result(timeout=0.01)
-    assert (never := client.tasks.submit(Total([]))).cancel()
+    never = client.tasks.submit(Total([]))
+    assert never.cancel()
     with pytest.raises(TaskCancelled):
         never.result(timeout=0)
     server.run(lambda inner: inner.tasks.serve(Total))
     assert client.tasks.submit(Total([4]), after=[first]).result(timeout=SAFETY_S) == 7
     assert (client.tasks.get("first").result(timeout=0), first.status, first.progress) == (3, "done", 1)
-    assert never.repeat().result() == 0
+    never.repeat()
+    assert never.result() == 0
     with pytest.raises(TypeError, match=r"after=\[job\]"):
         client.tasks.submit(Total([]), after=first)
 
@@ -160,7 +163,8 @@ def test_threads_share_a_space_and_lose_no_step(server, client):
     copy = server.space("plan")
     assert space.sync() == ["server"]
     assert (sorted(taken), copy.counter("steps").value, copy.set("threads")) == (list(range(100)), 100, set("0123"))
-    assert copy.map("owners") == space.map("owners") and len(copy.map("work")) == 0
+    assert copy.map("owners") == space.map("owners")
+    assert len(copy.map("work")) == 0
     assert [each.id for each in copy.history()] == [event.id]
 
 
@@ -207,9 +211,11 @@ def test_a_stop_ends_every_wait_and_the_mesh_can_start_again(client, agents):
     is_waiting = threading.Event()
     with ThreadPoolExecutor() as threads:
         call, other = threads.submit(client.call, "math", "hang"), threads.submit(client.run, for_ever)
-        assert agents.has_begun.wait(SAFETY_S) and is_waiting.wait(SAFETY_S)
+        assert agents.has_begun.wait(SAFETY_S)
+        assert is_waiting.wait(SAFETY_S)
         client.stop()
-        assert isinstance(call.exception(), RpcError | NodeClosed) and isinstance(other.exception(), NodeClosed)
+        assert isinstance(call.exception(), RpcError | NodeClosed)
+        assert isinstance(other.exception(), NodeClosed)
     with pytest.raises(NodeClosed, match="SyncMesh"):
         client.call("math", "add", [])
     with client:
@@ -249,7 +255,8 @@ def test_the_exit_saves_what_threads_write_after_the_main_one_has_ended(tmp_path
     """
     run_program(program, tmp_path)
     with SyncMesh(tmp_path, listen=None) as mesh:
-        assert mesh.space("plan").map("owners") == {"task": "ann"} and len(mesh.space("plan").history()) == 1
+        assert mesh.space("plan").map("owners") == {"task": "ann"}
+        assert len(mesh.space("plan").history()) == 1
 
 
 def test_a_forked_child_gets_an_error_and_can_become_a_member_of_its_own(server):

@@ -33,7 +33,7 @@ class Echo(Task):
 @settings(max_examples=40, deadline=None)
 @given(VALUES)
 def test_a_value_keeps_its_order_and_its_size(value):
-    encoded = values.encode_result(value)
+    encoded = values.encode_result(Echo, value, True)
     assert repr(values.decode_result(encoded)) == repr(value)
     assert len(encoded) == len(cbor.encode(value))
     assert values.encode_items([value, b"x" * 300]) == cbor.encode([value, b"x" * 300])

@@ -5,6 +5,9 @@ from __future__ import annotations
 import datetime
 import enum
 import math
+import os
+import subprocess
+import sys
 from dataclasses import dataclass, field, make_dataclass
 from decimal import Decimal
 from pathlib import Path
@@ -13,9 +16,13 @@ from uuid import UUID, uuid4
 
 import pydantic
 import pytest
+from waiting import until
 
+import peercore
 from peercore import cbor
+from peercore.errors import TaskFailed
 from peercore.mesh.tasks.typed import from_plain, to_plain
+from peercore.tasks import Task
 
 if TYPE_CHECKING:
     from nowhere import Unknown
@@ -152,3 +159,89 @@ def test_a_field_does_not_lose_what_its_annotation_lacks():
     plain = to_plain(with_field(list[Named]), "value", [Named(1, name="n")])
     with pytest.raises(TypeError, match=r"value\[0\]\['name'\] is unknown"):
         from_plain(with_field(list[Point]), "value", plain)
+
+
+class Move(Task):
+    point: Point
+    pair: tuple[int, int] = (1, 2)
+    level: Level = Level.HIGH
+
+    def process(self) -> list[Point]:
+        assert (self.pair, type(self.level)) == ([1, 2], int)  # as in 0.7.0
+        return [Point(self.point.x + 1)]
+
+    def success(self, result):
+        HOOKS.append((self.point, result))
+
+
+class Unannotated(Task):
+    def process(self):
+        return [*self.inputs, Colour.RED]
+
+
+class Paint(Task):
+    colour: Colour
+
+    def process(self) -> Point:
+        return Named(1) if self.colour is Colour.RED else Point(1)
+
+
+HOOKS = []
+
+
+async def test_fields_results_and_hooks_are_rebuilt_also_after_a_restart(team):
+    HOOKS.clear()
+    job = await team.tasks.submit(Move(Point(1.5)))
+    last = await team.tasks.submit(Unannotated(), after=[job])
+    await team.boss.stop()
+    await team.boss.start()
+    (await team.worker(cls=Move)).tasks.serve(Unannotated)
+    assert (await job.result(), await last.result()) == ([Point(2.5)], [[{"x": 2.5, "y": 0}], "red"])
+    await until(lambda: HOOKS)
+    assert [(Point(1.5), [Point(2.5)])] == HOOKS
+
+
+async def test_what_would_change_is_refused_at_both_ends(team):
+    await team.worker(cls=Paint)
+    with pytest.raises(TypeError, match=r"Move\.point is of type Named"):
+        await team.tasks.submit(Move(Named(1)))
+    with pytest.raises(TaskFailed, match="the result of Paint is of type Named"):
+        await (await team.tasks.submit(Paint(Colour.RED))).result()
+
+
+async def test_a_value_that_no_worker_knows_holds_up_no_other_job(team):
+    await team.worker(cls=Paint)
+    shade = enum.Enum("Colour", {"RED": "red", "BLUE": "blue"})
+    newer = type("Paint", (Task,), {"__annotations__": {"colour": shade}})
+    blue, red = [await team.tasks.submit(newer(each)) for each in (shade.BLUE, shade.RED)]
+    with pytest.raises(TaskFailed, match="Named"):
+        await red.result()
+    assert blue.status in ("waiting", "running")
+
+
+@pytest.mark.slow
+def test_a_type_checker_knows_the_result(tmp_path):
+    program = """
+from typing_extensions import assert_type
+from peercore import Mesh, SyncMesh
+from peercore.tasks import Job, Task
+
+class Plain(Task):
+    def process(self) -> int: return 1
+
+class Async(Task):
+    async def process(self) -> str: return ""
+
+async def use(mesh: Mesh, other: SyncMesh) -> Job:
+    assert_type(await (await mesh.tasks.submit(Plain())).result(), int)
+    assert_type(await (await mesh.tasks.submit(Async(), retries=1)).result(), str)
+    assert_type([each async for each in mesh.tasks.map([Async()])], list[str])
+    assert_type((other.tasks.submit(Async()).result(), list(other.tasks.map([Plain()]))), tuple[str, list[int]])
+    assert_type(other.run(lambda inner: inner.find_agents("a")), list[str])
+    SyncMesh(None, hub="yes")  # type: ignore[arg-type]
+    return await mesh.tasks.submit(Plain(), after=[await mesh.tasks.submit(Async())])
+"""
+    command = [sys.executable, "-m", "mypy", "--strict", "--follow-imports=silent", "-c", program]
+    environment = os.environ | {"PYTHONPATH": str(Path(peercore.__file__).parents[1])}
+    done = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr

@@ -143,7 +143,7 @@ def install() -> None:
     def usage(path: object) -> SimpleNamespace:
         return SimpleNamespace(total=_SIZE, free=0 if running_loop().life.disk.is_full else _SIZE)
 
-    database.ThreadPoolExecutor, sqlite3.connect, shutil.disk_usage = _Thread, connect_and_note, usage
+    database.SerialThread, sqlite3.connect, shutil.disk_usage = _Thread, connect_and_note, usage
     os.fsync = os.fdatasync = note_sync
 
 

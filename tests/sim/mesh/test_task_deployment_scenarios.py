@@ -130,7 +130,7 @@ async def test_a_worker_leaves_the_jobs_that_its_class_cannot_take(team, fields)
     assert await (await steps.tasks.submit(other(*range(len(fields))))).result() == "other"
     await asyncio.sleep(3 * dispatcher._UNSERVED_S)
     (warning,) = team.logged("boss", logging.WARNING)
-    assert "the worker other refuses them: the class there does not take their fields" in warning
+    assert "the worker other refuses such jobs: the class there does not take their fields" in warning
     assert steps.tasks.get_stats()["attempts"] < 30
     worker.tasks.serve(own)
     assert [await job.result() for job in jobs] == ["other"] * 20
@@ -200,7 +200,7 @@ async def test_each_job_without_a_worker_gets_its_warning_while_others_of_its_cl
         await steps.submit("a", waits=True, where=where)
     await asyncio.sleep(3 * dispatcher._UNSERVED_S)
     assert sorted(line.partition("because ")[2] for line in team.logged("boss") if "are waiting" in line) == [
-        "no running worker meets their needs= and where=",
+        "no running worker meets the needs= and where=",
         "the allow= of the worker closed does not admit boss",
     ]
 

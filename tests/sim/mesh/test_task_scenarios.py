@@ -38,7 +38,7 @@ async def test_the_log_says_that_no_worker_meets_the_needs(team):
     steps.tasks.serve(Step)
     await steps.run("a")
     await steps.submit("b", needs={"gpu": 1})
-    await until(lambda: any("no running worker meets their needs=" in line for line in team.logged()))
+    await until(lambda: any("no running worker meets the needs=" in line for line in team.logged()))
 
 
 @simulated

@@ -7,19 +7,28 @@ import concurrent.futures
 import contextvars
 import inspect
 import threading
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import Any
+from functools import partial
+from typing import TYPE_CHECKING, Any
 
 from peercore.mesh.tasks.base_task import BaseTask
 from peercore.mesh.tasks.exits import ACTOR
 from peercore.mesh.tasks.room import Demand
-from peercore.mesh.tasks.values import Unfit, encode_result
+from peercore.mesh.tasks.run import Run
+from peercore.mesh.tasks.values import Unfit
 from peercore.mesh.tasks.wire import Key, Session, encode_error, encode_exception
+
+if TYPE_CHECKING:
+    from peercore.mesh.tasks.children import Children
 
 _PROGRESS_S = 0.05
 _DOUBT_S = 0.25
 """How long a failure is kept back. A signal to all processes may end a task's child before the worker stops."""
+
+
+class EndedInChild(Exception):
+    """Has the status and the outcome of an attempt that is not done."""
 
 
 class Attempt:
@@ -31,29 +40,33 @@ class Attempt:
         "running", then "done", "failed", "returned" or "refused". After `abort` the task's code may still be running.
     """
 
-    def __init__(self, key: Key, demand: Demand, session: Session, loop: asyncio.AbstractEventLoop) -> None:
+    def __init__(
+        self, key: Key, demand: Demand, timeout: float | None, session: Session, loop: asyncio.AbstractEventLoop
+    ) -> None:
         self.key, self.demand, self.watchers = key, demand, {session.peer_id: session}
         self.status, self.outcome = "running", b""
-        self._loop = loop
+        self._loop, self._timeout = loop, timeout
         self.ended_at = float("inf")
         self._task: BaseTask | None = None
-        self._interruptible: asyncio.Task[Any] | None = None
+        self._interrupt: Callable[[], object] | None = None
         self._progress: float | None = None
         self._is_reporting = self._has_thread_failed = self._is_stopping = False
         self._doubt: asyncio.TimerHandle | None = None
+        self._timer: asyncio.TimerHandle | None = None
 
-    async def run(self, build: Callable[[], BaseTask], timeout: float | None) -> None:
-        """Return when the task's code has ended, whatever it raises."""
+    async def run(self, work: Callable[[], Awaitable[bytes]]) -> None:
+        """Return when the task's code has ended, whatever it raises. `work` returns the encoded result."""
         runner = asyncio.current_task(self._loop)
         ACTOR.set(self)
-        timer = None if timeout is None else self._loop.call_later(timeout, self._time_out, timeout)
         try:
             if self.status == "running":
-                self.end("done", encode_result(await self._process(build())))
+                self.end("done", await work())
+        except EndedInChild as ending:
+            self.end(*ending.args)
         except Unfit as error:
             self.end("refused", encode_error("Unfit", str(error)))
         except asyncio.CancelledError as error:
-            self._interruptible = None
+            self._interrupt = None
             await asyncio.sleep(0)  # if all tasks were cancelled, the worker hands this one back first
             self.end("failed", encode_exception(error))
         except BaseException as error:  # a task's sys.exit() must not end the worker
@@ -62,9 +75,9 @@ class Attempt:
                 raise
             self.end("failed", encode_exception(error))
         finally:
-            self._task = self._interruptible = None
-            if timer:
-                timer.cancel()
+            self._task = self._interrupt = None
+            if self._timer:
+                self._timer.cancel()
 
     def end(self, status: str, outcome: bytes = b"") -> None:
         """Report the outcome, unless there is one already."""
@@ -102,15 +115,17 @@ class Attempt:
         """End the attempt now if it runs, and ask its code to stop."""
         if self.status == "running":
             self.end(status, outcome)
-            if self._interruptible:
-                self._interruptible.cancel()
+            if self._interrupt:
+                self._interrupt()
 
     def report(self, *sessions: Session) -> None:
         """Send the status, the progress and the outcome."""
         for session in () if self._doubt else sessions:
             session.send("report", self.key, self.status, self._progress, self.outcome, size=len(self.outcome))
 
-    async def _process(self, task: BaseTask) -> Any:
+    async def process(self, task: BaseTask) -> Any:
+        """Return the result of a task that runs in this process."""
+        self._start_timer()
         self._task, task._on_progress = task, self._set_progress
         if inspect.iscoroutinefunction(task.process):
             result = task.process()
@@ -119,9 +134,34 @@ class Attempt:
             self._has_thread_failed = outcome.exception() is not None
             result = outcome.result()
         if inspect.isawaitable(result):  # also from an async def behind a plain decorator
-            self._interruptible = asyncio.current_task(self._loop)
+            runner = asyncio.current_task(self._loop)
+            self._interrupt = runner.cancel if runner else None
             return await result
         return result
+
+    async def process_in_child(self, children: Children, run: Run, trace: str) -> bytes:
+        """Return the encoded result of a task that runs in a child process. Raises `EndedInChild`."""
+        child, status, outcome = children.take(), "done", b""
+        self._interrupt = child.kill
+        try:
+            if not child.is_ready:
+                status, outcome = (await _in_thread(child.prepare)).result()
+            if status == "done":
+                self._start_timer()  # only now, or a slow import would use up the time of every attempt
+                status, outcome = (await _in_thread(partial(child.run, run, trace, self._set_progress))).result()
+        except BaseException:
+            child.kill()
+            raise
+        finally:
+            self._interrupt = None
+            children.give_back(child)
+        if status != "done":
+            raise EndedInChild(status, outcome)
+        return outcome
+
+    def _start_timer(self) -> None:
+        if self._timeout is not None:
+            self._timer = self._loop.call_later(self._timeout, self._time_out, self._timeout)
 
     def _time_out(self, timeout: float) -> None:
         self.abort("failed", encode_error("TimeoutError", f"the attempt took more than {timeout:g} s"))

@@ -9,6 +9,7 @@ from typing import NamedTuple
 
 from peercore.mesh.tasks.job_state import JobState
 from peercore.mesh.tasks.room import Claim, Demand, Room
+from peercore.mesh.tasks.values import Shape
 
 _FIRST_CLAIM_PERIOD_S = 10.0
 
@@ -18,7 +19,8 @@ class Lane(NamedTuple):
 
     demand: Demand
     allowed: frozenset[str] | None
-    field_names: tuple[str, ...]
+    shape: Shape
+    was_refused: bool
     foreign_author: str | None
 
     def suits(self, names: Collection[str], capacity: Room) -> bool:
@@ -28,7 +30,7 @@ class Lane(NamedTuple):
 
 def lane_of(job: JobState) -> Lane:
     """Return the lane in which a job would wait now."""
-    return Lane(job.demand(), job.allowed, job.field_names, job.foreign_author)
+    return Lane(job.demand(), job.allowed, job.shape, job.was_refused, job.foreign_author)
 
 
 class Choice(NamedTuple):

@@ -30,7 +30,7 @@ from peercore.mesh.tasks.blame import Blame
 from peercore.mesh.tasks.job_state import JobState, Placement
 from peercore.mesh.tasks.room import Room, amounts_in
 from peercore.mesh.tasks.store import JobStore
-from peercore.mesh.tasks.values import decode_result
+from peercore.mesh.tasks.values import as_plain, decode_result
 from peercore.mesh.tasks.wire import (
     MAX_RESULT_BYTES,
     RESET,
@@ -186,7 +186,7 @@ class Dispatcher:
         refusal = worker.refusals.get(lane) if worker.refusals else None
         if refusal and self._wire.loop.time() < refusal[0] + _REFUSAL_S:
             return False
-        return lane.suits(worker.names, worker.capacity)
+        return (worker.takes_more or not lane.shape.is_typed) and lane.suits(worker.names, worker.capacity)
 
     def why_waiting(self, job: JobState) -> str:
         """Return what a job waits for, or "" unless it waits."""
@@ -196,11 +196,8 @@ class Dispatcher:
             return "its inputs are not done"
         if job.remaining_delay() > 0:
             return "its retry is not due" if job.failures else "its delay has not passed"
-        lane = Lane(job.demand(), job.allowed)
-        if any(lane.suits(each.names, each.capacity) for each in self.workers.values()):
-            return "all workers that suit it are busy"
-        is_offered = any(lane.demand.route in each.capacity.slots for each in self.workers.values())
-        return "no running worker meets its needs= and where=" if is_offered else "no running member serves it"
+        # Every member may read this, and the reason for a refusal may quote a field.
+        return (self._why_unserved(lane_of(job)) or "all workers that suit it are busy").partition(": ")[0]
 
     def _report_unserved(self, now: float) -> None:
         """Warn once for each class and cause. A forgotten `serve` or a misspelt name would otherwise just hang."""
@@ -214,15 +211,17 @@ class Dispatcher:
         route, causes = lane.demand.route, []
         for worker in self.workers.values():
             if lane in worker.refusals:
-                causes.append(f"the worker {worker.names[0]} refuses them: {worker.refusals[lane][1]}")
+                causes.append(f"the worker {worker.names[0]} refuses such jobs: {worker.refusals[lane][1]}")
             elif self._may_get(worker, lane):
                 if route not in worker.denied:
                     return None
                 causes.append(f"the allow= of the worker {worker.names[0]} does not admit {self._members.own.name}")
+            elif lane.suits(worker.names, worker.capacity):
+                causes.append(f"the worker {worker.names[0]} runs 0.7.0, which takes no typed values")
         if causes:
             return min(causes)
         is_offered = any(route in each.capacity.slots for each in self.workers.values())
-        return "no running worker meets their needs= and where=" if is_offered else "no running member serves it"
+        return "no running worker meets the needs= and where=" if is_offered else "no running member serves it"
 
     def _open(self, peer_id: str, run: bytes) -> _Remote:
         worker = self.workers[peer_id] = _Remote(self._wire, peer_id, TO_WORKER, randomness.token(8))
@@ -289,6 +288,7 @@ class Dispatcher:
     def _on_refusal(self, worker: _Remote, key: Key, reason: str) -> None:
         for job in self._submitter.placed.get(worker.peer_id, ()):
             if job.id == key[0]:
+                job.was_refused = job.shape.is_typed
                 worker.refusals[lane_of(job)] = self._wire.loop.time(), printable(reason[:200])
                 return
 
@@ -333,7 +333,8 @@ class Dispatcher:
                 spec, demand, inputs = job.spec, job.demand(), [each.outcome or b"" for each in job.inputs]
                 terms = demand.route, spec.needs or {}, demand.is_alone, spec.timeout
                 signature = None if job.foreign_author is None else spec.signature or []
-                more = (signature,) if worker.takes_more else ()
+                more = (signature, spec.trace) if worker.takes_more else ()
+                inputs = inputs if worker.takes_more else list(map(as_plain, inputs))
                 worker.send("run", job.key(), *terms, spec.fields, inputs, *more, size=job.size())
         worker.is_wanted = choice.has_more
         worker.send("pass", choice.has_more, choice.claim)

@@ -19,7 +19,7 @@ from peercore.mesh.tasks.base_task import CLASSES, BaseTask
 from peercore.mesh.tasks.exits import ACTOR, exit_of
 from peercore.mesh.tasks.host import Host
 from peercore.mesh.tasks.job_state import JobState
-from peercore.mesh.tasks.values import build_task
+from peercore.mesh.tasks.values import build_task, is_typed
 
 MAX_RESTARTS = 3
 GRACE_S = 2.0
@@ -83,6 +83,8 @@ class Hooks:
                 task = build_task(cls, job.spec.fields)
                 task.id, task.attempt, task.mesh = job.id, job.attempt, self._host.task_mesh
                 task.submitter = self._author_of(job)
+                if job.status == "done" and is_typed(job.outcome or b""):
+                    job.result()  # it may not fit this class
             except (Exception, SystemExit) as error:
                 unfit, job.cls = cls, None
                 if self._log_throttle.admit() is not None:

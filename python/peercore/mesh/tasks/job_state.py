@@ -22,10 +22,11 @@ from peercore import cbor
 from peercore.base import clock, randomness
 from peercore.mesh.errors import TaskCancelled, TaskFailed
 from peercore.mesh.member_list import Member
-from peercore.mesh.tasks.base_task import BaseTask, route_of
+from peercore.mesh.tasks.base_task import CLASSES, BaseTask, route_of
 from peercore.mesh.tasks.room import Demand, read_needs
 from peercore.mesh.tasks.store import Record
-from peercore.mesh.tasks.values import decode_fields, decode_result, encode_items
+from peercore.mesh.tasks.store.table import TYPED, class_name
+from peercore.mesh.tasks.values import Shape, decode_result, encode_items, plain_fields, shape_of
 from peercore.mesh.tasks.wire import Key, read_error
 
 FINAL = ("done", "failed", "cancelled")
@@ -49,6 +50,7 @@ class Spec(NamedTuple):
     after: Sequence[str] = ()
     has_hooks: bool = False
     signature: list[Any] | None = None  # its author's
+    trace: str | None = None
 
     def encode(self) -> bytes:
         """Return it as it is stored."""
@@ -88,7 +90,8 @@ class JobState:
     number = 0  # in order of submission
     is_final = False  # the outcome is on disk
     cls: type[BaseTask] | None = None  # if it was submitted in this run
-    field_names: tuple[str, ...] = ()
+    shape = Shape()
+    was_refused = False  # for its typed values, which say nothing about those of other jobs
     foreign_author: str | None = None  # a peer id or `authors.UNKNOWN`, if the job was taken over
     open_cases = 0  # lost attempts whose workers may have died
     where: Callable[[Member], object] | None = None
@@ -113,10 +116,10 @@ class JobState:
             if version != _VERSION:
                 raise ValueError(f"it has format {version}, and this release reads {_VERSION}")
             spec = [*spec[:_SPEC_FIELDS], *(cbor.decode(record.extra) if record.extra else ())]
-            job = cls(record.id, record.kind, Spec(*spec[: len(Spec._fields)]))
+            job = cls(record.id, class_name(record.kind), Spec(*spec[: len(Spec._fields)]))
             job.load(record)
             job.submitted_at = float(record.submitted_at)
-            job.field_names = tuple(decode_fields(job.spec.fields))
+            job.shape = shape_of(job.spec.fields)
         except (TypeError, ValueError) as error:
             raise ValueError(f"the job {record.id!r} cannot be read: {error}") from None
         return job
@@ -136,7 +139,8 @@ class JobState:
         history = self.generation, self.failures, self.last_failed, self.deaths, self.delay, self.due_at
         state = cbor.encode([*history, None if self.allowed is None else sorted(self.allowed), self.placement])
         latest = self.outcome, self.attempt, self.worker, self.progress
-        return Record(self.id, self.kind, spec, self.status, state, *latest, is_settled, extra=extra)
+        kind = self.kind + TYPED if self.shape.is_typed else self.kind
+        return Record(self.id, kind, spec, self.status, state, *latest, is_settled, extra=extra)
 
     @property
     def hook_restarts(self) -> int:
@@ -199,8 +203,8 @@ class JobState:
             listener(self)
 
     def result(self) -> Any:
-        """Return the result of a job that is done."""
-        return decode_result(self.outcome or b"")
+        """Return the result of a job that is done. Raises TypeError if that does not fit its annotation."""
+        return decode_result(self.outcome or b"", self.cls or CLASSES.get(self.kind))
 
     def error(self) -> TaskFailed:
         """Return the error of a job that has failed or was cancelled."""
@@ -215,10 +219,10 @@ def _demand(kind: str, needs: tuple[tuple[str, float], ...], is_alone: bool) -> 
 def describe(record: Record) -> dict[str, Any]:
     """Return a stored job's fields and options, and its `result` or `error`. Raises ValueError."""
     job = JobState.read(record)
-    details = job.spec._asdict() | {"fields": decode_fields(job.spec.fields)}
-    del details["has_hooks"], details["signature"]
+    details = job.spec._asdict() | {"fields": plain_fields(job.spec.fields)}
+    del details["has_hooks"], details["signature"], details["trace"]
     if job.status == "done":
-        details["result"] = job.result()
+        details["result"] = decode_result(job.outcome or b"")
     elif job.outcome:
         details["error"] = dict(zip(("type", "text", "traceback"), read_error(job.outcome), strict=True))
     return details

@@ -26,6 +26,7 @@ from peercore.mesh.tasks.base_task import CLASSES
 from peercore.mesh.tasks.host import Host
 from peercore.mesh.tasks.job_state import FINAL, JobState
 from peercore.mesh.tasks.store import Record
+from peercore.mesh.tasks.store.table import class_name
 from peercore.mesh.tasks.submitter import Submitter
 from peercore.mesh.tasks.wire import SECTION, Wire, encode_error
 from peercore.node.errors import NodeClosed
@@ -50,7 +51,7 @@ class Recovery:
 
     def knows(self, kind: str) -> bool:
         """Return whether the class is defined in this process."""
-        return kind in CLASSES
+        return class_name(kind) in CLASSES
 
     def is_living(self, peer_id: str) -> bool:
         """Return whether a peer is a living member."""
@@ -114,7 +115,7 @@ class Recovery:
         if not self._submitter.jobs.get(old.id, old).is_final:
             return None
         job = JobState(old.id, old.kind, old.spec)
-        job.allowed, job.field_names = old.allowed, old.field_names
+        job.allowed, job.shape = old.allowed, old.shape
         self._take(job, record)
         return self._submitter.save(job)
 

@@ -26,7 +26,8 @@ else:
 class Task(BaseTask):
     """The base class for a kind of work. Declare fields in a subclass, and override `process`.
 
-    Each subclass is a dataclass. Its fields may hold anything that `peercore.cbor` encodes.
+    Each subclass is a dataclass. Its fields may hold anything that `peercore.cbor` encodes, and typed values
+    such as dataclasses.
 
     Attributes
     ----------

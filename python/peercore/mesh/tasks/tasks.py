@@ -8,10 +8,10 @@ from collections import Counter, deque
 from collections.abc import AsyncGenerator, Callable, Iterable, Iterator, Mapping
 from contextlib import AsyncExitStack
 from itertools import chain, islice
-from typing import Any
+from typing import Any, Generic, TypeVar, overload
 
 from peercore.base.eager_task import start_eagerly
-from peercore.base.options import check_int, check_seconds, check_text
+from peercore.base.options import check_int, check_seconds, check_text, read_flag
 from peercore.groups.errors import NotPermitted
 from peercore.mesh.member_list import REMOVED, Member
 from peercore.mesh.tasks import authors
@@ -20,19 +20,23 @@ from peercore.mesh.tasks.host import Host
 from peercore.mesh.tasks.job_state import FINAL, JobState, Spec
 from peercore.mesh.tasks.recovery import Recovery
 from peercore.mesh.tasks.room import read_names, read_needs
+from peercore.mesh.tasks.run import job_span
 from peercore.mesh.tasks.store import JobStore
 from peercore.mesh.tasks.submitter import Submitter, accepted_by
+from peercore.mesh.tasks.typed import AsyncTaskOf, Result, TaskOf
 from peercore.mesh.tasks.values import encode_fields
 from peercore.mesh.tasks.wire import Wire
 from peercore.mesh.tasks.worker import Service, Worker
 from peercore.node.errors import NodeClosed
+
+_Returned = TypeVar("_Returned")
 
 _COUNTERS = ("submitted", "done", "failed", "cancelled", "attempts", "wait_ms", "run_ms")
 _MAX_CONCURRENCY = 100_000
 _OWNER_POLL_S, _OWNER_TIMEOUT_S = 0.1, 30.0
 
 
-class Job:
+class Job(Generic[Result]):
     """The handle of a submitted task, which `Tasks.submit` returns. The job goes on even if you drop the handle."""
 
     def __init__(self, tasks: Tasks, submitter: Submitter, state: JobState) -> None:
@@ -58,7 +62,7 @@ class Job:
         """What the current attempt has last reported, from 0 to 1. It is 1 when the job is done."""
         return 1.0 if self.status == "done" else self._state.progress or 0.0
 
-    async def result(self) -> Any:
+    async def result(self) -> Result:
         """Wait for the job's result, and return it. Cancelling the wait does not cancel the job.
 
         Raises
@@ -69,12 +73,16 @@ class Job:
             The mesh has stopped. The job goes on after the next start.
         NotPermitted
             This member was removed from the mesh before the job ended. The job stays in the store.
+        TypeError
+            The result is a typed value that does not fit this member's annotation of ``process``.
         """
+        self._tasks._check_loop()
         if not self._state.is_final:
             await self._wait()
         if self._state.status != "done":
             raise self._state.error()
-        return self._state.result()
+        result: Result = self._state.result()
+        return result
 
     async def cancel(self) -> bool:
         """Cancel the job and its running attempt. Return whether the job ended as cancelled, once that is on disk.
@@ -84,6 +92,7 @@ class Job:
         NodeClosed, NotPermitted
             As in `result`.
         """
+        self._tasks._check_loop()
         if not (state := await self._current()).is_final:
             self._tasks._check_not_removed()
         if is_own := self._submitter.jobs.get(self.id) is state:
@@ -137,7 +146,7 @@ class Tasks:
     _recovery: Recovery  # that of `_submitter`
 
     def __init__(self, mesh: Host, store: JobStore) -> None:
-        self._host, self._store = mesh, store
+        self._host, self._store, self._check_loop = mesh, store, mesh.node._check_loop
         self._wire = Wire(mesh.node, mesh.members)
         self._services: dict[str, Service] = {}
         self._counters = Counter(dict.fromkeys(_COUNTERS, 0))
@@ -183,6 +192,7 @@ class Tasks:
         concurrency: int = 1,
         allow: Iterable[str] | Callable[[str], object] | None = None,
         grace: float = 30,
+        processes: bool = False,
     ) -> None:
         """Make this member a worker for the tasks of one class, whenever the mesh runs.
 
@@ -199,18 +209,60 @@ class Tasks:
             None, every member may submit them. After a takeover, it must admit both a job's author and its new owner.
         grace
             The seconds that running tasks get to finish when the mesh stops.
+        processes
+            Run the attempts in child processes, of which there are at most `concurrency`. Each imports the class.
+
+        Raises
+        ------
+        TypeError, ValueError
+            An argument is invalid, or a child process could not import the class.
         """
         if not isinstance(cls, type) or not issubclass(cls, BaseTask) or cls.process is BaseTask.process:
             raise TypeError(f"serve takes a subclass of Task with a process method, not {cls!r:.100}")
         concurrency = min(check_int("concurrency", concurrency), _MAX_CONCURRENCY)
         grace = check_seconds("grace", grace, allow_zero=True, allow_infinite=True)
-        self._services[route_of(cls.__name__)] = Service(cls, concurrency, self._read_allow(allow), grace)
+        place = None
+        if read_flag("processes", processes):
+            from peercore.mesh.tasks.child import place_of
+
+            place = place_of(cls)
+        self._services[route_of(cls.__name__)] = Service(cls, concurrency, self._read_allow(allow), grace, place)
         if self._submitter and self._submitter.is_open:
             self._announce()
 
+    @overload
     async def submit(
         self,
-        task: BaseTask,
+        task: AsyncTaskOf[_Returned],
+        *,
+        id: str | None = None,
+        priority: int = 5,
+        retries: int = 0,
+        timeout: float | None = None,
+        delay: float = 0,
+        needs: Mapping[str, float] | None = None,
+        where: Callable[[Member], object] | Iterable[str] | None = None,
+        after: Iterable[Job] = (),
+    ) -> Job[_Returned]: ...
+
+    @overload
+    async def submit(
+        self,
+        task: TaskOf[_Returned],
+        *,
+        id: str | None = None,
+        priority: int = 5,
+        retries: int = 0,
+        timeout: float | None = None,
+        delay: float = 0,
+        needs: Mapping[str, float] | None = None,
+        where: Callable[[Member], object] | Iterable[str] | None = None,
+        after: Iterable[Job] = (),
+    ) -> Job[_Returned]: ...
+
+    async def submit(
+        self,
+        task: object,
         *,
         id: str | None = None,
         priority: int = 5,
@@ -260,7 +312,7 @@ class Tasks:
         self._check_not_removed()
         if not isinstance(task, BaseTask):
             raise TypeError(f"submit takes an instance of a Task, not {task!r:.100}")
-        fields, field_names = encode_fields(task)
+        fields, shape = encode_fields(task)
         job_id, cls = next(submitter.new_ids) if id is None else _check_id(id), type(task)
         if isinstance(after, Job):
             raise TypeError("after takes a list of jobs: write after=[job]")
@@ -276,14 +328,17 @@ class Tasks:
             authors.sign(self._host, job_id, cls.__name__, fields) if self._store.is_shared else None,
         )
         job = JobState(job_id, cls.__name__, spec)
-        job.inputs, job.cls, job.field_names = inputs, cls, field_names
+        job.inputs, job.cls, job.shape = inputs, cls, shape
         if check_seconds("delay", delay, allow_zero=True):
             job.postpone(delay)
         if callable(where) and not inspect.iscoroutinefunction(where):
             job.where, job.allowed = where, accepted_by(where, *self._host.members.values())
         elif where is not None:
             job.allowed = read_names("where", where)
-        if (existing := await submitter.add(job)) is not None:
+        with job_span("send", job.kind, job_id) as trace:
+            job.spec = spec._replace(trace=trace) if trace else spec
+            existing = await submitter.add(job)
+        if existing is not None:
             return Job(self, submitter, recovery.resubmitted(existing, job.where))
         return Job(self, submitter, submitter.jobs.get(job.id, job))
 
@@ -302,7 +357,17 @@ class Tasks:
             raise KeyError(f"there is no job {id!r}")
         return Job(self, submitter, found[id])
 
-    async def map(self, tasks: Iterable[BaseTask], *, window: int = 256, **options: Any) -> AsyncGenerator[Any, None]:
+    @overload
+    def map(
+        self, tasks: Iterable[AsyncTaskOf[_Returned]], *, window: int = 256, **options: Any
+    ) -> AsyncGenerator[_Returned, None]: ...
+
+    @overload
+    def map(
+        self, tasks: Iterable[TaskOf[_Returned]], *, window: int = 256, **options: Any
+    ) -> AsyncGenerator[_Returned, None]: ...
+
+    async def map(self, tasks: Iterable[Any], *, window: int = 256, **options: Any) -> AsyncGenerator[Any, None]:
         """Submit many tasks, and yield their results in the order of the tasks.
 
         The iterator raises the first failure. A failure, or closing the iterator, cancels the remaining submitted jobs.
@@ -356,10 +421,12 @@ class Tasks:
         return list(islice(chain(submitter.last_ended, unfinished), limit))
 
     def _running(self) -> Submitter:
+        self._check_loop()
+        return self._open_submitter()
+
+    def _open_submitter(self) -> Submitter:
         if self._submitter is None or not self._submitter.is_open:
             raise NodeClosed("the mesh is not running: use `async with Mesh(…)`, or await mesh.start()")
-        if asyncio._get_running_loop() is not self._wire.loop and self._wire.loop.is_running():
-            raise RuntimeError("mesh.tasks belongs to the mesh's event loop: use asyncio.run_coroutine_threadsafe")
         return self._submitter
 
     def _check_not_removed(self) -> None:
@@ -374,7 +441,9 @@ class Tasks:
             job._submitter.store.forget(job.id)
 
     def _announce(self) -> None:
-        submitter = self._running()
+        submitter = self._open_submitter()
+        if self._wire.loop.is_running():  # between two runs of the loop, its thread may call `serve`
+            self._check_loop()
         if self._worker is None:
             self._worker = Worker(self._host, self._wire, self._services, self._store.folder)
             self._exit.push_async_callback(self._worker.stop)

@@ -11,6 +11,7 @@ import inspect
 import sys
 import typing
 from collections.abc import Awaitable, Iterator, Mapping
+from contextlib import suppress
 from decimal import Decimal
 from enum import Enum
 from functools import lru_cache
@@ -125,7 +126,7 @@ def _annotation(cls: Any, name: str) -> Any:
     if name not in (annotations := inspect.get_annotations(owner)):
         return _NO_ANNOTATION
     # The module goes first, because `date: date = None` also makes an attribute of the class.
-    names = {key: each for key, each in inspect.getmembers(cls, inspect.isclass)}
+    names = dict(inspect.getmembers(cls, inspect.isclass))
     names |= getattr(owner, "__globals__", None) or vars(sys.modules[owner.__module__])
     alone = SimpleNamespace(__annotations__={name: annotations[name]})
     return typing.get_type_hints(alone, names, include_extras=True)[name]
@@ -149,9 +150,9 @@ def _attributes(value: Any) -> dict[str, Any] | None:
     return dict(value) if _is_model(value) else None
 
 
-def _plain(value: Any, where: str) -> Any:
+def _plain(value: Any, where: str, is_in_class: bool = False) -> Any:
     if isinstance(value, Enum):
-        return _plain(value.value, where)
+        return _plain(value.value, where, True)
     if isinstance(value, _AS_THEY_ARE) or (isinstance(value, datetime.datetime) and value.utcoffset() is not None):
         return value
     if isinstance(value, _AS_TEXT):
@@ -159,20 +160,26 @@ def _plain(value: Any, where: str) -> Any:
     if isinstance(value, datetime.date | datetime.time):
         return value.isoformat()
     if isinstance(value, list | tuple):
-        return [_plain(each, where) for each in value]
+        return [_plain(each, where, is_in_class) for each in value]
     if isinstance(value, set | frozenset):
-        items = [_plain(each, where) for each in value]
+        items = [_plain(each, where, is_in_class) for each in value]
         return set(items) if all(isinstance(each, str | int | float | bytes) for each in items) else items
     if isinstance(value, dict):
-        plain = {_plain_key(key, where): _plain(each, where) for key, each in value.items()}
+        plain = {_plain_key(key, where): _plain(each, where, is_in_class) for key, each in value.items()}
         if len(plain) < len(value):
             raise TypeError(f"{where} has two keys that would arrive as one")
         return plain
     if _is_model(value):  # its serializers are the counterpart of its validators
-        return _plain(value.model_dump(by_alias=False, round_trip=True, warnings=False), where)
+        return _plain(value.model_dump(by_alias=False, round_trip=True, warnings=False), where, True)
     if (attributes := _attributes(value)) is not None:
-        return {key: _plain(each, f"{where}.{key}") for key, each in attributes.items()}
-    return _as_pydantic_writes(value, where)
+        return {key: _plain(each, f"{where}.{key}", True) for key, each in attributes.items()}
+    # pydantic would use an iterator up, and write stars for a secret.
+    if is_in_class and not (isinstance(value, Iterator) or hasattr(value, "get_secret_value")):
+        with suppress(Exception):  # what models commonly hold, such as a URL or a timedelta
+            from pydantic import TypeAdapter
+
+            return TypeAdapter(type(value)).dump_python(value, mode="json")
+    raise TypeError(f"{where}: an object of type {type(value).__name__} cannot be encoded")
 
 
 def _plain_key(key: Any, where: str) -> Any:
@@ -181,18 +188,6 @@ def _plain_key(key: Any, where: str) -> Any:
     if isinstance(plain := _plain(key, where), dict | list | set):
         raise TypeError(f"{where} has a key of type {type(key).__name__}, which cannot be encoded")
     return plain
-
-
-def _as_pydantic_writes(value: Any, where: str) -> Any:
-    """Convert what models commonly hold, such as a URL or a timedelta."""
-    refusal = TypeError(f"{where}: an object of type {type(value).__name__} cannot be encoded")
-    # pydantic would use an iterator up, and write stars for a secret.
-    if "pydantic_core" not in sys.modules or isinstance(value, Iterator) or hasattr(value, "get_secret_value"):
-        raise refusal
-    try:
-        return sys.modules["pydantic"].TypeAdapter(type(value)).dump_python(value, mode="json")
-    except Exception:
-        raise refusal from None
 
 
 def _parts(value: Any) -> Mapping[Any, Any] | None:

@@ -4,40 +4,75 @@ from __future__ import annotations
 
 import dataclasses
 import inspect
+from collections.abc import Callable
 from functools import lru_cache
-from itertools import chain
-from typing import Any
+from typing import Any, NamedTuple
 
 from peercore import cbor
+from peercore._core import decode_cbor_with_tags, encode_cbor_in_order
+from peercore.mesh.tasks import typed
 from peercore.mesh.tasks.base_task import BaseTask
 from peercore.mesh.tasks.wire import MAX_FIELDS_BYTES, MAX_RESULT_BYTES
 
-_FLAT = frozenset({type(None), bool, int, float, str, bytes})
-_BYTES, _ARRAY, _MAP = 0x40, 0x80, 0xA0
+_BYTES, _ARRAY, _MAP, _TAG = 0x40, 0x80, 0xA0, 0xC0
+_TYPED_TAG = 0x7063
+_MARK = bytes([_TAG | 25]) + _TYPED_TAG.to_bytes(2, "big")
+"""Stands before a field or a result that `typed` has converted. `peercore.cbor` refuses it, and so does 0.7.0."""
 
 
 class Unfit(Exception):
     """This member cannot take a job as it is. Another member may, or a later release of the program."""
 
 
-def encode_fields(task: Any) -> tuple[bytes, tuple[str, ...]]:
-    """Return the arguments from which the task is built again, and their names. Raises TypeError or ValueError."""
-    names = _field_names(task.__class__)
-    fields = {name: getattr(task, name) for name in names}
-    encoded = _encode_within("the task's fields", fields, MAX_FIELDS_BYTES)
-    return encoded if _FLAT.issuperset(map(type, fields.values())) else _in_order(fields), names
+class Shape(NamedTuple):
+    """What decides whether a worker can take a job's fields."""
+
+    names: tuple[str, ...] = ()
+    is_typed: bool = False
 
 
-def decode_fields(fields: bytes) -> dict[str, Any]:
-    """Return a task's fields by name. Raises ValueError."""
-    if type(values := cbor.decode(fields)) is not dict:
-        raise ValueError("expected a map of a task's fields")
-    return values
+class _Converted(NamedTuple):
+    plain: Any
+
+
+_TAGS: dict[int, Callable[[Any], Any]] = {_TYPED_TAG: _Converted}
+
+
+def encode_fields(task: Any) -> tuple[bytes, Shape]:
+    """Return the arguments from which the task is built again. Raises TypeError or ValueError."""
+    shape = _shape_of_class(cls := task.__class__)
+    fields = {name: getattr(task, name) for name in shape.names}
+    try:
+        encoded = encode_cbor_in_order(fields)
+    except (TypeError, ValueError):
+        encoded = b""
+    if not encoded:
+        parts = [cbor.encode(name) + _encode(cls, name, value) for name, value in fields.items()]
+        encoded = b"".join([_head(_MAP, len(parts)), *parts])
+        shape = shape_of(encoded)  # which also finds a value that is too deep by one level
+    return _within("the task's fields", encoded, MAX_FIELDS_BYTES), shape
+
+
+def shape_of(fields: bytes) -> Shape:
+    """Return the shape of encoded fields. Raises ValueError."""
+    values = _decode_map(fields)
+    return Shape(tuple(values), _Converted in map(type, values.values()))
+
+
+def plain_fields(fields: bytes) -> dict[str, Any]:
+    """Return a task's fields by name, as plain data. Raises ValueError."""
+    return {name: each.plain if type(each) is _Converted else each for name, each in _decode_map(fields).items()}
 
 
 def build_task(cls: type[BaseTask], fields: bytes) -> BaseTask:
     """Return a task for an attempt or a hook. Raises `Unfit`, or whatever the class itself raises."""
-    values = decode_fields(fields)
+    values = _decode_map(fields)
+    for name, value in values.items():
+        if type(value) is _Converted:
+            try:
+                values[name] = typed.from_plain(cls, name, value.plain)
+            except TypeError as error:
+                raise Unfit(str(error)) from None
     try:
         return cls(**values)
     except TypeError:
@@ -48,15 +83,26 @@ def build_task(cls: type[BaseTask], fields: bytes) -> BaseTask:
         raise  # it comes from `__post_init__`
 
 
-def encode_result(result: Any) -> bytes:
+def encode_result(cls: type[BaseTask], result: Any, may_convert: bool) -> bytes:
     """Return the outcome of a job that is done. Raises TypeError or ValueError."""
-    encoded = _encode_within("the result", result, MAX_RESULT_BYTES)
-    return encoded if type(result) in _FLAT else _in_order(result)
+    encoded = _encode(cls, typed.RESULT, result) if may_convert else encode_cbor_in_order(result)
+    return _within("the result", encoded, MAX_RESULT_BYTES)
 
 
-def decode_result(outcome: bytes) -> Any:
-    """Return the result in an outcome. Raises ValueError."""
-    return cbor.decode(outcome)
+def decode_result(outcome: bytes, cls: type[BaseTask] | None = None) -> Any:
+    """Return the result in an outcome, which stays plain data without a class. Raises TypeError or ValueError."""
+    plain = cbor.decode(as_plain(outcome))
+    return typed.from_plain(cls, typed.RESULT, plain) if cls and is_typed(outcome) else plain
+
+
+def is_typed(outcome: bytes) -> bool:
+    """Return whether a result was converted."""
+    return outcome.startswith(_MARK)
+
+
+def as_plain(outcome: bytes) -> bytes:
+    """Return an outcome that every release can read."""
+    return outcome[len(_MARK) :] if is_typed(outcome) else outcome
 
 
 def encode_items(items: list[Any]) -> bytes:
@@ -68,12 +114,29 @@ def encode_items(items: list[Any]) -> bytes:
 
 
 @lru_cache(maxsize=256)
-def _field_names(cls: Any) -> tuple[str, ...]:
-    return tuple(each.name for each in dataclasses.fields(cls) if each.init)
+def _shape_of_class(cls: Any) -> Shape:
+    return Shape(tuple(each.name for each in dataclasses.fields(cls) if each.init))
 
 
-def _encode_within(what: str, value: Any, limit: int) -> bytes:
-    if len(encoded := cbor.encode(value)) > limit:
+def _encode(cls: type[BaseTask], name: str, value: Any) -> bytes:
+    try:
+        return encode_cbor_in_order(value)
+    except (TypeError, ValueError) as error:
+        kind = type(error)  # a program may catch just the one that `peercore.cbor` raises
+    try:
+        return _MARK + encode_cbor_in_order(typed.to_plain(cls, name, value))
+    except (TypeError, ValueError) as error:
+        raise kind(str(error)) from error.__cause__
+
+
+def _decode_map(fields: bytes) -> dict[str, Any]:
+    if type(values := decode_cbor_with_tags(fields, _TAGS)) is not dict:
+        raise ValueError("expected a map of a task's fields")
+    return values
+
+
+def _within(what: str, encoded: bytes, limit: int) -> bytes:
+    if len(encoded) > limit:
         raise ValueError(f"{what} would take {len(encoded)} bytes, and the limit is {limit}")
     return encoded
 
@@ -81,17 +144,3 @@ def _encode_within(what: str, value: Any, limit: int) -> bytes:
 def _head(major: int, count: int) -> bytes:
     number = cbor.encode(count)  # a head differs from a number only in its high bits
     return b"%c%b" % (major | number[0], number[1:])
-
-
-def _in_order(value: Any) -> bytes:
-    """Return what `cbor.encode` has accepted, but with the keys of each dict in their own order, and not sorted."""
-    if isinstance(value, dict):
-        major, items = _MAP, list(chain.from_iterable(value.items()))
-    elif isinstance(value, list | tuple) and not _FLAT.issuperset(map(type, value)):
-        major, items = _ARRAY, list(value)
-    else:
-        return cbor.encode(value)
-    head = _head(major, len(items) // 2 if major == _MAP else len(items))
-    if len(items) < 24 and _FLAT.issuperset(map(type, items)):  # as a short array, whose head is one byte
-        return head + cbor.encode(items)[1:]
-    return b"".join([head, *map(_in_order, items)])

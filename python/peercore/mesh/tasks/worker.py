@@ -28,7 +28,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from peercore.base import randomness
 from peercore.base.waiting import poll_until
@@ -40,8 +40,9 @@ from peercore.mesh.tasks.base_task import BaseTask, kind_of
 from peercore.mesh.tasks.exits import RunMark, exit_of
 from peercore.mesh.tasks.host import Host
 from peercore.mesh.tasks.room import Claim, Demand, Room, amounts_in, read_needs
+from peercore.mesh.tasks.run import Run, job_span
 from peercore.mesh.tasks.store.table import KEEP_S
-from peercore.mesh.tasks.values import Unfit, build_task, decode_result
+from peercore.mesh.tasks.values import Unfit, encode_result
 from peercore.mesh.tasks.wire import (
     RESET,
     SECTION,
@@ -53,6 +54,10 @@ from peercore.mesh.tasks.wire import (
     check_unknown,
     read_key,
 )
+
+if TYPE_CHECKING:  # few workers need them
+    from peercore.mesh.tasks.child import Place
+    from peercore.mesh.tasks.children import Children
 
 _ITEMS = ("hello", "want", "run", "pass", "watch", "drop", "ping")
 _RUN_TYPES = str, dict, bool, bytes, list
@@ -74,6 +79,7 @@ class Service(NamedTuple):
     concurrency: int
     allows: Callable[[str, str], object] | None  # of a peer id and its name
     grace: float
+    place: Place | None  # with processes=True
 
 
 class _Order(NamedTuple):
@@ -85,6 +91,7 @@ class _Order(NamedTuple):
     fields: bytes
     inputs: list[bytes]
     signature: list[Any] | None
+    trace: object
 
 
 class _Client(Session):
@@ -114,6 +121,7 @@ class Worker:
         self._kept_bytes: Counter[str] = Counter()
         self.working: dict[Attempt, asyncio.Task[None]] = {}
         self._demands: Counter[Demand] = Counter()
+        self._children: dict[str, tuple[Service, Children]] = {}  # by route
         self._turn: tuple[_Client, asyncio.TimerHandle] | None = None
         self._is_stopping = self._has_new_room = False
         self._unwatch = host.members.watch(self._on_member)
@@ -122,6 +130,8 @@ class Worker:
 
     def announce(self) -> None:
         """Tell the mesh what is served."""
+        for route in [route for route, (service, _) in self._children.items() if service is not self._services[route]]:
+            self._wire.spawn(self._children.pop(route)[1].close())
         membership = Members.of(self._host.node)
         membership.set_section(SECTION, [self._run, sorted(self._services)])
         membership.announce()
@@ -151,6 +161,7 @@ class Worker:
             self._mark.remove()
             self._unwatch()
             del self._wire.receivers[TO_WORKER]
+            await asyncio.gather(*(children.close() for _, children in self._children.values()))
 
     def _awaits_confirmation(self) -> bool:
         return any(each.is_open for attempt in self._held.values() for each in attempt.watchers.values())
@@ -217,7 +228,7 @@ class Worker:
     def _on_item(self, client: _Client, item: Any) -> None:
         match item:
             case ["run", key, route, needs, is_alone, timeout, fields, inputs, *more]:
-                signature = more[0] if more else None
+                signature, trace = [*more, None, None][:2]
                 if (type(route), type(needs), type(is_alone), type(fields), type(inputs)) != _RUN_TYPES:
                     raise ValueError("malformed item")
                 if timeout is not None and not (isinstance(timeout, float) and timeout > 0):
@@ -225,7 +236,7 @@ class Worker:
                 if signature is not None and not isinstance(signature, list):
                     raise ValueError("an author's signature must be a list")
                 demand = Demand(route, read_needs(needs), is_alone)
-                self._start(client, _Order(read_key(key), demand, timeout, fields, inputs, signature))
+                self._start(client, _Order(read_key(key), demand, timeout, fields, inputs, signature, trace))
             case ["drop", key, *_]:
                 self._drop(client.scope, read_key(key), client)
             case ["want", *_]:
@@ -332,7 +343,7 @@ class Worker:
         else:
             assert not (demand.is_alone and self.working), "a task that has killed workers starts alone"
             assert self._count_working(demand.route) < self._services[demand.route].concurrency, "`concurrency` holds"
-            attempt = self._held[client.scope, key] = Attempt(key, demand, client, self._wire.loop)
+            attempt = self._held[client.scope, key] = Attempt(key, demand, order.timeout, client, self._wire.loop)
             self._demands[demand] += 1
             client.room.take(demand)
             self.working[attempt] = self._context.run(self._wire.loop.create_task, self._work(client, attempt, order))
@@ -340,13 +351,21 @@ class Worker:
     def _count_working(self, route: str) -> int:
         return sum(count for demand, count in self._demands.items() if demand.route == route)
 
-    def _build(self, client: _Client, order: _Order) -> BaseTask:
+    async def _perform(self, client: _Client, attempt: Attempt, order: _Order) -> bytes:
         author = self._admit_author(client, order)  # first, since building a task runs its code
-        task = build_task(self._services[order.demand.route].cls, order.fields)
-        task.id, _, task.attempt = order.key
-        task.submitter, task.mesh = author, self._host.task_mesh
-        task.inputs = [decode_result(each) for each in order.inputs]
-        return task
+        service = self._services[route := order.demand.route]
+        run = Run(order.key[0], order.key[2], author, order.fields, order.inputs, client.takes_more)
+        with job_span("process", service.cls.__name__, run.id, order.trace) as trace:
+            if service.place:
+                return await attempt.process_in_child(self._children_for(route, service.place), run, trace)
+            task = run.build(service.cls)
+            task.mesh = self._host.task_mesh
+            return encode_result(service.cls, await attempt.process(task), run.may_convert)
+
+    def _children_for(self, route: str, place: Place) -> Children:
+        from peercore.mesh.tasks.children import Children
+
+        return self._children.setdefault(route, (self._services[route], Children(place)))[1]
 
     def _admit_author(self, client: _Client, order: _Order) -> str:
         """Return what `Task.submitter` says. Raises `Unfit`, or ValueError for a signature that does not hold."""
@@ -360,7 +379,7 @@ class Worker:
         return name or peer_id or client.member.name
 
     async def _work(self, client: _Client, attempt: Attempt, order: _Order) -> None:
-        await attempt.run(partial(self._build, client, order), order.timeout)
+        await attempt.run(partial(self._perform, client, attempt, order))
         assert attempt.status != "running", "every attempt ends with a report"
         del self.working[attempt]
         self._demands[attempt.demand] -= 1

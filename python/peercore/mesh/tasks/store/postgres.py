@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+import math
 import re
 import sqlite3
 import threading
@@ -13,6 +14,7 @@ from typing import Any
 from peercore.base import randomness
 from peercore.base.extras import needs_extra
 from peercore.base.options import check_text
+from peercore.base.waiting import poll_until
 from peercore.mesh.member_list import logger
 from peercore.mesh.tasks.store.schema import ADD_EXTRA, TABLES, VERSION, Statement
 from peercore.queue.libpq import EXAMPLE
@@ -24,7 +26,7 @@ with needs_extra("postgres", "tasks_url"):
     from peercore.queue.postgres.server import Loop, Server, ServerReplaced, Unavailable
     from peercore.queue.postgres.session import Session
 
-_DIALECT = {"serial": "bigserial", "blob": "bytea", "now": "date_part('epoch', now())"}
+_DIALECT = {"serial": "bigserial", "blob": "bytea"} | dict.fromkeys(("now", "age"), "date_part('epoch', now())")
 _SHARED_TABLES = (
     "CREATE TABLE peercore_job_store (version integer PRIMARY KEY, scope text NOT NULL)",
     """CREATE TABLE peercore_job_owners (
@@ -121,12 +123,15 @@ class Postgres:
                 raise OSError("the store of jobs was closed") from None
             raise
 
+    def save_clock(self, max_lag_s: float = math.inf) -> None:
+        """Do nothing, since the jobs of all members age by the server's clock."""
+
     async def close(self) -> None:
         """See `Backend`."""
         loop, self._loop = self._loop, None
         if loop is not None:
             loop.call_soon_threadsafe(loop.stop)
-            await asyncio.to_thread(self._thread.join)
+            await poll_until(lambda: not self._thread.is_alive())  # at the program's exit no executor takes work
 
     def _serve(self, loop: Loop) -> None:
         session, following = self._session, loop.create_task(self._server.follow_name())

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Sequence
 from typing import Any, Protocol
 
@@ -26,7 +27,8 @@ Statement = tuple[str, Sequence[Any]]
 class Backend(Protocol):
     """A database. In its SQL, ``?`` stands for a value, and it fills in ``{serial}``, ``{blob}`` and ``{now}``.
 
-    It also fills in ``{extra}``, with that column or, without `has_extra`, with NULL.
+    It also fills in ``{age}`` with the time by which jobs expire, and ``{extra}`` with that column or, without
+    `has_extra`, with NULL.
     """
 
     has_extra: bool
@@ -39,6 +41,9 @@ class Backend(Protocol):
 
     async def run(self, *statements: Statement) -> list[Any]:
         """Run a transaction after all earlier ones, and return the rows of its last statement. Raises OSError."""
+
+    def save_clock(self, max_lag_s: float = math.inf) -> None:
+        """As `AgeClock.save`. Only the running member calls it."""
 
     async def close(self) -> None:
         """Release the file or the connection. A later `run` opens it again."""

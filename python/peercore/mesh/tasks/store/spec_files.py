@@ -9,6 +9,7 @@ from pathlib import Path
 
 from peercore.base import randomness
 from peercore.base.atomic_file import atomic_write, sync_folder
+from peercore.base.owners import hand_over, make_folder
 from peercore.mesh.member_list import logger
 from peercore.mesh.tasks.store.sqlite import Sqlite
 
@@ -33,10 +34,11 @@ class SpecFiles:
 
         def write(_: object) -> None:
             if not self._folder.exists():
-                self._folder.mkdir(0o700)
+                make_folder(self._folder, 0o700)
                 sync_folder(str(self._folder.parent))
             for path, spec in files.items():
                 with atomic_write(path, mode=0o600) as file:
+                    hand_over(file.fileno(), self._folder)
                     file.write(spec)
 
         self._new.update(files)

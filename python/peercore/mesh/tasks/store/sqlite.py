@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import sqlite3
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any, TypeVar
 
+from peercore.base.age_clock import AgeClock
 from peercore.base.database import Database
 from peercore.mesh.tasks.store.schema import ADD_EXTRA, TABLES, VERSION, Statement
 
 _Result = TypeVar("_Result")
 _DIALECT = {"serial": "INTEGER", "blob": "BLOB", "now": "((julianday('now') - 2440587.5) * 86400)", "extra": "extra"}
+_DIALECT["age"] = "age_now()"
 
 
 def _add_extra(db: sqlite3.Connection) -> None:
@@ -51,12 +54,27 @@ class Sqlite:
             if not self._is_open:
                 await self._database.open()
                 try:
-                    await self._database.transact(_add_extra)
+                    await self._prepare()
                 except BaseException:
                     self._database.close()
                     raise
                 self._is_open = True
         return await self._database.transact(work)
+
+    async def _prepare(self) -> None:
+        self._clock = AgeClock(self._database.transact, "jobs")
+
+        def prepare(db: sqlite3.Connection) -> Any:
+            _add_extra(db)
+            db.create_function("age_now", 0, self._clock.now, deterministic=True)  # so a statement asks only once
+            return db.execute("SELECT max(settled_at) FROM peercore_jobs").fetchone()[0]
+
+        await self._clock.load(await self._database.transact(prepare))
+
+    def save_clock(self, max_lag_s: float = math.inf) -> None:
+        """See `Backend`."""
+        if self._is_open:
+            self._clock.save(max_lag_s)
 
     async def close(self) -> None:
         """See `Backend`."""

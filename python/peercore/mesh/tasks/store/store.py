@@ -21,6 +21,7 @@ ROUND_S = 0.5
 """Between looks for requests, between heartbeats, and before a failed write is tried again."""
 _PRUNE_S = 600.0
 _CLOSE_TIMEOUT_S = 5.0
+_CLOCK_LAG_S = 60.0
 _MAX_BATCH_BYTES = 4 * 2**20
 
 
@@ -109,6 +110,7 @@ class JobStore:
             self._fail_additions(NodeClosed("the mesh stopped while the job was being stored"))
             self._drop([*self._held, *self._changes])
             self._tasks.clear()
+            self._backend.save_clock(_CLOCK_LAG_S)
             await self._backend.close()
 
     def add(self, record: Record, after: Sequence[str] = ()) -> asyncio.Future[Record | None]:
@@ -250,6 +252,7 @@ class JobStore:
     async def _watch(self) -> None:
         while True:
             await asyncio.sleep(ROUND_S)
+            self._backend.save_clock()
             # A removed member stays silent, so that others take its jobs over. The removal may yet become void.
             if self._owner.is_living(self._table.owner):
                 await self._try(self._round())

@@ -16,6 +16,8 @@ KEEP_S = 86400
 SUMMARY = ("id", "kind", "status", "attempt", "worker", "progress", "request", "submitted_at")
 REQUESTS = {"cancel": ("waiting", "running"), "repeat": ("done", "failed", "cancelled")}
 """What an owner can be asked to do, and to jobs of which status."""
+TYPED = "+typed"
+"""Ends the `kind` of a job with typed fields. So 0.7.0 neither takes the job over nor finds a worker for it."""
 
 _COLUMNS = """id, kind, spec, status, state, outcome, attempt, worker, progress, settled_at IS NOT NULL,
     owner, request, submitted_at, batch < 0, {extra}"""
@@ -25,10 +27,10 @@ _INSERT_ROW = "(?, ?, ?, ?, ?, ?, 'waiting', ?, 0, {now}%s)"
 _INSERT_INPUTS = "INSERT INTO peercore_job_inputs VALUES %s ON CONFLICT DO NOTHING"
 # With `mesh = ?` and stale statistics, PostgreSQL would read the whole index for each batch.
 _UPDATE = """UPDATE peercore_jobs SET status = column2, state = column3, outcome = column4, attempt = column5,
-    worker = column6, progress = column7, settled_at = CASE WHEN column8 THEN {now} END
+    worker = column6, progress = column7, settled_at = CASE WHEN column8 THEN {age} END
     FROM (VALUES %s) AS changes WHERE id = column1 AND mesh || owner = ?"""
 _UPDATE_ROW = "(?, ?, CAST(? AS {blob}), CAST(? AS {blob}), CAST(? AS bigint), ?, CAST(? AS float8), CAST(? AS bool))"
-_EXPIRED = "settled_at < {now} - ? AND request IS NULL"
+_EXPIRED = "settled_at < {age} - ? AND request IS NULL"
 _PRUNE_INPUTS = f"""DELETE FROM peercore_job_inputs AS inputs WHERE NOT EXISTS (
     SELECT 1 FROM peercore_jobs WHERE id = job AND mesh = inputs.mesh AND ({_EXPIRED}) IS NOT TRUE)"""
 _PRUNABLE = f"""SELECT number FROM peercore_jobs AS jobs WHERE {_EXPIRED} AND NOT EXISTS (
@@ -41,7 +43,7 @@ class Record(NamedTuple):
     Attributes
     ----------
     id, kind, spec, extra
-        They never change. `kind` is the name of the task's class.
+        They never change. `kind` is the name of the task's class, and may end with `TYPED`.
     worker
         The name of the member that has the latest attempt.
     is_settled
@@ -67,6 +69,11 @@ class Record(NamedTuple):
     submitted_at: float = 0.0
     is_taken: bool = False
     extra: bytes | None = None
+
+
+def class_name(kind: str) -> str:
+    """Return the name of the class in a stored `kind`."""
+    return kind.removesuffix(TYPED)
 
 
 def backend_for(folder: Path | None, url: str | None) -> Backend:
@@ -153,7 +160,7 @@ class JobTable:
         ranks = " ".join(f"WHEN ? THEN {rank}" for rank in range(len(statuses)))
         condition = f"status IN ({marks(statuses)}) ORDER BY CASE status {ranks} END, number DESC LIMIT ?"
         rows = await self._select(", ".join(SUMMARY), condition, *statuses, *statuses, limit)
-        return [dict(zip(SUMMARY, row, strict=True)) for row in rows]
+        return [dict(zip(SUMMARY, row, strict=True), kind=class_name(row[1])) for row in rows]
 
     async def counts(self) -> dict[str, int]:
         """Return the number of jobs of each status that occurs."""

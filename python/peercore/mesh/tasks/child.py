@@ -1,0 +1,185 @@
+"""A child process of a worker, which runs the attempts of one class, one after the other.
+
+Over a socket, the worker first sends the class's `Place`, and then a `Run` with a trace's context for each attempt. The
+child responds to each with a status and an outcome, and before that it may send "running" with a progress.
+"""
+
+from __future__ import annotations
+
+import ast
+import asyncio
+import importlib.util
+import inspect
+import math
+import os
+import signal
+import socket
+import sys
+import threading
+from contextlib import suppress
+from functools import partial, reduce
+from importlib.machinery import SourceFileLoader
+from typing import Any, NamedTuple, NoReturn
+
+from peercore import cbor
+from peercore.base import clock, tracing
+from peercore.mesh.tasks import base_task
+from peercore.mesh.tasks.base_task import BaseTask
+from peercore.mesh.tasks.run import Run
+from peercore.mesh.tasks.values import Unfit, encode_result
+from peercore.mesh.tasks.wire import encode_error, encode_exception
+
+IGNORED = signal.SIGTERM, signal.SIGINT
+"""A service manager or a terminal sends them to all processes at once, and then the worker grants its grace period."""
+_MAIN = "__mp_main__"  # multiprocessing's name for it, which some programs know
+_PROGRESS_S, _PROGRESS_STEP = 0.05, 0.001
+
+
+class Place(NamedTuple):
+    """Where a class is found. `script` is the file of a main module that was not run with ``-m``."""
+
+    module: str
+    name: str
+    script: bytes | None
+
+
+def place_of(cls: type) -> Place:
+    """Return where a child finds a class. Raises TypeError if it would not."""
+    module = sys.modules.get(cls.__module__)
+    place = Place(getattr(getattr(module, "__spec__", None), "name", cls.__module__), cls.__qualname__, None)
+    found: object = reduce(lambda each, name: getattr(each, name, None), place.name.split("."), module)
+    if found is not cls:
+        cause = "it is not defined at the top level of its module"
+    elif cls.__module__ != "__main__":
+        if any(finder.find_spec(place.module.partition(".")[0], None) for finder in sys.meta_path):
+            return place
+        cause = f"its module {place.module!r} is not on sys.path"
+    elif not os.path.isfile(script := getattr(module, "__file__", "")):
+        cause = "it was not defined in a file"
+    elif not _has_guard(script):
+        cause = f'{script} would run again in each child, unless it starts under `if __name__ == "__main__":`'
+    else:
+        return place._replace(script=os.fsencode(script)) if place.module == "__main__" else place
+    raise TypeError(f"with processes=True a child process has to import {cls.__name__}, but {cause}")
+
+
+def _has_guard(script: str) -> bool:
+    with open(script, "rb") as file:
+        tests = [each.test for each in ast.parse(file.read()).body if isinstance(each, ast.If)]
+    return any(isinstance(each, ast.Name) and each.id == "__name__" for test in tests for each in ast.walk(test))
+
+
+def send(connection: socket.socket, *message: object) -> None:
+    """Send one message. Raises OSError."""
+    data = cbor.encode(message)
+    connection.sendall(len(data).to_bytes(4, "big") + data, socket.MSG_NOSIGNAL)
+
+
+def receive(connection: socket.socket) -> Any:
+    """Return the next message. Raises OSError, also at the end."""
+    return cbor.decode(_read(connection, int.from_bytes(_read(connection, 4), "big")))
+
+
+def _read(connection: socket.socket, size: int) -> bytearray:
+    rest = memoryview(data := bytearray(size))
+    while rest:
+        if not (count := connection.recv_into(rest)):
+            raise ConnectionError("the other process has closed the connection")
+        rest = rest[count:]
+    return data
+
+
+def main(descriptor: int) -> None:
+    """Serve the worker until it closes the socket."""
+    connection = socket.socket(fileno=descriptor)
+    connection.setblocking(True)
+    connection.set_inheritable(False)
+    # With SIG_IGN, the programs that a task starts would ignore the signals too.
+    for number in IGNORED:
+        signal.signal(number, lambda *_: None)
+        signal.siginterrupt(number, False)
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, IGNORED)
+    os.register_at_fork(after_in_child=partial(_after_fork, connection))
+    with suppress(OSError):
+        place, arguments = receive(connection)
+        sys.argv = [os.fsdecode(each) for each in arguments]
+        try:
+            cls = _load(Place(*place))
+        except BaseException as error:
+            return send(connection, "failed", encode_exception(error))
+        send(connection, "done", b"")
+        asyncio.set_event_loop(loop := asyncio.new_event_loop())  # one for all attempts, which may share clients
+        while True:
+            run, trace = receive(connection)
+            with tracing.continuing(trace if tracing.provider() else ""):
+                ending = _attempt(cls, Run(*run), _Progress(connection), loop)
+            for stream in (sys.stdout, sys.stderr):
+                with suppress(OSError, ValueError, AttributeError):
+                    stream.flush()
+            send(connection, *ending)
+
+
+def _after_fork(connection: socket.socket) -> None:
+    """A fork must not hide this process's end from the worker, and its own parent must be able to end it."""
+    connection.close()
+    for number in IGNORED:
+        signal.signal(number, signal.SIG_DFL)
+
+
+def _load(place: Place) -> type[BaseTask]:
+    base_task.is_child_importing = True
+    if place.script is None:
+        module = importlib.import_module(place.module)
+    else:
+        loader = SourceFileLoader(_MAIN, os.fsdecode(place.script))
+        spec = importlib.util.spec_from_loader(_MAIN, loader)
+        assert spec is not None
+        module = sys.modules[_MAIN] = sys.modules["__main__"] = importlib.util.module_from_spec(spec)
+        exec(loader.source_to_code(loader.get_data(loader.path), loader.path), vars(module))  # without a cache file
+    base_task.is_child_importing = False
+    cls: Any = reduce(getattr, place.name.split("."), module)
+    cls.mesh = _NoMesh()
+    return cls  # type: ignore[no-any-return]
+
+
+class _NoMesh:
+    def __get__(self, task: object, cls: type) -> NoReturn:
+        raise RuntimeError(
+            f"{cls.__name__} has no self.mesh, because processes=True runs it in a child process and the mesh runs in "
+            "the worker: return what the mesh is to get, or serve the class without processes"
+        )
+
+
+class _Progress:
+    """Reports for one attempt. A task may call it in a tight loop, from its own threads, and after its end."""
+
+    def __init__(self, connection: socket.socket) -> None:
+        self._connection, self._lock, self._pid = connection, threading.Lock(), os.getpid()
+        self._sent, self._sent_at, self._is_open = -1.0, -math.inf, True
+
+    def __call__(self, fraction: float) -> None:
+        if abs(fraction - self._sent) >= _PROGRESS_STEP or clock.monotonic() > self._sent_at + _PROGRESS_S:
+            self._sent, self._sent_at = fraction, clock.monotonic()
+            if os.getpid() == self._pid:
+                with self._lock:
+                    if self._is_open:
+                        send(self._connection, "running", fraction)
+
+    def close(self) -> None:
+        with self._lock:
+            self._is_open = False
+
+
+def _attempt(cls: type[BaseTask], run: Run, progress: _Progress, loop: asyncio.AbstractEventLoop) -> tuple[str, bytes]:
+    try:
+        task = run.build(cls)
+        task._on_progress = progress
+        if inspect.isawaitable(result := task.process()):
+            result = loop.run_until_complete(result)
+        return "done", encode_result(cls, result, run.may_convert)
+    except Unfit as error:
+        return "refused", encode_error("Unfit", str(error))
+    except BaseException as error:
+        return "failed", encode_exception(error)
+    finally:
+        progress.close()

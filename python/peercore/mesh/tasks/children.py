@@ -1,0 +1,151 @@
+"""A worker's pool of child processes for one class.
+
+Each child leads a process group, so that its end is also that of the programs which a task has started. It holds the
+reading end of a *lifeline*, a pipe that is never written. When the worker's end of that pipe closes, for whatever
+reason, the kernel sends SIGKILL to the group. No code of the child has to run for that.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import signal
+import socket
+import subprocess
+import sys
+from collections.abc import Callable
+from contextlib import ExitStack, suppress
+from typing import Any
+
+from peercore.base.fork import reset_after_fork
+from peercore.base.waiting import poll_until
+from peercore.mesh.tasks import child
+from peercore.mesh.tasks.run import Run
+from peercore.mesh.tasks.wire import encode_error
+
+_PROGRAM = "import sys; sys.path[:] = sys.argv[2:]; from peercore.mesh.tasks.child import main; main(int(sys.argv[1]))"
+_IMPORT_S = 600.0
+_EXIT_S = 2.0
+
+
+class Child:
+    """One process. `prepare` and `run` block, and return a status and an outcome. Making one raises OSError."""
+
+    def __init__(self, place: child.Place) -> None:
+        self._place, self.is_ready, self._is_killed = place, False, False
+        with ExitStack() as theirs, ExitStack() as ours:
+            self._connection, far = socket.socketpair()
+            ours.enter_context(self._connection)
+            theirs.enter_context(far)
+            held, lifeline = os.pipe()
+            theirs.callback(os.close, held)
+            ours.callback(os.close, lifeline)
+            # The child inherits the mask, so the signals cannot end it while it starts.
+            former = signal.pthread_sigmask(signal.SIG_BLOCK, child.IGNORED)
+            theirs.callback(signal.pthread_sigmask, signal.SIG_SETMASK, former)
+            command = [sys.executable, "-c", _PROGRAM, str(far.fileno()), *map(str, sys.path)]
+            self._process = subprocess.Popen(
+                command, stdin=subprocess.DEVNULL, pass_fds=(far.fileno(), held), start_new_session=True
+            )
+            fcntl.fcntl(held, fcntl.F_SETOWN, -self._process.pid)
+            fcntl.fcntl(held, fcntl.F_SETSIG, signal.SIGKILL)
+            fcntl.fcntl(held, fcntl.F_SETFL, os.O_ASYNC)
+            self._ends = ours.pop_all()
+        self._connection.setblocking(True)
+        reset_after_fork(self, lambda own: own._ends.close())  # or a fork of the worker would keep the child alive
+
+    @property
+    def is_alive(self) -> bool:
+        """Whether the process runs, and has not been killed."""
+        return not self._is_killed and self._process.poll() is None
+
+    def prepare(self) -> tuple[str, bytes]:
+        """Have the class imported."""
+        self._connection.settimeout(_IMPORT_S)
+        status, outcome = self._exchange([self._place, [os.fsencode(each) for each in sys.argv]], lambda _: None)
+        if status == "done":
+            self._connection.settimeout(None)
+            self.is_ready = True
+        return status, outcome
+
+    def run(self, run: Run, trace: str, on_progress: Callable[[float], None]) -> tuple[str, bytes]:
+        """Run an attempt."""
+        return self._exchange([run, trace], on_progress)
+
+    def ask_to_exit(self) -> None:
+        """Let an idle child end as a program does, with its exit handlers."""
+        self._connection.close()
+
+    def kill(self) -> None:
+        """End the process and its group. Safe from any thread, and more than once."""
+        if not self._is_killed:
+            self._is_killed = True
+            with suppress(ProcessLookupError, PermissionError):
+                os.killpg(self._process.pid, signal.SIGKILL)
+            with suppress(OSError):  # it ends an exchange even if the socket has leaked to another group
+                self._connection.shutdown(socket.SHUT_RDWR)
+
+    def close(self) -> None:
+        """Kill the process, and wait for its end."""
+        self.kill()
+        self._process.wait()
+        self._ends.close()
+
+    def _exchange(self, request: list[Any], on_progress: Callable[[float], None]) -> tuple[str, bytes]:
+        try:
+            child.send(self._connection, *request)
+            while (response := child.receive(self._connection))[0] == "running":
+                on_progress(response[1])
+            return response[0], response[1]
+        except TimeoutError:
+            cause = f"has not imported {self._place.module} within {_IMPORT_S:g} s"
+        except (OSError, ValueError):
+            with suppress(subprocess.TimeoutExpired):
+                self._process.wait(_EXIT_S)
+            cause = _cause_of(self._process.returncode)
+        self.close()
+        return "failed", encode_error("ProcessDied", f"the task's process {cause}")
+
+
+class Children:
+    """Starts a child when an attempt finds none idle. The worker's slots limit their number."""
+
+    def __init__(self, place: child.Place) -> None:
+        self._place, self._is_open = place, True
+        self._idle: list[Child] = []
+
+    def take(self) -> Child:
+        """Return a child for one attempt. Raises OSError."""
+        while self._idle:
+            if (found := self._idle.pop()).is_alive:
+                return found
+            found.close()  # its death, such as for lack of memory, is not this attempt's
+        return Child(self._place)
+
+    def give_back(self, used: Child) -> None:
+        """Keep a child for the next attempt, or end it."""
+        if self._is_open and used.is_ready and used.is_alive:
+            self._idle.append(used)
+        else:
+            used.close()
+
+    async def close(self) -> None:
+        """End the idle children now, and the others when they are given back."""
+        idle, self._idle, self._is_open = self._idle, [], False
+        try:
+            for each in idle:
+                each.ask_to_exit()
+            await poll_until(lambda: not any(each.is_alive for each in idle), _EXIT_S)
+        finally:
+            for each in idle:
+                each.close()
+
+
+def _cause_of(code: int | None) -> str:
+    if code is None:
+        return "has closed its connection to the worker"
+    if code >= 0:
+        return f"has exited with code {code}"
+    with suppress(ValueError):
+        return f"was killed by {signal.Signals(-code).name}"
+    return f"was killed by signal {-code}"

@@ -1,0 +1,137 @@
+"""Attempts in child processes."""
+
+import asyncio
+import os
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+import child_tasks
+import pytest
+from child_tasks import Act
+from waiting import SAFETY_S, until
+
+from peercore.errors import TaskFailed
+from peercore.tasks import Task
+
+SCRIPT = """
+import asyncio, os
+from peercore import Mesh
+from peercore.tasks import Task
+
+class Pid(Task):
+    def process(self):
+        return os.getpid()
+
+async def main():
+    async with Mesh(None, create=True, listen=None) as mesh:
+        mesh.tasks.serve(Pid, processes=True)
+        print(await (await mesh.tasks.submit(Pid())).result() != os.getpid())
+"""
+GUARD = 'if __name__ == "__main__":\n    '
+
+
+def is_running(pid):
+    try:
+        return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] != "Z"
+    except OSError:
+        return False
+
+
+async def run(team, what, **options):
+    return await (await team.tasks.submit(Act(what), **options)).result()
+
+
+async def begin(team, path, **options):
+    """Return a job that waits, with the ids of its process and of the program that it has started."""
+    job = await team.tasks.submit(Act("wait", str(path)), **options)
+    await until(lambda: job.progress == 0.5)
+    return job, [int(each) for each in path.read_text().split()]
+
+
+async def test_one_child_runs_attempt_after_attempt_and_ends_with_the_mesh(team):
+    team.tasks.serve(Act, processes=True)
+    first = await team.tasks.submit(Act("pid"))
+    pid = await first.result()
+    assert await run(team, "describe", id="a", after=[first]) == ["a", 1, "boss", [pid], "1.5"]
+    assert (await run(team, "later"), await run(team, "start_and_end_a_program")) == ("awaited", True)
+    with pytest.raises(TaskFailed, match="SystemExit"):
+        await run(team, "leave")
+    with pytest.raises(TaskFailed, match="processes=True runs it in a child"):
+        await run(team, "use_mesh")
+    assert await run(team, "pid") == pid != os.getpid()
+    await team.boss.stop()
+    assert not Path(f"/proc/{pid}").exists()
+
+
+async def test_a_crash_fails_only_its_attempt(team, tmp_path):
+    team.tasks.serve(Act, processes=True, concurrency=2)
+    beside, _ = await begin(team, tmp_path / "ids")
+    for what, cause in ("crash", "killed by SIGSEGV"), ("vanish", "exited with code 3"):
+        with pytest.raises(TaskFailed, match=cause) as failure:
+            await run(team, what)
+        assert failure.value.type == "ProcessDied"
+    assert await run(team, "crash", retries=1) is None
+    os.kill(idle := await run(team, "pid"), signal.SIGKILL)
+    await until(lambda: not is_running(idle))
+    assert await run(team, "pid") != idle
+    (tmp_path / "ids").unlink()
+    assert await beside.result() == 1
+
+
+@pytest.mark.parametrize("cause", ["cancel", "timeout", "stop"])
+async def test_the_child_is_killed_with_its_programs(team, tmp_path, cause):
+    team.tasks.serve(Act, processes=True, grace=0)
+    job, pids = await begin(team, tmp_path / "ids", timeout=2 if cause == "timeout" else None)
+    if cause != "timeout":
+        await (job.cancel() if cause == "cancel" else team.boss.stop())
+    await until(lambda: not any(map(is_running, pids)))
+    if cause != "stop":
+        with pytest.raises(TaskFailed, match="cancelled" if cause == "cancel" else "more than 2 s"):
+            await job.result()
+        assert await run(team, "pid", timeout=0.2) not in pids  # which is less than a child's start
+
+
+@pytest.mark.parametrize("ending", [signal.SIGTERM, signal.SIGKILL])
+async def test_the_commands_children_ignore_signals_and_never_outlive_it(team, tmp_path, ending):
+    command = [sys.executable, "-m", "peercore", "mesh", "worker", child_tasks.__file__, "--processes", "--ephemeral"]
+    command += ["--join", await team.boss.invite(), "--listen", "tcp://127.0.0.1:0"]
+    with subprocess.Popen(command, stdout=subprocess.DEVNULL) as worker:
+        try:
+            job, pids = await begin(team, tmp_path / "ids")
+            for number in (signal.SIGTERM, signal.SIGINT):
+                os.kill(pids[0], number)
+            worker.send_signal(ending)
+            if ending == signal.SIGTERM:
+                (tmp_path / "ids").unlink()
+                assert await job.result() == 1
+            await until(lambda: worker.poll() is not None and not any(map(is_running, pids)))
+        finally:
+            worker.kill()
+
+
+async def test_a_class_that_a_child_cannot_import_is_refused(team):
+    class Local(Task):
+        def process(self):
+            pass
+
+    with pytest.raises(TypeError, match="import Local, but it is not defined at the top level"):
+        team.tasks.serve(Local, processes=True)
+
+
+@pytest.mark.parametrize(
+    ("arguments", "start", "expected"),
+    [
+        (["program.py"], GUARD, "True"),
+        (["-m", "program"], GUARD, "True"),
+        (["program.py"], "", "would run again in each child"),
+        (["program.py"], GUARD + "pass\n", "start the mesh only in"),
+        (["-"], GUARD, "not defined in a file"),
+    ],
+)
+async def test_a_class_in_the_programs_script(tmp_path, arguments, start, expected):
+    (tmp_path / "program.py").write_text(text := f"{SCRIPT}\n{start}asyncio.run(main())\n")
+    options = {"cwd": tmp_path, "input": text, "capture_output": True, "text": True, "timeout": SAFETY_S}
+    done = await asyncio.to_thread(subprocess.run, [sys.executable, *arguments], **options)
+    assert expected in (done.stdout + done.stderr).splitlines()[-1]

@@ -1,0 +1,60 @@
+"""A task that a worker's child process can import."""
+
+import ctypes
+import os
+import signal
+import subprocess
+import sys
+import time
+from decimal import Decimal
+from pathlib import Path
+
+from peercore.tasks import Task
+
+
+class Act(Task):
+    """Calls its method `what`."""
+
+    what: str
+    path: str = ""
+
+    def process(self):
+        return getattr(self, self.what)()
+
+    def pid(self):
+        return os.getpid()
+
+    def describe(self):
+        return [self.id, self.attempt, self.submitter, self.inputs, Decimal("1.5")]
+
+    def crash(self):
+        if self.attempt == 1:
+            ctypes.string_at(0)
+
+    def vanish(self):
+        os._exit(3)
+
+    def leave(self):
+        sys.exit(4)
+
+    def use_mesh(self):
+        return self.mesh.name
+
+    def start_and_end_a_program(self):
+        with subprocess.Popen(["sleep", "600"]) as program:
+            program.terminate()
+        return program.returncode == -signal.SIGTERM
+
+    def wait(self):
+        """Run with a program of its own until the file that names both is deleted."""
+        program, path = subprocess.Popen(["sleep", "600"]), Path(self.path)
+        path.write_text(f"{os.getpid()} {program.pid}")
+        self.progress(0.5)
+        while path.exists():
+            time.sleep(0.01)
+        program.kill()
+        return self.attempt
+
+    async def later(self):
+        await self.progress(0.5)
+        return "awaited"
