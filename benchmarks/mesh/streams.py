@@ -1,6 +1,6 @@
-"""``python -m benchmarks.mesh.streams [--quick]``: streams, beside requests and calls that carry the same.
+"""``python -m benchmarks.mesh.streams [--quick]``: streams and synchronous calls, beside other ways to the same end.
 
-The two members have processes of their own, which talk over TCP on loopback. The run fails if a row is below its floor.
+The members have processes of their own, which talk over TCP on loopback. The run fails if a row is below its floor.
 """
 
 from __future__ import annotations
@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import json
 import random
+import statistics
 import subprocess
 import sys
 import time
@@ -17,7 +18,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from peercore import Mesh
+from peercore import Mesh, SyncMesh
 from peercore.bench.child_environment import without_leak_check
 from peercore.bench.harness import PEERCORE
 from peercore.bench.report import Row, compared
@@ -26,14 +27,15 @@ from peercore.bench.rounds import ResultsDiffer, Side, interleave
 from peercore.bench.scale import FULL, QUICK, Scale
 
 _LARGE, _SMALL = "200 MB as a stream of 1 MiB items, CPU of both for each", "items of 10 B, time for each"
-FLOORS = {_LARGE: 0.4, _SMALL: 8.0}
+_SYNC = "SyncMesh.call, p50"
+FLOORS = {_LARGE: 0.4, _SMALL: 8.0, _SYNC: 0.3}
 _WORK = {
     _LARGE: {PEERCORE: ("stream_pieces", 192), "node.request": ("request_pieces", 192)},
     _SMALL: {PEERCORE: ("stream_words", 256_000), "calls, 64 in flight": ("call_words", 6400)},
 }
 """For each side, the method of `_Reader` and its number of items."""
 _ITEMS = {"piece": random.Random(0).randbytes(1 << 20), "word": "ten bytes."}
-_IN_FLIGHT = 64
+_IN_FLIGHT, _SINGLE_CALLS = 64, 1000
 
 
 async def _yield_items(method: str, params: list[int]) -> AsyncIterator[Any]:
@@ -83,7 +85,7 @@ async def _be_member(ticket: str | None = None) -> None:
         mesh.register_agent("items", _yield_items)
         mesh.register_agent("item", _return_item)
         mesh.node.on("piece", lambda message: _ITEMS["piece"])
-        print(ticket or await mesh.invite(), flush=True)
+        print(ticket or await mesh.invite(uses=2), flush=True)
         while line := await asyncio.to_thread(sys.stdin.readline):
             method, count = json.loads(line)
             right = await getattr(_Reader(mesh), method)(count) if count else 0
@@ -122,7 +124,28 @@ def measure(scale: Scale) -> list[Row]:
         for row, work in _WORK.items():
             sides = [Side(name, partial(sample, row, *each)) for name, each in work.items()]
             rows.append(compared(row, sides[1].name, interleave(sides, scale.wall_rounds)))
-        return rows
+        return [*rows, _single_calls(ticket, scale)]
+
+
+def _single_calls(ticket: str, scale: Scale) -> Row:
+    count = scale.pick(_SINGLE_CALLS, 10)
+
+    def nanoseconds_since(begun: int, result: object) -> int:
+        if result != _ITEMS["word"]:
+            raise ResultsDiffer(f"a call got {result!r}")
+        return time.perf_counter_ns() - begun
+
+    async def awaited(inner: Mesh) -> float:
+        call, now = inner.call, time.perf_counter_ns
+        return statistics.median([nanoseconds_since(now(), await call("writer:item", "word")) for _ in range(count)])
+
+    def handed_over() -> float:
+        call, now = mesh.call, time.perf_counter_ns
+        return statistics.median([nanoseconds_since(now(), call("writer:item", "word")) for _ in range(count)])
+
+    with SyncMesh(None, join=ticket, listen=None, shared_memory=False) as mesh:
+        sides = [Side(PEERCORE, handed_over), Side("Mesh.call", partial(mesh.run, awaited))]
+        return compared(_SYNC, "Mesh.call", interleave(sides, scale.wall_rounds))
 
 
 def main(words: list[str]) -> str | None:

@@ -6,9 +6,9 @@ import atexit
 import inspect
 import os
 import threading
-from collections.abc import Awaitable, Callable, Generator, Iterable, Mapping
+from collections.abc import Callable, Coroutine, Generator, Iterable, Mapping
 from functools import partial
-from typing import Any, Concatenate, ParamSpec, TypeVar, cast, overload
+from typing import Any, Concatenate, ParamSpec, TypeVar, cast
 
 from peercore.base.fork import reset_after_fork
 from peercore.base.loop_thread import LoopThread
@@ -105,20 +105,14 @@ class SyncMesh:
     def __exit__(self, *exception: object) -> None:
         self.stop()
 
-    @overload
-    def run(self, function: Callable[[Mesh], Awaitable[_Result]]) -> _Result: ...
-
-    @overload
-    def run(self, function: Callable[[Mesh], _Result]) -> _Result: ...
-
-    def run(self, function: Callable[[Mesh], Any]) -> Any:
+    def run(self, function: Callable[[Mesh], Coroutine[Any, Any, _Result] | _Result]) -> _Result:
         """Call ``function(the_mesh)`` on the mesh's thread, and return its result. The function may be async or plain.
 
         This reaches all of `Mesh` that has no method here.
         """
         if not callable(function):
             raise TypeError(f"run takes a function of the Mesh, not {function!r:.100}")
-        return self._run(function, self._mesh)
+        return cast(_Result, self._run(function, self._mesh))
 
     @property
     def name(self) -> str:

@@ -8,4 +8,4 @@ from benchmarks.mesh.streams import FLOORS, main
 @pytest.mark.slow
 def test_a_quick_run_prints_every_row(capsys):
     assert main(["--quick"]) is None
-    assert [line.split(" | ")[0] for line in capsys.readouterr().out.splitlines()[2:4]] == [f"| {x}" for x in FLOORS]
+    assert [line.split(" | ")[0] for line in capsys.readouterr().out.splitlines()[2:5]] == [f"| {x}" for x in FLOORS]

@@ -9,7 +9,15 @@ import pytest
 from peercore import Mesh
 from peercore.tasks import Task
 
-OF_PROTOCOLS = {"start", "stop", "find_addresses", "addresses_behind", "knock", "wait_for_earlier_responses"}
+OF_PROTOCOLS = {
+    "start",
+    "begin_stop",
+    "stop",
+    "find_addresses",
+    "addresses_behind",
+    "knock",
+    "wait_for_earlier_responses",
+}
 
 
 class Idle(Task):

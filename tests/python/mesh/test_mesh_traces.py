@@ -9,6 +9,7 @@ from waiting import until
 
 from peercore.base import tracing
 from peercore.errors import RpcError
+from peercore.tasks import Task
 
 trace = pytest.importorskip("opentelemetry.trace")
 sdk = pytest.importorskip("opentelemetry.sdk.trace")
@@ -151,3 +152,29 @@ async def test_a_header_passes_through_the_gateway(meshes, spans, monkeypatch, i
         assert (await post("/mcp/server/echo", "initialize", hello, **given)).json()["result"] == hello
         await post("/a2a/server/echo", "SendMessage", {}, **given)
     assert [f"{each.context.trace_id:032x}" for each in spans if each.name == "echo/SendMessage"] == [TRACE_ID] * 2
+
+
+class Traced(Task):
+    secret: str
+
+    def process(self):
+        with span(f"attempt {self.attempt}"):
+            pass
+        if self.attempt == 1:
+            raise LookupError(self.secret)
+
+
+async def test_a_trace_follows_a_job_that_has_waited_through_a_restart(meshes, spans):
+    boss = await meshes.found()
+    with span("request"):
+        job = await boss.tasks.submit(Traced("secret"), retries=1)
+    await boss.stop()
+    await boss.start()
+    with span("unrelated"):
+        (await meshes.join(boss, "worker")).tasks.serve(Traced)
+    await job.result()
+    for name in ("attempt 1", "attempt 2"):
+        expected = ["INTERNAL request", "PRODUCER send Traced", "CONSUMER process Traced", f"INTERNAL {name}"]
+        assert path_to(name, spans) == expected
+    assert [each.attributes.get("error.type") for each in spans if "process" in each.name] == ["LookupError", None]
+    assert "secret" not in "".join(each.to_json() for each in spans)

@@ -252,7 +252,7 @@ def test_the_mesh_reads_one_clock_and_draws_from_one_source() -> None:
     packages = ("base", "outbox", "transports", "node", "members", "groups", "mailbox", "topics", "agents", "mesh")
     other_ways = re.compile(
         r"\btime\.(time|monotonic|perf_counter|clock_gettime)|\.(utc)?now\(timezone|\burandom\b"
-        r"|^\s*(import (random|secrets|uuid)\b|from (time|secrets|uuid) import|from random import (?!Random$))"
+        r"|^\s*(import (random|secrets|uuid)\b|from (time|secrets) import|from (random|uuid) import (?!Random$|UUID$))"
     )
     found = matches(other_ways, files(*(f"python/peercore/{name}" for name in packages), suffixes=".py"))
     # The name of a temporary file decides nothing, and v1.2's services write such files without importing `random`.

@@ -8,6 +8,8 @@ pytestmark = pytest.mark.slow
 
 OTHER_BODY = "{'__module__': 'other', '__annotations__': {'n': int}, 'process': lambda self: 0}"
 OTHER_CLASS = f"type('Double', (peercore.tasks.Task,), {OTHER_BODY})"
+AMOUNT = "__import__('decimal').Decimal"
+TYPED_CLASS = f"type('Double', (Double,), {{'__module__': '__main__', '__annotations__': {{'number': {AMOUNT}}}}})"
 RESULT = "await (await mesh.tasks.get({!r})).result()"
 HELD = "sorted(mesh.tasks._submitter.jobs)"
 REFUSALS = "[why for each in mesh.tasks._submitter.dispatcher.workers.values() for _, why in each.refusals.values()]"
@@ -57,3 +59,20 @@ async def test_the_old_release_leaves_a_large_job_in_the_folder_alone(team):
     await member.stop()
     member = await team.start(NEW, "member")
     assert await member.ask(f"len({RESULT.format('large')})") == 400_000
+
+
+async def test_the_old_release_gets_no_typed_job_but_a_typed_input(team, queue_url):
+    old = await team.start(OLD, "old", create=True, tasks_url=queue_url)
+    new = await team.join(NEW, "new", old, tasks_url=queue_url)
+    await new.ask(f"mesh.tasks.serve({OTHER_CLASS})")
+    await new.ask(f"mesh.tasks.submit({TYPED_CLASS}({AMOUNT}('1.5')), id='typed')")
+    await new.ask("mesh.tasks.submit(Double(4), id='plain', where='old', delay=3)")
+    await new.stop()
+    assert await old.ask(RESULT.format("plain")) == 8
+    assert await old.ask("(await mesh.tasks.get('typed')).status") == "waiting"
+    new = await team.start(NEW, "new", tasks_url=queue_url)
+    await new.ask(f"mesh.tasks.serve({TYPED_CLASS})")
+    assert await new.ask(RESULT.format("typed")) == "3.0"
+    after = "[await mesh.tasks.get('typed')]"
+    await new.ask(f"mesh.tasks.submit(Double(5), id='next', where='old', after={after})")
+    assert await new.ask(RESULT.format("next")) == 10

@@ -62,7 +62,7 @@ async def test_one_child_runs_attempt_after_attempt_and_ends_with_the_mesh(team)
         await run(team, "use_mesh")
     assert await run(team, "pid") == pid != os.getpid()
     await team.boss.stop()
-    assert not Path(f"/proc/{pid}").exists()
+    assert not is_running(pid)
 
 
 async def test_a_crash_fails_only_its_attempt(team, tmp_path):
@@ -97,7 +97,7 @@ async def test_the_child_is_killed_with_its_programs(team, tmp_path, cause):
 async def test_the_commands_children_ignore_signals_and_never_outlive_it(team, tmp_path, ending):
     command = [sys.executable, "-m", "peercore", "mesh", "worker", child_tasks.__file__, "--processes", "--ephemeral"]
     command += ["--join", await team.boss.invite(), "--listen", "tcp://127.0.0.1:0"]
-    with subprocess.Popen(command, stdout=subprocess.DEVNULL) as worker:
+    with await asyncio.to_thread(subprocess.Popen, command, stdout=subprocess.DEVNULL) as worker:
         try:
             job, pids = await begin(team, tmp_path / "ids")
             for number in (signal.SIGTERM, signal.SIGINT):
