@@ -6,9 +6,9 @@ import atexit
 import inspect
 import os
 import threading
-from collections.abc import Callable, Coroutine, Generator, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Collection, Generator, Iterable, Mapping
 from functools import partial
-from typing import Any, Concatenate, ParamSpec, TypeVar, cast
+from typing import Any, Concatenate, ParamSpec, TypeVar, cast, overload
 
 from peercore.base.fork import reset_after_fork
 from peercore.base.loop_thread import LoopThread
@@ -19,6 +19,8 @@ from peercore.node.errors import NodeClosed
 
 _Arguments = ParamSpec("_Arguments")
 _Result = TypeVar("_Result")
+# With a bound that a coroutine meets too, both overloads of `run` would match, and its result would have no type.
+_Plain = TypeVar("_Plain", bound="float | Collection[Any] | Callable[..., Any] | Member | None")
 _Self = TypeVar("_Self", bound="SyncMesh")
 
 
@@ -105,14 +107,20 @@ class SyncMesh:
     def __exit__(self, *exception: object) -> None:
         self.stop()
 
-    def run(self, function: Callable[[Mesh], Coroutine[Any, Any, _Result] | _Result]) -> _Result:
+    @overload
+    def run(self, function: Callable[[Mesh], Awaitable[_Result]]) -> _Result: ...
+
+    @overload
+    def run(self, function: Callable[[Mesh], _Plain]) -> _Plain: ...
+
+    def run(self, function: Callable[[Mesh], Any]) -> Any:
         """Call ``function(the_mesh)`` on the mesh's thread, and return its result. The function may be async or plain.
 
         This reaches all of `Mesh` that has no method here.
         """
         if not callable(function):
             raise TypeError(f"run takes a function of the Mesh, not {function!r:.100}")
-        return cast(_Result, self._run(function, self._mesh))
+        return self._run(function, self._mesh)
 
     @property
     def name(self) -> str:

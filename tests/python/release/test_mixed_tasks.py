@@ -66,13 +66,15 @@ async def test_the_old_release_gets_no_typed_job_but_a_typed_input(team, queue_u
     new = await team.join(NEW, "new", old, tasks_url=queue_url)
     await new.ask(f"mesh.tasks.serve({OTHER_CLASS})")
     await new.ask(f"mesh.tasks.submit({TYPED_CLASS}({AMOUNT}('1.5')), id='typed')")
+    await new.ask(f"mesh.tasks.submit({TYPED_CLASS}({AMOUNT}(1)), id='never', where='old')")
+    await new.until("'the worker old runs 0.7.0, which takes no typed values' in str(mesh.tasks.overview(9))")
     await new.ask("mesh.tasks.submit(Double(4), id='plain', where='old', delay=3)")
     await new.stop()
     assert await old.ask(RESULT.format("plain")) == 8
-    assert await old.ask("(await mesh.tasks.get('typed')).status") == "waiting"
+    assert await old.ask(HELD) == []
     new = await team.start(NEW, "new", tasks_url=queue_url)
     await new.ask(f"mesh.tasks.serve({TYPED_CLASS})")
     assert await new.ask(RESULT.format("typed")) == "3.0"
     after = "[await mesh.tasks.get('typed')]"
-    await new.ask(f"mesh.tasks.submit(Double(5), id='next', where='old', after={after})")
+    await new.ask(f"await mesh.tasks.submit(Double(5), id='next', where='old', after={after})")
     assert await new.ask(RESULT.format("next")) == 10
