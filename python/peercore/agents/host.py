@@ -217,7 +217,7 @@ def _make_agent(name: str, agent: Any, server: Server, roots: Roots, launch: Lau
         from peercore.agents.process import Process
         from peercore.agents.stdio import StdioAgent
 
-        mask = Mask(secrets_in_command(command))
+        mask = Mask(secrets_in_command(command)).keeping_program(command[0])
         made = StdioAgent(name, partial(Process.start, name, command, launch and replace(launch, mask=mask)), roots)
         made.mask = mask
         return made

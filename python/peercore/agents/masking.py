@@ -6,6 +6,7 @@ import json
 import logging
 import re
 from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
 from typing import Any
 from urllib.parse import parse_qsl, quote, unquote, urlsplit
 from weakref import WeakSet
@@ -16,6 +17,9 @@ _SECRET_NAME = re.compile(r"key|token|secret|pass|pwd|auth|credential|cookie|pin
 _MIN_CHARS, _MIN_NAMED_CHARS = 6, 3  # to mask every "1" and "true" would leave nothing to read
 _MIN_SEGMENT_CHARS, _PREFIX_CHARS = 10, 24
 _ASSIGNMENT = re.compile(r"""(?<![\w-])([\w-]+)(?:=|: *(?!//))(?:"([^"]*)"|'([^']*)'|((?:Bearer |Basic )?\S+))""")
+_SETTING = re.compile(r"""(?<![\w-])([\w-]+) *= *(?=(?:"([^"]*)"|'([^']*)'|\{([^}]*)\}|([^\s;&]+)))""")
+_JSON_MEMBER = re.compile(r'"([\w.-]+)"\s*:\s*("(?:[^"\\]|\\.)*")')
+_LOGIN = re.compile(r"://[^\s/:@]*:(\S+)@|:(\S+)@(?:tcp|unix)?\(")  # the second is that of Go's driver for MySQL
 _USUAL_SECRET = re.compile(
     r"""(://[^\s/:@]*:)[^\s/]+(?=@) | (\bbearer\ +)(?=[^\s"']{8})(?![a-z]+[.,]?(?!\S))[^\s"']+
       | ((?:api.?key|token|secret|password|pwd)(?:=["']?|["']\ ?:\ ?["']))[^\s"'&]+""",
@@ -42,6 +46,17 @@ def secrets_in(name: str, value: str) -> Iterator[str]:
     yield from (part.strip() for part in parts if len(part.strip()) >= min_chars)
     if "://" in value:
         yield from secrets_in_url(value)
+    yield from _secrets_within(value)
+
+
+def _secrets_within(text: str) -> Iterator[str]:
+    """Yield the values of JSON in a text, and the passwords of its connection strings, which may be no valid URLs."""
+    named = [(name, "".join(value)) for name, *value in _SETTING.findall(text) if _SECRET_NAME.search(name)]
+    named += [("password", "".join(each)) for each in _LOGIN.findall(text)]
+    yield from (value for name, value in named if len(value) >= _MIN_NAMED_CHARS and name not in INHERITED)
+    for name, quoted in _JSON_MEMBER.findall(text):
+        with suppress(ValueError):
+            yield from secrets_in(name, json.loads(quoted))
 
 
 def secrets_in_url(text: str) -> Iterator[str]:
@@ -62,11 +77,12 @@ def secrets_in_command(command: Sequence[str]) -> Iterator[str]:
     for before, word in zip(["", *command], command, strict=False):
         named = [(name, "".join(value)) for name, *value in _ASSIGNMENT.findall(word)]
         named += re.findall(r"^([\w-]+)=(.*)", word, re.DOTALL)
-        if re.fullmatch(r"--?[\w-]+", before) and not word.startswith("-"):
+        if re.fullmatch(r"--?[\w-]+", before) and not re.fullmatch(r"--[a-z-]+(=.*)?|-\w?", word):
             named.append((before, word))
         for name, value in named:
             if name not in INHERITED and ((name.isupper() and name[0] != "-") or _SECRET_NAME.search(name)):
                 yield from secrets_in(name, value)
+        yield from _secrets_within(word)
         for url in re.findall(r"\b\w+://\S+", word):
             yield from secrets_in_url(url)
 
@@ -104,7 +120,11 @@ class Mask:
 
     def keeping(self, names: Iterable[str]) -> Mask:
         """Return a mask that leaves these names as they are."""
-        return Mask(self._secrets, filter(self._pattern.search, names))
+        return Mask(self._secrets, [*self._names, *filter(self._pattern.search, names)])
+
+    def keeping_program(self, path: str) -> Mask:
+        """Return a mask that leaves a program's name as it is, unless the whole name is a secret."""
+        return self.keeping({path, path.rpartition("/")[2]} - self._secrets)
 
     def card(self, card: Any) -> Any:
         """Return an A2A card without the secrets, but with its names. A URL's path often repeats one of them."""
