@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import hashlib
 import inspect
 import math
 from collections.abc import Awaitable, Callable, Iterable
@@ -35,7 +36,20 @@ if TYPE_CHECKING:
 
     Where = Callable[[Member], object] | None
 
-_MAX_TARGETS = 1024
+MARK_HEADER = "peercore-open-entry"
+"""In the requests for an entry without `allow`. A gateway refuses those that have the `mark_of` its own mesh."""
+_MAX_TARGETS, _MAX_ROUNDS = 1024, 10_000
+_WITH_ROUNDS = ("tools/call", "prompts/get", "resources/read")
+
+
+def mark_of(mesh_id: str, salt: str) -> str:
+    """Return a value by which only those who know a mesh's id can recognise the mesh."""
+    return f"{salt}.{hashlib.sha256(f'{salt}.{mesh_id}'.encode()).hexdigest()}"
+
+
+def _round_in(target: str, value: Any) -> int | None:
+    state = value.get("requestState") if isinstance(value, dict) else None
+    return hash((target, state)) if isinstance(state, str) else None  # a state may be large
 
 
 def _time_out(wait: Interruption, target: str, seconds: float) -> None:
@@ -59,6 +73,8 @@ class MeshAgents:
         self._weights: dict[str | None, Callable[[str], float]] = {None: lambda peer_id: 0.0}  # by `prefer`
         self._targets: dict[str, tuple[str, str]] = {}
         """What each recent "member:agent" of another living member means. Any change of a member empties it."""
+        self._rounds: dict[int | None, tuple[str, str]] = {}
+        """The agent that has given each recent `requestState` of MCP, and so must get the request's next round."""
         self._living: set[str] = set()
         """The members that have called since they last changed. Each call asks whether its caller is a member."""
         member_list.watch(self._on_member)
@@ -182,9 +198,16 @@ class MeshAgents:
                 if where is None and type(target) is str and (known := self._targets.get(target)):
                     return await core.client.call(known[0], known[1], method, body, trace, reader)
                 choices = self._resolve(target, where) or await self._resolve_later(target, where)
+                send: Callable[..., Awaitable[Any]] = core.call
+                if method in _WITH_ROUNDS:
+                    send = partial(self._call_round, target)
+                    if begun := self._rounds.get(_round_in(target, params)):
+                        if begun not in choices:
+                            raise Refused(rpc.INVALID_PARAMS, "the member that began this request is away now")
+                        choices = [begun]
                 if len(choices) == 1:
-                    return await core.call(*choices[0], method, body, trace, reader)
-                call = partial(core.call, method=method, body=body, trace=trace, reader=reader)
+                    return await send(*choices[0], method, body, trace, reader)
+                call = partial(send, method=method, body=body, trace=trace, reader=reader)
                 return await core.balancer.call(target, choices, call, self._rank, self._weights[prefer])
             except asyncio.CancelledError:
                 if timer:
@@ -198,6 +221,14 @@ class MeshAgents:
         finally:
             if timer:
                 timer.cancel()
+
+    async def _call_round(self, target: str, peer_id: str, name: str, *rest: Any, **options: Any) -> Any:
+        result = await self._core.call(peer_id, name, *rest, **options)
+        if (key := _round_in(target, result)) is not None:
+            self._rounds[key] = peer_id, name
+            if len(self._rounds) > _MAX_ROUNDS:
+                del self._rounds[next(iter(self._rounds))]
+        return result
 
     def stream(
         self,

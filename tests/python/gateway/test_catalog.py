@@ -17,6 +17,8 @@ from pydantic import BaseModel
 from waiting import until
 
 from peercore.agents.mcp_transport import transport
+from peercore.agents.mcp_versions import ENVELOPE
+from peercore.agents.roots import CLIENT_CAPABILITIES
 from peercore.mesh.gateway import catalog_session, upstream
 from peercore.mesh.gateway.catalog import Catalog
 
@@ -202,7 +204,7 @@ async def test_the_catalog_does_not_list_itself(meshes, tmp_path, monkeypatch):
     mesh = await meshes.found()
     mesh.register_agent("disk", disk("server"))
     async with serving(mesh) as http:
-        entry = {"url": f"{http.url}/mcp", "headers": AUTHORIZED}
+        entry = {"url": f"{http.url}/mcp", "headers": AUTHORIZED, "allow": []}
         (path := tmp_path / "mcp.json").write_text(json.dumps({"servers": {"mesh": entry}}))
         await mesh.load_config(path)
         await until(lambda: mesh.agents.offers()["server"].get("mesh"))
@@ -299,6 +301,12 @@ async def test_further_rounds_go_to_the_member_that_began_the_request(meshes):
     async with host_of(a, elicitation_callback=answer) as host:
         await host.list_tools()
         assert [await text_of(host, "x_welcome") for _ in range(4)] == ["Welcome Ann"] * 4
+        for _ in range(4):
+            call = {"name": "welcome", "_meta": ENVELOPE | {CLIENT_CAPABILITIES: {"elicitation": {"form": {}}}}}
+            asked = await a.call("x", "tools/call", call)
+            answers = {key: {"action": "accept", "content": {"name": "Ann"}} for key in asked["inputRequests"]}
+            call |= {"requestState": asked["requestState"], "inputResponses": answers}
+            assert "Welcome Ann" in str(await a.call("x", "tools/call", call))
         begun = [await host.session.call_tool("x_welcome", allow_input_required=True) for _ in range(2)]
         [state] = [each.request_state for each in begun if each.request_state.startswith("peercore/b/")]
         members["b"].unregister_agent("x")

@@ -135,6 +135,13 @@ async def test_a_browser_signs_in_follows_the_mesh_and_calls_a_tool(meshes, tmp_
             )
             assert not await tab.run("$$('html, .scroll').some((each) => each.scrollWidth > each.clientWidth)")
 
+            await meshes.join(server, "a-member-with-a-long-name")
+            await tab.shows("#picture", "a-member-with-a")
+            assert await tab.run(
+                "$$('text.name').every((each) => "
+                "each.getBoundingClientRect().x >= $('#picture').getBoundingClientRect().x)"
+            )
+
             assert TOKEN not in await tab.run("document.body.textContent")
             await tab.run("addEventListener('copy', (event) => (window.copied = event.clipboardData.getData('text')))")
             await tab.command(
@@ -152,6 +159,7 @@ async def test_a_browser_signs_in_follows_the_mesh_and_calls_a_tool(meshes, tmp_
             assert await tab.run("$$('#members b').map((each) => each.textContent)") == ["laptop"]
             await laptop.stop()
             await tab.shows("#statuses", "1 left")
+            assert await tab.run("$$('line').length") == 1  # to the third member
         await tab.shows("#connection", "Reconnecting")
     assert not tab.seen("Runtime.exceptionThrown")
     assert all(each["request"]["url"].startswith(http.url) for each in tab.seen("Network.requestWillBeSent"))

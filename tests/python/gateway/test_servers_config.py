@@ -31,6 +31,7 @@ MISSPELT = [
     "denyList",
     "blocked",
     "isEnabled",
+    *("exlude", "inclde", "dney", "allowFrom", "allowedAgents"),
 ]
 
 
@@ -137,6 +138,11 @@ def test_a_line_that_a_dotenv_reader_takes(line, value):
         ["sh", "-c", "KEY='hunter2' exec x"],
         ["x", "--api-key", "hunter2"],
         ["x", "--password=hunter2"],
+        ["x", "--config", '{"a": {"pat": "hunter2"}}'],
+        ["env", 'HEADERS={"Authorization": "Bearer hunter2"}'],
+        ["env", "DSN=host=db password=hunter2 port=1"],
+        ["x", "Server=db;Pwd=hunter2;Port=1"],
+        ["x", "me:hunter2@tcp(db)/x"],
         ["x", "--header", "Authorization: Bearer hunter2"],
         ["x", "--db=postgres://me:hunter2@db/x"],
     ],
@@ -145,6 +151,11 @@ def test_the_secrets_of_a_command(words):
     mask = Mask(secrets_in_command([*words, "--folder", "/srv/notes", "PATH=/usr/bin"]))
     assert "hunter2" not in mask("wrong: a hunter2")
     assert mask("/srv/notes /usr/bin") == "/srv/notes /usr/bin"
+
+
+def test_a_password_may_have_any_punctuation():
+    mask = Mask(secrets_in_command(["x", "--no-auth", "--verbose", "--password", "-ab1", "db://me:a/b#c@d@db/x"]))
+    assert mask("--verbose -ab1 a/b#c@d") == "--verbose *** ***"
 
 
 def test_what_has_the_form_of_a_secret_is_masked():
@@ -158,6 +169,10 @@ def test_masking_changes_no_name():
     mask = Mask(["weather_agent", "hunter2", "application/json", "text"])
     card = {"name": "weather_agent", "skills": [{"id": "weather_agent-1", "inputModes": ["application/json"]}]}
     assert mask.card(card | {"description": "weather_agent hunter2"}) == card | {"description": "weather_agent ***"}
+    assert (
+        mask.keeping_program("/bin/text-mcp").keeping([])("/bin/text-mcp text-mcp text") == "/bin/text-mcp text-mcp ***"
+    )
+    assert mask.keeping_program("hunter2")("hunter2") == "***"
     assert mask({"type": "text", "name": "hunter2"}) == {"type": "text", "name": "***"}
 
 

@@ -2,6 +2,7 @@
 
 import json
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -22,6 +23,8 @@ def put(tmp_path, monkeypatch):
         return path
 
     monkeypatch.setenv("HOME", str(tmp_path))
+    for name in ("CLAUDE_CONFIG_DIR", "GEMINI_CLI_SYSTEM_SETTINGS_PATH", "XDG_CONFIG_HOME"):
+        monkeypatch.setenv(name, str(tmp_path / name))
     monkeypatch.setenv("WIKI_TOKEN", "t0ken")
     for name in ("_CLAUDE_CODE_FOLDER", "_GEMINI_FOLDER"):
         monkeypatch.setattr(f"peercore.mesh.servers.hosts.{name}", tmp_path / "etc" / name)
@@ -96,7 +99,20 @@ def test_what_was_not_meant_for_the_host_stays(put):
         ({"mcp": {"blocked": ["files"]}}, []),
         ({"mcp.excluded": ["files"]}, []),
         ({"disabledMcpServer": ["files"]}, []),
-        ({"allow": ["laptop"]}, []),
+        *(({key: []}, []) for key in ("allow", "allowed", "alow", "Allow", "tools", "blockedTools")),
+        *(({key: ["files"]}, []) for key in ("deny", "exclude")),
+        ({"enabled": False}, []),
+        ({"chat.mcp.access": "registry"}, []),
+        ({"permissions": {"ask": ["mcp__files", "Bash"], "allow": [], "defaultMode": "plan"}}, ["wiki"]),
+        (
+            {"name": "mine", "enabled": True, "disabled": False, "tools": {"allowed": []}, "agents": {}},
+            ["files", "wiki"],
+        ),
+        (
+            {"toolUsage": {}, "enabledPlugins": {}, "disableAllHooks": True, "includeCoAuthoredBy": False},
+            ["files", "wiki"],
+        ),
+        ({"files.exclude": {}, "chat.cli.enabled": True, "chat.mcp.ui.enabled": False}, ["files", "wiki"]),
     ],
 )
 def test_a_setting_switches_servers_off_with_the_cause(put, settings, names):
@@ -146,3 +162,44 @@ def test_the_workspace_is_never_the_home_folder(put, tmp_path, place):
     (tmp_path / "home").symlink_to(tmp_path)
     entries, left_out = read_config(put(place, "cursor"))
     assert (list(entries), "home folder" in left_out["files"]) == (["wiki", "shell"], True)
+
+
+@pytest.mark.parametrize(
+    ("place", "other"),
+    [
+        ("p/.mcp.json", "CLAUDE_CONFIG_DIR/settings.json"),
+        ("moved/.claude.json", "moved/settings.json"),
+        ("p/.gemini/settings.json", "GEMINI_CLI_SYSTEM_SETTINGS_PATH"),
+        ("p/.vscode/mcp.json", "XDG_CONFIG_HOME/Code/User/settings.json"),
+        ("c/Code/User/profiles/1/mcp.json", "c/Code/User/profiles/1/settings.json"),
+    ],
+)
+@pytest.mark.parametrize(("key", "names"), [("disabledMcpjsonServers", ["wiki"]), ("disabledMcpJsonServers", [])])
+def test_settings_count_wherever_the_host_has_them(put, place, other, key, names):
+    put(other, {key: ["files"]})
+    assert list(offered(put(place, {"mcpServers": SERVERS}))) == names
+
+
+@pytest.mark.parametrize("project", ["ann/p", "srv"])
+def test_the_home_of_the_files_owner_counts(put, tmp_path, monkeypatch, project):
+    monkeypatch.setenv("HOME", str(tmp_path / "service"))
+    monkeypatch.setattr("os.geteuid", lambda: -1)
+    monkeypatch.setattr("pwd.getpwuid", lambda _: SimpleNamespace(pw_dir=tmp_path / "ann"))
+    put("ann/.claude/settings.json", {"disabledMcpjsonServers": ["files"]})
+    assert list(offered(put(f"{project}/.mcp.json", {"mcpServers": SERVERS}))) == ["wiki"]
+    assert "home folder" in read_config(put("ann/.cursor/mcp.json", "cursor"))[1]["files"]
+
+
+@pytest.mark.parametrize("word", [".", "./", "..", "${UNSET:-.}", "--root=.", ".:/data"])
+def test_a_dot_is_never_the_home_folder(put, word):
+    entry = {"command": "x", "args": [word]}
+    servers = {"mcpServers": {"a": entry, "b": entry | {"cwd": "p/q"}, "c": {"command": "./x", "args": ["./notes"]}}}
+    assert list(offered(put(".cursor/mcp.json", servers))) == ["b", "c"]
+    assert list(offered(put("p/q/.cursor/mcp.json", servers))) == ["a", "b", "c"]
+
+
+def test_the_servers_of_single_projects_are_left_out_with_the_cause(put):
+    entries, left_out = read_config(
+        put(".claude.json", {"mcpServers": {}, "projects": {"/p": {"mcpServers": SERVERS}}})
+    )
+    assert (entries, list(left_out)) == ({}, ["files for /p", "wiki for /p"])

@@ -14,6 +14,7 @@ from a2a.server.routes import create_agent_card_routes, create_jsonrpc_routes
 from a2a.server.tasks import InMemoryTaskStore
 from a2a.types import a2a_pb2 as types
 from a2a.utils.errors import TaskNotFoundError
+from gateways import AUTHORIZED, serving
 from mcp import Client
 from mcp_example import make_server
 from mcp_types import ElicitResult
@@ -22,6 +23,7 @@ from starlette.responses import RedirectResponse, Response
 from test_http_a2a import Executor
 from waiting import until
 
+from peercore import Mesh
 from peercore.agents import RpcError
 
 ADD = {"name": "add", "arguments": {"a": 1, "b": 2}}
@@ -121,3 +123,20 @@ async def test_an_a2a_agent_streams(meshes):
         with pytest.raises(TaskNotFoundError):
             await client.get_task(types.GetTaskRequest(id="none"))
     await handler.aclose()
+
+
+async def test_a_gateway_of_the_same_mesh_needs_allow(meshes):
+    (mesh := await meshes.found()).register_agent("own", make_server([]), allow=[])
+    async with serving(mesh) as http:
+        paths = {"all": "/mcp", "one": "/mcp/server/own", "a2a": "/a2a/server/own"}
+        entries = {name: {"url": http.url + path, "headers": AUTHORIZED} for name, path in paths.items()}
+        entries["a2a"]["type"], entries["meant"] = "a2a", entries["one"] | {"allow": ["server"]}
+        (file := meshes.root / "mcp.json").write_text(json.dumps({"servers": entries}))
+        second = Mesh(None, join=await mesh.invite("second"), listen="tcp://127.0.0.1:0")
+        await second.load_config(file)  # before it knows its mesh
+        async with second, Mesh(None, create=True, listen="tcp://127.0.0.1:0") as foreign:
+            for name in paths:
+                with pytest.raises(RpcError, match="gateway of this mesh"):
+                    await second.call(name, *(("GetTask", {"id": "1"}) if name == "a2a" else ("tools/call", ADD)))
+            await foreign.load_config(file)
+            assert await second.call("meant", "tools/call", ADD) == await foreign.call("one", "tools/call", ADD)

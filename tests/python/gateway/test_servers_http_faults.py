@@ -16,7 +16,7 @@ from mcp import Client, MCPError
 from mcp.server.streamable_http import EventMessage, EventStore
 from mcp_example import make_server
 from starlette.applications import Starlette
-from starlette.responses import RedirectResponse, Response
+from starlette.responses import JSONResponse, RedirectResponse, Response, StreamingResponse
 from test_http_a2a import Executor
 from test_servers_http import ADD, elicit, listening, member_with
 from waiting import until
@@ -25,6 +25,7 @@ from peercore.agents import RpcError
 from peercore.mesh.servers import http_a2a, http_mcp, http_rules
 
 FAULTS = [429, 503, "cut", "cut later"]
+CALL = mcp_types.CallToolRequest(params=ADD)
 
 
 @pytest.fixture(autouse=True)
@@ -137,12 +138,67 @@ async def test_the_newer_protocol_outlives_a_fault_of_its_first_request(meshes, 
         assert not proxy.faults["server/discover"]
 
 
-@pytest.mark.parametrize("fault", [*FAULTS, pytest.param(RedirectResponse("/mcp", 303), id="303")])
+@pytest.mark.parametrize("fault", [*FAULTS, 500, *(RedirectResponse("/mcp", status) for status in (301, 302, 303))])
 async def test_a_call_is_repeated_only_if_it_cannot_have_run(meshes, fault):
     async with behind_proxy(meshes) as (mesh, proxy):
         proxy.faults["tools/call"] = [fault, None]
         [outcome] = await asyncio.gather(mesh.call("a", "tools/call", ADD), return_exceptions=True)
         assert (isinstance(outcome, RpcError), len(proxy.faults["tools/call"])) == (fault != 429, fault != 429)
+        assert fault == 429 or outcome.data == {"may_have_run": True}
+
+
+async def test_a_call_follows_the_redirect_that_the_handshake_got(meshes):
+    app = make_server([]).streamable_http_app()
+    moved = RedirectResponse("/mcp", 301)
+    async with listening(lambda scope, *rest: (moved if scope.get("path") == "/old" else app)(scope, *rest)) as port:
+        assert (await (await member_with(meshes, port, "/old")).call("a", "tools/call", ADD))["content"]
+
+
+@pytest.mark.parametrize("status", [200, 401, 403, 410])
+async def test_a_session_is_restored_however_it_expires(meshes, status):
+    expired = JSONResponse({"jsonrpc": "2.0", "id": None, "error": {"code": 1, "message": "Session not found"}}, status)
+    async with behind_proxy(meshes) as (mesh, proxy), client_of(mesh) as client:
+        proxy.faults = {"tools/call": [expired], "ping": [expired], "tools/list": [expired] * 2}
+        [outcome] = await asyncio.gather(
+            client.session.send_request(CALL, mcp_types.CallToolResult), return_exceptions=True
+        )
+        assert isinstance(outcome, MCPError) == (status == 200)  # with which it may have run
+        proxy.faults.clear()
+        await client.call_tool(**ADD)
+        assert proxy.passed["initialize"] >= 2
+
+
+def stream_of(*parts):
+    """Return a response with these texts, and pauses for the numbers."""
+
+    async def body():
+        for each in parts:
+            yield each if isinstance(each, str) else await asyncio.sleep(each, "")
+
+    return StreamingResponse(body(), media_type="text/event-stream")
+
+
+@pytest.mark.parametrize("resumed", [[Response("text"), None], [stream_of()] * 99, [stream_of(99)]])
+async def test_a_call_ends_if_its_stream_is_not_replayed(meshes, monkeypatch, resumed):
+    monkeypatch.setattr(http_mcp, "_SILENCE_S", 0.1 if len(resumed) == 1 else 999)
+    async with behind_proxy(meshes) as (mesh, proxy):
+        proxy.faults = {"tools/call": [stream_of("id: 1\ndata:\n\n"), None], "resume": list(resumed)}
+        with pytest.raises(RpcError, match="cut before a result"):
+            await mesh.call("a", "tools/call", ADD)
+        assert proxy.faults["tools/call"] == [None]
+
+
+@pytest.mark.parametrize("is_polled", [False, True])
+async def test_a_slow_tool_outlasts_the_limit_if_the_server_replays_or_is_polled(meshes, monkeypatch, is_polled):
+    monkeypatch.setattr(http_mcp, "_SILENCE_S", 0.5)
+    result = 'data: {"jsonrpc": "2.0", "id": "x", "result": {}}\n\n'
+    first = stream_of("retry: 1\n" * is_polled + "id: 1\ndata:\n\n")
+    resumed = [stream_of()] * 15 * is_polled + [stream_of("" if is_polled else "id: 2\ndata:\n\n", 0.7, result)]
+    async with behind_proxy(meshes) as (mesh, proxy):
+        proxy.faults = {"tools/call": [first], "resume": resumed}
+        session = await mesh.agents.open_session("a")
+        await session.send(json.dumps({"jsonrpc": "2.0", "id": "x", "method": "tools/call", "params": ADD}).encode())
+        assert json.loads(await session.receive())["result"] == {}
 
 
 @pytest.mark.parametrize("fault", FAULTS)
@@ -255,7 +311,7 @@ async def test_a_cut_a2a_stream_goes_on_with_its_task(meshes, has_ended):
         client = mesh.a2a_factory().create(await mesh.a2a_card("a"))
         events = client.send_message(types.SendMessageRequest(message=new_text_message("hi", role=types.ROLE_USER)))
         await anext(events)
-        proxy.faults["SubscribeToTask"] = [503]
+        proxy.faults["SubscribeToTask"] = [*[503] * 8, None, "cut later", stream_of()]
         proxy.cuts["SendStreamingMessage"]()
         if not has_ended:
             await anext(events)
@@ -263,3 +319,16 @@ async def test_a_cut_a2a_stream_goes_on_with_its_task(meshes, has_ended):
         last = [event async for event in events][-1]
         assert types.TASK_STATE_COMPLETED in (last.status_update.status.state, last.task.status.state)
         assert proxy.passed["SendStreamingMessage"] == 2  # with its redirect
+
+
+async def test_an_a2a_stream_that_ends_before_its_task_fails(meshes, monkeypatch):
+    monkeypatch.setattr(http_a2a, "_RESUME_S", 0.1)
+    working = {"jsonrpc": "2.0", "id": 1, "result": {"task": {"id": "1", "status": {"state": "TASK_STATE_WORKING"}}}}
+    async with a2a_behind_proxy(meshes) as (mesh, proxy, _):
+        proxy.faults["SendStreamingMessage"] = [stream_of(f"data: {json.dumps(working)}\n\n")]
+        proxy.faults["SubscribeToTask"] = [stream_of()] * 99
+        client = mesh.a2a_factory().create(await mesh.a2a_card("a"))
+        events = client.send_message(types.SendMessageRequest(message=new_text_message("hi", role=types.ROLE_USER)))
+        await anext(events)
+        with pytest.raises(Exception, match="ended before its task"):
+            await anext(events)

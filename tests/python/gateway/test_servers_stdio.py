@@ -192,3 +192,12 @@ async def test_up_serves_a_file_and_ls_shows_a_failure(write):
         good, bad = (await output_of("ls")).splitlines()
     assert good.startswith("server:a  tell")
     assert bad.endswith("code 3; its stderr ends with: bad key ***")
+
+
+async def test_a_server_is_switched_off_while_another_file_is_malformed(mesh, write, tmp_path):
+    path = write(a=PLAIN, b=PLAIN).rename(tmp_path / ".mcp.json")
+    await mesh.load_config(path)
+    (tmp_path / ".claude").mkdir()
+    (tmp_path / ".claude/settings.json").write_text("{")
+    write(a=PLAIN | {"disabled": True}, b=PLAIN, c=PLAIN).rename(path)
+    await until(lambda: mesh.agents.list_agents() == ["b"])

@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import asynccontextmanager, nullcontext
 from functools import partial
 
+from starlette.datastructures import Headers
 from starlette.exceptions import HTTPException
 from starlette.middleware.cors import CORSMiddleware
 from starlette.requests import ClientDisconnect, Request
@@ -18,6 +19,7 @@ from peercore.agents import rpc
 from peercore.agents.rpc import RpcError
 from peercore.agents.stream import Stream
 from peercore.base.task_group import TaskGroup
+from peercore.mesh.agents import MARK_HEADER, mark_of
 from peercore.mesh.gateway.a2a_http import CARD_PATH, A2aEndpoint
 from peercore.mesh.gateway.backend import Backend
 from peercore.mesh.gateway.catalog import Catalog
@@ -127,6 +129,9 @@ class Gateway:
             raise HTTPException(401, message, {"www-authenticate": 'Bearer realm="peercore"'})
         if reason := self._outage():
             raise HTTPException(503, reason)
+        mark = Headers(scope=scope).get(MARK_HEADER)
+        if mark and mark == mark_of(self._backend.agents.mesh_id, mark.partition(".")[0]):
+            raise HTTPException(403, 'it is a gateway of this mesh, which would lend its rights to all; add "allow"')
         if self._requests >= _MAX_REQUESTS:
             raise HTTPException(503, f"the gateway has {_MAX_REQUESTS} requests running: wait for one to end")
         self._requests += 1

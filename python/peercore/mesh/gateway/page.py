@@ -66,7 +66,7 @@ class Page:
         return [
             {field: getattr(each, field) for field in _MEMBER_FIELDS}
             | {
-                "transport": transports.get(each.peer_id),
+                "transport": transports.get(each.peer_id) if each.is_living else None,
                 "rtt": (round_trips.get(each.peer_id) or each.rtt) if each.is_living else None,
                 "addresses": addresses.get(each.peer_id, []),
                 "last_seen": self._backend.overview.last_seen(each),

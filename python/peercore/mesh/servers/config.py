@@ -18,7 +18,7 @@ from peercore.agents.host import check_agent_name
 from peercore.agents.masking import INHERITED, Mask, secrets_in, secrets_in_command, secrets_in_url
 from peercore.base.text_files import read_text
 from peercore.mesh.servers.hosts import Dialect, dialect_of
-from peercore.mesh.servers.switches import Switches, is_denied, misspelt, seems_to_restrict
+from peercore.mesh.servers.switches import RESTRICTING, Switches, is_denied, misspelt, seems_to_restrict
 from peercore.mesh.servers.syntax import Document, read_variables
 
 _MAX_FILE_BYTES = 16 << 20
@@ -27,7 +27,7 @@ _CONNECT = re.compile(r"\bpeercore\S* +mesh +connect\b")
 _TYPES = {"": "", "stdio": "stdio", "http": "http", "streamablehttp": "http", "sse": "sse", "a2a": "a2a"}
 _SCALAR = (str, int, float)
 _URL_KEYS = ("httpUrl", "serverUrl", "url")
-_RESTRICTING = ("allow", "tools", "disabled", "enabled", "disabledTools", "excludeTools", "includeTools")
+_DOTS = re.compile(r"(?:^|=)(\.[./]*)(?:$|:)")
 _OF_HOSTS = (
     *("alwaysAllow", "autoApprove", "trust", "alwaysLoad", "watchPaths", "dev", "gallery", "version", "description"),
     *("name", "oauth", "auth", "sandbox", "sandboxEnabled"),
@@ -55,7 +55,7 @@ _EXPECTED: list[tuple[tuple[str, ...], str, Callable[[object], bool]]] = [
     (("env", "headers"), "an object of strings or numbers", _is_table),
     (("timeout", "start_timeout"), "a number of seconds above 0", _is_seconds),
 ]
-_KNOWN = {*_OF_HOSTS, *(key for keys, _, _ in _EXPECTED for key in keys)}
+_KNOWN = (*_OF_HOSTS, *(key for keys, _, _ in _EXPECTED for key in keys))
 
 
 @dataclass(repr=False)
@@ -77,7 +77,10 @@ class Entry:
     roots: bool = False
     secrets: set[str] = field(default_factory=set)
     denied_tools: set[str] = field(default_factory=set)  # patterns
+    program: str = ""  # unless a variable has given a part of it, which may be a secret
     warnings: list[str] = field(default_factory=list, compare=False)
+    redirects: set[tuple[str, str]] = field(default_factory=set, compare=False)  # which `http_rules` has learnt
+    own_headers: Callable[[], dict[str, str]] = field(default=dict, compare=False)  # the member's, for each request
 
     @property
     def limits_tools(self) -> bool:
@@ -90,7 +93,7 @@ class Entry:
         return isinstance(tool, str) and is_listed and not is_denied(tool, self.denied_tools)
 
 
-def read_config(path: Path) -> tuple[dict[str, Entry], dict[str, str]]:
+def read_config(path: Path, skips_unreadable: bool = False) -> tuple[dict[str, Entry], dict[str, str]]:
     """Return the entries by their agents' names, and why others are left out. Raises OSError, ValueError."""
     dialect = dialect_of(path)
     try:
@@ -98,11 +101,11 @@ def read_config(path: Path) -> tuple[dict[str, Entry], dict[str, str]]:
         listed, own = list(_enabled_in(document)), Switches(path, document)
     except ValueError as error:
         raise ValueError(f"{path}: {error}") from None
-    if misspelling := own.misspelling():
+    all_switches = [own, *_switches_of(dialect, skips_unreadable)]
+    if misspelling := next(filter(None, (each.misspelling(each is own) for each in all_switches)), None):
         return {}, {title: misspelling for title, _ in listed}
-    all_switches = [own, *_switches_of(dialect)]
     entries: dict[str, Entry] = {}
-    left_out = {}
+    left_out = dict.fromkeys(_of_projects(document), "it is meant for one project; move it to that one's .mcp.json")
     for title, given in listed:
         try:
             check_agent_name(name := re.sub("[/:]", "_", title))
@@ -124,16 +127,25 @@ def _parsed(text: str) -> Document:
     return Document(text)
 
 
-def _switches_of(dialect: Dialect) -> Iterator[Switches]:
+def _switches_of(dialect: Dialect, skips_unreadable: bool) -> Iterator[Switches]:
     """Yield those of the host's other files. One that exists but cannot be read may forbid anything, so it raises."""
-    for path in dialect.settings:
+    for path in dict.fromkeys(dialect.settings):
         try:
             if (text := read_text(path, _MAX_FILE_BYTES)).strip():
                 yield Switches(path, _parsed(text), dialect.workspace)
         except (FileNotFoundError, NotADirectoryError):
             pass
-        except ValueError as error:
-            raise ValueError(f"{path}: {error}") from None
+        except (OSError, ValueError) as error:
+            if not skips_unreadable:
+                raise error if isinstance(error, OSError) else ValueError(f"{path}: {error}") from None
+
+
+def _of_projects(document: Document) -> Iterator[str]:
+    """Yield the names of the servers that Claude Code keeps for single projects."""
+    for folder, project in projects.items() if isinstance(projects := document.value.get("projects"), dict) else ():
+        match project:
+            case {"mcpServers": dict(servers)}:
+                yield from (f"{title} for {folder}" for title in servers)
 
 
 def _enabled_in(document: Document) -> Iterator[tuple[str, dict[str, Any]]]:
@@ -148,6 +160,8 @@ def _enabled_in(document: Document) -> Iterator[tuple[str, dict[str, Any]]]:
         for title, given in top[section].items():
             if not isinstance(given, dict):
                 raise document.error(f"the entry {title!r} must be an object", section, title)
+            if isinstance(given.get("transport"), dict):  # as Cline's command writes it
+                given = given["transport"] | {key: value for key, value in given.items() if key != "transport"}
             if given.get("disabled") is not True and given.get("enabled") is not False:
                 _check_types(document, section, title, given)
                 yield title, {key: value for key, value in given.items() if value is not None}
@@ -195,12 +209,10 @@ class _EntryReader:
 
     def _check_keys(self) -> None:
         for key in [key for key in self._given if key not in _KNOWN]:
-            if meant := misspelt(key, (*_RESTRICTING, "sandboxEnabled"), _KNOWN, 0.75):
+            if meant := misspelt(key, (*RESTRICTING, "sandboxEnabled"), _KNOWN, 0.75):
                 raise ValueError(f'its key {key!r:.100} looks like a misspelling of "{meant}"')
             if seems_to_restrict(key):
-                raise ValueError(
-                    f"its key {key!r:.100} seems to restrict, but only these do: {', '.join(_RESTRICTING)}"
-                )
+                raise ValueError(f"its key {key!r:.100} seems to restrict, but only these do: {', '.join(RESTRICTING)}")
             self._entry.warnings.append(f"its key {key!r:.100} is unknown, and is ignored")
 
     def _read_tools(self) -> None:
@@ -231,6 +243,12 @@ class _EntryReader:
         entry.command = [os.path.expanduser(word) if word.startswith("~/") else word for word in words]
         if _CONNECT.search(" ".join(entry.command)):
             raise ValueError("it is `peercore mesh connect` itself")
+        for dots in (each for word in (*entry.command, *entry.env.values()) for each in _DOTS.findall(word)):
+            if self._dialect.is_global and self._dialect.workspace.resolve().is_relative_to(
+                Path(entry.cwd, dots).resolve()
+            ):
+                raise ValueError(f"{dots!r:.40} would be the home folder or the host's own, and not a project")
+        entry.program = "" if "$" in given["command"] else entry.command[0]
         entry.secrets.update(secrets_in_command(entry.command))
 
     def _read_env_file(self) -> dict[str, str]:

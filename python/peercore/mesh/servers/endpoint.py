@@ -21,16 +21,18 @@ CUTS = http_rules.cuts(httpx2)
 
 
 class Rejected(RpcError):
-    """A response with an HTTP error. It is the JSON-RPC error in the body, if `is_mcp`."""
+    """A response with an HTTP error, or about a lost session. It is the JSON-RPC error in the body, if `is_mcp`."""
 
     def __init__(self, status: int, body: bytes) -> None:
         message = rpc.salvage(body)
         self.status, self.is_mcp = status, "jsonrpc" in message and "error" in message
-        self.may_be_expiry = status == 404 or (status == 400 and (b"session" in body.lower() or b"initializ" in body))
-        """The server may have forgotten the session. MCP prescribes 404 for that, but many servers give 400."""
+        names_session = status == 400 and (b"session" in body.lower() or b"initializ" in body)
+        self.may_be_expiry = names_session or status in (200, 401, 403, 404, 410)
+        """The server may have forgotten the session. MCP prescribes 404 for that, but many servers differ."""
         error = RpcError(rpc.INTERNAL_ERROR, http_rules.describe(status))
         error = RpcError.from_json(message["error"]) if self.is_mcp else error
-        is_passing = status in http_rules.PASSING and error.data is None  # it tells nothing about the server
+        is_of_a_proxy = status in http_rules.PASSING or not (self.is_mcp or 400 <= status < 500)
+        is_passing = is_of_a_proxy and error.data is None  # it tells nothing about the server
         super().__init__(error.code, error.message, {"may_have_run": status != 429} if is_passing else error.data)
 
 
@@ -38,7 +40,7 @@ class Endpoint:
     """A pool of connections. The entry's headers go to no other origin than its URL's."""
 
     def __init__(self, entry: Entry) -> None:
-        self._url = entry.url
+        self._url, self._entry = entry.url, entry
         timeout = httpx2.Timeout(None, connect=http_rules.CONNECT_TIMEOUT_S)
         limits = httpx2.Limits(max_connections=None)
         self._client = httpx2.AsyncClient(headers=entry.headers, timeout=timeout, limits=limits)
@@ -55,7 +57,7 @@ class Endpoint:
         try:
             url = http_rules.within_origin(httpx2.URL(self._url), path) if path else self._url
             request = self._client.build_request(method, url, headers=usual | headers, content=body)
-            sending = http_rules.send(httpx2, partial(self._client.send, stream=True), request, insists)
+            sending = http_rules.send(httpx2, partial(self._client.send, stream=True), request, self._entry, insists)
             async with aclosing(await sending) as response:
                 if not response.is_success:
                     raise Rejected(response.status_code, await http_rules.read_body(response))

@@ -15,6 +15,7 @@ from peercore.agents.a2a_sdk import A2aAgent
 from peercore.agents.masking import Mask
 from peercore.agents.rpc import Interrupted, Refused, RpcError
 from peercore.agents.stdio import START_TIMEOUT_S
+from peercore.base import clock
 from peercore.base.attempts import Attempts
 from peercore.base.extras import needs_extra
 from peercore.base.waiting import wait_for
@@ -31,15 +32,18 @@ with needs_extra("a2a", "A2A"):
     from a2a.utils.errors import A2AError, UnsupportedOperationError
 
 _CARD_PATH = "/.well-known/agent-card.json"
-_PAUSE_S, _MAX_RETRY_DELAY_S = 1.0, 30.0
+_PAUSE_S, _RESUME_S, _MAX_RETRY_DELAY_S = 1.0, 15.0, 30.0
+_RUNNING = (TaskState.TASK_STATE_SUBMITTED, TaskState.TASK_STATE_WORKING)
 _STREAMS = {"on_message_send_stream": "send_message", "on_subscribe_to_task": "subscribe"}
 
 
 class _Client(httpx.AsyncClient):
     """Puts the `http_rules` below the official client."""
 
+    entry: Entry
+
     async def send(self, request: httpx.Request, **options: Any) -> httpx.Response:
-        response: httpx.Response = await http_rules.send(httpx, partial(super().send, **options), request)
+        response: httpx.Response = await http_rules.send(httpx, partial(super().send, **options), request, self.entry)
         if response.status_code in (401, 429):
             await response.aclose()
             raise Refused(rpc.INTERNAL_ERROR, http_rules.describe(response.status_code))
@@ -49,7 +53,7 @@ class _Client(httpx.AsyncClient):
 class HttpA2aAgent(A2aAgent):
     """Passes each request on. Calls go to the origin of the entry's URL, whichever host the card names."""
 
-    _http: httpx.AsyncClient
+    _http: _Client
 
     def __init__(self, name: str, entry: Entry, mask: Mask, node_name: Callable[[], str]) -> None:
         super().__init__(name, None, node_name)
@@ -60,6 +64,7 @@ class HttpA2aAgent(A2aAgent):
         """Hold the pool of connections, and ask for the card until it comes."""
         timeout, limits = httpx.Timeout(None, connect=http_rules.CONNECT_TIMEOUT_S), httpx.Limits(max_connections=None)
         async with _Client(headers=self._entry.headers, timeout=timeout, limits=limits) as self._http:
+            self._http.entry = self._entry
             async for _ in Attempts(_PAUSE_S, _MAX_RETRY_DELAY_S):
                 with suppress(Refused):
                     await self._card()
@@ -82,7 +87,8 @@ class HttpA2aAgent(A2aAgent):
         try:
             response = await wait_for(self._http.get(url.geturl()), self._entry.start_timeout or START_TIMEOUT_S)
             if not response.is_success:
-                raise ValueError(http_rules.describe(response.status_code))
+                said = rpc.salvage(response.content).get("error")
+                raise ValueError(http_rules.describe(response.status_code) + (f": {said!s:.200}" if said else ""))
             card = parse_agent_card(rpc.decode(response.content))
             for interface in card.supported_interfaces:
                 named = urlsplit(interface.url)
@@ -114,23 +120,28 @@ class HttpA2aAgent(A2aAgent):
         return await getattr(client, name)(request, context=context)
 
     async def _stream(self, name: str, request: Any, context: ClientCallContext) -> AsyncIterator[Any]:
-        """Yield the events. After a cut, follow the task anew, which begins with all that it has by then."""
-        client, task_id = await self._client(streaming=True), ""
+        """Yield the events. If they end before the task, follow it anew, which begins with all that it has by then."""
+        streams = (self._known or await self._card()).capabilities.streaming
+        client, task_id, is_running, failed_at = await self._client(streaming=True), "", True, None
         events = getattr(client, name)(request, context=context)
         while True:
-            is_resumed, has_events = bool(task_id), False
             try:
                 async with aclosing(events):
                     while (event := await self._in_time(anext(events, None))) is not None:
-                        has_events, payload = True, _payload(event)
+                        failed_at, payload = None, _payload(event)
                         task_id = payload.id if isinstance(payload, Task) else payload.task_id
+                        if not event.HasField("artifact_update"):
+                            is_running = not event.HasField("message") and payload.status.state in _RUNNING
                         yield payload
-                return
-            except A2AClientError as error:
-                if not (has_events and task_id and isinstance(error.__cause__, http_rules.cuts(httpx))):
+                if not (task_id and is_running and streams):
+                    return
+                failure: Exception = Interrupted("the server's stream has ended before its task")
+            except (A2AClientError, Refused) as error:
+                if not (task_id and _is_passing(error)):
                     raise
-            except Refused as refusal:
-                raise rpc.after_running(refusal) if is_resumed else refusal from None
+                failure = rpc.after_running(error) if isinstance(error, Refused) else error
+            if clock.monotonic() - (failed_at := failed_at or clock.monotonic()) > _RESUME_S:
+                raise failure
             await asyncio.sleep(_PAUSE_S)
             events = _rest_of(client, task_id, context)
 
@@ -156,8 +167,14 @@ async def _rest_of(client: Any, task_id: str, context: ClientCallContext) -> Asy
     except UnsupportedOperationError:  # as for a task that has ended meanwhile
         task = await client.get_task(GetTaskRequest(id=task_id), context=context)
         yield StreamResponse(task=task)
-        if task.status.state in (TaskState.TASK_STATE_SUBMITTED, TaskState.TASK_STATE_WORKING):
+        if task.status.state in _RUNNING:
             raise Interrupted("the stream was cut, and the server cannot go on with it") from None
+
+
+def _is_passing(error: Exception) -> bool:
+    if isinstance(cause := error.__cause__, httpx.HTTPStatusError):
+        return cause.response.status_code in http_rules.PASSING
+    return isinstance(error, Refused) or isinstance(cause, http_rules.cuts(httpx))
 
 
 def _payload(event: Any) -> Any:

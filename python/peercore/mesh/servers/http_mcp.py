@@ -6,7 +6,7 @@ The SDK's transports would parse each message into its own types, and end at the
 from __future__ import annotations
 
 import asyncio
-import itertools
+import re
 from collections.abc import AsyncIterator
 from contextlib import suppress
 from dataclasses import dataclass
@@ -18,9 +18,10 @@ from peercore.agents.mcp_setup import ACKNOWLEDGED, INITIALIZED, Setup, missed_b
 from peercore.agents.rpc import Interrupted, RpcError
 from peercore.agents.stdio import START_TIMEOUT_S
 from peercore.agents.stdio_session import as_json
+from peercore.base import clock
 from peercore.base.attempts import Attempts
 from peercore.base.task_group import TaskGroup
-from peercore.base.waiting import poll_until, wait_for
+from peercore.base.waiting import end_task, poll_until, wait_for
 from peercore.mesh.servers.config import Entry
 from peercore.mesh.servers.endpoint import CUTS, Endpoint, Rejected, events_of, routing_headers
 from peercore.mesh.servers.http_rules import PASSING, is_harmless, read_body
@@ -33,7 +34,10 @@ Json = dict[str, Any]
 
 _SESSION, _CANCELLED = "mcp-session-id", "notifications/cancelled"
 _MAX_REQUESTS = _MAX_QUESTIONS = _MAX_SETUP = 1000
-_MAX_REPEATS = 2
+_MAX_REPEATS, _MAX_EMPTY_POLLS = 2, 10
+_SILENCE_S, _POLLED_SILENCE_S = 300.0, 3600.0
+"""How long a request waits for the first event after a cut, and after the server has asked to be polled."""
+_NO_SESSION = re.compile(r"(?is)(?=.*session).*(?:not found|not exist|expired|invalid|unknown|no valid|terminated)")
 _FAREWELL_S, _PAUSE_S, _MAX_RETRY_DELAY_S = 2.0, 1.0, 30.0
 _STABLE_S = _GUESS_S = 10.0
 
@@ -47,6 +51,7 @@ class _Reading:
     event_id: str = ""
     pause_s: float = 0.0  # what the server has asked for
     is_cut: bool = False
+    has_replayed: bool = False
     is_acknowledged: bool = False
 
     def position(self) -> dict[str, str]:
@@ -59,6 +64,7 @@ class HttpConnection:
     def __init__(self, entry: Entry, schemas: Json) -> None:
         self.ending: asyncio.Task[None] | None = None
         self.has_responded = False
+        self._has_timeout = entry.timeout is not None
         self._endpoint, self._type, self._schemas = Endpoint(entry), entry.type, schemas
         self._outputs, self._sending, self._listening = Outputs(), TaskGroup(), TaskGroup()
         self._requests: dict[Any, asyncio.Task[None]] = {}
@@ -166,7 +172,7 @@ class HttpConnection:
             of_sse = (400, 404, 405) if message["method"] == "initialize" else (405,)
             if not self._type and not error.is_mcp and error.status in of_sse:
                 await self._open_sse(_GUESS_S)
-            elif not await self._has_expired(session, error):
+            elif not await self._has_expired(session, error) or (error.status == 200 and not is_harmless(message)):
                 raise
         return await self._send(message, data, may_repeat=False)
 
@@ -205,7 +211,8 @@ class HttpConnection:
                     await self._read(response, reading)
 
         await post(insists=False)
-        for repeats in itertools.count():
+        repeats = 0
+        while True:
             if waiter.done() or self._type == "sse":
                 return
             may_repeat = reading.is_acknowledged or (is_harmless(request) and repeats < _MAX_REPEATS)
@@ -215,12 +222,44 @@ class HttpConnection:
             await asyncio.sleep(reading.pause_s or _PAUSE_S)
             try:
                 if reading.event_id:  # a server may also close the stream itself, and have the client poll
-                    async with self._endpoint.request("GET", headers | reading.position(), insists=True) as response:
-                        await self._read(response, reading)
+                    await self._resume(headers, reading, waiter)
                 else:
+                    repeats += 1
                     await post(insists=True)
             except RpcError as error:  # the request has run, so `_send` must not repeat it
                 raise Interrupted(error.message) from None
+
+    async def _resume(self, headers: dict[str, str], reading: _Reading, waiter: asyncio.Future[Output]) -> None:
+        """Read on from the last event, and forget its id if the server does not go on from there.
+
+        An open stream that is silent may be that of a slow tool, or of a server that has ignored the id. Nothing
+        tells them apart before the first event, so only a generous limit ends that wait.
+        """
+        known, silence = reading.event_id, _POLLED_SILENCE_S if reading.pause_s and not reading.is_cut else _SILENCE_S
+
+        async def poll() -> None:
+            empty = 0
+            while empty < _MAX_EMPTY_POLLS:
+                began = clock.monotonic()
+                async with self._endpoint.request("GET", headers | reading.position(), insists=True) as response:
+                    await self._read(response, reading)
+                if waiter.done() or reading.event_id != known or not _is_stream(response):
+                    return
+                empty = 0 if reading.pause_s or clock.monotonic() - began > _STABLE_S else empty + 1
+                await asyncio.sleep(reading.pause_s or _PAUSE_S)
+
+        polling: asyncio.Task[Any] = asyncio.create_task(poll())
+        try:
+            limit = None if reading.has_replayed or self._has_timeout else silence
+            await asyncio.wait([polling, waiter], timeout=limit, return_when=asyncio.FIRST_COMPLETED)
+            if not waiter.done() and (polling.done() or reading.event_id != known):
+                await polling
+        finally:
+            await end_task(polling)
+        if reading.event_id == known:
+            reading.event_id, reading.is_cut = "", True
+        else:
+            reading.has_replayed = True
 
     # -- lost sessions
 
@@ -276,7 +315,7 @@ class HttpConnection:
         """Take the messages in a body, until its end or a cut."""
         reading.is_cut = False
         try:
-            if "text/event-stream" not in response.headers.get("content-type", ""):
+            if not _is_stream(response):
                 return await self._take(await read_body(response), reading)
             async for event in events_of(response):
                 reading.event_id = event.id or reading.event_id
@@ -293,6 +332,10 @@ class HttpConnection:
     async def _take(self, data: bytes, reading: _Reading) -> None:
         news = [message := rpc.salvage(data)]
         match message:
+            case {"error": {"message": str(text)}} if (
+                reading.request and _SESSION in self._headers and _NO_SESSION.match(text[:200])
+            ):
+                raise Rejected(200, data)
             case _ if is_response(message):
                 if (request_id := rpc.find_id(message.get("id"), self._waiters)) is not None:
                     self._respond(message | {"id": request_id})
@@ -379,6 +422,10 @@ class HttpConnection:
             for request_id in self._waiters:
                 self._respond(rpc.error_response(request_id, ended))
         return ended
+
+
+def _is_stream(response: httpx2.Response) -> bool:
+    return "text/event-stream" in response.headers.get("content-type", "")
 
 
 def _is_request(message: Json) -> bool:

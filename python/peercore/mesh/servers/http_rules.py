@@ -12,10 +12,11 @@ from typing import Any
 from peercore.agents import rpc
 from peercore.agents.rpc import Refused
 from peercore.base.attempts import Attempts
+from peercore.mesh.servers.config import Entry
 
 CONNECT_TIMEOUT_S = 10.0
 PASSING = (408, 429, 502, 503, 504)
-_MAX_REDIRECTS = 5
+_MAX_REDIRECTS, _MAX_KNOWN_REDIRECTS = 5, 100
 _FIRST_DELAY_S, _MAX_DELAY_S = 0.25, 4.0
 _RETRY_S, _INSIST_S = 2.0, 15.0  # the limits for the sum of the delays
 _HARMLESS = (
@@ -44,21 +45,26 @@ def within_origin(url: Any, reference: str) -> Any:
     return other.copy_with(userinfo=url.userinfo)
 
 
-async def send(library: Any, send_once: Callable[[Any], Awaitable[Any]], request: Any, insists: bool = False) -> Any:
+async def send(
+    library: Any, send_once: Callable[[Any], Awaitable[Any]], request: Any, entry: Entry, insists: bool = False
+) -> Any:
     """Return the last response to a request. Raises Refused, ValueError and the library's errors.
 
     Only status 429 shows that a request has not run: a proxy gives 503 also when it loses the server during one.
     With `insists` any passing failure is retried, and for longer. That is for what a running request depends on.
+    A 301 or 302 may also follow the work. So a call obeys it only if it changes a final slash, or is known: a
+    request that does no work, such as the handshake, was redirected between the same paths.
     """
 
     def may_repeat() -> bool:
         return insists or request.method == "GET" or is_harmless(rpc.salvage(request.content))
 
+    request.headers.update(entry.own_headers())
     attempts, left = Attempts(_FIRST_DELAY_S, _MAX_DELAY_S), _INSIST_S if insists else _RETRY_S
     while True:
         delay = attempts.next_delay()
         try:
-            response = await _follow_redirects(send_once, request)
+            response = await _follow_redirects(send_once, request, entry.redirects, may_repeat)
         except (library.ConnectError, library.ConnectTimeout) as error:
             if delay > left or not insists:  # the caller may have another provider
                 raise Refused(rpc.INTERNAL_ERROR, f"cannot connect to the server: {error!r}") from None
@@ -77,11 +83,22 @@ async def send(library: Any, send_once: Callable[[Any], Awaitable[Any]], request
         await asyncio.sleep(delay)
 
 
-async def _follow_redirects(send_once: Callable[[Any], Awaitable[Any]], request: Any) -> Any:
+async def _follow_redirects(
+    send_once: Callable[[Any], Awaitable[Any]],
+    request: Any,
+    known: set[tuple[str, str]],
+    may_repeat: Callable[[], bool],
+) -> Any:
     for _ in range(_MAX_REDIRECTS):
         response = await send_once(request)
         has_run = response.status_code == 303 and request.method != "GET"
         if has_run or not response.has_redirect_location:
+            return response
+        old, new = request.url.path, request.url.join(response.headers["location"]).path
+        if request.method != "POST" or may_repeat():
+            if len(known) < _MAX_KNOWN_REDIRECTS:
+                known.add((old, new))
+        elif response.status_code < 303 and (old, new) not in known and new != f"{old}/" and old != f"{new}/":
             return response
         await response.aclose()
         request.url = within_origin(request.url, response.headers["location"])

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -16,10 +17,11 @@ from peercore.agents.masking import Mask
 from peercore.agents.process import Process
 from peercore.agents.roots import Roots
 from peercore.agents.stdio import StdioAgent
+from peercore.base import randomness
 from peercore.base.logs import printable
 from peercore.base.paths import user_path
 from peercore.base.task_group import TaskGroup
-from peercore.mesh.agents import MeshAgents
+from peercore.mesh.agents import MARK_HEADER, MeshAgents, mark_of
 from peercore.mesh.member_list import MemberList
 from peercore.mesh.servers.config import Entry, read_config
 from peercore.mesh.servers.guarded import Guarded
@@ -89,11 +91,24 @@ class Servers:
                 if problem != str(error):
                     logger.error("The configuration is refused, and the servers go on as before: %s", error)
                 problem = str(error)
+                with suppress(OSError, ValueError):
+                    await self._obey_readable(file)
 
-    def _apply(self, file: _File, entries: dict[str, Entry], left_out: dict[str, str]) -> None:
+    async def _obey_readable(self, file: _File) -> None:
+        """Stop what the readable files no longer allow. Start nothing, since an unreadable one may forbid it."""
+        async with file.reading:
+            entries, _ = await asyncio.to_thread(read_config, file.path, skips_unreadable=True)
+            for name in entries.keys() & file.served.keys():
+                entries[name].denied_tools |= file.served[name].denied_tools
+            self._withdraw_changed(file, entries)
+
+    def _withdraw_changed(self, file: _File, entries: dict[str, Entry]) -> None:
         for name in [name for name, entry in file.served.items() if entries.get(name) != entry]:
             del file.served[name]
             self._agents.unregister_agent(name)
+
+    def _apply(self, file: _File, entries: dict[str, Entry], left_out: dict[str, str]) -> None:
+        self._withdraw_changed(file, entries)
         for name in [name for name in entries if name not in file.served]:
             try:
                 self._register(name, entries[name])
@@ -110,9 +125,12 @@ class Servers:
     def _register(self, name: str, entry: Entry) -> None:
         if name in self._agents.list_agents():
             raise ValueError("this member has another agent of that name")
-        mask = Mask(entry.secrets)
+        mask = Mask(entry.secrets).keeping_program(entry.program)
         if entry.url:
             mask.cover_http_logs()
+        if entry.url and entry.allow is None:
+            salt = randomness.token(8).hex()  # the mesh's id is known only once the member has joined
+            entry.own_headers = lambda: {MARK_HEADER: mark_of(self._agents.mesh_id, salt)}
         if entry.type == "a2a":
             from peercore.mesh.servers.http_a2a import HttpA2aAgent
 

@@ -10,6 +10,7 @@ import re
 from collections.abc import Iterable
 from difflib import get_close_matches
 from fnmatch import fnmatchcase
+from functools import lru_cache
 from pathlib import Path
 from typing import Any
 
@@ -21,16 +22,23 @@ _ALLOWED: list[_Keys] = [("mcp", "allowed"), ("allowMCPServers",), ("allowedMcpS
 _DENIED: list[_Keys] = [("mcp", "excluded"), ("excludeMCPServers",), ("deniedMcpServers",)]
 _DENIED += [("disabledMcpServers",), ("disabledMcpjsonServers",)]
 _DENIED_TOOLS: list[_Keys] = [("permissions", "deny"), ("tools", "exclude"), ("excludeTools",)]
-_ALL_OFF: dict[_Keys, object] = {("admin", "mcp", "enabled"): False, ("isLocalDevMcpEnabled",): False}
-_ALL_OFF |= {("chat.mcp.enabled",): False, ("chat.mcp.access",): "none"}
-_SETTINGS = [".".join(keys) for keys in (*_ALLOWED, *_DENIED, *_DENIED_TOOLS, *_ALL_OFF)]
-_HARMLESS = ("mcpServers", "enabledMcpServers", "enabledMcpjsonServers", "chat.mcp.apps.enabled")
+_DENIED_TOOLS += [("permissions", "ask")]  # a member has nobody to ask
+_ALL_OFF: dict[_Keys, list[object]] = {("admin", "mcp", "enabled"): [False], ("isLocalDevMcpEnabled",): [False]}
+_ALL_OFF |= {("chat.mcp.enabled",): [False], ("chat.mcp.access",): ["none", "registry"]}
+_SETTINGS = tuple(".".join(keys) for keys in (*_ALLOWED, *_DENIED, *_DENIED_TOOLS, *_ALL_OFF))
+_HARMLESS = ("mcpServers", "enabledMcpServers", "enabledMcpjsonServers", "name")
+_OTHER_OF_VS_CODE = re.compile(r"chat\.(?!mcp\.\w+$)")
+RESTRICTING = ("allow", "tools", "disabled", "enabled", "disabledTools", "excludeTools", "includeTools")
+"""The keys that restrict within an entry."""
+_IDLE = {"enabled": True, "disabled": False, "disabledTools": [], "deny": [], "exclude": []}
 _RESTRICTING_WORDS = re.compile(
     r"(?:allow(?:ed|s)?|den(?:y|ied)|(?:block|restrict)(?:ed)?|(?:in|ex)cluded?|(?:dis|en)abled?|(?:white|black)list"
     r"|permissions?|policy|filter|only|active|off|is|list|names?|(?:tool|member|caller|peer)s?|users)+"
+    r"(?:from|agents?|clients?|hosts|roles|groups)?"
 )
 
 
+@lru_cache(4096)  # the files are read every second
 def misspelt(key: str, restricting: Iterable[str], harmless: Iterable[str], cutoff: float) -> str | None:
     """Return the restricting key that an unknown one resembles, unless it resembles a harmless one more."""
     known = {_letters(each): None for each in harmless} | {_letters(each): each for each in restricting}
@@ -38,9 +46,11 @@ def misspelt(key: str, restricting: Iterable[str], harmless: Iterable[str], cuto
     return known[closest[0]] if closest else None
 
 
+@lru_cache(4096)
 def seems_to_restrict(key: str) -> bool:
-    """Return whether a key is made only of the words that restrictions have, as "blockedTools" is."""
-    return bool(_RESTRICTING_WORDS.fullmatch(_letters(key)))
+    """Return whether a key is made only of the words that restrictions have, as "blockedTools" is, or is nearly one."""
+    is_near = get_close_matches(_letters(key), ("exclude", "include", "deny", "blockedtools"), 1, 0.75)
+    return bool(is_near or _RESTRICTING_WORDS.fullmatch(_letters(key)))
 
 
 def is_denied(tool: str, patterns: Iterable[str]) -> bool:
@@ -55,7 +65,7 @@ class Switches:
     def __init__(self, path: Path, document: Document, project: Path | None = None) -> None:
         self._path, self._document = path, document
         value = document.value
-        self._off = [".".join(keys) for keys, off in _ALL_OFF.items() if self._at(keys) == off]
+        self._off = [".".join(keys) for keys, off in _ALL_OFF.items() if self._at(keys) in off]
         self._allowed = {".".join(keys): self._list(keys, True) for keys in _ALLOWED if self._at(keys) is not None}
         self._denied = [(".".join(keys), self._list(keys, True)) for keys in _DENIED]
         self._tool_rules = [(keys, rule) for keys in _DENIED_TOOLS for rule in self._list(keys)]
@@ -68,21 +78,26 @@ class Switches:
         if path.name == "mcp-server-enablement.json" and isinstance(value, dict):  # Gemini CLI
             self._denied.append(("enabled", [name for name in value if self._at((name, "enabled")) is False]))
 
-    def misspelling(self) -> str | None:
+    def misspelling(self, is_served: bool) -> str | None:
         """Return the cause for leaving all entries out, if a setting looks like one that was meant to restrict."""
-        top = self._document.value
+        top = self._document.value if isinstance(self._document.value, dict) else {}
         groups = [name for name in ("mcp", "permissions", "tools") if isinstance(top.get(name), dict)]
         for key in [*top, *(f"{name}.{each}" for name in groups for each in top[name])]:
             is_flat = key in top and key.startswith(("mcp.", "permissions.", "tools."))
-            if (is_flat or key not in _SETTINGS) and (meant := misspelt(key, _SETTINGS, _HARMLESS, 0.85)):
+            is_unknown = is_flat or not (key in (*_SETTINGS, "permissions") or _OTHER_OF_VS_CODE.match(key))
+            if is_unknown and (meant := misspelt(key, _SETTINGS, _HARMLESS, 0.85)):
                 outer, _, inner = meant.partition(".")
                 place = f'"{inner}" within "{outer}"' if outer in ("mcp", "permissions", "tools") else f'"{meant}"'
-                return f"the file's key {key!r} looks like a misspelling of {place}"
+                return f"the key {key!r} in {self._path} looks like a misspelling of {place}"
         for key in top["mcp"] if "mcp" in groups else ():
             if f"mcp.{key}" not in _SETTINGS and seems_to_restrict(key):
-                return f"the file's key 'mcp.{key}' seems to restrict, but only mcp.allowed and mcp.excluded do"
-        if stray := [key for key in ("allow", "disabled", "disabledTools", "includeTools") if top.get(key)]:
-            return f"the file's key {stray[0]!r} belongs into an entry"
+                return f"the key 'mcp.{key}' in {self._path} seems to restrict; only mcp.allowed and mcp.excluded do"
+        known = [*_SETTINGS, *_HARMLESS, *groups]
+        known += ["allowedTools"] * (self._path.name in ("settings.json", ".claude.json"))  # these run unasked
+        for key, value in top.items() if is_served else ():
+            is_unknown = key not in known and "." not in key and value not in (None, _IDLE.get(key))
+            if is_unknown and (seems_to_restrict(key) or misspelt(key, RESTRICTING, _HARMLESS, 0.8)):
+                return f"the file's key {key!r} seems to restrict, but does so only within an entry"
         return None
 
     def check(self, title: str, command: list[str], url: str) -> None:

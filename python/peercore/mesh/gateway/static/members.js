@@ -3,7 +3,7 @@
 import { byId, duration, html, item, moment, show, svg } from "./dom.js";
 
 const STATUSES = ["alive", "suspect", "dead", "left"];
-const RADIUS_X = 235, RADIUS_Y = 140;
+const RADIUS_X = 235, RADIUS_Y = 140, EDGE_X = 300, HALF_LETTER = 6.5;
 const MAX_LABELS = 14, MEMBERS_PER_RING = 50, MAX_RINGS = 6;
 
 /** Shows the members. Those that are not in `names` are left out of the list, and faded in the picture. */
@@ -17,6 +17,8 @@ export function showMembers({ name, members }, names) {
 
 const statusOf = (status, text) => html("span", { class: `status ${status}` }, text);
 const shorten = (text) => (text.length > 16 ? `${text.slice(0, 15)}…` : text);
+/** Returns how far to move a name at `x`, so that it stays in the picture also in the large type of a phone. */
+const inward = (x, text) => -Math.sign(x) * Math.max(0, Math.abs(x) + shorten(text).length * HALF_LETTER - EDGE_X);
 const linkText = (member) => `${member.transport} · ${duration(member.rtt)}`;
 
 function row(member, ownName) {
@@ -73,7 +75,7 @@ function layOut(members, hasGaps) {
   return { places, regions };
 }
 
-const regionLabel = ({ name, x, y }) => svg("text", { x, y, class: "name" }, shorten(name));
+const regionLabel = ({ name, x, y }) => svg("text", { x: x + inward(x, name), y, class: "name" }, shorten(name));
 
 function link({ member, x, y }, { fade, hasLabel }) {
   const label = hasLabel ? svg("text", { x: x * 0.6, y: y * 0.6 }, linkText(member)) : "";
@@ -84,7 +86,7 @@ function dot({ member, x, y }, { fade, hasLabel, radius }) {
   const facts = [member.name, member.status, member.region, member.transport && linkText(member)];
   const top = y < -1 ? -radius - 26 : radius + 14;
   const labels = [
-    svg("text", { y: top, class: "name" }, shorten(member.name)),
+    svg("text", { x: inward(x, member.name), y: top, class: "name" }, shorten(member.name)),
     svg("text", { y: top + 13 }, shorten(member.region ?? "")),
   ];
   return svg(
