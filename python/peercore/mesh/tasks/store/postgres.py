@@ -27,6 +27,7 @@ with needs_extra("postgres", "tasks_url"):
     from peercore.queue.postgres.session import Session
 
 _DIALECT = {"serial": "bigserial", "blob": "bytea"} | dict.fromkeys(("now", "age"), "date_part('epoch', now())")
+_DIALECT["cutoff"] = _DIALECT["age"] + " - ?"
 _SHARED_TABLES = (
     "CREATE TABLE peercore_job_store (version integer PRIMARY KEY, scope text NOT NULL)",
     """CREATE TABLE peercore_job_owners (
