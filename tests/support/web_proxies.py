@@ -33,11 +33,13 @@ def behind_nginx(address, more="proxy_http_version 1.1;"):
 class Office:
     """Its firewall refuses WebSockets to all but 127.0.0.1, or `drops` them. Its proxy takes every host for that one.
 
-    `requests` are those that the proxy has got. A `response` takes the place of its consent.
+    `requests` are those that the proxy has got. A `response` takes the place of its consent, in the first
+    `refusals` of them.
     """
 
     def __init__(self):
         self.drops, self.response, self.requests, self.port = False, None, [], 0
+        self.refusals = float("inf")
         self._connect, self._writers = happy_eyeballs.connect, []
 
     def cut(self):
@@ -56,7 +58,7 @@ class Office:
         self._writers.append(writer)
         with contextlib.suppress(OSError, EOFError), contextlib.closing(writer):
             self.requests.append(request := (await reader.readuntil(b"\r\n\r\n")).decode())
-            if self.response is not None:
+            if self.response is not None and len(self.requests) <= self.refusals:
                 writer.write(self.response + request.encode())
                 return
             far_reader, far_writer = await asyncio.open_connection("127.0.0.1", request.split()[1].rpartition(":")[2])

@@ -11,6 +11,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import TypeVar
 
+from peercore.base.attempts import Attempts
 from peercore.base.race import first_success
 from peercore.base.url import Url, parse_url, scheme_of
 from peercore.base.variables import unquoted
@@ -23,12 +24,17 @@ _Result = TypeVar("_Result")
 
 DIRECT_HEAD_START_S = 2.0
 _PROXY_HEAD_START_S = 0.25
+_RETRIES, _FIRST_RETRY_S = 2, 0.5
 _MAX_REMEMBERED = 256
 _MAX_RESPONSE_BYTES = 16 << 10
 _UNAUTHORIZED = b"407", b"401"  # tinyproxy sends the second for a wrong password
 
 _proxied: dict[tuple[str, int], None] = {}
 """The hosts and ports that the proxy has reached last. A relayed link takes two dials, and each would wait again."""
+
+
+class _Busy(ConnectionError):
+    """The proxy has refused with a status that may pass."""
 
 
 async def directly_or_by_proxy(
@@ -48,11 +54,14 @@ async def directly_or_by_proxy(
         return await _tunnel(_read(variable), to)
 
     async def attempt(is_proxied: bool) -> tuple[bool, _Result] | None:
-        try:
-            return is_proxied, await connect(open_socket if is_proxied else None)
-        except (OSError, UnicodeError) as error:
-            causes[is_proxied] = str(error) or type(error).__name__
-            return None
+        async for attempts in Attempts(_FIRST_RETRY_S, _RETRIES * _FIRST_RETRY_S):
+            try:
+                return is_proxied, await connect(open_socket if is_proxied else None)
+            except (OSError, UnicodeError) as error:
+                causes[is_proxied] = str(error) or type(error).__name__
+                if not isinstance(error, _Busy) or attempts.failures == _RETRIES:
+                    break
+        return None
 
     was_proxied = place in _proxied
     head_start = _PROXY_HEAD_START_S if was_proxied else DIRECT_HEAD_START_S
@@ -119,7 +128,8 @@ async def _tunnel(proxy: str, to: Url) -> socket.socket:
             raise ConnectionError("its response is not HTTP")
         if not status[1].startswith(b"2"):
             advice = ": it needs another user or password" if status[1] in _UNAUTHORIZED else ""
-            raise ConnectionError(f"it refuses with status {status[1].decode()}{advice}")
+            kind = _Busy if status[1].startswith((b"429", b"5")) else ConnectionError
+            raise kind(f"it refuses with status {status[1].decode()}{advice}")
     except BaseException:
         tunnel.close()
         raise

@@ -54,11 +54,22 @@ async def test_a_silent_firewall_is_waited_for_only_once(proxy, inside, outside,
 async def test_a_direct_way_needs_no_proxy_even_after_the_proxy_has_worked(proxy, inside, outside, monkeypatch):
     await inside.dial(at(outside))
     monkeypatch.setattr(web_proxy.happy_eyeballs, "connect", lambda host, port: proxy.firewall("127.0.0.1", port))
-    proxy.response = b"HTTP/1.1 503 Unavailable\r\n\r\n"
+    proxy.response = b"HTTP/1.1 403 Forbidden\r\n\r\n"
     for number in (3, 4):
         async with Node(identity(number), None) as another:
             assert await another.dial(at(outside)) == outside.peer_id
     assert len(proxy.requests) == 2
+
+
+@pytest.mark.parametrize("status", [429, 502, 503])
+async def test_a_busy_proxy_is_asked_again(proxy, inside, outside, monkeypatch, status):
+    monkeypatch.setattr(web_proxy, "_FIRST_RETRY_S", 0.01)
+    proxy.response = b"HTTP/1.1 %d Busy\r\n\r\n" % status
+    with pytest.raises(OSError, match=f"it refuses with status {status}"):
+        await inside.dial(at(outside))
+    assert len(proxy.requests) == 3
+    proxy.requests, proxy.refusals = [], 1
+    assert await inside.dial(at(outside)) == outside.peer_id
 
 
 @pytest.mark.parametrize("written", [PASSWORD, "hun%2Fter%232%40x"])
