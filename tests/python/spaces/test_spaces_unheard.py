@@ -44,6 +44,17 @@ async def test_first_handlers_get_the_latest_change_of_each_key(meshes, has_time
     assert (set(first), len(first), first) == (expected, 4, second)
 
 
+@pytest.mark.parametrize("other", [{"name": "new"}, {"name": "new", "keep": 60}, {"name": "new", "keep": -1}])
+async def test_spaces_may_be_opened_together(meshes, other):
+    ben, _ = await returned(meshes, change_all)
+    space, _ = await asyncio.gather(ben.space("plan"), ben.space(**other), return_exceptions=True)
+    heard = listen(space)
+    await until(lambda: not space._state.unheard.is_offered)
+    late = listen(space)
+    await space.sync()
+    assert (len(heard), late) == (4, [])
+
+
 async def test_later_handlers_get_only_later_changes(meshes):
     ben, _ = await returned(meshes, change_all)
     space = await ben.space("plan")

@@ -17,6 +17,7 @@ from peercore.mesh.spaces.folder_lock import FolderLock
 from peercore.mesh.spaces.replica import Replica
 from peercore.mesh.spaces.replicas import Replicas
 from peercore.mesh.spaces.state import Change, SharedCounter, SharedMap, SharedSet
+from peercore.mesh.spaces.state.unheard import Offers
 from peercore.node.errors import NodeClosed
 from peercore.node.node import Node
 
@@ -178,6 +179,7 @@ class Spaces:
         self._new_run = partial(Replicas, node, members, roster, folder, self.lock, check_int("space_quota", quota))
         self._run = self._new_run()
         self._opened: dict[Definition, Space] = {}
+        self._offers = Offers()
 
     @property
     def running(self) -> bool:
@@ -212,8 +214,9 @@ class Spaces:
 
     async def open(self, name: str, *, members: Iterable[str] | None = None, keep: float | None = None) -> Space:
         """As `Mesh.space`."""
-        space = await self.open_for_command(name, members, keep)
-        space._state.unheard.offer()
+        with self._offers.opening():
+            space = await self.open_for_command(name, members, keep)
+            self._offers.add(space._state.unheard)
         return space
 
     async def open_for_command(self, name: str, members: Iterable[str] | None, keep: float | None = None) -> Space:

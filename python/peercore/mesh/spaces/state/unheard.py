@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 
 from peercore.mesh.spaces.state.changes import EncodedChange, size_of
 
 _MAX_BYTES = 16 << 20
-_HANDOVER_ITERATIONS = 3  # of the loop, in which `wait_for` or `gather` passes a task's result to its caller
+_HANDOVER_ITERATIONS = 8  # of the loop, in which `wait_for` and `gather` pass a task's result to its caller
 
 
 @dataclass
@@ -23,7 +24,7 @@ class Unheard:
     """The last author of each such key, by collection and key. The values are in the store.
 
     It *collects* from the start of the mesh, is *offered* to new handlers when the program first opens the space, and
-    ends when the program next awaits.
+    ends when the program next awaits anything else.
     """
 
     def __init__(self, budget: Budget) -> None:
@@ -43,20 +44,44 @@ class Unheard:
                 self._bytes += size
             self.authors[collection, key] = author
 
-    def offer(self) -> None:
-        """Note that the running task is getting the space. Only the first call counts."""
-        if self.is_collecting and not self.is_offered:
-            self.is_offered = True
-            asyncio.get_running_loop().call_soon(self._end_after, asyncio.current_task(), _HANDOVER_ITERATIONS)
-
     def end(self) -> None:
         """Forget all, and collect no more."""
         self._budget.left += self._bytes
         self.authors, self._bytes = {}, 0
         self.is_collecting = self.is_offered = False
 
+
+class Offers:
+    """Keeps what is offered while any space is being opened, since a program may wait for several at once."""
+
+    def __init__(self) -> None:
+        self._offered: list[Unheard] = []
+        self._openings = 0
+        self._ending: asyncio.Handle | None = None
+
+    @contextmanager
+    def opening(self) -> Iterator[None]:
+        """Enclose the running task's wait for a space."""
+        loop, opener = asyncio.get_running_loop(), asyncio.current_task()
+        self._openings += 1
+        if self._ending:
+            self._ending.cancel()
+        try:
+            yield
+        finally:
+            self._openings -= 1
+            if not self._openings:
+                self._ending = loop.call_soon(self._end_after, opener, _HANDOVER_ITERATIONS)
+
+    def add(self, unheard: Unheard) -> None:
+        """Note that the program is getting a space. Only the first time counts."""
+        if unheard.is_collecting and not unheard.is_offered:
+            unheard.is_offered = True
+            self._offered.append(unheard)
+
     def _end_after(self, opener: asyncio.Task[object] | None, iterations: int) -> None:
         if iterations and opener is not None and opener.done():
-            asyncio.get_running_loop().call_soon(self._end_after, opener, iterations - 1)
+            self._ending = asyncio.get_running_loop().call_soon(self._end_after, opener, iterations - 1)
         else:
-            self.end()
+            while self._offered:
+                self._offered.pop().end()
