@@ -10,7 +10,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, TypeVar
 
-from peercore.base.log_mark import check_log, mark_log, unmark_log
+from peercore.base.log_mark import RENEW_COMMITS, check_log, mark_log, renew_mark, unmark_log
 from peercore.base.owners import make_file_for_owner
 from peercore.base.serial_thread import SerialThread
 
@@ -49,6 +49,7 @@ class Database:
         self.path, self._version, self._tables, self._has_log = path, version, tables, has_log
         self._waiting: deque[tuple[_Work, asyncio.Future[Any]]] = deque()
         self._thread: SerialThread | None = None
+        self._commits = 0
 
     async def open(self, *, is_exclusive: bool = False) -> None:
         """Open the file, or make it. `is_exclusive` keeps other processes out. Raises OSError."""
@@ -140,11 +141,16 @@ class Database:
     def _drain(self) -> None:
         while self._waiting:
             works, futures = zip(*[self._waiting.popleft() for _ in range(len(self._waiting))], strict=True)
+            changes = self._db.total_changes
             try:
                 with self._db:
                     outcomes: list[_Outcome] = [(work(self._db), None) for work in works]
             except Exception:
                 outcomes = [self._run_alone(work) for work in works]
+            if self.path and self._db.total_changes != changes and not outcomes[-1][1]:
+                if self._commits % RENEW_COMMITS == 0:
+                    renew_mark(self.path, self._db)
+                self._commits += 1
             with suppress(RuntimeError):  # the loop is closed
                 futures[0].get_loop().call_soon_threadsafe(_settle, futures, outcomes)
 

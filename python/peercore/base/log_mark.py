@@ -20,7 +20,9 @@ from peercore.base.owners import open_for_owner
 _VERSION = 1
 _MARK = struct.Struct(">BiI")  # the version, the database's number, and the log's first salt
 _SALT = struct.Struct(">16xI12x")  # in the log's header
-_MAX_RESTARTS = 1 << 26  # of a log. Each adds one to the salt, and a new log has a random one.
+_MAX_RESTARTS = 1 << 10  # of a log. Each adds one to the salt, and a new log has a random one.
+RENEW_COMMITS = 32
+"""How often a writer calls `renew_mark`. A commit restarts the log at most once."""
 
 
 def check_log(database: Path) -> None:
@@ -28,7 +30,7 @@ def check_log(database: Path) -> None:
     log, mark = _files_of(database)
     try:
         version, number, first_salt = _MARK.unpack(content := mark.read_bytes())
-        if version != _VERSION or (_salt_of(log) - first_salt) % (1 << 32) > _MAX_RESTARTS:
+        if version != _VERSION or _restarts_of(log, first_salt) > _MAX_RESTARTS:
             return
         # The mark is read again, since another process may be opening the database.
         if _number_in(database) == number or mark.read_bytes() != content:
@@ -42,7 +44,7 @@ def check_log(database: Path) -> None:
 
 
 def mark_log(database: Path, db: sqlite3.Connection) -> None:
-    """Mark the log of a database that has just been opened, if it has one. A failure leaves the log without a mark."""
+    """Mark the log of a database outside a transaction, if it has one. A failure may leave it without a mark."""
     log, mark = _files_of(database)
     with suppress(OSError, sqlite3.Error, struct.error), ExitStack() as files:
         if db.execute("PRAGMA journal_mode").fetchone() != ("wal",):
@@ -60,6 +62,15 @@ def mark_log(database: Path, db: sqlite3.Connection) -> None:
             os.write(file, _MARK.pack(_VERSION, number, _salt_of(log)))
 
 
+def renew_mark(database: Path, db: sqlite3.Connection) -> None:
+    """Mark a log again if an attempt has failed, also in another process, or if the log is about to outrun its mark."""
+    log, mark = _files_of(database)
+    with suppress(OSError, struct.error):
+        if _restarts_of(log, _MARK.unpack(mark.read_bytes())[2]) <= _MAX_RESTARTS // 2:
+            return
+    mark_log(database, db)
+
+
 def unmark_log(database: Path) -> None:
     """Delete the mark of a database that has been closed, if its log has gone."""
     log, mark = _files_of(database)
@@ -70,6 +81,10 @@ def unmark_log(database: Path) -> None:
 
 def _files_of(database: Path) -> tuple[Path, Path]:
     return Path(f"{database}-wal"), Path(f"{database}-wal-mark")
+
+
+def _restarts_of(log: Path, first_salt: int) -> int:
+    return (_salt_of(log) - first_salt) % (1 << 32)
 
 
 def _salt_of(log: Path) -> int:

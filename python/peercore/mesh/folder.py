@@ -208,14 +208,19 @@ def _rows(db: sqlite3.Connection, query: str, *values: object) -> list[Any]:
 
 def _check_logs(path: Path) -> None:
     """Refuse all foreign logs at once. Some parts open their files late, or let the member run without them."""
-    refusals = []
+    refusals, doubts = [], []
     for database in sorted([*path.glob("*.db"), *path.glob("*/*.db")]):
+        logs = [Path(f"{database}-journal"), Path(f"{database}-wal")]
         try:
             check_log(database)
         except OSError as error:
             refusals.append(str(error))
+            logs.pop()
+        # Not even a mark that fits is proof, since a backup that was made during the crashed run has its number.
+        advice = f"may be foreign too. If the backup has {database.name} but not this file, delete"
+        doubts += [f"{log} {advice} {log}*" for log in logs if log.exists()]
     if refusals:
-        raise OSError("\n".join(refusals))
+        raise OSError("\n".join(refusals + doubts))
 
 
 def _identity_in(path: Path) -> Identity:

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from peercore.base import clock
+from peercore.base import clock, log_mark
 from peercore.base.age_clock import AgeClock
 from peercore.base.database import Database
 from peercore.base.log_mark import check_log
@@ -71,6 +71,26 @@ async def test_a_database_that_is_open_twice_keeps_a_true_mark(tmp_path):
         check_log(tmp_path / "a.db")
         assert (tmp_path / "a.db-wal-mark").stat().st_size
         assert await first.read("SELECT count(*) FROM rows") == [(30,)]
+
+
+async def test_a_mark_that_has_failed_is_made_after_a_later_commit(tmp_path):
+    with closing(Database(tmp_path / "a.db", 1, ["rows (value)"])) as database:
+        await database.open()
+        for _ in range(2):
+            (mark := tmp_path / "a.db-wal-mark").write_bytes(b"")  # as a full disk or another process leaves it
+            for _ in range(log_mark.RENEW_COMMITS):
+                await database.transact(lambda db: db.execute("INSERT INTO rows VALUES (0)").close())
+            assert mark.stat().st_size
+
+
+async def test_a_long_run_keeps_a_mark_that_applies(tmp_path, monkeypatch):
+    monkeypatch.setattr(log_mark, "_MAX_RESTARTS", 10)
+    await run(tmp_path / "live", 1)
+    shutil.copytree(tmp_path / "live", tmp_path / "backup")
+    await run(tmp_path / "live", 200, tmp_path / "crashed")
+    shutil.copytree(tmp_path / "backup", tmp_path / "crashed", dirs_exist_ok=True)
+    with pytest.raises(OSError, match="another copy"):
+        check_log(tmp_path / "crashed/a.db")
 
 
 async def test_a_kept_mark_and_a_kept_clock_are_read(tmp_path, monkeypatch):

@@ -197,10 +197,18 @@ async def test_a_backup_over_a_crash_is_refused_with_all_that_is_to_be_deleted(m
     await server.stop()
     assert len((await (await meshes.start("crashed")).space("log")).history()) == 2
     shutil.copytree(backup, meshes.root / "restored", dirs_exist_ok=True)
+    (meshes.root / "restored/mesh.db-journal").touch()
+    shutil.copy(meshes.root / "restored/jobs.db-wal-mark", meshes.root / "restored/spaces/spaces.db-wal-mark")
     with pytest.raises(OSError, match="another copy") as refusal:
         await meshes.start("restored")
     logs = [Path(each) for each in re.findall(r"delete (\S+)\*", str(refusal.value))]
-    assert [each.name for each in logs] == ["groups.db-wal", "jobs.db-wal", "mail.db-wal", "spaces.db-wal"]
+    assert [each.name for each in logs] == [
+        "groups.db-wal",
+        "jobs.db-wal",
+        "mail.db-wal",
+        "mesh.db-journal",
+        "spaces.db-wal",
+    ]
     for each in logs:
         each.unlink()
     assert len((await (await meshes.start("restored")).space("log")).history()) == 1
