@@ -1,6 +1,7 @@
 """Copies of a space's events without a mesh: the test carries their news and starts their pulls."""
 
 import asyncio
+import contextlib
 from collections import Counter
 
 import pytest
@@ -36,8 +37,8 @@ class Frame:
 
         return self.database.transact(run)
 
-    async def make_room(self):
-        pass
+    def lent_room(self):
+        return contextlib.nullcontext()
 
     def check_loop(self):
         pass

@@ -223,7 +223,7 @@ async def test_unreadable_and_expired_letters_end_and_are_counted(tmp_path, monk
     async with opened(tmp_path) as (store, entries):
         box = Box(store, "ben", counts := Counter())
         for entry in entries:
-            box.adopt(entry)
+            box.adopt(entry, 3600)
         assert await box.read(list(box.backlog.mails.values())) == []
     assert counts == {"found": 2, "expired": 1, "dead": 1}
     assert rows(tmp_path, "SELECT sealed, dead IS NOT NULL FROM letters") == [("[]", 1)]

@@ -40,3 +40,21 @@ async def test_pruning_frees_a_full_disk_again_and_again(meshes, size, restarts,
             if last == "another program":
                 disk.free()
         await ann.stop()
+
+
+@pytest.mark.parametrize("count", [5, 150])
+async def test_the_reserve_outlasts_a_program_that_takes_all_free_room(meshes, count):
+    with small_disk(meshes.root / "disk", 12) as disk:
+        ann = await meshes.start("disk/ann", create=True)
+        await (await ann.space("small")).append("note")
+        for _ in range(count):
+            await (await ann.space("large")).append("frame", bytes(20_000))
+        for name in ("small", "large"):
+            await ann.stop()
+            disk.fill()
+            await ann.start()
+            log = await ann.space(name, keep=0.01)
+            await until(lambda: ann.get_stats()["spaces_events_pruned"])
+            await until(lambda log=log: not log.history())
+            disk.fill()
+        await ann.stop()

@@ -32,12 +32,12 @@ class Box:
         self._rows: dict[str, int] = {}  # by the letter's id
         self._lock = asyncio.Lock()  # held from the check of the quota until the letter counts towards it
 
-    def adopt(self, entry: Stored) -> None:
-        """Take over a letter that an earlier run has left."""
+    def adopt(self, entry: Stored, ttl: float) -> None:
+        """Take over a letter that an earlier run has left. A wrong clock delays its end to at most `ttl` from now."""
         if entry.id in self._rows:  # a commit seemed to fail, and the letter was stored again
             self._store.end(entry.number)
             return
-        left = math.inf if entry.expires is None else entry.expires - self._store.clock.now()
+        left = math.inf if entry.expires is None else self._store.clock.left(entry.expires, ttl)
         self._hold(Held(entry.id, entry.sender, entry.size, clock.uptime() + left), entry.number)
         self._counts["found"] += 1
 

@@ -137,7 +137,7 @@ class Mail(Protocol):
         except OSError as error:
             raise MailboxError(f"{error}. If a file is damaged, replace or delete the whole folder mail/") from error
         for entry in entries:
-            self._route(entry.receiver).box.adopt(entry)
+            self._route(entry.receiver).adopt(entry)
         for route in self._routes.values():
             route.box.expire()
         self.inbox.open()

@@ -58,6 +58,7 @@ from peercore.node.errors import RequestFailed, UnknownPeer
 if TYPE_CHECKING:
     from peercore.mesh.hubs import Hubs
     from peercore.mesh.mail.box import Box
+    from peercore.mesh.mail.migration import Stored
     from peercore.mesh.mail.store import Store
     from peercore.mesh.member_list import MemberList
     from peercore.node.protocol import Protocol, Timer
@@ -125,6 +126,10 @@ class Route:
         self._is_stalled = False  # the receiver has not responded to the latest offer
         self._progress = 0  # grows whenever a letter gets further
         self._throttle = LogThrottle(3, 60.0)
+
+    def adopt(self, entry: Stored) -> None:
+        """Take over a letter that an earlier run has left."""
+        self.box.adopt(entry, _PASSING_TTL_S)
 
     async def send(self, key: bytes, message_type: str, payload: bytes) -> None:
         """Send an own letter, and wait until it has got as far as it can. Calls keep their order."""

@@ -12,7 +12,7 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
-from peercore.base.age_clock import AgeClock
+from peercore.base.age_clock import MAX_LAG_S, AgeClock
 from peercore.base.atomic_file import DISK_FULL
 from peercore.base.database import Database
 from peercore.base.log_throttle import LogThrottle
@@ -38,7 +38,6 @@ _PAGE_BYTES = 4096
 _SPARE_BYTES = 256 << 10  # for the log of the marks and deletions that follow the last letter that fits
 _COPIED_BYTES = 1 << 20  # of old letters in one commit
 _MAX_DOUBTFUL = 10_000
-_CLOCK_LAG_S = 60.0  # a start must be able to tell that its wall clock is behind the newest letter
 
 
 def is_full(error: OSError) -> bool:
@@ -91,7 +90,7 @@ class Store:
     async def close(self) -> None:
         """Write what can be written, and close the file."""
         self._is_open = False
-        self.clock.save(_CLOCK_LAG_S)
+        self.clock.save(MAX_LAG_S)
         try:
             await self.flush()
         finally:
@@ -131,7 +130,7 @@ class Store:
             async with self._lock:
                 await self._migrate()
         assert not self._old, "after a restart, this letter would overtake the old ones"
-        self.clock.save(_CLOCK_LAG_S)
+        self.clock.save(MAX_LAG_S)
         entries = [
             Stored(next(self._numbers), receiver, sender, key, len(data), expires, None) for key, data in letters
         ]

@@ -7,7 +7,7 @@ import sqlite3
 from collections.abc import Callable
 from typing import TypeVar
 
-from peercore.base.age_clock import AgeClock
+from peercore.base.age_clock import MAX_LAG_S, AgeClock, moved
 from peercore.mesh.spaces.event_batch import Ref, start_of
 from peercore.mesh.spaces.event_store import EventStore, Update
 from peercore.mesh.spaces.part import Frame
@@ -72,7 +72,8 @@ class EventLog:
             self.tips.mark(ref, True)
         self.missing = sum(last - first + 1 for _, first, last in gaps)
         self.frame.set_size(totals.size)
-        await self.clock.load(await self.query(EventStore.last_stored_at))
+        move = f"UPDATE event_batches SET {moved('stored_at')} WHERE space = {self.frame.number}"
+        await self.clock.load(lambda db: EventStore(db, self.frame.number).last_stored_at(), move)
 
     def query(self, work: Callable[[EventStore], _Result]) -> asyncio.Future[_Result]:
         """Run work that changes no batch, tip or hole."""
@@ -87,7 +88,7 @@ class EventLog:
             update.finish()
             return update, result
 
-        self.clock.save()
+        self.clock.save(MAX_LAG_S)
         commit = self.frame.transact(run)
         commit.add_done_callback(self._follow)
         return (await asyncio.shield(commit))[1]

@@ -141,11 +141,11 @@ class EventStore:
         rows = self.run("SELECT stored_at FROM event_batches WHERE space = ? ORDER BY position DESC LIMIT 1")
         return rows[0][0] if rows else None
 
-    def expired(self, now: float, keep: float) -> list[Stored]:
-        """Return the first piece of the batches that have been here for `keep` seconds."""
+    def expired(self, cutoff: float) -> list[Stored]:
+        """Return the first piece of the batches that had arrived by a time."""
         oldest = f"SELECT position FROM event_batches WHERE space = ?1 ORDER BY position LIMIT {MAX_BATCHES}"
         query = f"{_BATCHES} AND position IN ({oldest}) AND stored_at <= ? ORDER BY position"
-        return _piece(self._db.execute(query, (self._space, now - keep)))
+        return _piece(self._db.execute(query, (self._space, cutoff)))
 
 
 class Update(EventStore):

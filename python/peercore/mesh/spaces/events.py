@@ -10,6 +10,7 @@ from graphlib import TopologicalSorter
 from typing import Any
 
 from peercore import _core, cbor
+from peercore.base.age_clock import MAX_LAG_S
 from peercore.base.logs import get_logger
 from peercore.mesh.spaces import event_pull, event_reader, event_store
 from peercore.mesh.spaces.event_batch import Header, encode_item
@@ -28,7 +29,6 @@ TABLES = event_store.TABLES + event_reader.TABLES
 COUNTERS = ("events_appended", "events_stored", "events_pruned", "prune_errors")
 
 _MIN_PRUNE_INTERVAL_S, _MAX_PRUNE_INTERVAL_S = 0.1, 20.0
-_CLOCK_LAG_S = 60.0
 _OVERLAPPING = """
 SELECT header, body FROM event_batches WHERE rowid IN (
     SELECT number FROM (
@@ -104,7 +104,7 @@ class Events:
     def save_clock(self, *, is_last: bool = False) -> None:
         """Store a step of the wall clock. At the end of a run, also store how old the events have become."""
         if self._log.tips:
-            self._log.clock.save(_CLOCK_LAG_S if is_last else math.inf)
+            self._log.clock.save(MAX_LAG_S if is_last else math.inf)
 
     async def load(self) -> None:
         """As `Part.load`."""
@@ -167,7 +167,7 @@ class Events:
             await asyncio.sleep(min(max(keep / 4, _MIN_PRUNE_INTERVAL_S), _MAX_PRUNE_INTERVAL_S))
 
     async def _prune_piece(self, keep: float) -> bool:
-        piece = await self._log.query(lambda store: store.expired(self._log.clock.now(), keep))
+        piece = await self._log.query(lambda store: store.expired(self._log.clock.cutoff(keep)))
         events = events_after(self._frame, piece, b"")
 
         def prune(store: Update) -> None:
@@ -179,7 +179,7 @@ class Events:
             try:
                 await self._log.update(prune)
             except OSError:
-                await self._frame.make_room()
-                await self._log.update(prune)
+                async with self._frame.lent_room():
+                    await self._log.update(prune)
             self._frame.count("events_pruned", len(events))
         return bool(piece)

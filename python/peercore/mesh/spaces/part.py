@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import sqlite3
 from collections.abc import Callable, Coroutine, Iterable
+from contextlib import AbstractAsyncContextManager
 from typing import Any, Protocol, TypeVar
 
 from peercore.identity import Identity
@@ -81,8 +82,8 @@ class Frame(Protocol):
     def transact(self, work: Callable[[sqlite3.Connection], _Result]) -> asyncio.Future[_Result]:
         """As `Database.transact`. The proofs of the authors that have been named are stored with it."""
 
-    async def make_room(self) -> None:
-        """Give up the room that is set aside on the disk, for a transaction that deletes. Raises OSError."""
+    def lent_room(self) -> AbstractAsyncContextManager[None]:
+        """Lend the room that is set aside on the disk to a transaction that deletes. Raises OSError."""
 
     async def read(self, query: str, *values: object) -> list[Any]:
         """As `Database.read`."""

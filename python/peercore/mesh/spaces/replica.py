@@ -148,7 +148,7 @@ class _Frame:
         self.space_id, self.number, self.identity = replica.id, replica.number, shared.identity
         self.name_of, self.check_open, self.check_member = replica.name_of, replica.check_open, replica.check_member
         self.transact, self.spawn, self.count = shared.store.transact, shared.protocol.spawn, shared.count
-        self.make_room, self.check_loop = shared.store.make_room, replica.check_loop
+        self.lent_room, self.check_loop = shared.store.lent_room, replica.check_loop
         self._shared, self._replica, self._part = shared, replica, part
 
     def check_write(self, growth: int) -> None:

@@ -45,16 +45,23 @@ class Reserve:
         self._path.unlink(missing_ok=True)
         self.is_missing = True
 
+    def take_back(self, db: sqlite3.Connection) -> None:
+        """Take what is left of the released room, before another program does. The log would keep it until it goes."""
+        with suppress(sqlite3.Error):  # this shares a transaction that writes
+            db.execute("PRAGMA wal_checkpoint(TRUNCATE)")
+        self.renew(db)
+        if self.is_missing and not self._path.exists():
+            self._allocate(min(_wanted_for(self._checked_size), shutil.disk_usage(self._database).free), 0)
+
     def _take(self, size: int) -> None:
-        if wanted := min(size - size % _STEP_BYTES, _MAX_BYTES):
-            held = self._path.stat().st_size if self._path.exists() else 0
-            # A commit that fits only into the log would leave that full for good. So new pages need room twice.
-            needed = max(wanted - held, 0) + 2 * max(size - self._database.stat().st_size, 0)
-            disk = shutil.disk_usage(self._database)
-            if disk.total and disk.free < needed:  # some file systems tell no sizes
-                raise OSError(errno.ENOSPC, f"the disk is full: it has {disk.free} bytes free", str(self._database))
-            if self.is_missing or held < wanted:  # the copy in a restored folder may be sparse
-                self._allocate(wanted, held)
+        wanted, held = _wanted_for(size), self._path.stat().st_size if self._path.exists() else 0
+        # A commit that fits only into the log would leave that full for good. So new pages need room twice.
+        needed = max(wanted - held, 0) + 2 * max(size - self._database.stat().st_size, 0)
+        disk = shutil.disk_usage(self._database)
+        if disk.total and disk.free < needed:  # some file systems tell no sizes
+            raise OSError(errno.ENOSPC, f"the disk is full: it has {disk.free} bytes free", str(self._database))
+        if self.is_missing or held < wanted:  # the copy in a restored folder may be sparse
+            self._allocate(wanted, held)
         self.is_missing = False
 
     def _allocate(self, wanted: int, held: int) -> None:
@@ -67,6 +74,10 @@ class Reserve:
                 raise
         finally:
             os.close(file)
+
+
+def _wanted_for(size: int) -> int:
+    return min(size - size % _STEP_BYTES + _STEP_BYTES, _MAX_BYTES)
 
 
 def _size_of(db: sqlite3.Connection) -> int:

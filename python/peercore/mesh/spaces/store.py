@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import sqlite3
-from collections.abc import Callable, Sequence
-from contextlib import suppress
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import asynccontextmanager, suppress
 from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
@@ -32,6 +32,7 @@ class Store:
         self.database = Database(folder and folder / "spaces.db", _VERSION, [*_TABLES, *tables])
         self.unsaved: _Rows = {}
         self._reserve = self.database.path and Reserve(self.database.path)
+        self._lending = asyncio.Lock()
 
     async def open(self) -> None:
         """Open the database, also on a full disk. Raises OSError."""
@@ -42,14 +43,22 @@ class Store:
 
     async def renew_reserve(self) -> None:
         """Set room aside for pruning, if that is due and possible."""
-        if self._reserve and self._reserve.is_missing:
+        if self._reserve and self._reserve.is_missing and not self._lending.locked():
             with suppress(OSError):
                 await self.database.transact(self._reserve.renew)
 
-    async def make_room(self) -> None:
-        """As `Frame.make_room`."""
-        if self._reserve:
-            await self.database.transact(self._reserve.release)
+    @asynccontextmanager
+    async def lent_room(self) -> AsyncIterator[None]:
+        """As `Frame.lent_room`."""
+        async with self._lending:
+            try:
+                if self._reserve:
+                    await self.database.transact(self._reserve.release)
+                yield
+            finally:
+                if self._reserve:
+                    with suppress(OSError):
+                        await self.database.transact(self._reserve.take_back)
 
     def exists(self) -> bool:
         """Return whether the member has ever kept a space on disk."""

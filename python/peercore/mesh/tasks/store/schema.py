@@ -27,8 +27,8 @@ Statement = tuple[str, Sequence[Any]]
 class Backend(Protocol):
     """A database. In its SQL, ``?`` stands for a value, and it fills in ``{serial}``, ``{blob}`` and ``{now}``.
 
-    It also fills in ``{age}`` with the time by which jobs expire, and ``{extra}`` with that column or, without
-    `has_extra`, with NULL.
+    It also fills in ``{age}`` with the time by which jobs age, ``{cutoff}`` with that time less a value, and
+    ``{extra}`` with that column or, without `has_extra`, with NULL.
     """
 
     has_extra: bool

@@ -9,13 +9,15 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, TypeVar
 
-from peercore.base.age_clock import AgeClock
+from peercore.base.age_clock import AgeClock, moved
 from peercore.base.database import Database
 from peercore.mesh.tasks.store.schema import ADD_EXTRA, TABLES, VERSION, Statement
 
 _Result = TypeVar("_Result")
 _DIALECT = {"serial": "INTEGER", "blob": "BLOB", "now": "((julianday('now') - 2440587.5) * 86400)", "extra": "extra"}
-_DIALECT["age"] = "age_now()"
+_DIALECT |= {"age": "age_now()", "cutoff": "age_cutoff(?)"}
+_NEWEST = "SELECT max(settled_at) FROM peercore_jobs"
+_MOVE = f"UPDATE peercore_jobs SET {moved('settled_at')} WHERE settled_at IS NOT NULL"
 
 
 def _add_extra(db: sqlite3.Connection) -> None:
@@ -28,6 +30,7 @@ class Sqlite:
     """A `Backend` whose file is made when it is first needed."""
 
     has_extra, connections = True, 0
+    may_move_times = False  # only the running member may, since its clock would not follow a command's move
 
     def __init__(self, folder: Path | None) -> None:
         self.folder, self._path = folder, folder / "jobs.db" if folder else None
@@ -64,12 +67,13 @@ class Sqlite:
     async def _prepare(self) -> None:
         self._clock = AgeClock(self._database.transact, "jobs")
 
-        def prepare(db: sqlite3.Connection) -> Any:
+        def prepare(db: sqlite3.Connection) -> None:
             _add_extra(db)
             db.create_function("age_now", 0, self._clock.now, deterministic=True)  # so a statement asks only once
-            return db.execute("SELECT max(settled_at) FROM peercore_jobs").fetchone()[0]
+            db.create_function("age_cutoff", 1, self._clock.cutoff, deterministic=True)
 
-        await self._clock.load(await self._database.transact(prepare))
+        await self._database.transact(prepare)
+        await self._clock.load(lambda db: db.execute(_NEWEST).fetchone()[0], _MOVE if self.may_move_times else None)
 
     def save_clock(self, max_lag_s: float = math.inf) -> None:
         """See `Backend`."""

@@ -10,9 +10,11 @@ from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterable
 from pathlib import Path
 from typing import Any, NamedTuple, Protocol
 
+from peercore.base.age_clock import MAX_LAG_S
 from peercore.base.log_throttle import LogThrottle
 from peercore.base.waiting import end_task
 from peercore.mesh.member_list import logger
+from peercore.mesh.tasks.store.sqlite import Sqlite
 from peercore.mesh.tasks.store.table import MAX_ROWS, JobTable, Record, backend_for, batches
 from peercore.mesh.tasks.store.takeover import Takeover
 from peercore.node.errors import NodeClosed
@@ -21,7 +23,6 @@ ROUND_S = 0.5
 """Between looks for requests, between heartbeats, and before a failed write is tried again."""
 _PRUNE_S = 600.0
 _CLOSE_TIMEOUT_S = 5.0
-_CLOCK_LAG_S = 60.0
 _MAX_BATCH_BYTES = 4 * 2**20
 
 
@@ -83,6 +84,8 @@ class JobStore:
         self._table, self._owner, self.scope = JobTable(self._backend, mesh_id, peer_id), owner, peer_id
         self._takeover = Takeover(self._table, owner.is_living, owner.knows)
         self._is_open, self._loop = True, asyncio.get_running_loop()
+        if isinstance(self._backend, Sqlite):
+            self._backend.may_move_times = True
         try:
             if self.is_shared:
                 [(self.scope,)] = await self._backend.run(("SELECT scope FROM peercore_job_store", ()))
@@ -110,7 +113,7 @@ class JobStore:
             self._fail_additions(NodeClosed("the mesh stopped while the job was being stored"))
             self._drop([*self._held, *self._changes])
             self._tasks.clear()
-            self._backend.save_clock(_CLOCK_LAG_S)
+            self._backend.save_clock(MAX_LAG_S)
             await self._backend.close()
 
     def add(self, record: Record, after: Sequence[str] = ()) -> asyncio.Future[Record | None]:
@@ -194,6 +197,7 @@ class JobStore:
             jobs: Iterable[Record] = (job for job, _ in self._changes.values())
             jobs = jobs if count == MAX_ROWS else heapq.nsmallest(count, jobs, key=_size_of)
             batch = _first_batch((each, _size_of(each)) for each in jobs)
+            self._backend.save_clock(MAX_LAG_S)
             try:
                 absent = await self._table.update(batch)
                 # In memory, only `forget` deletes a job.

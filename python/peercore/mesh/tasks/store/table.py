@@ -30,7 +30,7 @@ _UPDATE = """UPDATE peercore_jobs SET status = column2, state = column3, outcome
     worker = column6, progress = column7, settled_at = CASE WHEN column8 THEN {age} END
     FROM (VALUES %s) AS changes WHERE id = column1 AND mesh || owner = ?"""
 _UPDATE_ROW = "(?, ?, CAST(? AS {blob}), CAST(? AS {blob}), CAST(? AS bigint), ?, CAST(? AS float8), CAST(? AS bool))"
-_EXPIRED = "settled_at < {age} - ? AND request IS NULL"
+_EXPIRED = "settled_at < {cutoff} AND request IS NULL"
 _PRUNE_INPUTS = f"""DELETE FROM peercore_job_inputs AS inputs WHERE NOT EXISTS (
     SELECT 1 FROM peercore_jobs WHERE id = job AND mesh = inputs.mesh AND ({_EXPIRED}) IS NOT TRUE)"""
 _PRUNABLE = f"""SELECT number FROM peercore_jobs AS jobs WHERE {_EXPIRED} AND NOT EXISTS (
