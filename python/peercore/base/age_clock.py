@@ -14,7 +14,7 @@ from peercore.base import clock
 CHECK_S = 5.0
 """How often its owner calls `AgeClock.save`. A crash sooner after a step leaves the step to count as time."""
 MAX_LAG_S = 60.0
-"""How far a stored time may be ahead of the stored reading. Pass it to `AgeClock.save` before storing one."""
+"""How far a stored time may be ahead of the stored reading. Pass it to `AgeClock.save` when storing one."""
 
 # It is made with its first row and without a new version, so that 0.7.0 can still open the file.
 _TABLE = "age_clocks (name PRIMARY KEY, reading REAL NOT NULL, lead REAL NOT NULL, since REAL NOT NULL) WITHOUT ROWID"

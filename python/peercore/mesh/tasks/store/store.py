@@ -192,12 +192,11 @@ class JobStore:
 
     async def _write_changes(self) -> None:
         # After a failure the smallest change goes first, so that a large one holds up no other.
-        count = MAX_ROWS
+        count, has_settled = MAX_ROWS, False
         while self._changes:
             jobs: Iterable[Record] = (job for job, _ in self._changes.values())
             jobs = jobs if count == MAX_ROWS else heapq.nsmallest(count, jobs, key=_size_of)
             batch = _first_batch((each, _size_of(each)) for each in jobs)
-            self._backend.save_clock(MAX_LAG_S)
             try:
                 absent = await self._table.update(batch)
                 # In memory, only `forget` deletes a job.
@@ -213,9 +212,12 @@ class JobStore:
             else:
                 count = min(2 * count, MAX_ROWS)
                 for record in batch:
+                    has_settled |= record.is_settled
                     if record.id not in restored:
                         self._on_saved(record)
         self._too_large = math.inf
+        if has_settled:  # last, so that the clock takes no result's room on a full disk
+            self._backend.save_clock(MAX_LAG_S)
 
     async def _restore(self, ids: Collection[str]) -> list[str]:
         """Handle jobs that are not this member's in the database. Return those that are now, and need their changes.
