@@ -58,3 +58,10 @@ class Act(Task):
     async def later(self):
         await self.progress(0.5)
         return "awaited"
+
+
+class Halve(Task):
+    amount: Decimal
+
+    def process(self) -> Decimal:
+        return self.amount / 2

@@ -1,28 +1,31 @@
 """Attempts in child processes."""
 
 import asyncio
+import importlib
 import os
 import signal
 import subprocess
 import sys
+from decimal import Decimal
 from pathlib import Path
 
 import child_tasks
 import pytest
-from child_tasks import Act
+from child_tasks import Act, Halve
 from waiting import SAFETY_S, until
 
 from peercore.errors import TaskFailed
 from peercore.tasks import Task
 
 SCRIPT = """
-import asyncio, os
+import asyncio, multiprocessing, os
 from peercore import Mesh
 from peercore.tasks import Task
 
 class Pid(Task):
     def process(self):
-        return os.getpid()
+        with multiprocessing.get_context("spawn").Pool(1) as pool:
+            return pool.apply(os.getppid)
 
 async def main():
     async with Mesh(None, create=True, listen=None) as mesh:
@@ -63,6 +66,25 @@ async def test_one_child_runs_attempt_after_attempt_and_ends_with_the_mesh(team)
     assert await run(team, "pid") == pid != os.getpid()
     await team.boss.stop()
     assert not is_running(pid)
+
+
+async def test_typed_values_reach_a_child_and_come_back(team):
+    team.tasks.serve(Halve, processes=True)
+    assert await (await team.tasks.submit(Halve(Decimal(3)))).result() == Decimal("1.5")
+
+
+async def test_a_worker_whose_children_cannot_import_the_class_leaves_its_jobs(team, tmp_path, monkeypatch, capfd):
+    monkeypatch.syspath_prepend(tmp_path)
+    text = "from peercore.tasks import Task\nclass Late(Task):\n    def process(self):\n        return 1\n"
+    (tmp_path / "late_tasks.py").write_text(text)
+    cls = importlib.import_module("late_tasks").Late
+    (tmp_path / "late_tasks.py").write_text("import peercore\npeercore.SyncMesh(None, create=True).start()\n")
+    team.tasks.serve(cls, processes=True)
+    job = await team.tasks.submit(cls())
+    await until(lambda: "refuses such jobs" in str(team.tasks.overview(1)))
+    assert "start the mesh only in" in capfd.readouterr().err
+    await team.worker(cls=cls)
+    assert await job.result() == 1
 
 
 async def test_a_crash_fails_only_its_attempt(team, tmp_path):
@@ -126,7 +148,7 @@ async def test_a_class_that_a_child_cannot_import_is_refused(team):
         (["program.py"], GUARD, "True"),
         (["-m", "program"], GUARD, "True"),
         (["program.py"], "", "would run again in each child"),
-        (["program.py"], GUARD + "pass\n", "start the mesh only in"),
+        (["program.py"], f"{GUARD}class Pid(Pid): pass\n    ", "defined under"),
         (["-"], GUARD, "not defined in a file"),
     ],
 )

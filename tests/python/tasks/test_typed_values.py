@@ -21,7 +21,7 @@ from waiting import until
 import peercore
 from peercore import cbor
 from peercore.errors import TaskFailed
-from peercore.mesh.tasks.typed import from_plain, to_plain
+from peercore.mesh.tasks.typed import Converted, from_plain, may_return_typed, to_plain
 from peercore.tasks import Task
 
 if TYPE_CHECKING:
@@ -82,7 +82,7 @@ def with_field(annotation):
 
 def travelled(annotation, value):
     cls = with_field(annotation)
-    return from_plain(cls, "value", cbor.decode(cbor.encode(to_plain(cls, "value", value))))
+    return from_plain(cls, "value", Converted(*cbor.decode(cbor.encode(to_plain(cls, "value", value)))))
 
 
 @pytest.mark.parametrize(
@@ -98,6 +98,7 @@ def travelled(annotation, value):
         (dict[tuple[Colour, int], bytes], {(Colour.RED, 1): b"\xff"}),
         (frozenset[Point], frozenset({Point(1.0), Point(2.0)})),
         (set[Colour], {Colour.RED}),
+        (set[tuple[Colour, ...]], {(Colour.RED,) * count for count in range(40)}),
         (tuple[Path, datetime.datetime], (Path("a"), datetime.datetime.now(datetime.timezone.utc))),
         (Order, Order(parts=[Order()])),
         (Point | Named, Named(1.0, name="n")),
@@ -108,6 +109,34 @@ def travelled(annotation, value):
 def test_a_value_comes_back_equal(annotation, value):
     rebuilt = travelled(annotation, value)
     assert (rebuilt, type(rebuilt)) == (value, type(value))
+
+
+def test_a_model_remembers_which_fields_it_was_given():
+    given = {uuid4(): Order(receipt=b"", parts=[Order(), Order(within=datetime.timedelta(1))])}
+    ((sent,), (rebuilt,)) = given.values(), travelled(dict[UUID, Order], given).values()
+    assert (rebuilt, rebuilt.model_dump(exclude_unset=True)) == (sent, sent.model_dump(exclude_unset=True))
+
+
+def test_an_exception_of_the_values_own_class_is_no_misfit():
+    @dataclass
+    class Broken:
+        def __post_init__(self):
+            raise LookupError("its own")
+
+    with pytest.raises(LookupError, match="its own"):
+        from_plain(with_field(Broken), "value", Converted({}))
+
+
+def test_an_annotation_tells_whether_a_result_may_be_typed():
+    def returning(annotation):
+        def process(self):
+            pass
+
+        process.__annotations__ = {"return": annotation}
+        return may_return_typed(type("Work", (), {"process": process}))
+
+    assert all(map(returning, (Point, Order | None, dict[str, list[Decimal]], Colour, datetime.date)))
+    assert not any(map(returning, (None, Any, Level, datetime.datetime, list[int] | None, "Unknown")))
 
 
 def test_a_class_needs_no_equality_and_may_hold_nan():
@@ -152,7 +181,7 @@ class Base:
 
 
 def test_an_inherited_annotation_is_read_alone_and_in_its_module():
-    assert from_plain(type("Work", (Base,), {}), "datetime", "2030-01-02") == datetime.date(2030, 1, 2)
+    assert from_plain(type("Work", (Base,), {}), "datetime", Converted("2030-01-02")) == datetime.date(2030, 1, 2)
 
 
 def test_a_field_does_not_lose_what_its_annotation_lacks():

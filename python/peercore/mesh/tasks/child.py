@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import ast
 import asyncio
-import importlib.util
+import importlib
 import inspect
 import math
 import os
@@ -16,9 +16,10 @@ import signal
 import socket
 import sys
 import threading
+import traceback
 from contextlib import suppress
 from functools import partial, reduce
-from importlib.machinery import SourceFileLoader
+from types import ModuleType
 from typing import Any, NamedTuple, NoReturn
 
 from peercore import cbor
@@ -56,17 +57,20 @@ def place_of(cls: type) -> Place:
         cause = f"its module {place.module!r} is not on sys.path"
     elif not os.path.isfile(script := getattr(module, "__file__", "")):
         cause = "it was not defined in a file"
-    elif not _has_guard(script):
+    elif not (guarded := _guarded_in(script)):
         cause = f'{script} would run again in each child, unless it starts under `if __name__ == "__main__":`'
+    elif any(isinstance(each, ast.ClassDef) and each.name == place.name.partition(".")[0] for each in guarded):
+        cause = 'it is defined under `if __name__ == "__main__":`'
     else:
         return place._replace(script=os.fsencode(script)) if place.module == "__main__" else place
     raise TypeError(f"with processes=True a child process has to import {cls.__name__}, but {cause}")
 
 
-def _has_guard(script: str) -> bool:
+def _guarded_in(script: str) -> list[ast.stmt]:
+    """Return the statements that depend on the module's name."""
     with open(script, "rb") as file:
-        tests = [each.test for each in ast.parse(file.read()).body if isinstance(each, ast.If)]
-    return any(isinstance(each, ast.Name) and each.id == "__name__" for test in tests for each in ast.walk(test))
+        branches = [each for each in ast.parse(file.read()).body if isinstance(each, ast.If)]
+    return [each for branch in branches if "__name__" in ast.unparse(branch.test) for each in branch.body]
 
 
 def send(connection: socket.socket, *message: object) -> None:
@@ -106,7 +110,9 @@ def main(descriptor: int) -> None:
         try:
             cls = _load(Place(*place))
         except BaseException as error:
-            return send(connection, "failed", encode_exception(error))
+            traceback.print_exc()
+            # The file may have changed under this worker, and another worker may have a good one.
+            return send(connection, "refused", encode_error("Unfit", f"a child cannot import the class: {error!r}"))
         send(connection, "done", b"")
         asyncio.set_event_loop(loop := asyncio.new_event_loop())  # one for all attempts, which may share clients
         while True:
@@ -131,11 +137,10 @@ def _load(place: Place) -> type[BaseTask]:
     if place.script is None:
         module = importlib.import_module(place.module)
     else:
-        loader = SourceFileLoader(_MAIN, os.fsdecode(place.script))
-        spec = importlib.util.spec_from_loader(_MAIN, loader)
-        assert spec is not None
-        module = sys.modules[_MAIN] = sys.modules["__main__"] = importlib.util.module_from_spec(spec)
-        exec(loader.source_to_code(loader.get_data(loader.path), loader.path), vars(module))  # without a cache file
+        module = sys.modules[_MAIN] = sys.modules["__main__"] = ModuleType(_MAIN)
+        module.__file__ = os.fsdecode(place.script)
+        with open(place.script, "rb") as file:
+            exec(compile(file.read(), module.__file__, "exec", dont_inherit=True), vars(module))
     base_task.is_child_importing = False
     cls: Any = reduce(getattr, place.name.split("."), module)
     cls.mesh = _NoMesh()

@@ -43,7 +43,8 @@ class Child:
             # The child inherits the mask, so the signals cannot end it while it starts.
             former = signal.pthread_sigmask(signal.SIG_BLOCK, child.IGNORED)
             theirs.callback(signal.pthread_sigmask, signal.SIG_SETMASK, former)
-            command = [sys.executable, "-c", _PROGRAM, str(far.fileno()), *map(str, sys.path)]
+            options = subprocess._args_from_interpreter_flags()  # type: ignore[attr-defined]  # as multiprocessing does
+            command = [sys.executable, *options, "-c", _PROGRAM, str(far.fileno()), *map(str, sys.path)]
             self._process = subprocess.Popen(
                 command, stdin=subprocess.DEVNULL, pass_fds=(far.fileno(), held), start_new_session=True
             )

@@ -119,7 +119,7 @@ class JobState:
             job = cls(record.id, class_name(record.kind), Spec(*spec[: len(Spec._fields)]))
             job.load(record)
             job.submitted_at = float(record.submitted_at)
-            job.shape = shape_of(job.spec.fields)
+            job.shape = shape_of(job.spec.fields, record.kind.endswith(TYPED))
         except (TypeError, ValueError) as error:
             raise ValueError(f"the job {record.id!r} cannot be read: {error}") from None
         return job

@@ -10,14 +10,14 @@ import datetime
 import inspect
 import sys
 import typing
-from collections.abc import Awaitable, Iterator, Mapping
+from collections.abc import Awaitable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from decimal import Decimal
 from enum import Enum
 from functools import lru_cache
 from pathlib import PurePath
 from types import SimpleNamespace
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 from uuid import UUID
 
 from peercore.base.extras import needs_extra
@@ -46,7 +46,30 @@ class TaskOf(Protocol[Result]):
 AsyncTaskOf = TaskOf[Awaitable[Result]]
 
 
-def to_plain(cls: type, name: str, value: Any) -> Any:
+class Misfit(TypeError):
+    """Data does not fit an annotation, or this process cannot use the annotation."""
+
+
+class Converted(NamedTuple):
+    """A typed value on its way. `unset` leads to the fields of its models that merely have their defaults."""
+
+    plain: Any
+    unset: Any = None
+
+
+class UnorderedList(list[Any]):
+    """The items of a set."""
+
+
+def may_return_typed(cls: Any) -> bool:
+    """Return whether a task's annotation of its result names a type that has to be converted."""
+    try:
+        return _names_converted(_annotation(cls, RESULT))
+    except Exception:  # it may name what only type checkers import
+        return False
+
+
+def to_plain(cls: type, name: str, value: Any) -> Converted:
     """Return a field or the result of a task as plain data.
 
     Raises
@@ -63,33 +86,33 @@ def to_plain(cls: type, name: str, value: Any) -> Any:
         raise ValueError(f"{what} contains itself, or is nested too deeply") from None
     try:
         if (adapter := _adapter(cls, name)) is None:
-            return plain
+            return Converted(plain)
         rebuilt = _rebuild(adapter, plain)
     except Exception as error:  # also those of the user's validators
         raise TypeError(f"{what} cannot be rebuilt by its annotation: {_reason(error)}") from error
     if found := _first_difference(value, rebuilt, what):
         raise TypeError(f"{found}. Give it an annotation that states its exact type")
-    return plain
+    return Converted(plain, _unset_in(value))
 
 
-def from_plain(cls: type, name: str, plain: Any) -> Any:
+def from_plain(cls: type, name: str, converted: Converted) -> Any:
     """Return what `to_plain` was given, by this class's own annotation. Without one, return the plain data.
 
-    Raises
-    ------
-    TypeError
-        The data does not fit the annotation, or pydantic is missing.
+    Raises `Misfit`, or what the value's own classes raise beyond their validation.
     """
-    what = _title(cls, name)
+    what, plain, adapter = _title(cls, name), converted.plain, None
     try:
         if (adapter := _adapter(cls, name)) is None:
             return plain
         rebuilt = _rebuild(adapter, plain)
     except Exception as error:
-        raise TypeError(f"{what} cannot be rebuilt by its annotation: {_reason(error)}") from error
+        if adapter is not None and not isinstance(error, ValueError):
+            raise
+        raise Misfit(f"{what} cannot be rebuilt by its annotation: {_reason(error)}") from error
     # pydantic drops unknown keys. A task would then run without something that a newer release has asked for.
     if name != RESULT and (lost := _first_unknown(plain, _plain(rebuilt, what), what)):
-        raise TypeError(f"{lost} is unknown to its annotation")
+        raise Misfit(f"{lost} is unknown to its annotation")
+    _restore_unset(rebuilt, converted.unset)
     return rebuilt
 
 
@@ -126,10 +149,21 @@ def _annotation(cls: Any, name: str) -> Any:
     if name not in (annotations := inspect.get_annotations(owner)):
         return _NO_ANNOTATION
     # The module goes first, because `date: date = None` also makes an attribute of the class.
-    names = dict(inspect.getmembers(cls, inspect.isclass))
+    names = {key: each for base in cls.__mro__[::-1] for key, each in vars(base).items() if inspect.isclass(each)}
     names |= getattr(owner, "__globals__", None) or vars(sys.modules[owner.__module__])
     alone = SimpleNamespace(__annotations__={name: annotations[name]})
     return typing.get_type_hints(alone, names, include_extras=True)[name]
+
+
+def _names_converted(annotation: Any) -> bool:
+    if (origin := typing.get_origin(annotation)) is not None:
+        inner = typing.get_args(annotation)[: 1 if origin is typing.Annotated else None]
+        return any(map(_names_converted, (origin, *inner)))
+    # An aware datetime needs no conversion, nor does an enum that is also a number or a text.
+    if not isinstance(annotation, type) or issubclass(annotation, (*_AS_THEY_ARE, datetime.datetime)):
+        return False
+    is_class = dataclasses.is_dataclass(annotation) or hasattr(annotation, "model_fields_set")
+    return is_class or issubclass(annotation, (*_AS_TEXT, Enum, datetime.date))
 
 
 def _rebuild(adapter: Any, plain: Any) -> Any:
@@ -163,7 +197,7 @@ def _plain(value: Any, where: str, is_in_class: bool = False) -> Any:
         return [_plain(each, where, is_in_class) for each in value]
     if isinstance(value, set | frozenset):
         items = [_plain(each, where, is_in_class) for each in value]
-        return set(items) if all(isinstance(each, str | int | float | bytes) for each in items) else items
+        return set(items) if all(isinstance(each, str | int | float | bytes) for each in items) else UnorderedList(items)
     if isinstance(value, dict):
         plain = {_plain_key(key, where): _plain(each, where, is_in_class) for key, each in value.items()}
         if len(plain) < len(value):
@@ -212,6 +246,27 @@ def _first_difference(sent: Any, rebuilt: Any, where: str) -> str | None:
         return None if is_same else f"{where} would not arrive equal"
     differences = (_first_difference(each, theirs[key], f"{where}[{key!r:.40}]") for key, each in ours.items())
     return next(filter(None, differences), None)
+
+
+def _steps(value: Any) -> Iterable[tuple[Any, Any]]:
+    """Return the parts by name in a class, and by position elsewhere, since a dict's keys may be typed values."""
+    return enumerate(value.values()) if isinstance(value, dict) else (_parts(value) or {}).items()
+
+
+def _unset_in(value: Any) -> dict[Any, Any]:
+    """A model knows which fields it was given. A task that applies it as a patch depends on that."""
+    unset: dict[Any, Any] = {step: inner for step, each in _steps(value) if (inner := _unset_in(each))}
+    if _is_model(value) and (names := type(value).model_fields.keys() - value.model_fields_set):
+        unset[None] = names
+    return unset
+
+
+def _restore_unset(value: Any, unset: Any) -> None:
+    if unset and isinstance(unset, dict):
+        if _is_model(value) and isinstance(names := unset.get(None), set):
+            value.model_fields_set.difference_update(names)
+        for step, each in _steps(value):
+            _restore_unset(each, unset.get(step))
 
 
 def _first_unknown(received: Any, kept: Any, where: str) -> str | None:

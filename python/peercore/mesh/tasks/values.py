@@ -12,6 +12,7 @@ from peercore import cbor
 from peercore._core import decode_cbor_with_tags, encode_cbor_in_order
 from peercore.mesh.tasks import typed
 from peercore.mesh.tasks.base_task import BaseTask
+from peercore.mesh.tasks.typed import Converted
 from peercore.mesh.tasks.wire import MAX_FIELDS_BYTES, MAX_RESULT_BYTES
 
 _BYTES, _ARRAY, _MAP, _TAG = 0x40, 0x80, 0xA0, 0xC0
@@ -25,17 +26,20 @@ class Unfit(Exception):
 
 
 class Shape(NamedTuple):
-    """What decides whether a worker can take a job's fields."""
+    """What decides whether a worker can take a job. `is_typed` says that a field is, or that the result may be."""
 
     names: tuple[str, ...] = ()
     is_typed: bool = False
 
 
-class _Converted(NamedTuple):
-    plain: Any
+def _read_converted(content: object) -> Converted:
+    match content:
+        case [plain, unset, *_]:
+            return Converted(plain, unset)
+    raise ValueError("expected a typed value's data, and its unset fields")
 
 
-_TAGS: dict[int, Callable[[Any], Any]] = {_TYPED_TAG: _Converted}
+_TAGS: dict[int, Callable[[Any], Any]] = {_TYPED_TAG: _read_converted}
 
 
 def encode_fields(task: Any) -> tuple[bytes, Shape]:
@@ -49,29 +53,28 @@ def encode_fields(task: Any) -> tuple[bytes, Shape]:
     if not encoded:
         parts = [cbor.encode(name) + _encode(cls, name, value) for name, value in fields.items()]
         encoded = b"".join([_head(_MAP, len(parts)), *parts])
-        shape = shape_of(encoded)  # which also finds a value that is too deep by one level
+        shape = shape_of(encoded, True)  # which also finds a value that is too deep by one level
     return _within("the task's fields", encoded, MAX_FIELDS_BYTES), shape
 
 
-def shape_of(fields: bytes) -> Shape:
+def shape_of(fields: bytes, is_typed: bool) -> Shape:
     """Return the shape of encoded fields. Raises ValueError."""
-    values = _decode_map(fields)
-    return Shape(tuple(values), _Converted in map(type, values.values()))
+    return Shape(tuple(_decode_map(fields)), is_typed)
 
 
 def plain_fields(fields: bytes) -> dict[str, Any]:
     """Return a task's fields by name, as plain data. Raises ValueError."""
-    return {name: each.plain if type(each) is _Converted else each for name, each in _decode_map(fields).items()}
+    return {name: each.plain if type(each) is Converted else each for name, each in _decode_map(fields).items()}
 
 
 def build_task(cls: type[BaseTask], fields: bytes) -> BaseTask:
     """Return a task for an attempt or a hook. Raises `Unfit`, or whatever the class itself raises."""
     values = _decode_map(fields)
     for name, value in values.items():
-        if type(value) is _Converted:
+        if type(value) is Converted:
             try:
-                values[name] = typed.from_plain(cls, name, value.plain)
-            except TypeError as error:
+                values[name] = typed.from_plain(cls, name, value)
+            except typed.Misfit as error:
                 raise Unfit(str(error)) from None
     try:
         return cls(**values)
@@ -91,8 +94,10 @@ def encode_result(cls: type[BaseTask], result: Any, may_convert: bool) -> bytes:
 
 def decode_result(outcome: bytes, cls: type[BaseTask] | None = None) -> Any:
     """Return the result in an outcome, which stays plain data without a class. Raises TypeError or ValueError."""
-    plain = cbor.decode(as_plain(outcome))
-    return typed.from_plain(cls, typed.RESULT, plain) if cls and is_typed(outcome) else plain
+    if not is_typed(outcome):
+        return cbor.decode(outcome)
+    converted = _read_converted(cbor.decode(outcome[len(_MARK) :]))
+    return typed.from_plain(cls, typed.RESULT, converted) if cls else converted.plain
 
 
 def is_typed(outcome: bytes) -> bool:
@@ -102,7 +107,7 @@ def is_typed(outcome: bytes) -> bool:
 
 def as_plain(outcome: bytes) -> bytes:
     """Return an outcome that every release can read."""
-    return outcome[len(_MARK) :] if is_typed(outcome) else outcome
+    return encode_cbor_in_order(decode_result(outcome)) if is_typed(outcome) else outcome
 
 
 def encode_items(items: list[Any]) -> bytes:
@@ -115,7 +120,7 @@ def encode_items(items: list[Any]) -> bytes:
 
 @lru_cache(maxsize=256)
 def _shape_of_class(cls: Any) -> Shape:
-    return Shape(tuple(each.name for each in dataclasses.fields(cls) if each.init))
+    return Shape(tuple(each.name for each in dataclasses.fields(cls) if each.init), typed.may_return_typed(cls))
 
 
 def _encode(cls: type[BaseTask], name: str, value: Any) -> bytes:

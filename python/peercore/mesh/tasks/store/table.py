@@ -17,7 +17,7 @@ SUMMARY = ("id", "kind", "status", "attempt", "worker", "progress", "request", "
 REQUESTS = {"cancel": ("waiting", "running"), "repeat": ("done", "failed", "cancelled")}
 """What an owner can be asked to do, and to jobs of which status."""
 TYPED = "+typed"
-"""Ends the `kind` of a job with typed fields. So 0.7.0 neither takes the job over nor finds a worker for it."""
+"""Ends the `kind` of a job with typed values. So 0.7.0 neither takes the job over nor finds a worker for it."""
 
 _COLUMNS = """id, kind, spec, status, state, outcome, attempt, worker, progress, settled_at IS NOT NULL,
     owner, request, submitted_at, batch < 0, {extra}"""
