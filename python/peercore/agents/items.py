@@ -7,6 +7,7 @@ call is, and only its response says that it is complete. The items travel beside
 from __future__ import annotations
 
 import asyncio
+import contextvars
 import weakref
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine
 from contextlib import aclosing
@@ -30,6 +31,7 @@ _BATCH_BYTES = 60_000  # an ordered stream sends so many in one piece
 _WINDOW = 4 << 20
 _MAX_UNREAD = _WINDOW + 3 * _BATCH_BYTES + _MAX_ITEM_BYTES  # a frame may begin while the window has any room
 _FRAME_OVERHEAD, _ITEM_OVERHEAD = 256, 40  # what each takes in memory beyond its bytes
+_LEFT = "this stream was closed when its reader left it: call `stream` again"
 _SLICE_S = 0.001
 """A generator that never waits gives the event loop a turn after so long."""
 
@@ -169,15 +171,17 @@ class Reader:
 
     _post: Post
 
-    def __init__(self, target: str, timeout: float | None) -> None:
-        self._target, self._timeout = target, timeout
+    def __init__(self, target: str, timeout: float | None, check_loop: Callable[[], None] = lambda: None) -> None:
+        self._target, self._timeout, self._check_loop = target, timeout, check_loop
+        self._context = contextvars.copy_context()  # with the caller's span, which may end before the first read
         self._frames: dict[int, tuple[int, list[bytes], int]] = {}  # by sequence: kind, parts and cost
         self._arrived = self._taken = 0  # the sequence up to which all have
         self._unread = self._unreported = 0  # bytes; the first include the second
         self._is_complete, self._changed = False, asyncio.Event()
         self.failure: RpcError | None = None
         """Why this end has given up."""
-        self.has_read_all = False
+        self.was_left = False
+        """Whether reading has ended before the stream's end."""
 
     def connect(self, post: Post) -> None:
         """Say how frames reach the provider that is asked next. Raises Interrupted."""
@@ -205,7 +209,7 @@ class Reader:
 
     async def read(self, call: Callable[[], Coroutine[Any, Any, Any]]) -> AsyncGenerator[Any, None]:
         """Make the call, and yield its items. Raises RpcError."""
-        task = asyncio.create_task(call())
+        task = self._context.run(asyncio.create_task, call())
         task.add_done_callback(_retrieve)
         task.add_done_callback(lambda _: self._changed.set())
         try:
@@ -216,12 +220,15 @@ class Reader:
                         yield item
                 except cbor.CborError as error:
                     raise Interrupted(f"an item of the stream cannot be read: {error}") from None
-            self.has_read_all = True
+        except BaseException:
+            self.was_left = True
+            raise
         finally:
             task.cancel()  # without a wait, so that it also works where the garbage collector closes this generator
 
     async def _wait(self, call: asyncio.Task[Any]) -> bool:
         """Return whether there is a further frame."""
+        self._check_loop()
         if self._taken < self._arrived:
             await asyncio.sleep(0)  # or a reader that never waits would keep its member from responding
             return True
@@ -271,23 +278,37 @@ class Items(AsyncIterator[Any]):
         self._find = weakref.ref(generator)
 
     def __aiter__(self) -> AsyncIterator[Any]:
-        generator, self._held = self._generator(), None
-        return generator
+        iteration, self._held = self._iteration(), None
+        return iteration
 
     def __anext__(self) -> Coroutine[Any, Any, Any]:
-        return self._generator().__anext__()
+        return self._iteration().__anext__() if self._find() else _refuse()
 
     async def aclose(self) -> None:
         """End the stream."""
         if generator := self._find():
+            self._reader.was_left = True
             await generator.aclose()
 
-    def _generator(self) -> AsyncGenerator[Any, None]:
-        generator: AsyncGenerator[Any, None] | None = self._find()
-        # A generator that a cancelled wait has closed would seem to have reached its end.
-        if generator is None or not (getattr(generator, "ag_frame", None) or self._reader.has_read_all):
-            raise RuntimeError("this stream was closed when its reader left it: call `stream` again")
-        return generator
+    def _iteration(self) -> _Iteration:
+        if (generator := self._find()) is None:
+            raise RuntimeError(_LEFT)
+        return _Iteration(self._reader, generator)
+
+
+class _Iteration(AsyncIterator[Any]):
+    """A generator that an error or a cancelled wait has closed would seem to have reached its end."""
+
+    def __init__(self, reader: Reader, generator: AsyncGenerator[Any, None]) -> None:
+        self._reader, self._next, self.aclose = reader, generator.__anext__, generator.aclose
+
+    def __anext__(self) -> Coroutine[Any, Any, Any]:
+        return _refuse() if self._reader.was_left else self._next()
+
+
+async def _refuse() -> None:
+    """CPython's ``anext(items, default)`` crashes if ``__anext__`` raises before it is awaited."""
+    raise RuntimeError(_LEFT)
 
 
 def _cost_of(parts: list[bytes]) -> int:

@@ -7,6 +7,8 @@ import dataclasses
 import json
 import math
 from collections.abc import Callable, Collection
+from datetime import date, time
+from enum import Enum
 from functools import partial
 from typing import Any
 
@@ -204,10 +206,25 @@ def _json_of_model(value: Any) -> Any:
     if not _is_model(value):
         raise TypeError(f"Object of type {type(value).__name__} is not JSON serializable")
     if hasattr(type(value), "model_dump_json"):
-        return json.loads(value.model_dump_json())
+        return json.loads(value.model_dump_json(by_alias=True))
     if hasattr(type(value), "__pydantic_serializer__"):  # one of pydantic's dataclasses
-        return json.loads(value.__pydantic_serializer__.to_json(value))
-    return {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
+        return json.loads(value.__pydantic_serializer__.to_json(value, by_alias=True))
+    fields = {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
+    return json.loads(_encoder(default=_json_of_field).encode(fields))
+
+
+def _json_of_field(value: Any) -> Any:
+    """Return the JSON that pydantic has for what dataclasses commonly hold."""
+    if isinstance(value, Enum):
+        return value.value
+    if isinstance(value, date | time):
+        return value.isoformat()
+    if isinstance(value, set | frozenset):
+        return list(value)
+    # By name, since most programs never import these.
+    if any(each.__name__ in ("UUID", "Decimal", "PurePath") for each in type(value).__mro__):
+        return str(value)
+    return _json_of_model(value)
 
 
 def read_message(data: bytes) -> dict[str, Any]:

@@ -7,13 +7,29 @@ import inspect
 import os
 import threading
 from collections.abc import Callable
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 from peercore.base.fork import reset_after_fork
+from peercore.base.logs import get_logger
+from peercore.base.serial_thread import SerialThread
+
+logger = get_logger("peercore.mesh")
 
 _inherited: list[object] = []
 """In the child of a fork, the parent's tasks. If they were collected, their clean-up would act on shared files."""
+
+
+class _Executor(ThreadPoolExecutor):
+    """Serves `asyncio.to_thread` also after the main thread's end, when executors refuse work."""
+
+    def submit(self, work: Callable[..., Any], /, *arguments: Any, **options: Any) -> Future[Any]:
+        try:
+            return super().submit(work, *arguments, **options)
+        except RuntimeError:
+            return SerialThread("peercore-late").submit(partial(work, *arguments, **options))
 
 
 class _Call:
@@ -35,6 +51,8 @@ class _Call:
 class LoopThread:
     """Runs functions for any other thread of its process, until `stop`.
 
+    Callers share no lock, because a signal handler or the garbage collector may call while its thread is in a call.
+
     Parameters
     ----------
     stopped
@@ -44,8 +62,10 @@ class LoopThread:
     def __init__(self, name: str, stopped: Callable[[], Exception]) -> None:
         self._stopped, self._pid = stopped, os.getpid()
         self._calls: set[_Call] = set()
-        self._lock, self._is_open = threading.Lock(), True  # the lock guards `_calls` and `_is_open`
+        self._is_open = self._is_serving = True
+        self._failure: Exception | None = None
         self._loop = asyncio.new_event_loop()
+        self._loop.set_default_executor(_Executor(thread_name_prefix=name))
         self._thread = threading.Thread(target=self._serve, name=name, daemon=True)
         self._thread.start()
         reset_after_fork(self, lambda own: _inherited.append((own, asyncio.all_tasks(own._loop))))
@@ -65,17 +85,13 @@ class LoopThread:
 
         An exception that ends the wait, such as that of Ctrl-C, cancels the work.
         """
-        call = _Call()
+        self._calls.add(call := _Call())  # first, so that the thread's end finds it unless the check below fails
         try:
-            with self._lock:
-                if not self._is_open:
-                    raise self._stopped()
-                self._calls.add(call)
-                self._loop.call_soon_threadsafe(self._begin, call, function, arguments)
+            if not (self._is_open and self._post(self._begin, call, function, arguments)):
+                self._end(call, None, self._failure or self._stopped())
             call.ended.acquire()
         except BaseException:
-            with suppress(RuntimeError):  # the loop is closed
-                self._loop.call_soon_threadsafe(call.cancel)
+            self._post(call.cancel)
             raise
         if call.error is not None:
             raise call.error
@@ -83,11 +99,20 @@ class LoopThread:
 
     def stop(self) -> None:
         """Cancel what still runs, and wait for the thread's end."""
-        with self._lock:
-            if self._is_open:
-                self._is_open = False
-                self._loop.call_soon_threadsafe(self._loop.stop)
+        was_open, self._is_open = self._is_open, False
+        if was_open:
+            self._post(self._stop_serving)
         self._thread.join()
+
+    def _stop_serving(self) -> None:
+        self._is_serving = False
+        self._loop.stop()
+
+    def _post(self, callback: Callable[..., object], *arguments: Any) -> bool:
+        with suppress(RuntimeError):  # the loop is closed
+            self._loop.call_soon_threadsafe(callback, *arguments)
+            return True
+        return False
 
     def _begin(self, call: _Call, function: Callable[..., Any], arguments: tuple[Any, ...]) -> None:
         try:
@@ -108,26 +133,29 @@ class LoopThread:
             self._end(call, None, error)
 
     def _end(self, call: _Call, result: Any, error: BaseException | None) -> None:
-        with self._lock:
-            if call not in self._calls:
-                return
+        try:
             self._calls.remove(call)
+        except KeyError:  # it has its outcome
+            return
         call.result, call.error, call.task = result, error, None
         call.ended.release()
 
     def _serve(self) -> None:
         asyncio.set_event_loop(self._loop)
         try:
-            self._loop.run_forever()
+            while self._is_serving:
+                try:
+                    self._loop.run_forever()
+                except (SystemExit, KeyboardInterrupt):  # on this thread neither can end the program
+                    logger.exception("An agent or a handler has tried to exit, and the mesh goes on")
+            self._loop.run_until_complete(_end_tasks())
+        except RuntimeError as error:  # as under gevent, where all loops share one thread
+            self._failure = RuntimeError(f"the mesh's event loop cannot run: {error}")
         finally:
-            with self._lock:
-                self._is_open = False
-            try:
-                self._loop.run_until_complete(_end_tasks())
-            finally:
-                self._loop.close()
-                for call in list(self._calls):
-                    self._end(call, None, self._stopped())
+            self._is_open = False
+            self._loop.close()
+            for call in list(self._calls):
+                self._end(call, None, self._failure or self._stopped())
 
 
 async def _end_tasks() -> None:

@@ -2,22 +2,22 @@
 
 from __future__ import annotations
 
+import queue
 import threading
 import weakref
 from collections.abc import Callable
 from concurrent.futures import Future
-from queue import SimpleQueue
 from typing import Any, TypeVar
 
 _Result = TypeVar("_Result")
-_Queue = SimpleQueue[tuple[Callable[[], Any], Future[Any]] | None]
+_Item = tuple[Callable[[], Any], Future[Any]] | None
 
 
 class SerialThread:
     """It does not hold up the process's exit, so its owner awaits whatever has to be done by then."""
 
     def __init__(self, name: str) -> None:
-        self._queue = _Queue()
+        self._queue: queue.SimpleQueue[_Item] = queue.SimpleQueue()  # looked up now, since gevent may replace it
         self._thread = threading.Thread(target=_serve, args=(self._queue,), name=name, daemon=True)
         self._thread.start()
         weakref.finalize(self, self._queue.put, None).atexit = False
@@ -33,11 +33,12 @@ class SerialThread:
         self._thread.join()
 
 
-def _serve(queue: _Queue) -> None:
-    while item := queue.get():
+def _serve(items: queue.SimpleQueue[_Item]) -> None:
+    while item := items.get():
         work, future = item
         try:
-            future.set_result(work())
+            if future.set_running_or_notify_cancel():
+                future.set_result(work())
         except BaseException as error:
             future.set_exception(error)
         del item, work, future  # they may refer to the owner, whose end is to end this thread

@@ -242,7 +242,7 @@ class MeshAgents:
     ) -> Items:
         """As `Mesh.stream`."""
         seconds = None if timeout is None else check_seconds("timeout", timeout, allow_zero=True, allow_infinite=True)
-        reader = Reader(target, seconds)
+        reader = Reader(target, seconds, self.check_loop)
         return Items(reader, partial(self.call, target, method, params, where=where, prefer=prefer, reader=reader))
 
     async def mcp_capabilities(self, target: str) -> set[str] | None:

@@ -35,6 +35,7 @@ from peercore.mesh.servers.servers import Servers
 from peercore.mesh.spaces.commands import CommandServer
 from peercore.mesh.spaces.space import DEFAULT_QUOTA, Space, Spaces
 from peercore.mesh.statements import Admission
+from peercore.mesh.tasks import base_task
 from peercore.mesh.tasks.host import Host
 from peercore.mesh.tasks.store import JobStore
 from peercore.mesh.tasks.tasks import Tasks
@@ -409,7 +410,6 @@ class Mesh(Participant):
             This member has no folder, and neither the receiver nor a hub has confirmed the message. The message may
             still arrive.
         """
-        self.node._check_loop()
         await self.mail.send(name, message_type, payload)
 
     @overload
@@ -540,6 +540,8 @@ class Mesh(Participant):
     # -- the start
 
     async def _start_node(self, settings: dict[str, Any]) -> None:
+        if base_task.is_child_importing:
+            raise RuntimeError('a child of processes=True imports this module: start the mesh only in "__main__"')
         first, port = _PORT.fullmatch(self._listen[0]) if self._listen else None, settings.get("port")
         if first and first[2] == "0" and port:
             try:

@@ -31,7 +31,6 @@ from peercore.mesh.roster import Roster
 from peercore.mesh.roster_sync import RosterSync
 from peercore.mesh.statements import Admission, Invitation, Removal
 from peercore.mesh.survey import Survey
-from peercore.mesh.tasks import base_task
 from peercore.mesh.ticket import Contacts, Ticket, contacts_for
 from peercore.node.errors import NodeClosed, UnknownPeer
 from peercore.node.node import Node
@@ -94,8 +93,6 @@ class Participant:
         OSError, ValueError
             The folder is in use, is damaged or belongs to no mesh, or `Node.start` has failed.
         """
-        if base_task.is_child_importing:
-            raise RuntimeError('a child of processes=True imports this module: start the mesh only in "__main__"')
         async with self._changing, AsyncExitStack() as stack:
             if self.running:
                 raise RuntimeError("this mesh has been started already")

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import atexit
+import contextvars
 import inspect
 import os
 import threading
-from collections.abc import Awaitable, Callable, Collection, Generator, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
+from contextlib import suppress
 from functools import partial
 from typing import Any, Concatenate, ParamSpec, TypeVar, cast, overload
 
@@ -14,7 +16,7 @@ from peercore.base.fork import reset_after_fork
 from peercore.base.loop_thread import LoopThread
 from peercore.mesh.member_list import Member
 from peercore.mesh.mesh import Mesh
-from peercore.mesh.sync_parts import MemberCopies, SyncSpace, SyncTasks, SyncTopics, each_of
+from peercore.mesh.sync_parts import MemberCopies, SyncItems, SyncSpace, SyncTasks, SyncTopics
 from peercore.node.errors import NodeClosed
 
 _Arguments = ParamSpec("_Arguments")
@@ -63,10 +65,10 @@ class SyncMesh:
         self._new_mesh = partial(Mesh, *arguments, **options)
         self._mesh, self._pid = self._new_mesh(), os.getpid()
         self._thread: LoopThread | None = None
-        self._changing = threading.Lock()
+        self._changing = threading.RLock()  # a signal handler may call `stop` during a stop
         self.tasks = SyncTasks(self._run, lambda: self._mesh.tasks)
         self.topics = SyncTopics(self._run, lambda: self._mesh.topics)
-        reset_after_fork(self, lambda own: setattr(own, "_changing", threading.Lock()))
+        reset_after_fork(self, lambda own: setattr(own, "_changing", threading.RLock()))
 
     def start(self) -> None:
         """Start the thread and the mesh, as `Mesh.start` does. The mesh runs until `stop`, or until the program exits.
@@ -81,7 +83,7 @@ class SyncMesh:
                 raise RuntimeError("this mesh has been started already")
             thread = self._thread = LoopThread("peercore-mesh", _not_running)
         try:
-            thread.call(self._mesh.start)
+            contextvars.Context().run(thread.call, self._mesh.start)  # or all handlers would be in the caller's trace
         except BaseException:
             self.stop()
             raise
@@ -94,7 +96,8 @@ class SyncMesh:
             if (thread := self._thread) is None or thread.is_inherited:
                 return
             try:
-                thread.call(self._mesh.stop)
+                with suppress(NodeClosed):
+                    thread.call(self._mesh.stop)
             finally:
                 self._thread = None
                 atexit.unregister(self.stop)
@@ -154,10 +157,10 @@ class SyncMesh:
         timeout: float | None = None,
         where: Callable[[Member], object] | None = None,
         prefer: str | None = None,
-    ) -> Generator[Any, None, None]:
-        """Yield the items of an agent that yields, as `Mesh.stream` does."""
+    ) -> SyncItems[Any]:
+        """Return an iterator over the items of an agent that yields, as `Mesh.stream` does."""
         begin = partial(self._mesh.stream, target, method, params, timeout=timeout, where=where, prefer=prefer)
-        return each_of(self._run, self._run(begin))
+        return SyncItems(self._run, self._run(begin))
 
     def send(self, name: str, message_type: str, payload: Any = None) -> None:
         """Send a message to a member, as `Mesh.send` does."""

@@ -5,13 +5,12 @@ from __future__ import annotations
 import asyncio
 import copy
 from collections import deque
-from collections.abc import AsyncGenerator, Callable, Generator, Iterable, Iterator, Mapping
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
 from contextlib import suppress
 from functools import partial
 from itertools import islice
-from typing import Any, Generic, TypeVar, cast, overload
+from typing import TYPE_CHECKING, Any, Generic, TypedDict, TypeVar, cast, overload
 
-from peercore.agents.items import Items
 from peercore.base.options import check_int, check_seconds
 from peercore.base.waiting import wait_for
 from peercore.mesh.member_list import Member
@@ -24,12 +23,29 @@ from peercore.mesh.tasks.typed import AsyncTaskOf, Result, TaskOf
 from peercore.node.errors import NodeClosed
 from peercore.topics import Topics
 
-__all__ = ["SyncJob", "SyncSpace", "SyncTasks", "SyncTopics"]
+if TYPE_CHECKING:
+    from typing_extensions import Unpack
+
+__all__ = ["SyncItems", "SyncJob", "SyncSpace", "SyncTasks", "SyncTopics"]
 
 Run = Callable[..., Any]
 """Calls a function with arguments on the mesh's thread, and returns its awaited result."""
 _Item = TypeVar("_Item")
 _END = object()
+
+
+class _Options(TypedDict, total=False):
+    priority: int
+    retries: int
+    timeout: float | None
+    delay: float
+    needs: Mapping[str, float] | None
+    where: Callable[[Member], object] | Iterable[str] | None
+    after: Iterable[SyncJob]
+
+
+class _SubmitOptions(_Options, total=False):
+    id: str | None
 
 
 class SyncJob(Generic[Result]):
@@ -91,12 +107,12 @@ class SyncTasks:
         self._run, self._tasks = run, tasks
 
     @overload
-    def submit(self, task: AsyncTaskOf[_Item], **options: Any) -> SyncJob[_Item]: ...
+    def submit(self, task: AsyncTaskOf[_Item], **options: Unpack[_SubmitOptions]) -> SyncJob[_Item]: ...
 
     @overload
-    def submit(self, task: TaskOf[_Item], **options: Any) -> SyncJob[_Item]: ...
+    def submit(self, task: TaskOf[_Item], **options: Unpack[_SubmitOptions]) -> SyncJob[_Item]: ...
 
-    def submit(self, task: Any, **options: Any) -> SyncJob[Any]:
+    def submit(self, task: Any, **options: Unpack[_SubmitOptions]) -> SyncJob[Any]:
         """Submit a task, and return its job once that is on disk. The options are those of `Tasks.submit`."""
         return SyncJob(self._run, self._run(partial(self._tasks().submit, task, **_with_plain_jobs(options))))
 
@@ -106,15 +122,17 @@ class SyncTasks:
 
     @overload
     def map(
-        self, tasks: Iterable[AsyncTaskOf[_Item]], *, window: int = 256, **options: Any
+        self, tasks: Iterable[AsyncTaskOf[_Item]], *, window: int = 256, **options: Unpack[_Options]
     ) -> Generator[_Item, None, None]: ...
 
     @overload
     def map(
-        self, tasks: Iterable[TaskOf[_Item]], *, window: int = 256, **options: Any
+        self, tasks: Iterable[TaskOf[_Item]], *, window: int = 256, **options: Unpack[_Options]
     ) -> Generator[_Item, None, None]: ...
 
-    def map(self, tasks: Iterable[Any], *, window: int = 256, **options: Any) -> Generator[Any, None, None]:
+    def map(
+        self, tasks: Iterable[Any], *, window: int = 256, **options: Unpack[_Options]
+    ) -> Generator[Any, None, None]:
         """Submit many tasks, and yield their results in order, as `Tasks.map` does.
 
         `tasks` is read on the caller's thread, so it may block.
@@ -124,13 +142,9 @@ class SyncTasks:
             source = map(copy.deepcopy, source)  # it may refill a list for its next task
         ahead: deque[BaseTask] = deque(islice(source, check_int("window", window)))
         read: Any = iter(lambda: ahead.popleft() if ahead else _END, _END)
-        results = each_of(self._run, self._tasks().map(read, window=window, **_with_plain_jobs(options)))
-        try:
-            for result in results:
-                yield result
-                ahead.extend(islice(source, 1))  # for the place in the window that has become free
-        finally:
-            results.close()
+        for result in SyncItems[Any](self._run, self._tasks().map(read, window=window, **_with_plain_jobs(options))):
+            yield result
+            ahead.extend(islice(source, 1))  # for the place in the window that has become free
 
 
 class SyncTopics:
@@ -244,19 +258,27 @@ class MemberCopies(Mapping[str, Member]):
         return f"<members: {', '.join(f'{name} ({each.status})' for name, each in self.items())}>"
 
 
-def each_of(run: Run, source: AsyncGenerator[_Item, None] | Items) -> Generator[_Item, None, None]:
-    """Yield the items of a generator that runs on the mesh's thread."""
-    while (item := run(anext, source, _END)) is not _END:
-        try:
-            yield item
-        except GeneratorExit:
-            # The collector may come here on any thread, or after the stop. The loop then closes the source itself.
-            with suppress(RuntimeError, NodeClosed):
-                run(source.aclose)
-            raise
+class SyncItems(Iterator[_Item]):
+    """The items of an async iterator on the mesh's thread. If it is dropped, that thread's loop closes the source."""
+
+    def __init__(self, run: Run, source: Any) -> None:
+        self._run, self._source = run, source
+
+    def __iter__(self) -> SyncItems[_Item]:
+        return SyncItems(self._run, aiter(self._source))  # by which a stream notices that its loop was left
+
+    def __next__(self) -> _Item:
+        if (item := self._run(anext, self._source, _END)) is _END:
+            raise StopIteration
+        return cast(_Item, item)
+
+    def close(self) -> None:
+        """End the iteration."""
+        with suppress(NodeClosed):
+            self._run(self._source.aclose)
 
 
-def _with_plain_jobs(options: dict[str, Any]) -> dict[str, Any]:
+def _with_plain_jobs(options: Mapping[str, Any]) -> dict[str, Any]:
     if isinstance(after := options.get("after", ()), SyncJob):
-        return options | {"after": after._job}  # for the error that says what to write
-    return options | {"after": [each._job if isinstance(each, SyncJob) else each for each in after]}
+        return {**options, "after": after._job}  # for the error that says what to write
+    return {**options, "after": [each._job if isinstance(each, SyncJob) else each for each in after]}

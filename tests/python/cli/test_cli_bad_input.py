@@ -189,6 +189,10 @@ REFUSED: dict[str, list[tuple[list[str], int, str]]] = {
         (["--allow", "0" * 64, "--listen", "nonsense"], 2, "nonsense"),
     ],
     "mesh": [([], 2, ""), (["nonsense"], 2, "nonsense")],
+    "mesh stream": [
+        (["a", "m", "{", *NO_MESH], 2, "not JSON"),
+        (["a", "m", *NO_MESH], 1, "missing belongs to no mesh"),
+    ],
     "mesh call": [
         (["a", "m", "{", *NO_MESH], 2, "not JSON"),
         (["a", "m", "7", *NO_MESH], 2, "params"),

@@ -29,7 +29,7 @@ class Count(Task):
 @pytest.mark.slow
 @pytest.mark.parametrize("options", [[], ["--preload", "--threads", "4"]], ids=["late", "preload"])
 async def test_any_worker_serves_any_job_also_after_a_reload(meshes, queue_url, tmp_path, options):  # noqa: F811
-    for name, text in re.findall(r"```python\n# (\S+\.py)\n(.*?)```", PAGE.read_text(), re.S):
+    for name, text in re.findall(r'```python title="(.*?)"\n(.*?)```', PAGE.read_text(), re.S):
         (tmp_path / name).write_text(text)
     (tmp_path / "my_tasks.py").write_text("from peercore.tasks import Task\nclass Count(Task):\n    text: str\n")
     worker, port = await meshes.found(), servers.free_port()

@@ -3,6 +3,8 @@
 import asyncio
 from dataclasses import dataclass
 from datetime import date
+from decimal import Decimal
+from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
@@ -164,9 +166,12 @@ async def test_params_may_hold_dataclasses_and_models(pair):
     assert await sent(order) == as_json
     assert await sent(Point([order])) == {"x": [as_json], "y": 0}
     assert await sent({"all": (Point(1), Checked(order.due))}) == {"all": [{"x": 1, "y": 0}, {"due": "2030-01-02"}]}
+    assert await sent(Point({order.due}, [Path("a"), Decimal("1.0")])) == {"x": ["2030-01-02"], "y": ["a", "1.0"]}
+    aliased = pydantic.create_model("Aliased", dry_run=(bool, pydantic.Field(False, alias="dryRun")))
+    assert aliased.model_validate(await sent(aliased(dryRun=True))).dry_run
     circle = Point(None)
     circle.x = circle
-    unfit = [Point, [Point], Point({1}), circle, Order(due=order.due, extra=object()), pydantic.RootModel[int](1)]
+    unfit = [Point, [Point], Point(object()), circle, Order(due=order.due, extra=object()), pydantic.RootModel[int](1)]
     for params in unfit:
         error = await failure(sent(params))
         assert (error.code, error.data) == (-32602, {"may_have_run": False})

@@ -37,7 +37,7 @@ async def test_a_group_and_its_messages_outlive_a_restart_of_all(meshes):
     assert len(await delivered(await ann.groups.get(team.id).send("new"))) == 2
     assert inboxes == [["kept", "new"]] * 2
     folder = ann.groups.directory
-    assert [stat.S_IMODE(path.stat().st_mode) for path in (folder, *folder.iterdir())] == [0o700, 0o600, 0o600, 0o600]
+    assert [stat.S_IMODE(path.stat().st_mode) for path in (folder, *folder.iterdir())] == [0o700, *[0o600] * 4]
 
 
 async def test_who_is_removed_from_the_mesh_neither_reads_nor_speaks_in_its_groups(meshes):

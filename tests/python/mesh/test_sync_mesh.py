@@ -114,6 +114,44 @@ def test_a_stream_gives_its_items_and_then_its_error(server, client, agents):
     assert agents.has_ended.wait(SAFETY_S)
 
 
+def test_a_stream_that_has_failed_does_not_seem_to_have_ended(server, client, agents):
+    server.run(lambda inner: inner.register_agent("count", agents.count))
+    stream = client.stream("server:count", "go", [0, 2 * SAFETY_S], timeout=0.01)
+    items = iter(stream)
+    with pytest.raises(RpcError):
+        next(items)
+    for each in (items, stream):
+        with pytest.raises(RuntimeError, match="was closed"):
+            next(each)
+
+
+def test_the_collector_and_signal_handlers_may_interrupt_a_call(server):
+    """Both run between any two steps of their thread."""
+    names = []
+
+    def interrupt(frame, event, argument):
+        if frame.f_code.co_name == "call" and frame.f_code.co_filename.endswith("loop_thread.py"):
+            names.append(server.name)  # which is not traced itself
+        return interrupt
+
+    former = sys.gettrace()
+    sys.settrace(interrupt)
+    try:
+        assert server.call("math", "add", [1]) == 1
+    finally:
+        sys.settrace(former)
+    assert len(names) > 3
+
+
+def test_an_agent_that_exits_ends_only_its_call(server, client, caplog):
+    server.run(lambda inner: inner.register_agent("leave", lambda method, params: sys.exit()))
+    with pytest.raises(RpcError) as failure:
+        client.call("server:leave", "go", timeout=SAFETY_S / 2)
+    assert "within" not in str(failure.value)
+    assert client.call("math", "add", [1]) == 1
+    assert "has tried to exit" in caplog.text
+
+
 def test_jobs(server, client):
     first = client.tasks.submit(Total([1, 2]), id="first")
     with pytest.raises(TimeoutError, match="first is still waiting"):
@@ -239,7 +277,7 @@ def run_program(text, *arguments):
 
 def test_the_exit_saves_what_threads_write_after_the_main_one_has_ended(tmp_path):
     program = f"""
-        import sys, threading
+        import asyncio, sys, threading
         from peercore import SyncMesh
 
         mesh = SyncMesh(sys.argv[1], create=True, listen={LOCAL!r})
@@ -249,7 +287,7 @@ def test_the_exit_saves_what_threads_write_after_the_main_one_has_ended(tmp_path
         def late():
             threading.main_thread().join()
             space.append("late")
-            space.map("owners")["task"] = "ann"
+            space.map("owners")["task"] = mesh.run(lambda inner: asyncio.to_thread(str, "ann"))
 
         threading.Thread(target=late).start()
     """
@@ -257,6 +295,25 @@ def test_the_exit_saves_what_threads_write_after_the_main_one_has_ended(tmp_path
     with SyncMesh(tmp_path, listen=None) as mesh:
         assert mesh.space("plan").map("owners") == {"task": "ann"}
         assert len(mesh.space("plan").history()) == 1
+
+
+def test_one_mesh_works_when_gevent_patches_after_the_import(tmp_path):
+    program = f"""
+        import logging, sys, warnings
+        from peercore import SyncMesh
+        from gevent import monkey
+
+        warnings.simplefilter("ignore")
+        logging.disable(logging.WARNING)
+        monkey.patch_all()
+        with SyncMesh(sys.argv[1], create=True, listen={LOCAL!r}) as mesh:
+            print(mesh.space("plan").append("first").kind)
+            try:
+                SyncMesh(None, create=True, listen=None).start()
+            except RuntimeError as error:
+                print(error)
+    """
+    assert run_program(program, tmp_path).startswith("first\nthe mesh's event loop cannot run")
 
 
 def test_a_forked_child_gets_an_error_and_can_become_a_member_of_its_own(server):

@@ -267,6 +267,7 @@ async def use(mesh: Mesh, other: SyncMesh) -> Job:
     assert_type([each async for each in mesh.tasks.map([Async()])], list[str])
     assert_type((other.tasks.submit(Async()).result(), list(other.tasks.map([Plain()]))), tuple[str, list[int]])
     assert_type(other.run(lambda inner: inner.find_agents("a")), list[str])
+    other.tasks.submit(Plain(), retrys=1)  # type: ignore[call-overload]
     SyncMesh(None, hub="yes")  # type: ignore[arg-type]
     return await mesh.tasks.submit(Plain(), after=[await mesh.tasks.submit(Async())])
 """

@@ -197,7 +197,9 @@ def _plain(value: Any, where: str, is_in_class: bool = False) -> Any:
         return [_plain(each, where, is_in_class) for each in value]
     if isinstance(value, set | frozenset):
         items = [_plain(each, where, is_in_class) for each in value]
-        return set(items) if all(isinstance(each, str | int | float | bytes) for each in items) else UnorderedList(items)
+        return (
+            set(items) if all(isinstance(each, str | int | float | bytes) for each in items) else UnorderedList(items)
+        )
     if isinstance(value, dict):
         plain = {_plain_key(key, where): _plain(each, where, is_in_class) for key, each in value.items()}
         if len(plain) < len(value):

@@ -41,6 +41,8 @@ class UdpSocket:
         on_arrivals: Callable[[list[Arrival]], None],
         on_refused: Callable[[Address, bytes], None],
     ) -> None:
+        if not hasattr(select, "epoll"):
+            raise OSError(errno.ENOSYS, "QUIC needs select.epoll, which gevent has removed")
         self._loop = asyncio.get_running_loop()
         self._on_arrivals, self._on_refused = on_arrivals, on_refused
         self._is_ipv6 = ":" in address[0]
