@@ -20,6 +20,8 @@ from peercore.transports.stream import respond_now
 from tests.sim.mesh.world import Loop, World, running_loop
 
 _WINDOW_BYTES, _SEGMENT_BYTES = 256 << 10, 1448
+_PIECE_BYTES = 5 * _SEGMENT_BYTES
+"""A slow line delivers a write in such pieces, so the receiver hears from the sender before the last byte."""
 _RETRANSMIT_S = 0.2
 _MAX_RETRANSMIT_S = 1.0
 """The core caps the timeout of its sockets at this."""
@@ -117,6 +119,10 @@ class Network:
         """Return whether a packet would arrive now."""
         return (sender, receiver) not in self._dropped and receiver in self.ports
 
+    def is_slow(self, *hosts: str) -> bool:
+        """Return whether one of the hosts has less than the usual bandwidth."""
+        return any(self.lines[each].bytes_per_s < Line.bytes_per_s for each in hosts)
+
     def travel_time(self, sender: str, receiver: str, size: int) -> float:
         """Return how long data takes. All connections of the sender share its line, and each loss costs a timeout."""
         near, far, now = self.lines[sender], self.lines[receiver], self.world.now
@@ -196,6 +202,10 @@ class End:
             self._put(data)
 
     def _put(self, data: bytes) -> None:
+        if len(data) > _PIECE_BYTES and self._network.is_slow(self.port.host, self.other.port.host):
+            for start in range(0, len(data), _PIECE_BYTES):
+                self._put(data[start : start + _PIECE_BYTES])
+            return
         arrival = self._world.now + self._network.travel_time(self.port.host, self.other.port.host, len(data))
         self._under_way.append((arrival, data))
         if len(self._under_way) == 1:

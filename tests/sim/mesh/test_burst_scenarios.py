@@ -147,7 +147,7 @@ IN_ONE_ORDER = {"topic", "task"}
 
 
 @pytest.mark.parametrize("burst", BURSTS)
-@simulated(seed=1)
+@simulated
 async def test_small_work_does_not_wait_for_a_burst(team, burst):
     async def timed(work):
         begun = team.now
