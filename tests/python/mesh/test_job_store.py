@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import gc
 import shutil
 import sqlite3
 from pathlib import Path
@@ -153,6 +154,17 @@ async def test_a_closed_store_refuses_and_opens_again(stores):
         opened.add(job("y"))
     await opened.open(b"mesh", "a", owner)
     assert list(owner.jobs) == ["x"]
+
+
+async def test_closing_within_a_transaction_logs_nothing(shared, caplog):
+    opened, _ = await shared.open()
+    slow = asyncio.create_task(opened._backend.run(("SELECT pg_sleep(2)", ())))
+    await until(lambda: sql(shared.url, "SELECT FROM pg_stat_activity WHERE wait_event = 'PgSleep'"))
+    await opened.close()
+    await asyncio.gather(slow, return_exceptions=True)
+    del slow
+    gc.collect()
+    assert "never retrieved" not in caplog.text
 
 
 async def test_a_member_without_jobs_has_no_file_and_no_task(local):

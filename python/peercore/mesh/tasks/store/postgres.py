@@ -140,7 +140,7 @@ class Postgres:
         for task in (tasks := asyncio.all_tasks(loop) | {following}):
             task.cancel()
         session.abort()
-        loop.run_until_complete(asyncio.wait(tasks))
+        loop.run_until_complete(asyncio.gather(*tasks, return_exceptions=True))  # a rollback fails now
         loop.close()
 
     async def _run(self, statements: Sequence[Statement]) -> list[Any]:
