@@ -91,7 +91,7 @@ class JobState:
     is_final = False  # the outcome is on disk
     cls: type[BaseTask] | None = None  # if it was submitted in this run
     shape = Shape()
-    was_refused = False  # for its typed values, which say nothing about those of other jobs
+    turn = 0.0  # its place among the jobs that were refused for their typed values, which say nothing about others
     foreign_author: str | None = None  # a peer id or `authors.UNKNOWN`, if the job was taken over
     open_cases = 0  # lost attempts whose workers may have died
     where: Callable[[Member], object] | None = None
