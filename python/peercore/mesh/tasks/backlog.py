@@ -30,7 +30,7 @@ class Lane(NamedTuple):
 
 def lane_of(job: JobState) -> Lane:
     """Return the lane in which a job would wait now."""
-    return Lane(job.demand(), job.allowed, job.shape, job.was_refused, job.foreign_author)
+    return Lane(job.demand(), job.allowed, job.shape, bool(job.turn), job.foreign_author)
 
 
 class Choice(NamedTuple):
@@ -43,11 +43,11 @@ class Choice(NamedTuple):
 
 
 class Backlog:
-    """A heap for each lane, in order of priority and submission."""
+    """A heap for each lane, in order of priority and submission. Refused jobs take turns, since some may never run."""
 
     def __init__(self) -> None:
-        self.lanes: dict[Lane, list[tuple[int, int]]] = {}
-        self._jobs: dict[int, tuple[JobState, list[tuple[int, int]], Lane]] = {}
+        self.lanes: dict[Lane, list[tuple[float, int, int]]] = {}
+        self._jobs: dict[int, tuple[JobState, list[tuple[float, int, int]], Lane]] = {}
 
     def __len__(self) -> int:
         return len(self._jobs)
@@ -55,9 +55,9 @@ class Backlog:
     def add(self, job: JobState) -> Lane | None:
         """Queue a job. Return its lane if the job is the first there."""
         heap = self.lanes.setdefault(lane := lane_of(job), [])
-        heapq.heappush(heap, (job.spec.priority, job.number))
+        heapq.heappush(heap, (job.turn, job.spec.priority, job.number))
         self._jobs[job.number] = job, heap, lane
-        return lane if heap[0][1] == job.number else None
+        return lane if heap[0][2] == job.number else None
 
     def discard(self, job: JobState) -> bool:
         """Take a job out, and return whether it was queued. Its entry in the heap is skipped later."""
@@ -95,8 +95,8 @@ class Backlog:
     def _head(self, lane: Lane) -> tuple[int, int] | None:
         heap = self.lanes.get(lane)
         while heap:
-            if (entry := self._jobs.get(heap[0][1])) and entry[1] is heap:
-                return heap[0]
+            if (entry := self._jobs.get(heap[0][2])) and entry[1] is heap:
+                return heap[0][1:]
             heapq.heappop(heap)
         self.lanes.pop(lane, None)
         return None

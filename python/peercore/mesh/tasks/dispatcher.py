@@ -288,8 +288,10 @@ class Dispatcher:
     def _on_refusal(self, worker: _Remote, key: Key, reason: str) -> None:
         for job in self._submitter.placed.get(worker.peer_id, ()):
             if job.id == key[0]:
-                job.was_refused = job.shape.is_typed
-                worker.refusals[lane_of(job)] = self._wire.loop.time(), printable(reason[:200])
+                now = self._wire.loop.time()
+                if job.shape.is_typed:  # without chance, each worker might get the same job every time
+                    job.turn = now + randomness.source.uniform(0, 2 * _REFUSAL_S)
+                worker.refusals[lane_of(job)] = now, printable(reason[:200])
                 return
 
     def _on_ready(self, worker: _Remote, crashed: list[Any]) -> None:
