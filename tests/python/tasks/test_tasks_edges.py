@@ -1,6 +1,7 @@
 """What passes a task's edge unchanged, jobs that are repeated or recovered, and code that ends the process."""
 
 import asyncio
+import signal
 import sys
 from collections import OrderedDict
 from contextlib import suppress
@@ -98,37 +99,81 @@ async def leave():
     sys.exit("no such file")
 
 
-def run_until_exit(main):
-    with suppress(SystemExit):
-        asyncio.run(main())
+async def interrupt():
+    raise KeyboardInterrupt("no such file")
 
 
-async def test_an_exit_in_a_subtask_fails_only_its_own_job(team):
+def run_until_exit(main, loop="asyncio"):
+    with suppress(SystemExit, KeyboardInterrupt):
+        pytest.importorskip(loop).run(main())
+
+
+async def keep(work):
+    _kept = [asyncio.create_task(work)]
+    await asyncio.Event().wait()
+
+
+@pytest.mark.parametrize("loop", ["asyncio", "uvloop"])
+@pytest.mark.parametrize(
+    ("start", "end"),
+    [(asyncio.gather, leave), (asyncio.gather, interrupt), (asyncio.create_task, leave), (keep, leave), (None, leave)],
+)
+async def test_an_exit_in_a_subtask_fails_only_its_own_job(team, loop, start, end):
     class Convert(Task):
         is_bad: bool
 
         async def process(self):
-            await asyncio.gather(asyncio.Event().wait(), *[leave() for _ in range(self.is_bad)])
+            await (start(end()) if self.is_bad and start else asyncio.Event().wait())
 
     async def work():
         async with Mesh(None, join=ticket, listen=None) as worker:
             worker.tasks.serve(Convert, concurrency=2)
+            if not start:  # the program's own exit
+                await until(lambda: worker.tasks.get_stats()["working"] == 2)
+                await keep(end())
             await asyncio.Event().wait()
 
     ticket = await team.boss.invite()
     good, bad = await team.tasks.submit(Convert(False)), await team.tasks.submit(Convert(True))
-    await asyncio.to_thread(run_until_exit, work)
-    with pytest.raises(TaskFailed, match="SystemExit: no such file"):
-        await bad.result()
-    assert good.status == "waiting"
+    await asyncio.to_thread(run_until_exit, work, loop)
+    await until(lambda: (good.status, bad.status) == ("waiting", "failed" if start else "waiting"))
+    if start:
+        with pytest.raises(TaskFailed, match=r"(SystemExit|KeyboardInterrupt): no such file"):
+            await bad.result()
 
 
+@pytest.mark.parametrize("loop", ["asyncio", "uvloop"])
+@pytest.mark.parametrize("handler", [None, signal.default_int_handler, lambda *_: sys.exit()])
+def test_an_interrupt_fails_a_job_unless_a_signal_has_raised_it(tmp_path, loop, handler):
+    class Busy(Task):
+        async def process(self):
+            signal.raise_signal(signal.SIGUSR1) if handler else await interrupt()
+
+    async def main():
+        async with Mesh(tmp_path, create=True, listen=None) as mesh:
+            job = await mesh.tasks.submit(Busy(), id="a")
+            if not statuses:
+                mesh.tasks.serve(Busy)
+                statuses.append("begun")
+                await asyncio.gather(job.result(), return_exceptions=True)
+            statuses.append(job.status == "failed")
+
+    statuses, former = [], signal.signal(signal.SIGUSR1, handler or signal.SIG_IGN)
+    try:
+        run_until_exit(main, loop)
+    finally:
+        signal.signal(signal.SIGUSR1, former)
+    asyncio.run(main())
+    assert statuses == (["begun", False] if handler else ["begun", True, True])
+
+
+@pytest.mark.parametrize("end", [leave, interrupt])
 @pytest.mark.parametrize(("in_subtask", "expected"), [(False, 1), (True, hooks.MAX_RESTARTS + 1)])
-def test_a_hook_that_exits_does_not_do_so_at_every_start(tmp_path, in_subtask, expected):
+def test_a_hook_that_exits_does_not_do_so_at_every_start(tmp_path, in_subtask, expected, end):
     class Report(Echo):
         async def success(self, result):
             calls.append(result)
-            await (asyncio.gather(leave()) if in_subtask else leave())
+            await (asyncio.gather(end()) if in_subtask else end())
 
     async def main():
         async with Mesh(tmp_path, create=True, listen=None) as mesh:

@@ -13,7 +13,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from peercore.mesh.tasks.base_task import BaseTask
-from peercore.mesh.tasks.exits import ACTOR
+from peercore.mesh.tasks.exits import ACTOR, exit_of, is_from_signal
 from peercore.mesh.tasks.room import Demand
 from peercore.mesh.tasks.run import Run
 from peercore.mesh.tasks.values import Unfit
@@ -56,7 +56,7 @@ class Attempt:
 
     async def run(self, work: Callable[[], Awaitable[bytes]]) -> None:
         """Return when the task's code has ended, whatever it raises. `work` returns the encoded result."""
-        runner = asyncio.current_task(self._loop)
+        runner, cancellation = asyncio.current_task(self._loop), None
         ACTOR.set(self)
         try:
             if self.status == "running":
@@ -66,18 +66,21 @@ class Attempt:
         except Unfit as error:
             self.end("refused", encode_error("Unfit", str(error)))
         except asyncio.CancelledError as error:
-            self._interrupt = None
-            await asyncio.sleep(0)  # if all tasks were cancelled, the worker hands this one back first
-            self.end("failed", encode_exception(error))
+            cancellation = encode_exception(error)
         except BaseException as error:  # a task's sys.exit() must not end the worker
-            may_be_ctrl_c = isinstance(error, KeyboardInterrupt) and not self._has_thread_failed
-            if may_be_ctrl_c or asyncio.current_task(self._loop) is not runner:  # or the coroutine is being closed
+            is_closing = asyncio.current_task(self._loop) is not runner
+            if is_closing or (not self._has_thread_failed and is_from_signal(error)):
                 raise
+            self.fail_if_exiting(error)
             self.end("failed", encode_exception(error))
         finally:
             self._task = self._interrupt = None
             if self._timer:
                 self._timer.cancel()
+        if cancellation:
+            self.fail_if_exiting()  # now, while the asyncio task that it has awaited still exists
+            await asyncio.sleep(0)  # if all tasks were cancelled, the worker hands this one back first
+            self.end("failed", cancellation)
 
     def end(self, status: str, outcome: bytes = b"") -> None:
         """Report the outcome, unless there is one already."""
@@ -105,9 +108,9 @@ class Attempt:
         if self._doubt:
             self.conclude("returned")
 
-    def on_own_exit(self, error: SystemExit) -> None:
-        """Fail, because this attempt's code has ended the worker."""
-        if self.status == "running":
+    def fail_if_exiting(self, error: BaseException | None = None) -> None:
+        """Fail at once if this attempt's code is ending the worker. See `exit_of`."""
+        if self.status == "running" and not self._has_thread_failed and (error := exit_of(self, error)):
             self.ended_at = self._loop.time()
             self.conclude("failed", encode_exception(error))
 

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import dis
+import gc
 import sys
 import traceback
 from contextlib import suppress
-from contextvars import ContextVar
+from contextvars import Context, ContextVar
 from pathlib import Path
 
 from peercore.base.atomic_file import atomic_write
@@ -14,20 +16,44 @@ from peercore.base.atomic_file import atomic_write
 ACTOR: ContextVar[object] = ContextVar("peercore.tasks.actor")
 """The attempt or the hook to which the running code belongs. The asyncio tasks that it starts inherit this."""
 MAX_CRASHES = 16
-_SUFFIX = ".working"
+_SUFFIX, _ACTOR_ID = ".working", "_peercore_actor_id"
 
 
-def exit_of(actor: object) -> SystemExit | None:
-    """Return the `SystemExit` that is ending the event loop, if an asyncio task of `actor` has raised it.
+def exit_of(actor: object, error: BaseException | None = None) -> BaseException | None:
+    """Return the exception that is ending the event loop, if an asyncio task of `actor` has raised it.
 
-    asyncio lets that exception out of the loop, and not to those who await the task. ``asyncio.run`` then cancels all
-    tasks while the exception is pending. So call this after a cancellation, and outside of any ``except`` block.
+    asyncio lets `SystemExit` and `KeyboardInterrupt` out of the loop. ``asyncio.run`` then cancels all tasks while the
+    exception is pending. So without an `error`, call this after a cancellation, and outside of any ``except`` block.
     """
-    if isinstance(error := sys.exc_info()[1], SystemExit):
-        for frame, _ in traceback.walk_tb(error.__traceback__):
-            if isinstance(handle := frame.f_locals.get("self"), asyncio.Handle):
-                return error if handle._context.get(ACTOR) is actor else None  # type: ignore[attr-defined]
-    return None
+    error = error or sys.exc_info()[1]
+    if not isinstance(error, SystemExit | KeyboardInterrupt) or is_from_signal(error):
+        return None
+    if _ACTOR_ID not in vars(error):  # all attempts ask, and the search may go through the whole heap
+        vars(error)[_ACTOR_ID] = id(_actor_of(error))
+    return error if vars(error)[_ACTOR_ID] == id(actor) else None
+
+
+def _actor_of(error: BaseException) -> object:
+    for frame, _ in traceback.walk_tb(error.__traceback__):
+        if isinstance(handle := frame.f_locals.get("self"), asyncio.Handle):
+            return handle._context.get(ACTOR)  # type: ignore[attr-defined]
+    # The frames of uvloop show no handle. No list has the tasks that are done, and before 3.12 none tells its context.
+    tasks = [each for each in gc.get_objects() if issubclass(type(each), asyncio.Task) and each._exception is error]
+    return next((each.get(ACTOR) for each in gc.get_referents(*tasks) if isinstance(each, Context)), None)
+
+
+def is_from_signal(error: BaseException) -> bool:
+    """Return whether a signal has raised this in the code that happened to run, as Ctrl-C does."""
+    if not isinstance(error, SystemExit | KeyboardInterrupt) or (last := error.__traceback__) is None:
+        return False
+    while last.tb_next:
+        interrupted, last = last.tb_frame, last.tb_next
+        # A handler in Python gets the interrupted frame as an argument.
+        for value in last.tb_frame.f_locals.values():
+            if any(each is interrupted for each in (value if type(value) is tuple else [value])):
+                return True
+    is_by_statement = last.tb_frame.f_code.co_code[last.tb_lasti] == dis.opmap["RAISE_VARARGS"]
+    return isinstance(error, KeyboardInterrupt) and not is_by_statement
 
 
 class RunMark:

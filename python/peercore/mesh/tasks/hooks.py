@@ -16,7 +16,7 @@ from peercore.base.waiting import poll_until
 from peercore.mesh.member_list import logger
 from peercore.mesh.tasks import authors
 from peercore.mesh.tasks.base_task import CLASSES, BaseTask
-from peercore.mesh.tasks.exits import ACTOR, exit_of
+from peercore.mesh.tasks.exits import ACTOR, exit_of, is_from_signal
 from peercore.mesh.tasks.host import Host
 from peercore.mesh.tasks.job_state import JobState
 from peercore.mesh.tasks.values import build_task, is_typed
@@ -122,7 +122,9 @@ class Hooks:
             called = task.success(job.result()) if job.status == "done" else task.failure(job.error())
             if inspect.isawaitable(called):
                 await called
-        except (Exception, SystemExit):
+        except (Exception, SystemExit, KeyboardInterrupt) as error:
+            if is_from_signal(error):
+                raise
             if self._host.is_removed():  # which may be the cause
                 return False
             logger.exception("The hook of the %s job %r failed", job.kind, job.id)

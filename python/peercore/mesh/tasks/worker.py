@@ -37,7 +37,7 @@ from peercore.mesh.member_list import Member, logger
 from peercore.mesh.tasks import authors
 from peercore.mesh.tasks.attempt import Attempt
 from peercore.mesh.tasks.base_task import BaseTask, kind_of
-from peercore.mesh.tasks.exits import RunMark, exit_of
+from peercore.mesh.tasks.exits import RunMark
 from peercore.mesh.tasks.host import Host
 from peercore.mesh.tasks.room import Claim, Demand, Room, amounts_in, read_needs
 from peercore.mesh.tasks.run import Run, job_span
@@ -422,8 +422,7 @@ class Worker:
         # The end of `asyncio.run` cancels all tasks, also the attempts. That is a failure only of one that caused it.
         self.begin_stop()
         for attempt in self.working:
-            if error := exit_of(attempt):
-                attempt.on_own_exit(error)
+            attempt.fail_if_exiting()
             attempt.end("returned")
 
     def _expire(self) -> None:
