@@ -8,7 +8,7 @@ from task_steps import Step
 from waiting import until
 
 from peercore.errors import TaskFailed
-from peercore.mesh.tasks import authors, dispatcher, recovery
+from peercore.mesh.tasks import authors, dispatcher, recovery, tasks
 from peercore.mesh.tasks.store import store
 from peercore.tasks import Task
 
@@ -104,6 +104,23 @@ async def test_another_members_job_is_repeated(team, join):
     await (job := await admin.tasks.get("a")).repeat()
     await job.result()
     assert team.starts == ["a", "a"]
+
+
+async def test_a_lost_request_is_made_again(team, join, monkeypatch):
+    async def lose_every_other(job_id, request):
+        requests.append(request)
+        return len(requests) % 2 == 1 or await store_request(job_id, request)
+
+    monkeypatch.setattr(tasks, "_CANCEL_AGAIN_S", 0.3)
+    owner, admin = await join("owner"), await join("admin")
+    requests, store_request = [], admin.tasks._store.request
+    monkeypatch.setattr(admin.tasks._store, "request", lose_every_other)
+    await owner.tasks.submit(Step("a"), id="a")
+    job = await admin.tasks.get("a")
+    assert await job.cancel()
+    requests.clear()
+    await job.repeat()
+    assert job.status == "waiting"
 
 
 @pytest.mark.parametrize("has_pooler", [False, True])

@@ -1,8 +1,10 @@
 """Tasks under deployments: who is blamed for a lost attempt, classes that change, hooks that crash, and full disks."""
 
 import asyncio
+import enum
 import logging
 import random
+import shutil
 from contextlib import ExitStack
 
 import pytest
@@ -134,6 +136,28 @@ async def test_a_worker_leaves_the_jobs_that_its_class_cannot_take(team, fields)
     assert steps.tasks.get_stats()["attempts"] < 30
     worker.tasks.serve(own)
     assert [await job.result() for job in jobs] == ["other"] * 20
+
+
+@simulated
+async def test_refused_jobs_take_turns(team):
+    def paint(*names):
+        color = enum.Enum("Color", {each: each for each in names})
+
+        class Paint(Task):
+            shade: color
+
+            async def process(self):
+                return self.shade.value
+
+        return Paint, color
+
+    steps, (own, color) = await steps_of(team), paint("red", "green", "blue")
+    worker = await steps.worker("worker", paint("red")[0])
+    green, blue = [await steps.tasks.submit(own(each)) for each in (color.green, color.blue)]
+    await asyncio.sleep(20)
+    worker.tasks.serve(paint("red", "blue")[0])
+    assert await asyncio.wait_for(blue.result(), 60) == "blue"
+    assert await green.cancel()
 
 
 @simulated
@@ -270,3 +294,53 @@ async def test_large_fields_outlast_a_loss_of_power(team):
     await team.kill("boss", loses_power=True)
     (boss := await team.restart("boss")).tasks.serve(Step)
     assert await (await boss.tasks.get("a")).result() == [name, "boss", 1]
+
+
+@simulated
+async def test_a_job_whose_fields_are_lost_fails_and_can_be_repeated_once_they_are_back(team):
+    steps, name = await steps_of(team), "x" * 500_000
+    await steps.submit("b", id="b", after=[await steps.submit(name, id="a")])
+    await steps.boss.stop()
+    away = shutil.move(team.folder("boss") / "jobs", team.folder("boss") / "away")
+    (boss := await team.restart("boss")).tasks.serve(Step)
+    for job_id in "ba":
+        with pytest.raises(TaskFailed, match=r"^LookupError: the file"):
+            await (job := await boss.tasks.get(job_id)).result()
+    shutil.move(away, team.folder("boss") / "jobs")
+    await job.repeat()
+    assert await job.result() == [name, "boss", 1]
+
+
+# -- repetitions
+
+
+@simulated
+async def test_a_repetition_that_cannot_be_stored_does_not_run(team, monkeypatch):
+    async def fail(*statements):
+        if not all(sql.startswith("SELECT") for sql, _ in statements):
+            raise OSError("database or disk is full")
+        return await run(*statements)
+
+    steps = await steps_of(team)
+    await steps.worker()
+    await (job := await steps.submit("a")).result()
+    run = steps.tasks._store._backend.run
+    with monkeypatch.context() as patch:
+        patch.setattr(steps.tasks._store._backend, "run", fail)
+        with pytest.raises(OSError, match="disk is full"):
+            await job.repeat()
+    await asyncio.sleep(20)
+    assert (steps.starts, job.status) == (["a"], "done")
+
+
+@simulated
+async def test_a_repetition_asks_the_function_in_where_again(team):
+    steps = await steps_of(team)
+    first = await steps.worker("gpu1")
+    await steps.worker("other")
+    await (job := await steps.submit("a", where=lambda member: member.name.startswith("gpu"))).result()
+    for name in ("gpu2", "gpu3"):
+        await first.stop()
+        first = await steps.worker(name)
+        await job.repeat()
+        assert await job.result() == ["a", name, 1]

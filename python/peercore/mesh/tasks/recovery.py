@@ -26,6 +26,7 @@ from peercore.mesh.tasks.base_task import CLASSES
 from peercore.mesh.tasks.host import Host
 from peercore.mesh.tasks.job_state import FINAL, JobState
 from peercore.mesh.tasks.store import Record
+from peercore.mesh.tasks.store.spec_files import LOST_SPEC
 from peercore.mesh.tasks.store.table import class_name
 from peercore.mesh.tasks.submitter import Submitter
 from peercore.mesh.tasks.wire import SECTION, Wire, encode_error
@@ -64,7 +65,7 @@ class Recovery:
         for record in records:
             try:
                 if record.request == "repeat" and record.status in FINAL:
-                    self.repeat(record)
+                    self._repeat(record)
                 elif record.id not in self._submitter.jobs and not record.is_settled:
                     # A `Job` handle may refer to the foreign state, so the same object goes on.
                     job = self._foreign.pop(record.id, None) or JobState.read(record)
@@ -109,15 +110,13 @@ class Recovery:
             self._submitter.select(job, where)  # a restart has lost the function
         return job
 
-    def repeat(self, record: Record) -> asyncio.Future[bool] | None:
-        """Start a final job of this member again, and return its write. Return None if it has been started again."""
+    def _repeat(self, record: Record) -> None:
         old = JobState.read(record)
-        if not self._submitter.jobs.get(old.id, old).is_final:
-            return None
-        job = JobState(old.id, old.kind, old.spec)
-        job.allowed, job.shape = old.allowed, old.shape
-        self._take(job, record)
-        return self._submitter.save(job)
+        if self._submitter.jobs.get(old.id, old).is_final:
+            job = JobState(old.id, old.kind, old.spec)
+            job.allowed, job.shape = old.allowed, old.shape
+            self._take(job, record)
+            self._submitter.save(job)
 
     def _take(self, job: JobState, record: Record) -> None:
         own_id, signature = self._host.node.peer_id, job.spec.signature
@@ -125,6 +124,9 @@ class Recovery:
         job.foreign_author = None if author == own_id else author
         job.missing_inputs = 1  # so that nothing queues it before `_resume` does
         self._submitter.own(job)
+        if record.spec == LOST_SPEC:
+            self._submitter.finish(job, "failed", encode_error("LookupError", "the file with the job's fields is lost"))
+            self._submitter.save(job)  # also one that had ended is settled, since no hook can run
         if job.is_final:
             self._submitter.settle(job, may_have_begun=True)
             job.notify()

@@ -6,12 +6,14 @@ import asyncio
 import inspect
 from collections import Counter, deque
 from collections.abc import AsyncGenerator, Callable, Iterable, Iterator, Mapping
-from contextlib import AsyncExitStack
-from itertools import chain, islice
+from contextlib import AsyncExitStack, nullcontext, suppress
+from itertools import chain, count, islice
 from typing import Any, Generic, TypeVar, overload
 
+from peercore.base.backoff import backoff_delay
 from peercore.base.eager_task import start_eagerly
 from peercore.base.options import check_int, check_seconds, check_text, read_flag
+from peercore.base.waiting import wait_for
 from peercore.groups.errors import NotPermitted
 from peercore.mesh.member_list import REMOVED, Member
 from peercore.mesh.tasks import authors
@@ -21,7 +23,7 @@ from peercore.mesh.tasks.job_state import FINAL, JobState, Spec
 from peercore.mesh.tasks.recovery import Recovery
 from peercore.mesh.tasks.room import read_names, read_needs
 from peercore.mesh.tasks.run import job_span
-from peercore.mesh.tasks.store import JobStore
+from peercore.mesh.tasks.store import JobStore, Record
 from peercore.mesh.tasks.submitter import Submitter, accepted_by
 from peercore.mesh.tasks.typed import AsyncTaskOf, Result, TaskOf
 from peercore.mesh.tasks.values import encode_fields
@@ -33,7 +35,9 @@ _Returned = TypeVar("_Returned")
 
 _COUNTERS = ("submitted", "done", "failed", "cancelled", "attempts", "wait_ms", "run_ms")
 _MAX_CONCURRENCY = 100_000
-_OWNER_POLL_S, _OWNER_TIMEOUT_S = 0.1, 30.0
+_FIRST_POLL_S, _OWNER_POLL_S, _OWNER_TIMEOUT_S = 0.002, 0.1, 30.0
+_CANCEL_AGAIN_S = 1.0
+"""A failover may lose a request to cancel, and a takeover may lose the owner's own cancellation."""
 
 
 class Job(Generic[Result]):
@@ -91,17 +95,23 @@ class Job(Generic[Result]):
         ------
         NodeClosed, NotPermitted
             As in `result`.
+        OSError
+            The job is another member's, and the request could not be stored.
         """
         self._tasks._check_loop()
-        if not (state := await self._current()).is_final:
+        own, was_running, has_asked = None, False, False
+        while not (state := await self._current()).is_final:
             self._tasks._check_not_removed()
-        if is_own := self._submitter.jobs.get(self.id) is state:
-            self._submitter.cancel(state)
-        elif not state.is_final:
-            await self._submitter.store.request(self.id, "cancel")
-        was_running = state.status == "running"
-        await self._wait()
-        if was_running and not is_own:
+            was_running |= state.status == "running"
+            if self._submitter.jobs.get(self.id) is not state:
+                with suppress(OSError) if has_asked else nullcontext():
+                    await self._submitter.store.request(self.id, "cancel")
+                own, has_asked = None, True
+            elif own is not state or state.status not in FINAL:
+                self._submitter.cancel(own := state)
+            with suppress(asyncio.TimeoutError):
+                await wait_for(self._wait(), _CANCEL_AGAIN_S)
+        if was_running and not own:
             self._submitter.dispatcher.call_roll()  # if its owner is gone, nobody else stops the attempt
         return self.status == "cancelled"
 
@@ -115,11 +125,15 @@ class Job(Generic[Result]):
         KeyError
             The job is no longer stored.
         TimeoutError
-            The job is another member's, and nobody has started it within 30 s. The request stays in the store.
+            The request is stored, but nobody has started the job within 30 s. It may still start.
         OSError, NodeClosed, NotPermitted
             As in `Tasks.submit`.
         """
-        self._submitter, self._state = await self._tasks._repeat(self.id)
+        where, again = self._state.where, await self._tasks._repeat(self.id)
+        self._submitter, self._state = again._submitter, again._state
+        if where:  # the store cannot keep a function
+            self._state.where = where
+            self._submitter.select(self._state, where)
 
     async def _current(self) -> JobState:
         """Return the job's state, which is a new object after each start of the mesh."""
@@ -152,6 +166,7 @@ class Tasks:
         self._counters = Counter(dict.fromkeys(_COUNTERS, 0))
         self._submitter: Submitter | None = None
         self._worker: Worker | None = None
+        self._repeating: set[str] = set()
         self._exit = AsyncExitStack()
 
     async def start(self) -> None:
@@ -459,29 +474,38 @@ class Tasks:
         names = read_names("allow", allow) | {own_id}
         return lambda peer_id, name: name in names or peer_id in names
 
-    async def _repeat(self, job_id: str) -> tuple[Submitter, JobState]:
-        submitter, recovery = self._running(), self._recovery
+    async def _repeat(self, job_id: str) -> Job:
+        """Go through a request also for a job of this member, so that nothing starts if the store takes no write."""
+        self._running()
         self._check_not_removed()
         if (record := (await self._store.get([job_id])).get(job_id)) is None:
             raise KeyError(f"there is no job {job_id!r}")
-        if record.owner != self._host.node.peer_id:
-            if await self._store.request(job_id, "repeat"):
-                await self._wait_for_owner(job_id)
-                return submitter, (await self.get(job_id))._state
-        elif record.status in FINAL and self._running() is submitter and (saved := recovery.repeat(record)):
-            state = submitter.jobs[job_id]
-            if not await asyncio.shield(saved):
-                self._running()
-                return await self._repeat(job_id)  # another member has just taken it over
-            return submitter, state
-        raise ValueError(f"the job {job_id!r} cannot be repeated, because it has not ended")
+        if record.status not in FINAL or job_id in self._repeating:
+            raise ValueError(f"the job {job_id!r} cannot be repeated, because it has not ended")
+        self._repeating.add(job_id)
+        try:
+            await self._request_repetition(record)
+        finally:
+            self._repeating.remove(job_id)
+        return await self.get(job_id)
 
-    async def _wait_for_owner(self, job_id: str) -> None:
-        give_up = self._wire.loop.time() + _OWNER_TIMEOUT_S
-        while any(each.request == "repeat" for each in (await self._store.get([job_id])).values()):
+    async def _request_repetition(self, record: Record) -> None:
+        """Only a new generation shows that the owner has acted, since a failover may lose the request."""
+        old, give_up = JobState.read(record).generation, self._wire.loop.time() + _OWNER_TIMEOUT_S
+        for polls in count():
+            self._check_not_removed()
+            if record.request != "repeat":
+                if JobState.read(record).generation != old:
+                    return
+                await self._store.request(record.id, "repeat")
             if self._wire.loop.time() > give_up:
-                raise TimeoutError(f"the job {job_id!r} starts again when a member runs that has its class")
-            await asyncio.sleep(_OWNER_POLL_S)
+                raise TimeoutError(f"the job {record.id!r} starts again when a member has its class and can store it")
+            if record.owner == self._host.node.peer_id:
+                self._store.hurry()
+            await asyncio.sleep(backoff_delay(polls, _FIRST_POLL_S, _OWNER_POLL_S))
+            if (latest := (await self._store.get([record.id])).get(record.id)) is None:
+                return
+            record = latest
 
     async def _read_input(self, job: Job) -> JobState:
         if not isinstance(job, Job):

@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator, Collection
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
+from peercore import cbor
 from peercore.base import randomness
 from peercore.base.atomic_file import atomic_write, sync_folder
 from peercore.base.owners import hand_over, make_folder
@@ -16,6 +17,8 @@ from peercore.mesh.tasks.store.sqlite import Sqlite
 _MAX_INLINE_BYTES = 100_000
 _REFERENCE = b"\x82\x02\x48"
 """Begins the CBOR of ``[2, name]``. To 0.7.0 that is a spec of a later format, so it leaves the job alone."""
+LOST_SPEC = cbor.encode([1, b"\xa0", 5, 0, None, None, [], False, "lost"])
+"""Stands for a spec whose file is missing. It can be read, and has no fields, no inputs and no hooks."""
 _REFERENCES = f"SELECT spec FROM peercore_jobs WHERE length(spec) = 11 AND substr(spec, 1, 3) = x'{_REFERENCE.hex()}'"
 
 
@@ -54,12 +57,13 @@ class SpecFiles:
             self._new.difference_update(files)
 
     async def get(self, stored: bytes) -> bytes:
-        """Return the spec that a row holds or refers to."""
+        """Return the spec that a row holds or refers to, or `LOST_SPEC`."""
         if stored.startswith(_REFERENCE):
             try:
                 return await self._transact(lambda _: self._path_of(stored).read_bytes())
             except FileNotFoundError as error:  # an error would keep all other jobs from being read
                 logger.error("The file with a job's fields is missing: %s", error.filename)
+                return LOST_SPEC
         return stored
 
     async def delete(self, stored: Collection[bytes]) -> None:

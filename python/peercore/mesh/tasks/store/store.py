@@ -83,7 +83,7 @@ class JobStore:
         """
         self._table, self._owner, self.scope = JobTable(self._backend, mesh_id, peer_id), owner, peer_id
         self._takeover = Takeover(self._table, owner.is_living, owner.knows)
-        self._is_open, self._loop = True, asyncio.get_running_loop()
+        self._is_open, self._loop, self._serving = True, asyncio.get_running_loop(), asyncio.Lock()
         if isinstance(self._backend, Sqlite):
             self._backend.may_move_times = True
         try:
@@ -160,6 +160,10 @@ class JobStore:
         """Ask a job's owner to "cancel" or "repeat" it. Return whether its status allows that. Raises OSError."""
         self._check_open()
         return await self._table.request(job_id, request)
+
+    def hurry(self) -> None:
+        """Hand the stored requests to the owner now, and not in the next round."""
+        self._start(self._serve_requests)
 
     # -- writing
 
@@ -278,6 +282,13 @@ class JobStore:
             logger.info("This member takes over %d jobs", len(taken))
             self._lose(self._held.intersection(taken))  # they were elsewhere meanwhile
             await self._reload()
+        await self._serve_requests()
+
+    async def _serve_requests(self) -> None:
+        async with self._serving:  # or a request might be handed over twice
+            await self._try(self._hand_over_requests())
+
+    async def _hand_over_requests(self) -> None:
         if requested := await self._read_own((await self._table.own_ids(requested=True))[:MAX_ROWS]):
             self._hand_over(requested)
             if saves := [self._changes[each.id][1] for each in requested if each.id in self._changes]:
