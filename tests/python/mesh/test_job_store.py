@@ -157,11 +157,13 @@ async def test_a_closed_store_refuses_and_opens_again(stores):
 
 
 async def test_closing_within_a_transaction_logs_nothing(shared, caplog):
-    opened, _ = await shared.open()
-    slow = asyncio.create_task(opened._backend.run(("SELECT pg_sleep(2)", ())))
-    await until(lambda: sql(shared.url, "SELECT FROM pg_stat_activity WHERE wait_event = 'PgSleep'"))
-    await opened.close()
-    await asyncio.gather(slow, return_exceptions=True)
+    for number in range(8):  # the order in which the store's tasks end is up to chance
+        opened, _ = await shared.open()
+        slow = asyncio.create_task(opened._backend.run((f"SELECT pg_sleep(1), {number}", ())))
+        running = f"SELECT FROM pg_stat_activity WHERE wait_event = 'PgSleep' AND right(query, 1) = '{number}'"
+        await until(lambda running=running: sql(shared.url, running))
+        await opened.close()
+        await asyncio.gather(slow, return_exceptions=True)
     del slow
     gc.collect()
     assert "never retrieved" not in caplog.text
