@@ -7,6 +7,7 @@ import contextlib
 import math
 from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
+from threading import get_ident
 from typing import TYPE_CHECKING, Any, TypeVar, overload
 
 from peercore import _core
@@ -892,6 +893,9 @@ class Node(_core.NodeCalls):
 
     def _check_loop(self) -> None:
         """Raise RuntimeError unless the caller runs on the loop of this node, if that runs. A wait would never end."""
+        # Asking for the running loop takes a system call before CPython 3.12. asyncio's own loops know their thread.
+        if getattr(self._loop, "_thread_id", None) == get_ident():
+            return
         if self._core is not None and asyncio._get_running_loop() is not self._loop:
             raise RuntimeError(
                 f"this mesh or node belongs to another event loop, {self._loop!r}, on which it was started: await it "

@@ -130,8 +130,7 @@ class Topics(Protocol):
         NotPermitted
             This member was removed from its mesh.
         """
-        # Asking for the loop takes a system call before CPython 3.12, so a burst asks only once.
-        if qos or not self._step_is_scheduled or get_ident() != self._thread:
+        if qos or not self._step_is_scheduled or get_ident() != self._thread:  # a burst needs only one check
             self.node._check_loop()
         if topic != self._checked_topic:
             check_name(topic)
