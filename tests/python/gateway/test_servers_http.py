@@ -101,6 +101,7 @@ async def test_calls_and_sessions_outlive_a_restart(meshes, caplog, path, mode):
 async def test_a_server_that_cannot_be_used_is_shown(meshes, more, cause):
     async with listening(Starlette()) as other, listening(RedirectResponse(f"http://127.0.0.1:{other}")) as port:
         mesh = await member_with(meshes, port, "/", **more)
+        await until(lambda: mesh.agents.details()["server"]["a"].failure)
         assert cause in mesh.agents.details()["server"]["a"].failure
 
 
