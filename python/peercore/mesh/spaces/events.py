@@ -1,4 +1,4 @@
-"""The signed event log of a space (docs/how-to/space_events.md)."""
+"""The signed event log of a space (docs/how-to/spaces.md)."""
 
 from __future__ import annotations
 
