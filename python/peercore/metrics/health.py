@@ -1,6 +1,6 @@
 """Health rules over each component's figures. Each yields its reasons as sentences.
 
-`docs/how-to/monitoring.md` has them as a table, which a test compares with the rules here.
+`docs/reference/metrics.md` has them as a table, which a test compares with the rules here.
 """
 
 from __future__ import annotations

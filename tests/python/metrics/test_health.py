@@ -23,7 +23,7 @@ from peercore.services.persistent_offline_queue import DeliveryWorker, Persisten
 from peercore.services.rate_limiter import TokenBucketRateLimiter
 from peercore.services.registry import ServiceRegistry
 
-DOCUMENT = Path(__file__).parents[3] / "docs/how-to/monitoring.md"
+DOCUMENT = Path(__file__).parents[3] / "docs/reference/metrics.md"
 
 
 async def test_all_is_well(tmp_path: Path) -> None:
