@@ -52,7 +52,7 @@ class Topics(Protocol):
     ----------
     will
         A pair ``(topic, payload)`` of at most 64 KiB. If this node dies, its neighbours publish that message in its
-        name.
+        name. An orderly stop publishes no will, but a network partition can.
 
     Raises
     ------
