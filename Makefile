@@ -139,7 +139,7 @@ sim-flat: package  ## that nothing grows over 100,000 simulated operations
 sim-lines: package $(STAMPS)/extra-coverage  ## the lines of the protocols that the simulator does not reach
 	@.ci/sim-lines $(SIM_ARGS)
 
-soak: package deps cpp-tests  ## long versions of the tests, then services and a mesh under faults, SOAK_S s each
+soak: package deps cpp-tests released  ## long versions of the tests, then services and a mesh under faults, SOAK_S s
 	$(call step,C++ tests with the long crash images and a thousand simulated clusters)
 	PEERCORE_SOAK=1 $(CTEST) build/unit
 	$(call step,Long Python tests)

@@ -1,4 +1,4 @@
-"""A member under load, as a process of its own: ``python -m tests.soak.mesh.member PART``; PART is JSON, see `Part`.
+"""A member under load, as a process of its own, which `tests.soak.mesh.launch` begins.
 
 Orders come as lines of JSON on its standard input. It ends by SIGTERM, and with its parent.
 """
@@ -43,7 +43,7 @@ _BACKLOGS = "mail_waiting", "groups_pending", "groups_backlog_bytes", "groups_co
 class Part:
     """Who a member is. life: how often it was started before. ticket: None for the founder. pace: messages a second.
 
-    seats: those that are taken in this run.
+    seats: those that are taken in this run. release: the folder of release 0.7.0, until the member is upgraded.
     """
 
     name: str
@@ -54,6 +54,7 @@ class Part:
     pace: float
     seats: Sequence[str] = tuple(SEATS)
     listen: str = "tcp://0.0.0.0:0"
+    release: str | None = None
 
 
 class Member:
@@ -84,6 +85,7 @@ class Member:
         if part.name != VISITOR:
             mesh.register_agent("echo", self._echo)
             mesh.register_agent("vault", self._echo, allow=[FOUNDER])
+        if part.name != VISITOR and not part.release:
             mesh.register_agent("echo-stream", self._yield_items)
             mesh.register_agent("vault-stream", self._yield_items, allow=[FOUNDER])
         if part.name != VISITOR and GATEWAY in part.seats:
@@ -312,13 +314,13 @@ async def live(part: Part) -> None:
         tell(WRONG, "end", "-", f"a task is left: {left!r}")
 
 
-if __name__ == "__main__":
+def main(part: Part) -> None:
+    """Live one life, and report whatever is logged with a traceback."""
     faulthandler.register(signal.SIGUSR1)
     logging.basicConfig(format="%(asctime)s %(levelname)s %(name)s: %(message)s")
     logging.getLogger("peercore").setLevel(logging.INFO)
     logging.getLogger().addHandler(Tracebacks(logging.ERROR))
     sys.unraisablehook = lambda what: tell(WRONG, "unraisable", "-", f"{what.exc_value!r} in {what.object!r}")
-    given = Part(**json.loads(sys.argv[1]))
-    logging.warning("Life %d begins at %.1f", given.life, clock.monotonic())
-    asyncio.run(live(given))
+    logging.warning("Life %d begins at %.1f, with %s", part.life, clock.monotonic(), part.release or "this checkout")
+    asyncio.run(live(part))
     tell(ANSWER, json.dumps("ended"))

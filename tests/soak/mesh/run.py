@@ -2,6 +2,7 @@
 
 The time is divided into rounds of load and faults. After each round the mesh comes to rest: all that is owed has to
 arrive, all copies have to agree, and the members are measured. Exit code 1 if a promise is broken or something grows.
+Half of the members begin on release 0.7.0, and the first round upgrades them.
 """
 
 from __future__ import annotations
@@ -26,10 +27,11 @@ from tests.soak.mesh.ledger import MeshLedger
 from tests.soak.mesh.member import Part
 from tests.soak.mesh.network import Network, network
 from tests.soak.mesh.seats import FOUNDER, SEATS, STEADY
-from tests.soak.mesh.team import KINDS, REPLACE, RESTART, Team, together
+from tests.soak.mesh.team import KINDS, REPLACE, RESTART, UPGRADE, Team, together
 from tests.soak.process import Process
 
 _LINES = 30
+_RELEASE = Path(__file__).parents[3] / "build/released/0.7.0"
 
 
 @dataclass
@@ -54,10 +56,10 @@ class Week:
         options, loop = self.options, asyncio.get_running_loop()
         for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
             loop.add_signal_handler(number, asyncio.current_task().cancel)
-        first = Part(FOUNDER, 0, options.seed, str(folder / FOUNDER), None, options.pace)
+        first = Part(FOUNDER, 0, options.seed, str(folder / FOUNDER), None, options.pace, release=str(_RELEASE))
 
         def new_process(seat: str, part: Part) -> Process:
-            command = net.hosts[seat].command(sys.executable, "-m", "tests.soak.mesh.member")
+            command = net.hosts[seat].command(sys.executable, "-m", "tests.soak.mesh.launch")
             (log := options.report.parent / f"{part.name}.log").unlink(missing_ok=True)
             return Process(command, part, log, self.ledger, self.note_wrong)
 
@@ -68,7 +70,8 @@ class Week:
             for number in range(1, options.rounds + 1):
                 await team.ask_all("stir")
                 until = begun + options.seconds * number / options.rounds
-                await team.trouble(f"{options.seed} {number}", set(options.faults), options.rate, until)
+                seed = f"{options.seed} {number}"
+                await together(team.trouble(seed, set(options.faults), options.rate, until), team.upgrade(seed, until))
                 await self._settle()
                 self.rests.append(await self._measure())
                 self._end_round(loop.time() - begun)
@@ -87,7 +90,7 @@ class Week:
     async def _measure(self) -> Rest:
         members, totals = self.team.members.values(), self.ledger.totals()
         causes = {"events": totals["events_begun"], "successions": totals["members_removed"]}
-        causes["starts"] = len(members) + sum(self.team.counts[kind] for kind in (KILL, RESTART, REPLACE))
+        causes["starts"] = len(members) + sum(self.team.counts[kind] for kind in (KILL, RESTART, REPLACE, UPGRADE))
         holdings = await together(*map(measure, members))
         return Rest(causes, {each.name: held for each, held in zip(members, holdings, strict=True)})
 
@@ -151,6 +154,8 @@ def main() -> int:
     parser.add_argument("--pace", type=float, default=1.0, help="messages a second of each member")
     parser.add_argument("--report", type=Path, default=Path("build/soak/mesh/report.json"), help="logs go beside it")
     week = Week(options := parser.parse_args())
+    if not (_RELEASE / "peercore").is_dir():
+        sys.exit(f"The soak of the mesh needs release 0.7.0 in {_RELEASE}: run `make released`.")
     options.report.parent.mkdir(parents=True, exist_ok=True)
     print(f"Seed {options.seed}.", flush=True)
     for number in (signal.SIGTERM, signal.SIGHUP):

@@ -43,6 +43,8 @@ SEATS = {
     )
 }
 HUBS = [name for name, seat in SEATS.items() if seat.is_hub]
+UPGRADED = [name for name, seat in SEATS.items() if seat.fate in (MORTAL, FOLDERLESS)]
+"""Those that begin on the release before this one. The founder and one hub are among them."""
 
 
 def seat_of(member: str) -> Seat:

@@ -20,10 +20,10 @@ from tests.soak.faults import CUT, FREEZE, KILL, Fault, recur
 from tests.soak.mesh.ledger import MeshLedger
 from tests.soak.mesh.member import Part
 from tests.soak.mesh.network import SITES_WITH_NAT, Network
-from tests.soak.mesh.seats import FOUNDER, HUBS, MORTAL, REPLACEABLE, SEATS, STEADY, VISITOR
+from tests.soak.mesh.seats import FOUNDER, HUBS, MORTAL, REPLACEABLE, SEATS, STEADY, UPGRADED, VISITOR
 from tests.soak.process import Process
 
-RESTART, OUTAGE, REPLACE = "restart", "outage", "replace"
+RESTART, OUTAGE, REPLACE, UPGRADE = "restart", "outage", "replace", "upgrade"
 KINDS = KILL, RESTART, FREEZE, CUT, OUTAGE, REPLACE
 _FAULT_EVERY_S, _OUTAGE_EVERY_S, _REPLACE_EVERY_S = 90.0, 240.0, 120.0
 """For each member, for each site, and for the mesh. If 30 minutes are a week, each member has two faults a day."""
@@ -58,7 +58,10 @@ class Team:
         new_process: Callable[[str, Part], Process],
         wrong: Callable[[str], None],
     ) -> None:
-        """first: the part of the founder. The others get its seed, pace and seats, and folders beside its own."""
+        """first: the part of the founder. The others get its seed, pace and seats, and folders beside its own.
+
+        Those that are `UPGRADED` also get its release.
+        """
         self.members: dict[str, Process] = {}
         self.counts: Counter[str] = Counter()
         self.diary: list[dict[str, Any]] = []
@@ -115,13 +118,27 @@ class Team:
         founder, first, parts = self.members[FOUNDER], self._first, {}
         for seat, name in names.items():
             folder = None if seat == VISITOR else str(Path(first.folder).with_name(name))
-            parts[seat] = replace(first, name=name, folder=folder, ticket=await founder.ask("invite", name))
+            ticket, release = await founder.ask("invite", name), first.release if seat in UPGRADED else None
+            parts[seat] = replace(first, name=name, folder=folder, ticket=ticket, release=release)
         await together(*(self._begin(seat, part) for seat, part in parts.items()))
         for name in sorted(set(names.values()) - {VISITOR}):
             if name in SEATS and SEATS[name].fate == MORTAL:  # these join before the faults, in which a `join` may fail
                 await self.members[name].ask("join_group", await founder.ask("invite_to_group"))
             else:
                 await founder.ask("add_to_group", name)
+
+    async def upgrade(self, seed: str, until: float) -> None:
+        """Restart the members of the earlier release with this one, one at a time, spread until that time."""
+        seats = [seat for seat, member in self.members.items() if member.task.release]
+        random.Random(f"{seed} {UPGRADE}").shuffle(seats)
+        for done, seat in enumerate(seats):
+            await asyncio.sleep((until - asyncio.get_running_loop().time()) / (len(seats) - done + 1))
+            async with self._fault(UPGRADE, seat):
+                member = self.members[seat]
+                await member.stop()
+                member.task = replace(member.task, release=None)
+                self.counts[UPGRADE] += 1
+                await self._return(seat)
 
     # -- faults
 
