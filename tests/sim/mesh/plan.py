@@ -35,15 +35,15 @@ class Plan:
     intervals: dict[str, float]
 
     @classmethod
-    def draw(cls, seed: int) -> Plan:
-        """Leave half of the kinds out, since one kind of fault often hides what another would show."""
+    def draw(cls, seed: int, every_fault: bool = False) -> Plan:
+        """By default leave half of the kinds out, since one kind of fault often hides what another would show."""
         dice = random.Random(f"{seed} plan")
         others = [name for name in SEATS if name not in (FOUNDER, GATEWAY)]
         chosen = dice.sample(others, 2 + int(10 * dice.random() ** 2))
         seats = tuple(name for name in SEATS if name in (FOUNDER, *chosen))
         # Each kind has its own generator, so that a new kind changes only the seeds that draw it.
         draws = {kind: random.Random(f"{seed} {kind}").uniform(-1, 1) for kind in KINDS}
-        intervals = {kind: round(10 * 12**draw) for kind, draw in draws.items() if draw > 0}
+        intervals = {kind: round(10 * 12 ** abs(draw)) for kind, draw in draws.items() if draw > 0 or every_fault}
         return cls(seed, seats, round(0.3 * 6 ** dice.random(), 1), dice.choice((1, 1, 2)), 90.0, intervals)
 
     def __str__(self) -> str:

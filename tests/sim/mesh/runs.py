@@ -55,7 +55,9 @@ def show(outcome: Outcome, events: int) -> None:
     if outcome.problems:
         print(*outcome.events[len(outcome.events) - events :], f"Seed {seed}: {outcome.plan}", sep="\n")
         print(*(f"  {text}" for text in outcome.problems[:_PROBLEMS_SHOWN]), sep="\n")
-        print(f"{len(outcome.problems)} problems. To replay the run: make sim SEED={seed}")
+        is_usual = outcome.plan == Plan.draw(seed)
+        replay = f"make sim SEED={seed}" if is_usual else f"python -m tests.sim.mesh {seed}, with the same options"
+        print(f"{len(outcome.problems)} problems. To replay the run: {replay}")
     print(
         f"Seed {seed} {'FAILED' if outcome.problems else 'passed'}: {len(outcome.plan.seats)} members, "
         f"{outcome.operations} operations and {outcome.faults} faults in {outcome.seconds:.0f} s, "
