@@ -17,6 +17,7 @@ from functools import partial
 from pathlib import Path
 
 import peercore
+from benchmarks.beside_release import compare
 from benchmarks.mesh import pair
 from benchmarks.methods.calls import CALLS
 from benchmarks.methods.parts import Caller, MethodsBench
@@ -25,7 +26,7 @@ from peercore.bench.child_environment import without_leak_check
 from peercore.bench.harness import PEERCORE
 from peercore.bench.node import NodeSender, connected, request_side, time_one_way
 from peercore.bench.queue_disk import on_disk
-from peercore.bench.report import Row, compared
+from peercore.bench.report import Row
 from peercore.bench.report_page import rows_table
 from peercore.bench.rounds import Side, interleave, nothing_logged
 from peercore.bench.scale import FULL, QUICK, Scale
@@ -105,11 +106,7 @@ def _side(package: Path, scale: Scale) -> Iterator[Callable[[str], float]]:
 
 def measure(release: Path, scale: Scale) -> list[Row]:
     """Return the rows; a ratio is how many times as long the release took. Raises ValueError if it does not run."""
-    packages = {PEERCORE: Path(peercore.__file__).parents[1], release.name: release.resolve()}
-    with ExitStack() as stack:
-        samplers = {name: stack.enter_context(_side(package, scale)) for name, package in packages.items()}
-        sides = {row: [Side(name, partial(sample, row)) for name, sample in samplers.items()] for row in ROWS}
-        return [compared(row, release.name, interleave(sides[row], scale.wall_rounds)) for row in ROWS]
+    return compare(ROWS, _side, release, scale)
 
 
 def verdict(rows: Sequence[Row]) -> str | None:

@@ -22,16 +22,16 @@ from tempfile import TemporaryDirectory
 from typing import Any
 
 import peercore
+from benchmarks.beside_release import ROOT, compare, member_process
 from peercore.bench.child_environment import without_leak_check
-from peercore.bench.harness import PEERCORE
-from peercore.bench.report import Row, compared
+from peercore.bench.report import Row
 from peercore.bench.report_page import rows_table
-from peercore.bench.rounds import ResultsDiffer, Side, interleave
+from peercore.bench.rounds import ResultsDiffer
 from peercore.bench.scale import FULL, QUICK, Scale
 
 _SMALL, _LARGE, _COMMAND = "call, 200 B, 64 in flight", "call, 100 kB of text", "peercore mesh call, the whole command"
 FLOORS = {_SMALL: 1.3, _LARGE: 1.2, _COMMAND: 1.4}
-_ROOT = Path(__file__).parents[2]
+_member = partial(member_process, "benchmarks.mesh.call_cost")
 _OPTIONS: dict[str, Any] = {"listen": "tcp://127.0.0.1:0", "shared_memory": False}
 _TEXT = "".join(pydoc_data.topics.topics.values())[:100_000]
 """Python's manual. Like most text it has line breaks, quotes and a few characters beyond ASCII."""
@@ -58,31 +58,10 @@ async def _be_member(folder: str, ticket: str | None = None) -> None:
             mesh.register_agent("echo", _echo)
         print(json.dumps([peercore.__file__, ticket or await mesh.invite(uses=2)]), flush=True)
         while line := await asyncio.to_thread(sys.stdin.readline):
-            row, in_flight, times = json.loads(line)
-            await asyncio.gather(*(_call_repeatedly(mesh, _PARAMS[row], times) for _ in range(in_flight)))
+            if order := json.loads(line):
+                row, in_flight, times = order
+                await asyncio.gather(*(_call_repeatedly(mesh, _PARAMS[row], times) for _ in range(in_flight)))
             print(time.process_time(), flush=True)
-
-
-@contextmanager
-def _member(package: Path, variables: dict[str, str], *arguments: str) -> Iterator[tuple[str, Callable[..., float]]]:
-    """Run a member, and yield a ticket and the function that sends it a line."""
-    command, pipe = [sys.executable, "-m", "benchmarks.mesh.call_cost", "--member", *arguments], subprocess.PIPE
-    with subprocess.Popen(command, cwd=_ROOT, env=variables, stdin=pipe, stdout=pipe, text=True) as process:
-
-        def read() -> Any:
-            assert process.stdout is not None
-            if not (line := process.stdout.readline()):
-                raise ValueError(f"a member that runs {package} has ended with code {process.wait()}")
-            return json.loads(line)
-
-        def ask(row: str = "", in_flight: int = 0, times: int = 0) -> float:
-            print(json.dumps([row, in_flight, times]), file=process.stdin, flush=True)
-            return float(read())
-
-        imported, ticket = read()
-        if not Path(imported).is_relative_to(package):
-            raise ValueError(f"expected peercore from {package}, but {imported} was imported")
-        yield ticket, ask
 
 
 def _cpu_of_ended_children() -> float:
@@ -96,7 +75,7 @@ def _side(package: Path, scale: Scale) -> Iterator[Callable[[str], float]]:
     with ExitStack() as stack:
         folder = stack.enter_context(TemporaryDirectory())
         # An installed package has its bytecode, so the first processes write it for the measured ones.
-        variables = without_leak_check() | {"PYTHONPATH": os.pathsep.join([str(package), str(_ROOT)])}
+        variables = without_leak_check() | {"PYTHONPATH": os.pathsep.join([str(package), str(ROOT)])}
         variables["PYTHONDONTWRITEBYTECODE"] = ""
         ticket, callee = stack.enter_context(_member(package, variables, f"{folder}/callee"))
         _, caller = stack.enter_context(_member(package, variables, f"{folder}/caller", ticket))
@@ -123,11 +102,7 @@ def _side(package: Path, scale: Scale) -> Iterator[Callable[[str], float]]:
 
 def measure(release: Path, scale: Scale) -> list[Row]:
     """Return the rows; a ratio is how many times as long the release took. Raises ValueError if it does not run."""
-    packages = {PEERCORE: Path(peercore.__file__).parents[1], release.name: release.resolve()}
-    with ExitStack() as stack:
-        samplers = {name: stack.enter_context(_side(package, scale)) for name, package in packages.items()}
-        sides = {row: [Side(name, partial(sample, row)) for name, sample in samplers.items()] for row in FLOORS}
-        return [compared(row, release.name, interleave(sides[row], scale.wall_rounds)) for row in FLOORS]
+    return compare(FLOORS, _side, release, scale)
 
 
 def verdict(rows: Sequence[Row]) -> str | None:

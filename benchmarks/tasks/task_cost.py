@@ -10,7 +10,6 @@ from __future__ import annotations
 import asyncio
 import json
 import os
-import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator
@@ -19,20 +18,20 @@ from functools import partial
 from pathlib import Path
 
 import peercore
+from benchmarks.beside_release import ROOT, compare, member_process
 from benchmarks.tasks import member
 from peercore.bench.child_environment import without_leak_check
-from peercore.bench.harness import PEERCORE
 from peercore.bench.queue_disk import on_disk
-from peercore.bench.report import Row, compared
+from peercore.bench.report import Row
 from peercore.bench.report_page import rows_table
-from peercore.bench.rounds import ResultsDiffer, Side, interleave
+from peercore.bench.rounds import ResultsDiffer
 from peercore.bench.scale import FULL, QUICK, Scale
 from peercore.tasks import Task
 
 _LARGE, _EMPTY = "a task with a field of 900 kB", "an empty task, 100 in flight"
 FLOORS = {_LARGE: 1.4, _EMPTY: 1.0}
 _COUNTS = {_LARGE: 20, _EMPTY: 1000}
-_ROOT = Path(__file__).parents[2]
+_member = partial(member_process, "benchmarks.tasks.task_cost")
 _DATA = os.urandom(900_000)
 
 
@@ -63,30 +62,9 @@ async def _be_member(folder: str, ticket: str | None = None) -> None:
             mesh.tasks.serve(member.Echo, concurrency=member.IN_FLIGHT)
         print(json.dumps([peercore.__file__, ticket or await mesh.invite()]), flush=True)
         while line := await asyncio.to_thread(sys.stdin.readline):
-            await _run_row(mesh, *json.loads(line))
+            if order := json.loads(line):
+                await _run_row(mesh, *order)
             print(time.process_time(), flush=True)
-
-
-@contextmanager
-def _member(package: Path, *arguments: str) -> Iterator[tuple[str, Callable[..., float]]]:
-    """Run a member, and yield a ticket and the function that sends it a line."""
-    variables = without_leak_check() | {"PYTHONPATH": os.pathsep.join([str(package), str(_ROOT)])}
-    command, pipe = [sys.executable, "-m", "benchmarks.tasks.task_cost", "--member", *arguments], subprocess.PIPE
-    with subprocess.Popen(command, cwd=_ROOT, env=variables, stdin=pipe, stdout=pipe, text=True) as process:
-
-        def read() -> str:
-            if not process.stdout or not (line := process.stdout.readline()):
-                raise ValueError(f"a member that runs {package} has ended with code {process.wait()}")
-            return str(line)
-
-        def ask(row: str = "", count: int = 0) -> float:
-            print(json.dumps([row, count]), file=process.stdin, flush=True)
-            return float(read())
-
-        imported, ticket = json.loads(read())
-        if not Path(imported).is_relative_to(package):
-            raise ValueError(f"expected peercore from {package}, but {imported} was imported")
-        yield ticket, ask
 
 
 @contextmanager
@@ -94,8 +72,9 @@ def _side(package: Path, scale: Scale) -> Iterator[Callable[[str], float]]:
     """Run a mesh on the peercore in the folder `package`, and yield what takes a sample of a row in nanoseconds."""
     with ExitStack() as stack:
         folder = stack.enter_context(on_disk(memory_allowed=scale.quick)).folder
-        ticket, submitter = stack.enter_context(_member(package, f"{folder}/submitter"))
-        _, worker = stack.enter_context(_member(package, f"{folder}/worker", ticket))
+        variables = without_leak_check() | {"PYTHONPATH": os.pathsep.join([str(package), str(ROOT)])}
+        ticket, submitter = stack.enter_context(_member(package, variables, f"{folder}/submitter"))
+        _, worker = stack.enter_context(_member(package, variables, f"{folder}/worker", ticket))
 
         def sample(row: str) -> float:
             begun, count = worker() + submitter(), scale.pick(_COUNTS[row], 2)
@@ -106,11 +85,7 @@ def _side(package: Path, scale: Scale) -> Iterator[Callable[[str], float]]:
 
 def measure(release: Path, scale: Scale) -> list[Row]:
     """Return the rows; a ratio is how many times as long the release took. Raises ValueError if it does not run."""
-    packages = {PEERCORE: Path(peercore.__file__).parents[1], release.name: release.resolve()}
-    with ExitStack() as stack:
-        samplers = {name: stack.enter_context(_side(package, scale)) for name, package in packages.items()}
-        sides = {row: [Side(name, partial(sample, row)) for name, sample in samplers.items()] for row in FLOORS}
-        return [compared(row, release.name, interleave(sides[row], scale.wall_rounds)) for row in FLOORS]
+    return compare(FLOORS, _side, release, scale)
 
 
 def main(words: list[str]) -> str | None:
