@@ -11,16 +11,19 @@ from waiting import until
 pytestmark = pytest.mark.slow
 
 PROGRAM = """
-import asyncio, itertools, sys
+import asyncio, itertools, os, sys
 from peercore import Mesh
+
+def note(number):
+    os.write(1, b"%d\\n" % number)  # A kill can come between the two writes of an unbuffered print.
 
 async def main(folder, ticket, role):
     mesh = Mesh(folder, join=ticket, listen="tcp://127.0.0.1:0", hub=role == "hub")
-    mesh.on("note", lambda message: print(message.payload, flush=True))
+    mesh.on("note", lambda message: note(message.payload))
     async with mesh:
         for number in itertools.count() if role == "sender" else ():
             await mesh.send("server", "note", number)
-            print(number, flush=True)
+            note(number)
         await asyncio.Event().wait()
 
 asyncio.run(main(*sys.argv[1:]))
