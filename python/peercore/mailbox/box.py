@@ -45,7 +45,7 @@ class Box:
         self._lock = asyncio.Lock()  # held while rows change, so that a count of them is exact
         self._throttle = LogThrottle(1, 60.0)
 
-    async def put(self, sender: str, sealed: bytes, ttl: float, max_messages: int, max_bytes: int) -> Mail:
+    async def put(self, sender: str, sealed: bytes, ttl: float, max_messages: int, max_bytes: int) -> None:
         """Store a message. Raises MailboxFull, MessageTooLarge and sqlite3.Error."""
         mail = Mail(randomness.uuid4(), sender, len(sealed), clock.uptime() + ttl)
 
@@ -82,7 +82,6 @@ class Box:
                 raise
             self.backlog.add(mail)
             self._counts["stored"] += 1
-            return mail
 
     async def read(self, mail: Mail) -> bytes | None:
         """Return a message's envelope; None if the message has ended instead. Raises sqlite3.Error."""

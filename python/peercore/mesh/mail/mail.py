@@ -62,7 +62,7 @@ class Mail(Protocol):
         visitors: Visitors | None = None,
     ) -> None:
         super().__init__(node)
-        self.members, self.hubs, self.has_disk = member_list, hubs, folder is not None
+        self.members, self.has_disk = member_list, folder is not None
         self._counts = Counter(dict.fromkeys(_COUNTERS.split(), 0))
         self._store, self._visitors, self._is_hub = Store(folder), visitors, is_hub
         if visitors is not None:
