@@ -3,13 +3,20 @@
 from __future__ import annotations
 
 import itertools
-import json
 from collections import deque
 from dataclasses import dataclass
 from typing import Any
 
 from peercore.agents import rpc
-from peercore.agents.mcp_setup import ACKNOWLEDGED, INITIALIZED, SUBSCRIPTION_ID, Setup, missed_by
+from peercore.agents.mcp_setup import (
+    ACKNOWLEDGED,
+    CANCELLED,
+    INITIALIZED,
+    SUBSCRIPTION_ID,
+    Setup,
+    cancellation,
+    missed_by,
+)
 from peercore.agents.rpc import Interrupted, Refused, RpcError
 from peercore.agents.session import MAX_CALLS
 
@@ -19,7 +26,7 @@ MAX_WAIT_S = 15.0
 _MAX_WAITING_BYTES = 16 << 20
 _OVERHEAD = 1024  # what a parsed message costs beyond its bytes
 _MAX_UNREAD = 1000
-_LISTEN, _CANCELLED = "subscriptions/listen", "notifications/cancelled"
+_LISTEN = "subscriptions/listen"
 
 Json = dict[str, Any]
 
@@ -97,7 +104,7 @@ class HostSession:
                 self._refuse_agent(damaged.get("id"), f"the host's response cannot be sent: {refusal}")
             return
         match message:
-            case {"method": method, "params": {"requestId": request_id}} if method == _CANCELLED and (
+            case {"method": method, "params": {"requestId": request_id}} if method == CANCELLED and (
                 "id" not in message and rpc.is_id(request_id)
             ):
                 self._cancel(request_id, message, data)
@@ -106,7 +113,7 @@ class HostSession:
                 self._waiting_bytes += len(data) + _OVERHEAD
             case {"id": given} if (host_id := rpc.find_id(given, self._asked)) is not None:  # else a lost session asked
                 agent_id = self._asked.pop(host_id)
-                self._urgent.append(data if agent_id == given else _line(message, id=agent_id))
+                self._urgent.append(data if agent_id == given else rpc.encode_again(message | {"id": agent_id}))
 
     def end_input(self) -> None:
         """Note that the host sends nothing more, so the agent must not wait for it."""
@@ -121,7 +128,7 @@ class HostSession:
             return
         if self._running.pop(request_id, None) or self._listens.pop(request_id, None):
             params = message["params"] | {"requestId": request_id}
-            self._urgent.append(data if request_id == given else _line(message, params=params))
+            self._urgent.append(data if request_id == given else rpc.encode_again(message | {"params": params}))
         for each in waiting:
             if each.message["id"] == request_id:
                 self._remove(each)
@@ -129,7 +136,7 @@ class HostSession:
     def _refuse_agent(self, given: Any, reason: str) -> None:
         if (host_id := rpc.find_id(given, self._asked)) is not None:
             error = RpcError(rpc.INTERNAL_ERROR, reason)
-            self._urgent.append(_line(rpc.error_response(self._asked.pop(host_id), error)))
+            self._urgent.append(rpc.encode_again(rpc.error_response(self._asked.pop(host_id), error)))
 
     # -- to the agent
 
@@ -170,14 +177,14 @@ class HostSession:
         match message:
             case {"method": _, "id": agent_id} if rpc.is_id(agent_id):
                 return self._on_request(agent_id, message, data)
-            case {"method": method, "params": {"requestId": given} as params} if method == _CANCELLED:
+            case {"method": method, "params": {"requestId": given} as params} if method == CANCELLED:
                 agent_id = rpc.find_id(given, self._asked.values())
                 for host_id in [host_id for host_id, each in self._asked.items() if each == agent_id]:
                     del self._asked[host_id]
-                    data = _line(message, params=params | {"requestId": host_id})
+                    data = rpc.encode_again(message | {"params": params | {"requestId": host_id}})
             case {"method": method, "params": {"_meta": dict(meta)}} if method == ACKNOWLEDGED:
                 if (key := rpc.find_id(meta.get(SUBSCRIPTION_ID), self._listens)) is not None:
-                    return self.to_host.extend(map(_line, missed_by(self._listens[key])))
+                    return self.to_host.extend(map(rpc.encode_again, missed_by(self._listens[key])))
                 key = rpc.find_id(meta.get(SUBSCRIPTION_ID), self._running)
                 if key is not None and self._running[key]["method"] == _LISTEN:
                     self._listens[key] = self._running.pop(key)
@@ -198,7 +205,7 @@ class HostSession:
         elif len(self._asked) > _MAX_UNREAD:
             self._refuse_agent(host_id, f"{_MAX_UNREAD} requests wait for the host already")
         else:
-            self.to_host.append(data if host_id == agent_id else _line(message, id=host_id))
+            self.to_host.append(data if host_id == agent_id else rpc.encode_again(message | {"id": host_id}))
 
     def _on_response(self, response_id: Any, response: Json) -> None:
         if (key := rpc.find_id(response_id, self._running)) is None:
@@ -229,8 +236,7 @@ class HostSession:
         for request_id in self._running:
             self._fail(request_id, Interrupted(reason))
         for host_id in self._asked:
-            params = {"requestId": host_id, "reason": reason}
-            self.to_host.append(_line({"jsonrpc": "2.0", "method": _CANCELLED, "params": params}))
+            self.to_host.append(rpc.encode_again(cancellation(host_id, reason=reason)))
         for of_the_session in (self._running, self._asked, self._urgent, self._replay):
             of_the_session.clear()
 
@@ -244,27 +250,21 @@ class HostSession:
 
     def _replay_next(self) -> None:
         while self._replay and not _is_request(self._replay[0]):
-            self._urgent.append(_line(self._replay.popleft()))
+            self._urgent.append(rpc.encode_again(self._replay.popleft()))
         if self._replay:
-            self._urgent.append(_line(self._replay[0]))
+            self._urgent.append(rpc.encode_again(self._replay[0]))
             return
-        self._urgent.extend(map(_line, self._listens.values()))
+        self._urgent.extend(map(rpc.encode_again, self._listens.values()))
         if self._sessions > 1 and not self.input_has_ended:
             self.failure = None
         self.outage = None
         if self._is_replayed:
-            self.to_host.extend(map(_line, self._setup.missed()))
+            self.to_host.extend(map(rpc.encode_again, self._setup.missed()))
 
     def _fail(self, request_id: Any, error: RpcError) -> None:
         self.failure = error.message
-        self.to_host.append(_line(rpc.error_response(request_id, error)))
+        self.to_host.append(rpc.encode_again(rpc.error_response(request_id, error)))
 
 
 def _is_request(message: Json) -> bool:
     return "id" in message
-
-
-def _line(message: Json, **members: Any) -> bytes:
-    """Return a message as JSON, with other `members`. Unlike `rpc.encode`, this takes all that could be read."""
-    text = json.dumps(message | members, ensure_ascii=False, separators=(",", ":"))
-    return text.encode(errors="backslashreplace")

@@ -9,7 +9,7 @@ from contextlib import suppress
 from typing import Any
 
 from peercore.agents import rpc
-from peercore.agents.mcp_setup import INITIALIZED
+from peercore.agents.mcp_setup import INITIALIZED, cancellation
 from peercore.agents.mcp_versions import CLIENT, ENVELOPE, HANDSHAKE_VERSIONS, STATELESS_VERSION, UNSUPPORTED_VERSION
 from peercore.agents.rpc import Interrupted, RpcError
 from peercore.base.waiting import wait_for
@@ -110,7 +110,7 @@ class McpClient:
             response = await waiter
         except asyncio.CancelledError:
             if method != "initialize":  # which MCP forbids to cancel
-                self._send_soon({"method": "notifications/cancelled", "params": {"requestId": request_id}})
+                self._send_soon(cancellation(request_id))
             raise
         finally:
             del self._waiters[request_id]

@@ -13,6 +13,7 @@ Json = dict[str, Any]
 LISTS = ("tools", "prompts", "resources")
 LIST_CHANGES = {f"notifications/{kind}/list_changed": kind for kind in LISTS}
 INITIALIZED = {"jsonrpc": "2.0", "method": "notifications/initialized"}
+CANCELLED = "notifications/cancelled"
 ACKNOWLEDGED, SUBSCRIPTION_ID = "notifications/subscriptions/acknowledged", "io.modelcontextprotocol/subscriptionId"
 
 
@@ -58,6 +59,11 @@ class Setup:
     def missed(self) -> list[Json]:
         """Return the notifications that the client may have missed."""
         return changes(self.lists, [uri for method, uri in self._messages if method == "resources/subscribe"])
+
+
+def cancellation(request_id: Any, **params: Any) -> Json:
+    """Return the notification that cancels a request."""
+    return {"jsonrpc": "2.0", "method": CANCELLED, "params": {"requestId": request_id} | params}
 
 
 def missed_by(listen: Json) -> list[Json]:

@@ -118,6 +118,11 @@ def encode(value: Any) -> bytes:
     return _encode_in_python(value)
 
 
+def encode_again(message: dict[str, Any]) -> bytes:
+    """Return the JSON of a message that was decoded. Unlike `encode`, this takes all that could be read."""
+    return json.dumps(message, ensure_ascii=False, separators=(",", ":")).encode(errors="backslashreplace")
+
+
 def _encode_in_python(value: Any, as_text: Callable[[Any], str] = _encode) -> bytes:
     try:
         data = as_text(value).encode(errors="backslashreplace")  # which is JSON's own escape for a lone surrogate

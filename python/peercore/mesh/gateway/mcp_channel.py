@@ -11,6 +11,7 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from peercore.agents import rpc
+from peercore.agents.mcp_setup import CANCELLED
 from peercore.agents.rpc import Interrupted, Refused, RpcError
 from peercore.agents.stream import Stream, StreamClosed
 from peercore.base.task_group import TaskGroup
@@ -19,7 +20,6 @@ from peercore.mesh.gateway.responses import Reply, error_json, status_of
 IDLE_S = 1800.0
 ABANDONED_S = 60.0
 """How long a session outlasts its event stream. Many clients go without a DELETE."""
-CANCELLED = "notifications/cancelled"
 _MAX_HELD, _MAX_HELD_BYTES = 100, 64 << 10
 
 Json = dict[str, Any]

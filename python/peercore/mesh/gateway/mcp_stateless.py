@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import itertools
-import json
 from collections import Counter
 from collections.abc import Callable
 from functools import partial
@@ -12,9 +11,10 @@ from typing import Any
 from starlette.datastructures import Headers
 
 from peercore.agents import rpc
+from peercore.agents.mcp_setup import CANCELLED, SUBSCRIPTION_ID, cancellation
 from peercore.agents.rpc import RpcError
 from peercore.base.task_group import TaskGroup
-from peercore.mesh.gateway.mcp_channel import CANCELLED, IDLE_S, Call, Channel, Json, OpenSession, object_at
+from peercore.mesh.gateway.mcp_channel import IDLE_S, Call, Channel, Json, OpenSession, object_at
 from peercore.mesh.gateway.responses import Reply, error_json
 
 try:
@@ -25,7 +25,7 @@ except ImportError:  # the SDK is too old, or not installed as on Python 3.10
 else:
     _HAS_SDK = True
 
-_SUBSCRIPTION_ID, _LOG_LEVEL = "io.modelcontextprotocol/subscriptionId", "io.modelcontextprotocol/logLevel"
+_LOG_LEVEL = "io.modelcontextprotocol/logLevel"
 _MAX_SCHEMAS = 1000
 
 
@@ -77,32 +77,31 @@ class SharedChannel(Channel):
     def _on_reply_closed(self, number: int, reply: Reply) -> None:
         if call := self._calls.pop(number, None):
             self._has_succeeded |= call.method != "server/discover"  # which an older server may never respond to
-            self._tasks.spawn(
-                self.send(_json({"jsonrpc": "2.0", "method": CANCELLED, "params": {"requestId": number}}))
-            )
+            self._tasks.spawn(self.send(rpc.encode_again(cancellation(number))))
         self._detach(reply, IDLE_S)
 
     def _on_response(self, call: Call, response: Json, data: bytes) -> None:
-        if _SUBSCRIPTION_ID in (meta := object_at(response, "result", "_meta")):
-            meta[_SUBSCRIPTION_ID] = call.id
+        if SUBSCRIPTION_ID in (meta := object_at(response, "result", "_meta")):
+            meta[SUBSCRIPTION_ID] = call.id
         if call.method == "tools/list" and isinstance(tools := object_at(response, "result").get("tools"), list):
             for tool in map(object_at, tools):
                 self._schemas.pop(name := str(tool.get("name")), None)
                 if inbound.x_mcp_header_map(tool.get("inputSchema")) and len(self._schemas) < _MAX_SCHEMAS:
                     self._schemas[name] = tool["inputSchema"]
-        call.reply.finish(_json(response | {"id": call.id}), _status_of(object_at(response, "error").get("code")))
+        status = _status_of(object_at(response, "error").get("code"))
+        call.reply.finish(rpc.encode_again(response | {"id": call.id}), status)
 
     async def _on_message(self, message: Json, data: bytes) -> None:
         params, meta = object_at(message, "params"), object_at(message, "params", "_meta")
         if "id" in message:
             refusal = RpcError(rpc.METHOD_NOT_FOUND, "a server sends no requests in this protocol version")
             await self.send(error_json(message["id"], refusal))
-        elif call := self._find(meta.get(_SUBSCRIPTION_ID)):
-            meta[_SUBSCRIPTION_ID] = call.id
-            call.reply.push(_json(message))
+        elif call := self._find(meta.get(SUBSCRIPTION_ID)):
+            meta[SUBSCRIPTION_ID] = call.id
+            call.reply.push(rpc.encode_again(message))
         elif call := self._find(params.get("progressToken")):
             params["progressToken"] = call.meta.get("progressToken")
-            call.reply.push(_json(message))
+            call.reply.push(rpc.encode_again(message))
         elif message["method"] == CANCELLED and (call := self._find(params.get("requestId"))):
             call.reply.finish()
         elif message["method"] == "notifications/message":  # it names no call, and must not reach another client
@@ -119,8 +118,3 @@ def _status_of(code: object) -> int:
     if not isinstance(code, int) or code in (rpc.PARSE_ERROR, rpc.INVALID_REQUEST, rpc.INVALID_PARAMS):
         return 200
     return inbound.ERROR_CODE_HTTP_STATUS.get(code, 200)
-
-
-def _json(message: Json) -> bytes:
-    """Unlike `rpc.encode`, this takes all that could be read."""
-    return json.dumps(message, ensure_ascii=False, separators=(",", ":")).encode(errors="backslashreplace")

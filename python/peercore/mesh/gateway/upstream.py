@@ -9,7 +9,7 @@ from typing import Any
 
 from peercore.agents import rpc
 from peercore.agents.mcp_client import DISCOVER_TIMEOUT_S, McpClient, meta_of
-from peercore.agents.mcp_setup import LIST_CHANGES
+from peercore.agents.mcp_setup import LIST_CHANGES, cancellation
 from peercore.agents.rpc import Refused, RpcError
 from peercore.agents.session import MAX_CALLS
 from peercore.agents.stream import Stream, StreamClosed
@@ -20,7 +20,6 @@ from peercore.mesh.gateway.session_lists import SessionLists
 
 _SILENCE_S, _HANDSHAKE_TIMEOUT_S = 7.0, 60.0
 _MAX_QUESTIONS = 1000
-_CANCELLED = "notifications/cancelled"
 
 
 class Upstream(McpClient):
@@ -185,7 +184,7 @@ class Upstream(McpClient):
     async def _withdraw(self, host_ids: list[int]) -> None:
         for host_id in host_ids:
             self._questions.pop(host_id, None)
-            await self._to_host({"method": _CANCELLED, "params": {"requestId": host_id}})
+            await self._to_host(cancellation(host_id))
 
     async def _tell(self, message: Json) -> None:
         with suppress(Refused):

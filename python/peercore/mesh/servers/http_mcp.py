@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 from peercore.agents import rpc
 from peercore.agents.lines import Output, is_response
-from peercore.agents.mcp_setup import ACKNOWLEDGED, INITIALIZED, Setup, missed_by
+from peercore.agents.mcp_setup import ACKNOWLEDGED, CANCELLED, INITIALIZED, Setup, cancellation, missed_by
 from peercore.agents.rpc import Interrupted, RpcError
 from peercore.agents.stdio import START_TIMEOUT_S
 from peercore.agents.stdio_session import as_json
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 
 Json = dict[str, Any]
 
-_SESSION, _CANCELLED = "mcp-session-id", "notifications/cancelled"
+_SESSION = "mcp-session-id"
 _MAX_REQUESTS = _MAX_QUESTIONS = _MAX_SETUP = 1000
 _MAX_REPEATS, _MAX_EMPTY_POLLS = 2, 10
 _SILENCE_S, _POLLED_SILENCE_S = 300.0, 3600.0
@@ -152,7 +152,7 @@ class HttpConnection:
             failure = Interrupted(f"the reply to the server's question cannot be delivered: {error}")
             for request_id in [each for each, task in requests.items() if self._requests.get(each) is task]:
                 self._outputs.fail(request_id, failure)
-                self.write(cancellation := _cancellation(request_id), as_json(cancellation))
+                self.write(notice := cancellation(request_id), as_json(notice))
 
     async def _send(self, message: Json, data: bytes, may_repeat: bool = True) -> Output | None:
         """Send a message. Repeat it only if the server has refused it for its session or its transport."""
@@ -280,7 +280,7 @@ class HttpConnection:
         """Open a session in place of a lost one. The caller holds `_in_order`."""
         if self._is_lost:
             await self._listening.stop(_FAREWELL_S)
-            self._report([_cancellation(key) for key in self._questions])
+            self._report([cancellation(key) for key in self._questions])
             self._headers, self._questions, self._restores = {}, {}, self._restores + 1
             if self._setup:
                 self._begin_listening()  # which tries again if this fails
@@ -347,7 +347,7 @@ class HttpConnection:
                 requests = {key: task for key, task in self._requests.items() if asker in (None, key)}
                 message["id"] = self._id_for_client(own_id)
                 self._questions[message["id"]] = own_id, requests
-            case {"method": method, "params": {"requestId": own_id} as params} if method == _CANCELLED:
+            case {"method": method, "params": {"requestId": own_id} as params} if method == CANCELLED:
                 params["requestId"] = self._id_for_client(own_id)
             case {"method": method} if method == ACKNOWLEDGED and reading.request:
                 news, reading.is_acknowledged = missed_by(reading.request) if reading.is_acknowledged else news, True
@@ -430,7 +430,3 @@ def _is_stream(response: httpx2.Response) -> bool:
 
 def _is_request(message: Json) -> bool:
     return "method" in message and "id" in message
-
-
-def _cancellation(request_id: Any) -> Json:
-    return {"jsonrpc": "2.0", "method": _CANCELLED, "params": {"requestId": request_id}}
