@@ -2,8 +2,11 @@
 # A worker keeps nothing, and joins with the ticket at each start.
 #
 #   docker compose up -d hub
-#   export PEERCORE_TICKET=$(docker compose exec -T hub python -m peercore mesh invite --uses unlimited --ttl inf)
+#   ticket=$(docker compose exec -T hub python -m peercore mesh invite --uses unlimited --ttl inf)
+#   (umask 077; echo "PEERCORE_TICKET=$ticket" >>.env)
 #   docker compose up -d
+#
+# Then take --create out, so that a missing volume is an error and not a new mesh.
 services:
   hub:
     image: ${IMAGE:-my-agents}
@@ -14,6 +17,7 @@ services:
       - hub:/state
     ports:
       - "7400:7400"
+    stop_grace_period: 45s
     restart: unless-stopped
 
   worker:

@@ -76,7 +76,8 @@ class Folder:
         """Return the error for a start that neither creates a mesh nor joins one."""
         what = "a member without a folder" if self.path is None else f"the folder {self.path}"
         return ValueError(
-            f"{what} belongs to no mesh: create one with create=True (--create), or give a ticket as join= (--join)"
+            f"{what} belongs to no mesh: name the folder of an existing member (--home), give a ticket as join= "
+            "(--join), or create a new mesh with create=True (--create)"
         )
 
     def part(self, name: str) -> Path | None:
