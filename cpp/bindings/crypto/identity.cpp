@@ -1,6 +1,5 @@
 #include <algorithm>
 #include <array>
-#include <vector>
 
 #include "base/bindings.hpp"
 #include "base/gil.hpp"
@@ -12,7 +11,6 @@ namespace {
 
 namespace py = pybind11;
 
-using crypto::Claim;
 using crypto::KeyPair;
 using crypto::Seed;
 
@@ -46,21 +44,6 @@ bool verify(const py::object& public_key, const py::object& message, const py::o
   return crypto::verify({key.bytes(), text.bytes(), claimed.bytes()});
 }
 
-std::vector<bool> verify_batch(const std::vector<std::array<py::object, 3>>& claims) {
-  std::vector<ByteView> held;
-  held.reserve(3 * claims.size());
-  std::vector<Claim> views;
-  views.reserve(claims.size());
-  for (const auto& claim : claims) {
-    for (const py::object& part : claim) {
-      held.push_back(view_of(part));
-    }
-    views.push_back({held.end()[-3].bytes(), held.end()[-2].bytes(), held.end()[-1].bytes()});
-  }
-  const ReleasedGil released;
-  return crypto::verify_batch(views);
-}
-
 // Without it, pickle protocols 0 and 1 would instantiate pybind11's base class, which aborts the process.
 py::object keep_private(const KeyPair& /*pair*/, const py::object& /*protocol*/) {
   throw py::type_error("a SigningKey is not pickled: it would write the private key");
@@ -78,8 +61,6 @@ void register_identity(py::module_& module) {
       .def("export_seed", [](const KeyPair& pair) { return to_bytes(pair.seed().bytes); });
   module.def("verify_signature", &verify, py::arg("public_key"), py::arg("message"), py::arg("signature"),
              "Whether an Ed25519 signature is valid. Anything of the wrong size is not.");
-  module.def("verify_batch", &verify_batch, py::arg("claims"),
-             "The same for a list of (public_key, message, signature), without the GIL while it checks.");
   module.def(
       "sha256", [](const py::object& data) { return to_bytes(crypto::sha256(view_of(data).bytes())); }, py::arg("data"),
       "SHA-256 of bytes.");

@@ -210,7 +210,6 @@ void register_node_connector(py::module_& module) {
   using Role = net::LocalStream::Role;
   register_stream_buffers(module);
   py::reinterpret_borrow<py::class_<NodeHost>>(py::type::of<NodeHost>())
-      .def_static("rank_of", &node::rank_of, py::arg("scheme"), "Return how good a scheme is; lower is better.")
       .def(
           "add_peer",
           [](NodeHost& self, const std::string& peer_id, const py::list& addresses) {

@@ -51,10 +51,4 @@ bool verify(const Claim& claim) noexcept {
                                              data_of(claim.public_key)) == 0;
 }
 
-std::vector<bool> verify_batch(std::span<const Claim> claims) {
-  std::vector<bool> results(claims.size());
-  std::transform(claims.begin(), claims.end(), results.begin(), verify);
-  return results;
-}
-
 }  // namespace peercore::crypto

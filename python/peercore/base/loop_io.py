@@ -1,6 +1,6 @@
 """One native I/O driver for each event loop: its sockets, its timers, its DNS lookups.
 
-The driver has an epoll set of its own, which the loop watches through a single `add_reader`, and one loop timer for
+The driver has an epoll set of its own, which the loop watches through a single `add_reader`, and one timerfd for
 all its deadlines. Everything happens on the loop's thread (docs/internals/runtime.md).
 """
 

@@ -133,13 +133,5 @@ TEST(VerifySignature, refuses_keys_that_sign_everything) {
   }
 }
 
-TEST(VerifySignature, a_batch_answers_in_order) {
-  const KeyPair pair = pair_of('k');
-  const Signature good = pair.sign("m");
-  const std::vector<Claim> claims = {claim(pair, "m", good), claim(pair, "n", good), claim(pair, "m", good)};
-  EXPECT_EQ(verify_batch(claims), (std::vector<bool>{true, false, true}));
-  EXPECT_TRUE(verify_batch({}).empty());
-}
-
 }  // namespace
 }  // namespace peercore::crypto

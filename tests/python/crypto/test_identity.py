@@ -100,20 +100,6 @@ def test_a_key_that_would_sign_everything_does_not_verify() -> None:
     assert not Identity.verify(neutral, b"any message", neutral + bytes(32))
 
 
-def test_a_batch_answers_in_order() -> None:
-    claims: list[Any] = [
-        (PUBLIC_KEY, b"", SIGNATURE_OF_NOTHING),
-        (PUBLIC_KEY, b"x", SIGNATURE_OF_NOTHING),
-        [bytearray(PUBLIC_KEY), memoryview(b""), SIGNATURE_OF_NOTHING],
-        (b"", b"", b""),
-    ]
-    assert _core.verify_batch(claims) == [True, False, True, False]
-    assert _core.verify_batch([]) == []
-    for wrong in ([(PUBLIC_KEY, b"")], [(PUBLIC_KEY, b"", "text")], [None]):
-        with pytest.raises(TypeError):
-            _core.verify_batch(wrong)  # type: ignore[arg-type]
-
-
 def test_nothing_shows_the_private_key(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.DEBUG)
     identity = Identity.from_seed(SEED)

@@ -2,9 +2,7 @@
 
 #include <array>
 #include <cstdint>
-#include <span>
 #include <string_view>
-#include <vector>
 
 #include "peercore/base/result.hpp"
 #include "peercore/crypto/secret.hpp"
@@ -48,7 +46,5 @@ struct Claim {
 
 /// About 60 us. Also false for a key or signature of the wrong size, a small-order key or a non-canonical encoding.
 [[nodiscard]] bool verify(const Claim& claim) noexcept;
-/// One result for each claim, in order. An invalid claim does not affect the others.
-[[nodiscard]] std::vector<bool> verify_batch(std::span<const Claim> claims);
 
 }  // namespace peercore::crypto
