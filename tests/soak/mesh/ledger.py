@@ -155,6 +155,7 @@ class MeshLedger(Ledger):
     def restore(self, member: str, life: int) -> None:
         """Enter that the backup has replaced the folder after this life. What only the folder got since is lost."""
         backup, writes = self._backups.pop(member), self._writes[member]
+        self._crashes += 1  # the copy of a running member's folder shows an unclean end
         self._repeats[member].restore()
         writes.acknowledged, writes.latest = backup.acknowledged, backup.latest
         since = {each for each in self._begun.keys() - backup.accepted if each[0] != TOPIC}

@@ -117,6 +117,10 @@ STORIES = {
     "a task that ends": (sent("task", 1, "ann") + arrived("task", 1, at="ann 1"), ""),
     "a task that is blamed after two crashes": ("crash bea 0; crash bea 1; ann 0 # task ann.0.1", "after 2 crashes"),
     "a task that is blamed after three": ("crash bea 0; crash bea 1; crash cal 0; ann 0 # task ann.0.1", ""),
+    "a task that is blamed after two crashes and a restore": (
+        "crash bea 0; back_up bea 1; restore bea 1; crash bea 2; ann 0 # task ann.0.1",
+        "",
+    ),
     "a task that never ends": (sent("task", 1, "ann"), "lost"),
     "a call that fails without a fault": (failed_call("bea"), "outside all faults: timed out"),
     "a call that fails in a fault": (failed_call("bea") + "disturb bea 104 120", ""),
