@@ -94,13 +94,16 @@ class Member:
 
     @asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
-        """Run the member. A new one tries to join until it reaches somebody."""
+        """Run the member. A new one tries to join until it reaches somebody, and has room on its disk."""
         mesh = self.mesh
         async with AsyncExitStack() as stack:
             while not mesh.running:
                 try:
                     await stack.enter_async_context(mesh)
-                except ConnectionError as error:
+                except OSError as error:
+                    # A first start needs room. The starts after it must work on a full disk.
+                    if not isinstance(error, ConnectionError) and not (self.part.life == 0 and is_of_a_full_disk(error)):
+                        raise
                     logging.warning("The join is tried again: %s", error)
                     await asyncio.sleep(1)
             await mesh.topics.subscribe("talk", lambda each: tell(ARRIVED, TOPIC, checked(each.payload)), qos=1)
