@@ -268,7 +268,10 @@ class Traffic:
         dice = self._dice
         after = [self._last_job] if self._last_job and dice.random() < 0.2 else []
         work = Work(8 * dice.random() ** 2, stumbles=dice.random() < 0.1)
-        self._last_job = await self._mesh.tasks.submit(work, id=message["id"], retries=1, after=after)
+        # Left to itself, a member with a free slot runs its own jobs. The founder is there for good, and can take any.
+        others = [name for name in self._mesh.members if name != self._mesh.name]
+        where = others if FOUNDER in others and dice.random() < 0.7 else None
+        self._last_job = await self._mesh.tasks.submit(work, id=message["id"], retries=1, after=after, where=where)
         return (ACCEPTED,)
 
 
