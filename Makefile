@@ -211,13 +211,19 @@ coverage: package $(STAMPS)/extra-coverage  ## lines that no test runs, in build
 
 # --- measuring --------------------------------------------------------------------------------------------------------
 
-bench: deps-bench released package $(STAMPS)/bench-venv build/mcp-proxy/bin/mcp-proxy  ## reports in build/bench/
+prepare-bench: deps-bench released package $(STAMPS)/bench-venv build/mcp-proxy/bin/mcp-proxy
 	$(call step,Building the C++ benchmarks)
 	$(call configure,build/bench,-DPEERCORE_TESTS=OFF -DPEERCORE_BENCHMARKS=ON)
 	@cmake --build build/bench
+
+bench: prepare-bench  ## reports in build/bench/
 	$(call step,Benchmark)
 	build/bench/venv/bin/python -m peercore bench --json build/bench/report.json --markdown build/bench/report.md \
 	  --plot build/bench/report.png $(BENCH_ARGS)
+
+figures: prepare-bench  ## the main rows, written into the README and the manual
+	$(call step,Recording the figures)
+	build/bench/venv/bin/python -m benchmarks.figures record
 
 bench-guard: deps released package  ## the main rows beside the last release; fails below 0.8 of its speed
 	$(call step,Speed beside release $(lastword $(RELEASES)))

@@ -1,7 +1,6 @@
-"""Writes the README's table and docs/reference/measurements.md from one recorded run, benchmarks/figures.json.
+"""Writes the README's plot and table, and docs/reference/measurements.md, from one run: benchmarks/figures.json.
 
 python -m benchmarks.figures record       measure the main rows, record them, write the documents
-python -m benchmarks.figures record NAME  the same for one component; the others keep their figures
 python -m benchmarks.figures REPORT.json  record a whole run of `make bench`, write the documents
 python -m benchmarks.figures              write the documents
 """
@@ -9,175 +8,81 @@ python -m benchmarks.figures              write the documents
 from __future__ import annotations
 
 import json
-import math
 import re
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
+from itertools import groupby
 from pathlib import Path
 from typing import NamedTuple
 
 from benchmarks.connection_pool import epoll_server
 from benchmarks.connection_pool.parts import SINGLE_NGINX
+from benchmarks.measurements import SUBJECTS, page
 from benchmarks.rate_limiter import server
-from peercore.bench import components
+from peercore.bench import components, plot
 from peercore.bench.baseline import OURS
-from peercore.bench.connection_pool import CONCURRENT, SINGLE
+from peercore.bench.connection_pool import CONCURRENT
 from peercore.bench.harness import installed
 from peercore.bench.report import Report, Row, Section
 from peercore.bench.report_page import rows_table
 from peercore.bench.rounds import Spread
 from peercore.bench.scale import FULL
-from peercore.bench.table import circumstances, conditions
 
 ROOT = Path(__file__).parents[1]
 FIGURES = Path("benchmarks/figures.json")
 README = Path("README.md")
 MEASUREMENTS = Path("docs/reference/measurements.md")
+PLOT = Path("docs/reference/services.png")
 START, END = "<!-- figures -->", "<!-- /figures -->"
 """The README's table stands between these lines."""
 
 
 class Headline(NamedTuple):
-    """Rows of the README, one for each opponent. row: their name in the report."""
+    """A bar or a row of the README. row: its name in the report."""
 
     label: str
     component: str
     row: str
-    opponents: tuple[str, ...] = (OURS,)
+    opponent: str = OURS
 
 
-_LIMITER, _QUEUE, _REGISTRY, _POOL, _ROUTER, _HOPS = components.SERVICES
+_LIMITER, _QUEUE, _REGISTRY, _POOL, _ROUTER, _ = components.SERVICES
 _VETH = "TCP between network namespaces"
-HEADLINES = (
-    Headline("a FastAPI server, per request", _LIMITER, server.NAME),
-    Headline("`check_rate_limit`", _LIMITER, "check_rate_limit, all admitted"),
-    Headline("durable `enqueue`, 100 waiting", _QUEUE, "durable enqueue, 100 waiting, rollback journal"),
-    Headline("durable `enqueue`, one waiting", _QUEUE, "durable enqueue, one at a time, rollback journal"),
-    Headline("HTTP `get`, 50 in flight", _POOL, f"{CONCURRENT.name}, epoll server", ("aiohttp",)),
-    Headline("`route_message` to a peer", _ROUTER, "route_message to a peer"),
+BARS = (
+    Headline("find_by_capability among 10,000", _REGISTRY, "find_by_capability, 10,000 entries, 200 hits"),
+    Headline("on_gossip with 100 newer entries", _REGISTRY, "on_gossip, 100 newer entries"),
+    Headline("route_message to 10 of 10,000", _ROUTER, "MULTICAST: 10,000 agents, 10 match"),
+    Headline("route_message to a peer", _ROUTER, "route_message to a peer"),
+    Headline("check_rate_limit", _LIMITER, "check_rate_limit, all admitted"),
+    Headline("a whole FastAPI server", _LIMITER, server.NAME),
+    Headline("HTTP get, 50 in flight", _POOL, f"{CONCURRENT.name}, epoll server"),
+    Headline("HTTP get, one at a time", _POOL, f"{SINGLE_NGINX.name}, nginx"),
+    Headline("durable enqueue, 100 waiting", _QUEUE, "durable enqueue, 100 waiting, rollback journal"),
+    Headline("durable enqueue, one at a time", _QUEUE, "durable enqueue, one at a time, rollback journal"),
+)
+ROWS = (
+    Headline("an MCP tool call", "agents", f"tools/call, mcp.Client over a link, {_VETH}, p50", "Streamable HTTP"),
+    Headline("a task, until its result", "tasks", "one task, from submit to its result, p50", "Celery"),
+    Headline("a stored message, CPU time", "mesh", "mesh.send of 200 B, 100 in flight", "JetStream"),
     Headline(
-        "an MCP tool call",
-        "agents",
-        f"tools/call, mcp.Client over a link, {_VETH}, p50",
-        ("Streamable HTTP",),
-    ),
-    Headline(
-        "a topic's message",
-        "topics",
-        f"topic, 200 B, QoS 0, one subscriber, {_VETH}",
-        ("nats-py through nats-server",),
+        "a topic's message", "topics", f"topic, 200 B, QoS 0, one subscriber, {_VETH}", "nats-py through nats-server"
     ),
     Headline(
         "a request over `nats://`",
         "node",
         "request and response, 200 B, nats:// on loopback, one in flight, p50",
-        ("nats-py request",),
+        "nats-py request",
     ),
-    Headline("a task, until its result", "tasks", "one task, from submit to its result, p50", ("dramatiq",)),
 )
-RECORDED = {
-    _LIMITER: ("whole server", "check_rate_limit, all admitted", "shared memory", "Redis"),
-    _QUEUE: (
-        "durable enqueue, 100 waiting, rollback journal",
-        "durable enqueue, one at a time, rollback journal",
-        "PostgreSQL",
-    ),
-    _REGISTRY: ("find_by_capability", "on_gossip", "merge_entry", "ServiceRegistry"),
-    _POOL: (CONCURRENT.name, SINGLE.name, SINGLE_NGINX.name),
-    _ROUTER: ("route_message to a peer", "by capability"),
-    _HOPS: ("send_message, 200 B, queued",),
-    "node": ("over TCP", "requests", "one way", "over QUIC", "over WebSocket", "through brokers", "through NATs"),
-    "cbor": ("frames",),
-    "methods": (),
-    "replay_protection": (),
-    **dict.fromkeys(("topics", "groups", "dht", "bandwidth", "agents", "mesh", "gateway", "spaces", "tasks"), ()),
-}
-"""What `record` measures: component -> its parts, or none for all."""
-_SCANS = tuple(
-    f"ServiceRegistry: {name}" for name in ("load", "find_by_capability", "list_alive", "cleanup_stale", "get_stats")
-)
-_PROCESSOR = "MessageQueue: the processor"
-"""Its rows stand together: one has a send function that does nothing, and one has a real one."""
-_ALWAYS_SHOWN = (
-    *_SCANS,
-    _PROCESSOR,
-    "ServiceRegistry: register without auto_save",
-    "PooledConnectionManager: register_peer of a known peer",
-)
-_INTRODUCTION = """# Measurements
-
-Generated by `python -m benchmarks.figures` from one recorded run. A ratio is how many times as long the other side
-took: the median of interleaved rounds, with its quartiles. "v1.2" is our plain-Python implementation of the v1.2
-services. [benchmarks/README.md](../../benchmarks/README.md) has the method, and `make bench` measures every row."""
-_NOTES = {
-    _LIMITER: "Calls are CPU time. Redis and the whole server (one uvicorn worker that wrk loads) are wall time.",
-    _QUEUE: "A message is acknowledged when it is synced to disk, on every side that has a ratio.",
-    _POOL: "Client and server have a core each, on loopback. Times are per request.",
-    _ROUTER: "Both sides send through the same peer service in Python, whose time is included.",
-    "node": "Two processes, but for memory://. Our links are encrypted; the other sides are not. Where ours use\n"
-    "shared memory, the other sides use loopback. TCP runs over a veth pair between two network namespaces.",
-    "methods": """Each public method of the services runs on an object with default arguments and 1,000 agents, keys,
-peers or messages. These are the ten with the lowest ratios, and then some calls that servers make often.
-`python -m benchmarks.methods` prints all rows. `MessageQueue` has one row with a send function that does nothing, and
-one that posts to nginx. It sends to the ten targets concurrently, where v1.2 sends one message at a time.""",
-    "replay_protection": "500 messages a second arrive with ISO timestamps, in no exact order. For each new nonce,\n"
-    "an old one expires. The clock is simulated, and the times are CPU time.",
-    "topics": "The other sides are not encrypted. Times are per message.",
-    "groups": "The other side only encrypts and signs for each member; it sends nothing.",
-    "dht": "The simulation runs the real node's logic in virtual time. Its costs grow with the logarithm of the size,\n"
-    "which gives the rows for a million.",
-    "bandwidth": "The slow line is three network namespaces with a token bucket filter on the router, and CUBIC.",
-    "mesh": """Each member is a process, and each cluster has a network namespace. Ours link over TCP, without shared
-memory. serf runs with encryption and its LAN profile, at the same time as ours.
-
-- A death is timed from SIGKILL or SIGSTOP until the last of the others has reported it. Each of five rounds has new
-  clusters and another victim. A kill closes the victim's connections; a host that loses power is like a frozen member.
-- Idle bytes are all packets in the namespace, with their IP, TCP and UDP headers, divided by the number of members.
-  They are counted once, for a minute that begins 15 s after the last join. A ratio below 1 means that we send more.
-- Calls go one at a time over a veth pair. Both ends of the other side run release 0.6.0.
-
-`python -m benchmarks.mesh [killed] [frozen] [paused] [idle] [call]` measures these rows. It needs root.""",
-    "tasks": """The submitter and each worker are processes, linked by TCP on loopback. Ours syncs each job and each
-result to disk, and has 100 submits in flight. dramatiq runs on Redis without persistence, and its blocking `send` is
-called from one thread. Each worker runs up to 100 tasks at a time.
-
-- dramatiq's worker polls for tasks, and waits longer the longer it has been idle. One task wakes it before each sample.
-- The backlog's row times the first 1,000 tasks that a new worker takes.
-
-`python -m peercore bench tasks` measures these rows.""",
-    "gateway": """The official client, with sessions, calls one stdio server that all sessions share. Ours has two
-members on one host, and `mcp-proxy` 0.13.0 has no link. Both use uvicorn with h11. The CPU time is without the
-clients' and the stdio server's.""",
-    "spaces": """Two members with folders link over TCP between network namespaces. JetStream has file storage and
-runs on the reader's host, through nats-py. It neither signs nor encrypts, and does not sync an append to disk.
-
-- Values have 16 bytes. JetStream has 100 puts in flight, and its reader is a watcher or an ordered consumer.
-- A catch-up counts all packets from a member's start until it has synced, less those of a start without changes.
-- The disk is that of a stopped member, which has flushed every 1,000 writes. A running one also has SQLite's log.
-
-`python -m benchmarks.spaces [latency] [writes] [appends] [catch-up] [disk]` measures these rows. It needs root.""",
-}
 
 
-def record(names: Sequence[str] = ()) -> Report:
-    """Measure `RECORDED`, or only the named of them. Raises ValueError when something that they need is missing."""
-    if unknown := set(names) - set(RECORDED):
-        raise ValueError(f"expected some of {', '.join(RECORDED)}, not {', '.join(sorted(unknown))}")
-    wanted = {name: RECORDED[name] for name in names or RECORDED}
-    if _POOL in wanted and epoll_server.find() is None:
-        raise ValueError("build/bench/epoll_server is missing: `make bench` builds it")
-    if "node" in wanted and installed("zenoh") is None:
-        raise ValueError("zenoh is missing: pip install eclipse-zenoh")
-    report = components.run(wanted, None, None, FULL, lambda part: print(part, file=sys.stderr))
-    return with_later_run(load(ROOT / FIGURES), report) if names else report
-
-
-def with_later_run(report: Report, later: Report) -> Report:
-    """Return a report in which a later run replaces its components. They keep that run's conditions."""
-    sections = {each.component: each for each in [*report.sections, *later.sections]}
-    runs = report.environment.get("later_runs", {}) | {each.component: circumstances(later) for each in later.sections}
-    return Report(report.quick or later.quick, report.environment | {"later_runs": runs}, list(sections.values()))
+def record() -> Report:
+    """Measure `SUBJECTS`. Raises ValueError when something that they need is missing."""
+    if epoll_server.find() is None or not all(map(installed, ("zenoh", "celery", "matplotlib"))):
+        raise ValueError("the benchmarks' programs or packages are missing: `make figures` installs them")
+    wanted = {component: subject.parts for component, subject in SUBJECTS.items()}
+    return components.run(wanted, None, None, FULL, lambda part: print(part, file=sys.stderr))
 
 
 def load(path: Path) -> Report:
@@ -193,66 +98,63 @@ def load(path: Path) -> Report:
     return Report(data["quick"], data["environment"], sections)
 
 
-def headline_rows(report: Report) -> list[Row]:
-    """Return the README's rows. Raises ValueError for one that the report lacks."""
+def _rows(report: Report, headlines: Iterable[Headline]) -> list[Row]:
+    """Return the rows under their labels. Raises ValueError for one that the report lacks."""
     found = {(each.component, row.name, row.opponent): row for each in report.sections for row in each.rows}
     rows = []
-    for headline in HEADLINES:
-        for opponent in headline.opponents:
-            key = (headline.component, headline.row, opponent)
-            if key not in found:
-                raise ValueError(f"the report has no figure for {key}: see its rows' notes for what to install")
-            rows.append(replace(found[key], name=headline.label))
+    for headline in headlines:
+        if (key := (headline.component, headline.row, headline.opponent)) not in found:
+            raise ValueError(f"the report has no figure for {key}: see its rows' notes for what to install")
+        rows.append(replace(found[key], name=headline.label))
     return rows
 
 
-def _shown(section: Section) -> list[Row]:
-    if section.component != "methods":
-        return section.rows
-    ranked = sorted(section.rows, key=lambda row: row.ratio.median if row.ratio else math.inf)
-    others = [row for row in section.rows if row.name.startswith(_ALWAYS_SHOWN) and row not in ranked[:10]]
-    return sorted(ranked[:10] + others, key=lambda row: not row.name.startswith(_PROCESSOR))
+def caption(report: Report) -> str:
+    """Return the line below the plot, which names the run."""
+    about = report.environment
+    return (
+        f"peercore {about['native']['version']}, {about['date']}. The scale is logarithmic. Lines show the quartiles."
+    )
 
 
-def page(report: Report) -> str:
-    """Return docs/reference/measurements.md."""
-    listed = "".join(f"| {name} | {text} |\n" for name, text in conditions(report).items())
-    blocks = [_INTRODUCTION, f"| Condition | |\n| --- | --- |\n{listed}".rstrip()]
-    for section in report.sections:
-        blocks += [f"## {section.component}", _NOTES.get(section.component, ""), rows_table(_shown(section))]
-        if later := report.environment.get("later_runs", {}).get(section.component):
-            blocks.append(f"These rows are from a run of their own. {later}.")
-    return "\n\n".join(filter(None, blocks)) + "\n"
+def draw(report: Report, path: Path) -> None:
+    """Write the plot of the five services. Raises ImportError without matplotlib."""
+    groups = groupby(BARS, key=lambda bar: bar.component)
+    sections = [Section(SUBJECTS[component].title, 0, _rows(report, bars)) for component, bars in groups]
+    plot.save(replace(report, sections=sections), path, "How many times as fast as v1.2", caption(report))
 
 
-def update(root: Path, source: Path | None = None) -> None:
-    """Write the documents below `root` from the report `source`, which becomes the record, or else from the record.
+def update(root: Path, source: Path | None = None) -> Report:
+    """Write the texts below `root` from the report `source`, which becomes the record, or else from the record.
 
     Raises ValueError, and writes nothing, for a quick or incomplete report and for a README without the markers."""
     report = load(source or root / FIGURES)
     if report.quick:
         raise ValueError("a quick run's figures are not to be quoted")
-    table = f"{START}\n{rows_table(headline_rows(report))}\n{END}"
+    _rows(report, BARS)
+    table = f"{START}\n{rows_table(_rows(report, ROWS))}\n{END}"
     readme, places = re.subn(f"(?s){START}.*?{END}", lambda _: table, (root / README).read_text(encoding="utf-8"))
     if places != 1:
         raise ValueError(f"{README} must have {START} and {END} once, not {places} times")
     for path, text in {FIGURES: report.as_json(), README: readme, MEASUREMENTS: page(report)}.items():
         (root / path).write_text(text, encoding="utf-8")
+    return report
 
 
 def main(arguments: Sequence[str]) -> None:
     """Run the command."""
+    if len(arguments) > 1:
+        raise ValueError("expected `record`, the path of a report, or nothing")
     source = Path(arguments[0]) if arguments else None
-    if arguments[:1] == ["record"]:
-        text = record(arguments[1:]).as_json()
+    if arguments == ["record"]:
+        text = record().as_json()
         source = ROOT / "build/bench/headlines.json"  # kept, so that a failing update does not cost the run
-        source.parent.mkdir(parents=True, exist_ok=True)
         source.write_text(text, encoding="utf-8")
-    update(ROOT, source)
+    draw(update(ROOT, source), ROOT / PLOT)
 
 
 if __name__ == "__main__":
     try:
         main(sys.argv[1:])
-    except (OSError, ValueError) as error:
+    except (ImportError, OSError, ValueError) as error:
         sys.exit(f"benchmarks.figures: {error}")

@@ -50,7 +50,8 @@ _METHODS = (
 )
 _REQUEST, _POST = "Node: request over TCP on loopback", "Node: post over TCP on loopback"
 _MESH = {"Mesh: call, 64 at once": (pair.call, 10_000), "Mesh: task, 64 at once": (pair.task, 1000)}
-ROWS = (*_METHODS, _REQUEST, _POST, *_MESH)
+_TOPIC = "Mesh: a topic's message"
+ROWS = (*_METHODS, _REQUEST, _POST, *_MESH, _TOPIC)
 
 
 def _serve(scale: Scale) -> None:
@@ -65,6 +66,7 @@ def _serve(scale: Scale) -> None:
         sides = {
             _REQUEST: Side(_REQUEST, lambda: 1000 * request_side(loop, PEERCORE, node, scale.pick(500, 10)).sample()),
             _POST: Side(_POST, lambda: loop.run_until_complete(time_one_way(node, scale.pick(20_000, 100), burst=100))),
+            _TOPIC: Side(_TOPIC, lambda: loop.run_until_complete(pair.time_topic(scale.pick(50_000, 100)))),
         }
 
         def time_mesh(work: pair.Work, count: int) -> float:
@@ -73,6 +75,8 @@ def _serve(scale: Scale) -> None:
         sides |= {name: Side(name, partial(time_mesh, *how)) for name, how in _MESH.items()}
         for name in _METHODS:
             subject, call = CALLS[name]
+            if call.waits:  # a sample of a few milliseconds would follow the scheduler more than the code
+                call = call._replace(times=call.times * scale.pick(10, 1))
             caller = Caller(bench, subject, call, bench.sides[subject.module][PEERCORE], call.code)
             stack.callback(lambda each: loop.run_until_complete(each.close()), caller)
             sides[name] = caller.side(name)

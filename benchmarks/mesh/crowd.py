@@ -24,11 +24,9 @@ class Join(NamedTuple):
 
     members: int
     wall_ms: float  # until every member lists the newcomer as alive
-    cpu_ms: float
     total_cpu_ms: float  # these two are without what the idle mesh needs in the same time
     total_bytes: float
     idle_cpu_ms: float  # of all members in a second
-    refutations: int  # of doubts and suspicions during the rounds, which are all false
     threads: int
     descriptors: int
 
@@ -55,10 +53,6 @@ class _Crowd:
         if unaware:
             raise ResultsDiffer(f"{unaware[-1].name} does not list {name} as alive after {_TIMEOUT_S} s")
 
-    def refutations(self) -> int:
-        """Return how often members have had to show that they live."""
-        return sum(each.get_stats()["members_refutations"] for each in self.members)
-
     def read(self) -> tuple[float, float, int]:
         """Return the wall clock, the CPU time and the bytes that all members have sent on their links."""
         return time.perf_counter(), time.process_time(), sum(m.node.get_stats()["bytes_sent"] for m in self.members)
@@ -80,14 +74,13 @@ class _Crowd:
         await asyncio.sleep(window_s)
         begun = self.read()
         await self.add()
-        wall, cpu = time.perf_counter() - begun[0], time.process_time() - begun[1]
+        wall = time.perf_counter() - begun[0]
         await self.settle(window_s)
         ended = self.read()
         idle_cpu, idle_bytes = ((begun[at] - rested[at]) / (begun[0] - rested[0]) for at in (1, 2))
         seconds, total_cpu, sent = (after - before for before, after in zip(begun, ended, strict=True))
         return (
             wall * 1e3,
-            cpu * 1e3,
             (total_cpu - idle_cpu * seconds) * 1e3,
             sent - idle_bytes * seconds,
             idle_cpu * 1e3,
@@ -105,10 +98,9 @@ async def joins(root: Path, sizes: Sequence[int], rounds: int, window_s: float) 
             while len(crowd.members) < size - rounds // 2:
                 await crowd.add()
             await crowd.settle(window_s)
-            refuted = crowd.refutations()
             samples = [await crowd.measure(window_s) for _ in range(rounds)]
-            wall, cpu, total_cpu, sent, idle = map(median, zip(*samples, strict=True))
+            wall, total_cpu, sent, idle = map(median, zip(*samples, strict=True))
             threads, descriptors = (len(os.listdir(f"/proc/self/{each}")) for each in ("task", "fd"))
-            yield Join(size, wall, cpu, total_cpu, sent, idle, crowd.refutations() - refuted, threads, descriptors)
+            yield Join(size, wall, total_cpu, sent, idle, threads, descriptors)
     finally:
         await asyncio.gather(*(each.stop() for each in crowd.members))

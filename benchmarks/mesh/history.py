@@ -1,7 +1,7 @@
-"""``python -m benchmarks.mesh.history [--quick] [past] [joins]``: what a mesh's past and its size cost.
+"""What a mesh's past and its size cost.
 
-`past` compares a founder after 2,000 members have come and gone with the founder of the same mesh without them. Each
-founder and its one living neighbour have a process of their own. `joins` measures a join among 50, 100 and 200.
+A founder after 2,000 members have come and gone is compared with the founder of the same mesh without them. Each
+founder and its one living neighbour run in a process of their own: ``python -m benchmarks.mesh.history FOLDER LISTED``.
 """
 
 from __future__ import annotations
@@ -21,11 +21,11 @@ from tempfile import TemporaryDirectory
 from benchmarks.mesh.crowd import joins
 from benchmarks.mesh.past import OPTIONS, add_past, found_pair
 from peercore import Mesh
-from peercore.bench.rounds import ResultsDiffer, Samples, Side, Spread, interleave, middle, ratios
-from peercore.bench.scale import FULL, QUICK, Scale
+from peercore.bench.report import Row, compared
+from peercore.bench.rounds import ResultsDiffer, Samples, Side, interleave
+from peercore.bench.scale import Scale
 
 _NONE, _STOPPED, _REMOVED = "without them", "stopped", "removed"
-_PARTS = ("past", "joins")
 _SETTLE_S = 32.0
 """Only after 30 s does the membership begin to ask which of the absent members it may forget."""
 _IDLE_WINDOW_S = 10.0
@@ -56,7 +56,7 @@ async def _serve(folder: str, listed: int) -> None:
 
 @contextmanager
 def _process(folder: Path, listed: int = 0) -> Iterator[Ask]:
-    command = [sys.executable, "-m", "benchmarks.mesh.history", "--serve", str(folder), str(listed)]
+    command = [sys.executable, "-m", "benchmarks.mesh.history", str(folder), str(listed)]
     with Popen(command, stdin=PIPE, stdout=PIPE, text=True, cwd=Path(__file__).parents[2]) as child:
 
         def ask(line: str) -> float:
@@ -69,9 +69,9 @@ def _process(folder: Path, listed: int = 0) -> Iterator[Ask]:
         yield ask
 
 
-def measure_past(root: Path, scale: Scale) -> dict[str, Samples]:
+def _measure_past(root: Path, count: int, scale: Scale) -> dict[str, Samples]:
     """Return the CPU seconds of a restart, and of an idle second."""
-    count, founders = scale.pick(2000, 20), {}
+    founders = {}
     with ExitStack() as stack:
         refusing = stack.enter_context(socket.socket())
         refusing.bind(("127.0.0.1", 0))
@@ -105,38 +105,36 @@ def measure_past(root: Path, scale: Scale) -> dict[str, Samples]:
     return {"a restart": restarts, "an idle second": idle}
 
 
-def _print_past(root: Path, scale: Scale) -> None:
-    print("| CPU of | The others are | With them | Without them | Ratio (quartiles) |\n|---|---|---|---|---|")
-    for what, samples in measure_past(root, scale).items():
-        for side in (_STOPPED, _REMOVED):
-            ratio = Spread.of(ratios(samples[side], samples[_NONE]))
-            times = " | ".join(f"{middle(samples[each]) * 1e3:.1f} ms" for each in (side, _NONE))
-            print(f"| {what} | {side} | {times} | {ratio.median:.2f} ({ratio.low:.2f} to {ratio.high:.2f}) |")
-
-
-async def _print_joins(root: Path, scale: Scale) -> None:
-    print("\n| Members | Until all list it | CPU until then | CPU in all | Sent in all | CPU of an idle second", end="")
-    print(" | Refutations | Threads | Descriptors |\n|---|---|---|---|---|---|---|---|---|")
-    async for join in joins(root, scale.pick((50, 100, 200), (4,)), scale.pick(3, 1), scale.pick(3.0, 0.2)):
-        times = " | ".join(f"{each:.0f} ms" for each in (join.wall_ms, join.cpu_ms, join.total_cpu_ms))
-        counts = f"{join.refutations} | {join.threads} | {join.descriptors}"
-        totals = f"{join.total_bytes / 1000:.0f} kB | {join.idle_cpu_ms:.0f} ms"
-        print(f"| {join.members} | {times} | {totals} | {counts} |", flush=True)
-
-
-def main(arguments: list[str]) -> None:
-    """Print a table for each part."""
-    if arguments[:1] == ["--serve"]:
-        return asyncio.run(_serve(arguments[1], int(arguments[2])))
-    parts, scale = [word for word in arguments if word != "--quick"], QUICK if "--quick" in arguments else FULL
-    if not set(parts) <= set(_PARTS):
-        sys.exit("usage: python -m benchmarks.mesh.history [--quick] [past] [joins]")
+def past_rows(scale: Scale) -> list[Row]:
+    """Return the rows for members that have stopped, and for members that were removed."""
+    count = scale.pick(2000, 20)
     with TemporaryDirectory() as root:
-        if "past" in (parts or _PARTS):
-            _print_past(Path(root), scale)
-        if "joins" in (parts or _PARTS):
-            asyncio.run(_print_joins(Path(root), scale))
+        measured = _measure_past(Path(root), count, scale)
+    return [
+        compared(f"CPU of {what} with {count:,} {side} members", _NONE, samples, side, "s")
+        for what, samples in measured.items()
+        for side in (_STOPPED, _REMOVED)
+    ]
+
+
+def join_rows(scale: Scale) -> list[Row]:
+    """Return the rows for each size. Before 200 members, their one loop falls so far behind that a join fails."""
+
+    async def measure(root: Path) -> list[Row]:
+        rows = []
+        async for join in joins(root, scale.pick((50, 100), (4,)), scale.pick(3, 1), scale.pick(3.0, 0.2)):
+            size, note = join.members, f"{join.threads} threads and {join.descriptors} descriptors in all"
+            rows += [
+                Row(f"a join, until all of {size} members list the newcomer", "ms", ours=join.wall_ms, note=note),
+                Row(f"a join, CPU of all {size} members", "ms", ours=join.total_cpu_ms),
+                Row(f"a join, sent by all {size} members", "kB", ours=join.total_bytes / 1000),
+                Row(f"CPU of an idle second, for each of {size} members", "ms", ours=join.idle_cpu_ms / size),
+            ]
+        return rows
+
+    with TemporaryDirectory() as root:
+        return asyncio.run(measure(Path(root)))
 
 
 if __name__ == "__main__":
-    main(sys.argv[1:])
+    asyncio.run(_serve(sys.argv[1], int(sys.argv[2])))

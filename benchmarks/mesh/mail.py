@@ -1,4 +1,4 @@
-"""``python -m benchmarks.mesh.mail RELEASE [--quick] [direct | hub]`` measures what `mesh.send` costs.
+"""``python -m benchmarks.mesh.mail RELEASE [--quick]`` measures what `mesh.send` costs.
 
 Messages to a running receiver are compared with JetStream, and those through a hub with the release in the folder
 RELEASE. A figure is the CPU time of all processes concerned, until each message is handled.
@@ -77,7 +77,7 @@ def _direct(stack: ExitStack, folder: Path, scale: Scale) -> list[Row]:
     ends: dict[str, tuple[Any, ...]] = {PEERCORE: (sender, receiver), "JetStream": (publisher, consumer, server)}
     for name, count, at_once in (("100 in flight", 10_000, _AT_ONCE), ("one at a time", 1500, 1)):
         sides = [Side(side, partial(sample, scale.pick(count, 100), at_once, *each)) for side, each in ends.items()]
-        rows.append(compared(f"send of 200 B, {name}", "JetStream", interleave(sides, scale.pick(7, 1))))
+        rows.append(compared(f"mesh.send of 200 B, {name}", "JetStream", interleave(sides, scale.pick(7, 1))))
     return rows
 
 
@@ -104,18 +104,23 @@ def _through_hub(stack: ExitStack, folder: Path, scale: Scale, release: Path) ->
     return [compared(f"{count:,} messages stored at a hub, then delivered", release.name, samples)]
 
 
-def measure(release: Path, scale: Scale, parts: Sequence[str] = ("direct", "hub")) -> list[Row]:
-    """Return the rows."""
-    rows = []
-    for part in parts:
-        with on_disk(memory_allowed=scale.quick) as disk, ExitStack() as stack:
-            measure_part = _direct if part == "direct" else partial(_through_hub, release=release)
-            rows += measure_part(stack, disk.folder, scale)
-    return rows
+def _rows(part: Callable[[ExitStack, Path, Scale], list[Row]], scale: Scale) -> list[Row]:
+    with on_disk(memory_allowed=scale.quick) as disk, ExitStack() as stack:
+        return part(stack, disk.folder, scale)
+
+
+def direct_rows(scale: Scale) -> list[Row]:
+    """Return the rows beside JetStream."""
+    return _rows(_direct, scale)
+
+
+def hub_rows(release: Path, scale: Scale) -> list[Row]:
+    """Return the row beside a release."""
+    return _rows(partial(_through_hub, release=release), scale)
 
 
 if __name__ == "__main__":
     words, amount = [word for word in sys.argv[1:] if word != "--quick"], QUICK if "--quick" in sys.argv else FULL
-    if not words or not set(words[1:]) <= {"direct", "hub"}:
-        sys.exit("usage: python -m benchmarks.mesh.mail RELEASE [--quick] [direct | hub]")
-    print(rows_table(measure(Path(words[0]), amount, words[1:] or ("direct", "hub"))))
+    if len(words) != 1:
+        sys.exit("usage: python -m benchmarks.mesh.mail RELEASE [--quick]")
+    print(rows_table(direct_rows(amount) + hub_rows(Path(words[0]), amount)))

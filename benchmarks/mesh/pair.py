@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import time
 from collections.abc import Awaitable, Callable
 from pathlib import Path
@@ -14,6 +15,7 @@ from peercore.tasks import Task
 
 Work = Callable[[Mesh, int], Awaitable[int]]
 _AT_ONCE = 64
+_PAYLOAD = b"x" * 200
 _OPTIONS: dict[str, Any] = {"listen": "tcp://127.0.0.1:0", "shared_memory": False}
 
 
@@ -39,6 +41,22 @@ async def task(mesh: Mesh, number: int) -> int:
 
 async def _increment(method: str, params: dict[str, int]) -> int:
     return params["number"] + 1
+
+
+async def time_topic(count: int) -> float:
+    """Return the nanoseconds for each of `count` small messages, until the other member has handled them."""
+    handled, done = itertools.count(1), asyncio.Event()
+    async with (
+        Mesh(None, create=True, **_OPTIONS) as publisher,
+        Mesh(None, join=await publisher.invite(), **_OPTIONS) as subscriber,
+    ):
+        await subscriber.topics.subscribe("news", lambda message: next(handled) > count and done.set())
+        await publisher.topics.publish("news", None, qos=1)
+        begun = time.perf_counter_ns()
+        for _ in range(count):
+            await publisher.topics.publish("news", _PAYLOAD)
+        await asyncio.wait_for(done.wait(), 60)
+        return (time.perf_counter_ns() - begun) / count
 
 
 async def time_each(work: Work, count: int, disk: Path) -> float:

@@ -1,4 +1,4 @@
-"""Failure detection and idle traffic beside serf, and a call beside release 0.6.0, which `make released` builds."""
+"""Failure detection and idle traffic beside serf, and the rows of this folder's other modules that need no release."""
 
 from __future__ import annotations
 
@@ -6,22 +6,18 @@ import asyncio
 import random
 import shutil
 import signal
-import sys
 from collections.abc import Awaitable, Callable, Mapping
-from contextlib import AsyncExitStack, ExitStack
+from contextlib import AsyncExitStack
 from functools import partial
-from pathlib import Path
-from subprocess import PIPE, Popen
 
+from benchmarks.mesh import history, mail, streams
 from benchmarks.mesh.clusters import Cluster, MeshCluster, SerfCluster
-from benchmarks.namespaces import Host, NoNamespaces, pair
-from peercore.bench.child_environment import without_leak_check
+from benchmarks.namespaces import NoNamespaces
 from peercore.bench.harness import PEERCORE, Bench, Parts
 from peercore.bench.report import Row, compared
-from peercore.bench.rounds import ResultsDiffer, Samples, Side, interleave
+from peercore.bench.rounds import Samples
 
-_SERF, _BEFORE = "serf", "call_agent of 0.6.0"
-_RELEASE = Path(__file__).parents[2] / "build/released/0.6.0"
+_SERF = "serf"
 _PAUSE_S = 3.0
 
 Clusters = Mapping[str, tuple[type[Cluster], int]]
@@ -94,42 +90,6 @@ def _idle_rows(bench: MeshBench) -> list[Row]:
     ]
 
 
-def _call_rows(bench: MeshBench) -> list[Row]:
-    names = {kind: f"mesh.call, {kind} function, TCP between network namespaces, p50" for kind in ("async", "plain")}
-    if not (_RELEASE / "peercore").is_dir():
-        return [Row(name, "µs", _BEFORE, absent="not built", note="make released") for name in names.values()]
-    rows, calls = [], bench.scale.pick(500, 5)
-    with pair() as hosts, ExitStack() as stack:
-        callers = {PEERCORE: _caller(stack, *hosts, "mesh"), _BEFORE: _caller(stack, *hosts, "node")}
-        for kind, name in names.items():
-            sides = [Side(side, partial(_median_us, caller, kind, calls)) for side, caller in callers.items()]
-            rows.append(compared(name, _BEFORE, interleave(sides, bench.scale.wall_rounds), unit="µs"))
-    return rows
-
-
-def _caller(stack: ExitStack, near: Host, far: Host, face: str) -> Popen[str]:
-    """Start a server and its caller, which end when their input is closed."""
-    environment = without_leak_check() | ({"PYTHONPATH": str(_RELEASE)} if face == "node" else {})
-
-    def start(host: Host, *words: str) -> Popen[str]:
-        command = host.command(sys.executable, "-m", "benchmarks.mesh.calls", face, *words)
-        return stack.enter_context(Popen(command, stdin=PIPE, stdout=PIPE, text=True, env=environment))
-
-    return start(near, _next_line(start(far)))
-
-
-def _median_us(caller: Popen[str], agent: str, calls: int) -> float:
-    print(agent, calls, file=caller.stdin, flush=True)
-    return float(_next_line(caller))
-
-
-def _next_line(process: Popen[str]) -> str:
-    assert process.stdout is not None
-    if not (line := process.stdout.readline()):
-        raise ResultsDiffer(f"an end of the call has exited with {process.wait()}")
-    return str(line).strip()
-
-
 def _in_namespaces(name: str, part: Callable[[MeshBench], list[Row]], bench: MeshBench) -> list[Row]:
     try:
         return part(bench)
@@ -142,7 +102,12 @@ _PARTS: dict[str, Callable[[MeshBench], list[Row]]] = {
     "frozen": partial(_death_rows, "frozen", signal.SIGSTOP),
     "paused": _pause_rows,
     "idle": _idle_rows,
-    "call": _call_rows,
 }
 BENCH = MeshBench
-PARTS: Parts = {name: partial(_in_namespaces, name, part) for name, part in _PARTS.items()}
+PARTS: Parts = {
+    "mail": lambda bench: mail.direct_rows(bench.scale),
+    "streams": lambda bench: streams.measure(bench.scale),
+    **{name: partial(_in_namespaces, name, part) for name, part in _PARTS.items()},
+    "joins": lambda bench: history.join_rows(bench.scale),
+    "past": lambda bench: history.past_rows(bench.scale),
+}

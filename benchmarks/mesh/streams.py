@@ -26,7 +26,7 @@ from peercore.bench.report_page import rows_table
 from peercore.bench.rounds import ResultsDiffer, Side, interleave
 from peercore.bench.scale import FULL, QUICK, Scale
 
-_LARGE, _SMALL = "200 MB as a stream of 1 MiB items, CPU of both for each", "items of 10 B, time for each"
+_LARGE, _SMALL = "each 1 MiB item of a stream, CPU of both members", "each 10 B item of a stream"
 _SYNC = "SyncMesh.call, p50"
 FLOORS = {_LARGE: 0.4, _SMALL: 8.0, _SYNC: 0.3}
 _WORK = {

@@ -129,7 +129,7 @@ _DISTRIBUTED_REGISTRY = (
     Call(f"await it.register_local({_AGENT})", fresh=True),
     Call("it.unregister_local(key)", fresh=True, theirs=None),
     Call("it.update_heartbeat(key)"),
-    Call("it.merge_entry(entries[key])", fresh=True, setup=_REMOTE),
+    Call("it.merge_entry(entries[key])", fresh=True, setup=_REMOTE, label="merge_entry of a new agent"),
     Call(
         "it.on_gossip('there', messages[key])",
         fresh=True,

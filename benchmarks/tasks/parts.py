@@ -1,4 +1,4 @@
-"""Tasks beside dramatiq on Redis, after a worker's death, and with a long backlog. Each worker is a process."""
+"""Tasks beside Celery and dramatiq, after a worker's death, and with a long backlog. Each worker is a process."""
 
 from __future__ import annotations
 
@@ -16,15 +16,13 @@ from tempfile import mkdtemp
 from typing import Any
 
 from benchmarks import servers
-from benchmarks.tasks import member, rival
+from benchmarks.tasks import member, processes, rivals
 from peercore import Mesh
 from peercore.bench.child_environment import without_leak_check
 from peercore.bench.harness import PEERCORE, Bench, Parts, installed
 from peercore.bench.queue_disk import on_disk
 from peercore.bench.report import Row, compared
 from peercore.bench.rounds import ResultsDiffer, Side, interleave
-
-_DRAMATIQ = "dramatiq"
 
 
 class TasksBench(Bench):
@@ -62,31 +60,33 @@ async def _cluster(bench: Bench) -> AsyncIterator[_Cluster]:
         yield cluster
 
 
-async def _beside_dramatiq(
-    bench: Bench, name: str, ours: Callable[[Mesh], Any], theirs: Callable[[Any], float]
+async def _beside_rivals(
+    bench: Bench, name: str, ours: Callable[[Mesh], Any], theirs: Callable[[rivals.Rival], float]
 ) -> list[Row]:
-    """The rounds run on a thread, so that our member stays responsive while dramatiq's calls block."""
+    """The rounds run on a thread, so that our member stays responsive while the rivals' calls block."""
     async with _cluster(bench) as cluster:
         await cluster.add_worker()
         sides = [Side(PEERCORE, lambda: asyncio.run_coroutine_threadsafe(ours(cluster.mesh), bench.loop).result())]
-        if installed(_DRAMATIQ) and shutil.which("redis-server"):
-            url = cluster.stack.enter_context(servers.redis()).url
-            await cluster.spawn(rival.__name__, url)
-            actor = rival.echo_actor(url)
-            # Its idle worker polls ever more rarely, so one task wakes it before the time is taken.
-            sides.append(Side(_DRAMATIQ, partial(theirs, actor), prepare=partial(rival.single, actor, 1)))
-        return [compared(name, _DRAMATIQ, await asyncio.to_thread(interleave, sides, bench.rounds), unit="µs")]
+        for side, kind in rivals.RIVALS.items():
+            if installed(side.lower()) and shutil.which("redis-server"):
+                url = cluster.stack.enter_context(servers.redis()).url
+                await cluster.spawn(rivals.__name__, side, url)
+                rival = kind(url)
+                # An idle worker of dramatiq polls ever more rarely, so one task wakes it before the time is taken.
+                sides.append(Side(side, partial(theirs, rival), prepare=partial(rivals.single, rival, 1)))
+        samples = await asyncio.to_thread(interleave, sides, bench.rounds)
+        return [compared(name, side, samples, unit="µs") for side in rivals.RIVALS]
 
 
 async def _many_rows(bench: Bench) -> list[Row]:
     count = bench.scale.pick(5000, 50)
     name = f"{count:,} empty tasks with their results, per task"
-    return await _beside_dramatiq(bench, name, partial(member.many, count=count), partial(rival.many, count=count))
+    return await _beside_rivals(bench, name, partial(member.many, count=count), partial(rivals.many, count=count))
 
 
 async def _single_rows(bench: Bench) -> list[Row]:
     name, count = "one task, from submit to its result, p50", bench.scale.pick(200, 3)
-    return await _beside_dramatiq(bench, name, partial(member.single, count=count), partial(rival.single, count=count))
+    return await _beside_rivals(bench, name, partial(member.single, count=count), partial(rivals.single, count=count))
 
 
 async def _killed_rows(bench: Bench) -> list[Row]:
@@ -128,3 +128,4 @@ def _run(part: Callable[[Bench], Awaitable[list[Row]]], bench: Bench) -> list[Ro
 _PARTS = {"many": _many_rows, "single": _single_rows, "killed": _killed_rows, "backlog": _backlog_rows}
 BENCH = TasksBench
 PARTS: Parts = {name: partial(_run, part) for name, part in _PARTS.items()}
+PARTS["processes"] = lambda bench: [processes.measure(bench.scale)]

@@ -21,6 +21,7 @@ PACKAGES = (
     "aiolimiter",
     "rust-py-rate-limit",
     "persist-queue",
+    "celery",
     "dramatiq",
     "aiosqlite",
     "litequeue",

@@ -12,6 +12,7 @@ from peercore.bench.report import Kind, Report, Row
 from peercore.bench.table import circumstances, ratio
 
 SUFFIXES = (".png", ".svg", ".pdf")
+_TITLE = "How many times as quick, or as small, as v1.2 (or the side named)"
 _COLOUR = "#2a7f62"
 _WIDTH, _ROW, _HEADING, _AROUND = 10.5, 0.2, 0.65, 1.4  # inches: of a column, and heights
 _LABEL = 64  # characters
@@ -26,8 +27,11 @@ def beside(picture: Path, kind: Kind) -> Path:
     return picture.with_stem(f"{picture.stem}-{kind}")
 
 
-def save(report: Report, path: Path) -> None:
-    """Write the picture to `path`, in the format of its suffix. Raises ImportError without matplotlib."""
+def save(report: Report, path: Path, title: str = _TITLE, caption: str | None = None) -> None:
+    """Write the picture to `path`, in the format of its suffix. Raises ImportError without matplotlib.
+
+    caption: by default the circumstances of the run. It is also the title in the file's metadata.
+    """
     import matplotlib as mpl
 
     mpl.use("Agg")
@@ -44,10 +48,10 @@ def save(report: Report, path: Path) -> None:
         rest.set_axis_off()
         for chart, panel in zip(charts, column, strict=True):
             _draw(chart, panel, _limits(report.rows))
-    title = "How many times as quick, or as small, as v1.2 (or the side named)" + "; QUICK RUN" * report.quick
-    figure.suptitle(title, fontsize=13, fontweight="bold", x=0.01, ha="left")
-    figure.supxlabel(fill(circumstances(report), 170 * len(columns)), fontsize=7, color="0.35", x=0.01, ha="left")
-    figure.savefig(path, dpi=120)
+    caption = caption or circumstances(report)
+    figure.suptitle(title + "; QUICK RUN" * report.quick, fontsize=13, fontweight="bold", x=0.01, ha="left")
+    figure.supxlabel(fill(caption, 170 * len(columns)), fontsize=7, color="0.35", x=0.01, ha="left")
+    figure.savefig(path, dpi=120, metadata={"Title": caption})
     pyplot.close(figure)
 
 

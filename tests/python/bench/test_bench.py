@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 
 import peercore
-from benchmarks.figures import HEADLINES
+from benchmarks.figures import BARS, ROWS
 from peercore.bench import baseline, child_environment, environment, queue_disk
 from peercore.bench.components import COMPONENTS, SERVICES, chosen
 from peercore.bench.queue_disk import file_system_of
@@ -201,5 +201,5 @@ def test_every_part_runs_in_a_checkout(component: str) -> None:
         """A row's name without what depends on the scale, or on what is built."""
         return re.sub(r"[\d,]+|epoll server|nginx", "", name)
 
-    headlines = {stem(each.row or each.part) for each in HEADLINES if each.component == component}
+    headlines = {stem(each.row) for each in (*BARS, *ROWS) if each.component == component}
     assert headlines <= {stem(row["name"]) for row in report["rows"]}

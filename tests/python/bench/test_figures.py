@@ -4,14 +4,12 @@ from __future__ import annotations
 
 import json
 import shutil
-from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from benchmarks.figures import FIGURES, MEASUREMENTS, README, load, update, with_later_run
-from peercore.bench.report import Row, Section
+from benchmarks.figures import FIGURES, MEASUREMENTS, PLOT, README, caption, load, update
 
 ROOT = Path(__file__).parents[3]
 DOCUMENTS = (FIGURES, README, MEASUREMENTS)
@@ -44,20 +42,16 @@ def report(folder: Path, **fields: Any) -> Path:
 
 def test_a_new_report_changes_its_rows_everywhere(copy: Path) -> None:
     rows = json.loads(texts(ROOT)[0])["rows"]
-    (row,) = [row for row in rows if row["name"] == "route_message to a peer"]
+    (row,) = [row for row in rows if row["name"] == "mesh.send of 200 B, 100 in flight"]
     row |= {"theirs": 2400.0, "ours": 480.4, "ratio": {"median": 4.996, "low": 4.9, "high": 5.25}}
     update(copy, report(copy, rows=rows))
     figures, *documents = texts(copy)
     assert row in json.loads(figures)["rows"]
-    assert all(" to a peer | v1.2 | 2.4 µs | 480 ns | 5.0× (4.9–5.2) |" in text for text in documents)
+    assert all(" | JetStream | 2.4 µs | 480 ns | 5.0× (4.9–5.2) |" in text for text in documents)
 
 
-def test_a_later_run_replaces_only_its_component_and_names_its_date(copy: Path) -> None:
-    recorded, section = load(copy / FIGURES), Section("cbor", 1, [Row("a new row", "s", ours=1.0)])
-    later = replace(recorded, environment=recorded.environment | {"date": "2099-01-01"}, sections=[section])
-    update(copy, report(copy, **json.loads(with_later_run(recorded, later).as_json())))
-    (changed,) = set(texts(copy)[2].split("\n## ")) - set(texts(ROOT)[2].split("\n## "))
-    assert (changed.split()[0], "a new row" in changed, "2099-01-01" in changed) == ("cbor", True, True)
+def test_the_plot_is_of_the_recorded_run() -> None:
+    assert caption(load(ROOT / FIGURES)).encode() in (ROOT / PLOT).read_bytes()
 
 
 @pytest.mark.parametrize(("fields", "text"), [({"quick": True}, "quick"), ({"rows": []}, "no figure for")])

@@ -1,4 +1,4 @@
-"""`python -m benchmarks.mesh.history`."""
+"""The past that the benchmark of a mesh's history makes up."""
 
 from __future__ import annotations
 
@@ -8,7 +8,6 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks.mesh.history import main
 from benchmarks.mesh.past import OPTIONS, add_past, found_pair
 from peercore import Mesh
 
@@ -35,10 +34,3 @@ async def test_the_signed_past_is_what_a_real_join_leaves(tmp_path: Path, are_re
         if are_removed:
             await founder.remove("worker-0")
     assert sizes_of_rows(signed[0]) == sizes_of_rows(real[0])
-
-
-@pytest.mark.slow
-def test_a_quick_run_prints_every_row(capsys: pytest.CaptureFixture[str]) -> None:
-    main(["--quick"])
-    rows = [line.split(" | ")[0] for line in capsys.readouterr().out.splitlines() if " ms " in line]
-    assert rows == ["| a restart"] * 2 + ["| an idle second"] * 2 + ["| 4"]

@@ -5,11 +5,11 @@ from pathlib import Path
 import pytest
 
 import peercore
-from benchmarks.mesh.mail import measure
+from benchmarks.mesh.mail import hub_rows
 from peercore.bench.scale import QUICK
 
 
 @pytest.mark.slow
-def test_each_row_has_a_ratio():
-    rows = measure(Path(peercore.__file__).parents[1], QUICK)
-    assert [row.ratio.median > 0 for row in rows] == [True] * 3
+def test_mail_through_a_hub_is_compared_with_a_release():
+    (row,) = hub_rows(Path(peercore.__file__).parents[1], QUICK)
+    assert row.ratio.median > 0

@@ -102,7 +102,9 @@ class Member:
                     await stack.enter_async_context(mesh)
                 except OSError as error:
                     # A first start needs room. The starts after it must work on a full disk.
-                    if not isinstance(error, ConnectionError) and not (self.part.life == 0 and is_of_a_full_disk(error)):
+                    if not isinstance(error, ConnectionError) and not (
+                        self.part.life == 0 and is_of_a_full_disk(error)
+                    ):
                         raise
                     logging.warning("The join is tried again: %s", error)
                     await asyncio.sleep(1)

@@ -1,0 +1,140 @@
+"""Which rows are recorded, and the page docs/reference/measurements.md that shows them."""
+
+from __future__ import annotations
+
+import math
+from typing import NamedTuple
+
+from benchmarks.connection_pool.parts import SINGLE_NGINX
+from peercore.bench.connection_pool import CONCURRENT
+from peercore.bench.report import Report, Row, Section
+from peercore.bench.report_page import rows_table
+from peercore.bench.table import conditions
+
+
+class Subject(NamedTuple):
+    """A component's section of the page.
+
+    parts: what is measured, or none for all. left_out: a row is not shown if its name or opponent has such a text.
+    """
+
+    title: str
+    parts: tuple[str, ...] = ()
+    note: str = ""
+    left_out: tuple[str, ...] = ()
+
+
+_INTRODUCTION = """# Measurements
+
+All figures on this page are from one run of `python -m benchmarks.figures record`, which also writes the page. A ratio
+is how many times as long the other side took, so a ratio above 1 is in peercore's favour. It is the median of
+interleaved rounds, with its quartiles. The machine's speed drifts during a run, so compare times only within a row.
+"v1.2" is our plain-Python implementation of the v1.2 services. [Benchmarks](../../benchmarks/README.md) has the method,
+and the commands for these rows and for many more."""
+
+_MESH = """Mail, streams and calls go between processes, over TCP on loopback. The rows for `mesh.send` are the CPU time
+of all processes concerned, until each message is handled. JetStream stores in files, and has a consumer that
+acknowledges each message through nats-py.
+
+- serf runs with encryption and its LAN profile, at the same time as ours. A death is timed from SIGKILL or SIGSTOP
+  until the last of the others has reported it. A host that loses power is like a frozen member.
+- Idle bytes are all packets of a minute, with their IP, TCP and UDP headers.
+- For the joins, all members have folders and share one event loop.
+- The 2,000 members have each joined with a named ticket and a folder. Their rows measure the founder."""
+
+_SPACES = """Two members with folders link over TCP between network namespaces. JetStream has file storage, runs on the
+reader's host, and has 100 puts in flight through nats-py. It neither signs nor encrypts, and does not sync an append
+to disk. Values have 16 bytes. The disk is that of a stopped member; a running one also has SQLite's log."""
+
+_TASKS = """The submitter and each worker are processes, linked by TCP on loopback. Ours syncs each job and each result
+to disk, has 100 submits in flight, and runs up to 100 tasks at a time. Celery and dramatiq keep jobs and results in a
+Redis without persistence, and get their jobs from one thread. Celery has its default settings, which give it a worker
+process for each core. dramatiq has 100 threads."""
+
+_METHODS = """Each public method of the services runs on an object with default arguments and 1,000 agents, keys, peers
+or messages. These are the ten with the lowest ratios. The first row of `MessageQueue` has a send function that does
+nothing, and the second shows the same work with a real one."""
+
+SUBJECTS = {
+    "rate_limiter": Subject(
+        "The rate limiter",
+        ("whole server", "check_rate_limit, all admitted", "shared memory", "Redis"),
+        "Calls are CPU time. Redis and the whole server (one uvicorn worker that wrk loads) are wall time.",
+    ),
+    "persistent_offline_queue": Subject(
+        "The persistent queue",
+        (
+            "durable enqueue, 100 waiting, rollback journal",
+            "durable enqueue, one at a time, rollback journal",
+            "PostgreSQL",
+        ),
+        "Every side acknowledges a message when it is synced to disk.",
+    ),
+    "distributed_registry": Subject("The registry", ("find_by_capability", "on_gossip", "ServiceRegistry")),
+    "connection_pool": Subject(
+        "The connection pool",
+        (CONCURRENT.name, SINGLE_NGINX.name),
+        "Client and server are two processes, on loopback. Times are per request.",
+        ("aiosonic", "asyncio streams"),
+    ),
+    "message_router": Subject(
+        "The message router",
+        ("route_message to a peer", "by capability"),
+        "Both sides send through the same peer service in Python, whose time is included.",
+    ),
+    "multi_hop_router": Subject("The multi-hop router", ("send_message, 200 B, queued",)),
+    "methods": Subject("Where the services gain least", note=_METHODS),
+    "mesh": Subject(
+        "The mesh",
+        note=_MESH,
+        left_out=("of 50 members", "all 50 members", "a join, CPU", "a join, sent", "removed members"),
+    ),
+    "agents": Subject("MCP tools"),
+    "gateway": Subject(
+        "The gateway",
+        note="The official client calls one stdio server that all its sessions share. Ours has two members on one\n"
+        "host, and `mcp-proxy` 0.13.0 has no link. The CPU time is without the clients' and the stdio server's.",
+        left_out=("/mcp/MEMBER",),
+    ),
+    "tasks": Subject("Tasks", ("many", "single", "killed", "processes"), _TASKS),
+    "spaces": Subject("Spaces", note=_SPACES),
+    "topics": Subject("Topics", ("over TCP",), "The other sides are not encrypted. Times are per message."),
+    "groups": Subject("Groups", note="The other side only encrypts and signs for each member; it sends nothing."),
+    "node": Subject(
+        "Links",
+        ("over TCP", "requests", "over QUIC", "over WebSocket", "through brokers", "through NATs"),
+        "The ends are two processes. Our links are encrypted; the other sides are not. Where ours use shared memory,\n"
+        "the other sides use loopback.",
+        ("memory://", "SLIM", "asyncio streams"),
+    ),
+    "bandwidth": Subject(
+        "Slow lines",
+        ("upload", "status reports"),
+        "The line is three network namespaces with a token bucket filter on the router.",
+    ),
+    "dht": Subject("The DHT", ("set_get",)),
+}
+"""By component, in the order of the page."""
+
+_PROCESSOR = "MessageQueue: the processor"
+
+
+def _shown(section: Section) -> list[Row]:
+    if section.component == "methods":
+        lowest = sorted(section.rows, key=lambda row: row.ratio.median if row.ratio else math.inf)[:10]
+        processor = [row for row in section.rows if row.name.startswith(_PROCESSOR)]
+        return processor + [row for row in lowest if row not in processor]
+    left_out = SUBJECTS[section.component].left_out
+    return [row for row in section.rows if not any(text in row.name or text in row.opponent for text in left_out)]
+
+
+def page(report: Report) -> str:
+    """Return the page. Raises ValueError if the report lacks a component."""
+    sections = {section.component: section for section in report.sections if section.rows}
+    if missing := [component for component in SUBJECTS if component not in sections]:
+        raise ValueError(f"the report has no figure for {', '.join(missing)}")
+    listed = "".join(f"| {name} | {text} |\n" for name, text in conditions(report).items())
+    blocks = [_INTRODUCTION, f"| Condition | |\n| --- | --- |\n{listed}".rstrip()]
+    for component, subject in SUBJECTS.items():
+        blocks += [f"## {subject.title}", subject.note, rows_table(_shown(sections[component]))]
+    return "\n\n".join(filter(None, blocks)) + "\n"
