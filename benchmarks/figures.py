@@ -8,6 +8,7 @@ python -m benchmarks.figures              write the documents
 from __future__ import annotations
 
 import json
+import os
 import re
 import sys
 from collections.abc import Iterable, Sequence
@@ -58,15 +59,20 @@ BARS = (
     Headline("a whole FastAPI server", _LIMITER, server.NAME),
     Headline("HTTP get, 50 in flight", _POOL, f"{CONCURRENT.name}, epoll server"),
     Headline("HTTP get, one at a time", _POOL, f"{SINGLE_NGINX.name}, nginx"),
-    Headline("durable enqueue, 100 waiting", _QUEUE, "durable enqueue, 100 waiting, rollback journal"),
+    Headline("durable enqueue, 100 at once", _QUEUE, "durable enqueue, 100 waiting, rollback journal"),
     Headline("durable enqueue, one at a time", _QUEUE, "durable enqueue, one at a time, rollback journal"),
 )
 ROWS = (
     Headline("an MCP tool call", "agents", f"tools/call, mcp.Client over a link, {_VETH}, p50", "Streamable HTTP"),
     Headline("a task, until its result", "tasks", "one task, from submit to its result, p50", "Celery"),
-    Headline("a stored message, CPU time", "mesh", "mesh.send of 200 B, 100 in flight", "JetStream"),
     Headline(
-        "a topic's message", "topics", f"topic, 200 B, QoS 0, one subscriber, {_VETH}", "nats-py through nats-server"
+        "mail to a running member, 100 in flight, CPU time", "mesh", "mesh.send of 200 B, 100 in flight", "JetStream"
+    ),
+    Headline(
+        "each of 50,000 messages to a topic",
+        "topics",
+        f"topic, 200 B, QoS 0, one subscriber, {_VETH}",
+        "nats-py through nats-server",
     ),
     Headline(
         "a request over `nats://`",
@@ -79,21 +85,22 @@ ROWS = (
 
 def record() -> Report:
     """Measure `SUBJECTS`. Raises ValueError when something that they need is missing."""
-    if epoll_server.find() is None or not all(map(installed, ("zenoh", "celery", "matplotlib"))):
+    if os.geteuid() != 0:
+        raise ValueError("many rows use network namespaces, which need root")
+    if epoll_server.find() is None or not all(map(installed, ("zenoh", "celery"))):
         raise ValueError("the benchmarks' programs or packages are missing: `make figures` installs them")
     wanted = {component: subject.parts for component, subject in SUBJECTS.items()}
     return components.run(wanted, None, None, FULL, lambda part: print(part, file=sys.stderr))
 
 
 def load(path: Path) -> Report:
-    """Read a report, without its curves, the rows that were not measured, and its machine's paths."""
+    """Read a report, without its curves and its machine's paths."""
     data = json.loads(path.read_text(encoding="utf-8"))
     data["environment"].pop("python_executable", None)
     rows: dict[str, list[Row]] = {component: [] for component in data["rounds"]}
     for row in data["rows"]:
         component = row.pop("component")
-        if not row["absent"]:
-            rows[component].append(Row(**row | {"ratio": row["ratio"] and Spread(**row["ratio"])}))
+        rows[component].append(Row(**row | {"ratio": row["ratio"] and Spread(**row["ratio"])}))
     sections = [Section(component, rounds, rows[component]) for component, rounds in data["rounds"].items()]
     return Report(data["quick"], data["environment"], sections)
 
@@ -145,6 +152,8 @@ def main(arguments: Sequence[str]) -> None:
     """Run the command."""
     if len(arguments) > 1:
         raise ValueError("expected `record`, the path of a report, or nothing")
+    if not installed("matplotlib"):
+        raise ValueError("the plot needs matplotlib: `make figures` installs it")
     source = Path(arguments[0]) if arguments else None
     if arguments == ["record"]:
         text = record().as_json()
@@ -156,5 +165,5 @@ def main(arguments: Sequence[str]) -> None:
 if __name__ == "__main__":
     try:
         main(sys.argv[1:])
-    except (ImportError, OSError, ValueError) as error:
+    except (OSError, ValueError) as error:
         sys.exit(f"benchmarks.figures: {error}")

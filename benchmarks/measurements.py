@@ -16,6 +16,7 @@ class Subject(NamedTuple):
     """A component's section of the page.
 
     parts: what is measured, or none for all. left_out: a row is not shown if its name or opponent has such a text.
+    note: it may name the numbers of rows that are `{compared}`, and that are `{slower}` in peercore.
     """
 
     title: str
@@ -33,33 +34,47 @@ interleaved rounds, with its quartiles. The machine's speed drifts during a run,
 and the commands for these rows and for many more."""
 
 _MESH = """Mail, streams and calls go between processes, over TCP on loopback. The rows for `mesh.send` are the CPU time
-of all processes concerned, until each message is handled. JetStream stores in files, and has a consumer that
-acknowledges each message through nats-py.
+of all processes concerned, until each message is handled. Our receiver is running, so peercore does not store these
+messages. JetStream stores each one, without a sync or encryption, and its consumer acknowledges it through nats-py.
+Mail that waits at a hub costs much more, which `python -m benchmarks.mesh.mail` measures.
 
 - serf runs with encryption and its LAN profile, at the same time as ours. A death is timed from SIGKILL or SIGSTOP
-  until the last of the others has reported it. A host that loses power is like a frozen member.
-- Idle bytes are all packets of a minute, with their IP, TCP and UDP headers.
-- For the joins, all members have folders and share one event loop.
-- The 2,000 members have each joined with a named ticket and a folder. Their rows measure the founder."""
+  until the last of the others has reported it. A kill closes the victim's connections, whereas a host that loses power
+  is like a frozen member.
+- Idle bytes are all packets of one minute, with their IP, TCP and UDP headers. They are counted once.
+- For the joins, all members have folders and share one event loop. Before 200 members, that loop falls so far behind
+  that a join fails.
+- The benchmark writes what 2,000 members with named tickets would leave behind, and measures the founder. It does not
+  time the first start, which checks their signatures."""
 
-_SPACES = """Two members with folders link over TCP between network namespaces. JetStream has file storage, runs on the
-reader's host, and has 100 puts in flight through nats-py. It neither signs nor encrypts, and does not sync an append
-to disk. Values have 16 bytes. The disk is that of a stopped member; a running one also has SQLite's log."""
+_SPACES = """Two members with folders link over TCP between network namespaces. Values have 16 bytes. Our writes return
+at once, without an acknowledgement or a sync. JetStream has file storage, runs on the reader's host, and has 100 puts
+in flight through nats-py. It neither signs nor encrypts, and does not sync an append to disk.
+
+The catch-up leaves out the bytes of a start without changes. The disk is measured once, at a stopped member that has
+flushed every 1,000 writes. It includes the room that a member sets aside for a full disk."""
 
 _TASKS = """The submitter and each worker are processes, linked by TCP on loopback. Ours syncs each job and each result
-to disk, has 100 submits in flight, and runs up to 100 tasks at a time. Celery and dramatiq keep jobs and results in a
-Redis without persistence, and get their jobs from one thread. Celery has its default settings, which give it a worker
-process for each core. dramatiq has 100 threads."""
+to disk, and has 100 submits in flight. Our empty task is async, and up to 100 of them run on the worker's event loop.
+Celery and dramatiq keep jobs and results in a Redis without persistence, and get their jobs from one thread.
+
+- Celery has its default settings, and was not tuned. It runs one task at a time in a child process for each core.
+- dramatiq has 100 threads. Its worker polls for tasks, and waits longer the longer it has been idle. One task wakes it
+  before each sample.
+- The tasks of 50 ms are pure Python, and two of them run at a time."""
 
 _METHODS = """Each public method of the services runs on an object with default arguments and 1,000 agents, keys, peers
-or messages. These are the ten with the lowest ratios. The first row of `MessageQueue` has a send function that does
-nothing, and the second shows the same work with a real one."""
+or messages. Of the {compared} calls that v1.2 has too, {slower} are slower in peercore. These are the ten with the
+lowest ratios. `python -m benchmarks.methods` prints all rows. The first row of `MessageQueue` has a send function that
+does nothing. The second has a real one, and peercore sends to its ten targets concurrently, where v1.2 sends one
+message at a time."""
 
 SUBJECTS = {
     "rate_limiter": Subject(
         "The rate limiter",
         ("whole server", "check_rate_limit, all admitted", "shared memory", "Redis"),
-        "Calls are CPU time. Redis and the whole server (one uvicorn worker that wrk loads) are wall time.",
+        "Calls are CPU time. Redis and the whole server (one uvicorn worker that wrk loads) are wall time. In that\n"
+        "server, our middleware is plain ASGI, where v1.2's is a `BaseHTTPMiddleware`.",
     ),
     "persistent_offline_queue": Subject(
         "The persistent queue",
@@ -68,9 +83,15 @@ SUBJECTS = {
             "durable enqueue, one at a time, rollback journal",
             "PostgreSQL",
         ),
-        "Every side acknowledges a message when it is synced to disk.",
+        "Every side acknowledges a message when it is synced to disk. With 100 waiting, 100 callers enqueue at once,\n"
+        "and peercore lets them share a sync.",
+        ("delivery from PostgreSQL",),
     ),
-    "distributed_registry": Subject("The registry", ("find_by_capability", "on_gossip", "ServiceRegistry")),
+    "distributed_registry": Subject(
+        "The registry",
+        ("find_by_capability", "on_gossip", "ServiceRegistry"),
+        "Gossip gains from its batches. A message with a single new entry takes about as long as in v1.2.",
+    ),
     "connection_pool": Subject(
         "The connection pool",
         (CONCURRENT.name, SINGLE_NGINX.name),
@@ -80,25 +101,31 @@ SUBJECTS = {
     "message_router": Subject(
         "The message router",
         ("route_message to a peer", "by capability"),
-        "Both sides send through the same peer service in Python, whose time is included.",
+        "Both sides send through the same peer service in Python, whose time is included. MULTICAST and ANYCAST\n"
+        "include each side's lookup in its registry, from which most of their gain comes.",
     ),
     "multi_hop_router": Subject("The multi-hop router", ("send_message, 200 B, queued",)),
     "methods": Subject("Where the services gain least", note=_METHODS),
     "mesh": Subject(
         "The mesh",
         note=_MESH,
-        left_out=("of 50 members", "all 50 members", "a join, CPU", "a join, sent", "removed members"),
+        left_out=("of 50 members", "all 50 members", "a join, CPU", "a join, sent", "removed members", "pauses of"),
     ),
-    "agents": Subject("MCP tools"),
+    "agents": Subject(
+        "MCP tools",
+        note="The other sides use the official SDK at both ends. `call_agent` does without the SDK's client.",
+        left_out=("a plain function",),
+    ),
     "gateway": Subject(
         "The gateway",
         note="The official client calls one stdio server that all its sessions share. Ours has two members on one\n"
-        "host, and `mcp-proxy` 0.13.0 has no link. The CPU time is without the clients' and the stdio server's.",
+        "host, and `mcp-proxy` 0.13.0 has no link. Both use uvicorn with h11. The CPU time is without the\n"
+        "clients' and the stdio server's.",
         left_out=("/mcp/MEMBER",),
     ),
     "tasks": Subject("Tasks", ("many", "single", "killed", "processes"), _TASKS),
     "spaces": Subject("Spaces", note=_SPACES),
-    "topics": Subject("Topics", ("over TCP",), "The other sides are not encrypted. Times are per message."),
+    "topics": Subject("Topics", ("over TCP",), "The other sides are not encrypted. Times are per message of a burst."),
     "groups": Subject("Groups", note="The other side only encrypts and signs for each member; it sends nothing."),
     "node": Subject(
         "Links",
@@ -110,7 +137,8 @@ SUBJECTS = {
     "bandwidth": Subject(
         "Slow lines",
         ("upload", "status reports"),
-        "The line is three network namespaces with a token bucket filter on the router.",
+        "The line is three network namespaces with a token bucket filter on the router. The first row compares with\n"
+        "our release 0.5.9, which has no background priority.",
     ),
     "dht": Subject("The DHT", ("set_get",)),
 }
@@ -129,12 +157,17 @@ def _shown(section: Section) -> list[Row]:
 
 
 def page(report: Report) -> str:
-    """Return the page. Raises ValueError if the report lacks a component."""
+    """Return the page. Raises ValueError if the report lacks a component, or a figure that the page would show."""
     sections = {section.component: section for section in report.sections if section.rows}
     if missing := [component for component in SUBJECTS if component not in sections]:
         raise ValueError(f"the report has no figure for {', '.join(missing)}")
     listed = "".join(f"| {name} | {text} |\n" for name, text in conditions(report).items())
     blocks = [_INTRODUCTION, f"| Condition | |\n| --- | --- |\n{listed}".rstrip()]
     for component, subject in SUBJECTS.items():
-        blocks += [f"## {subject.title}", subject.note, rows_table(_shown(sections[component]))]
+        rows = _shown(sections[component])
+        if absent := [f"{row.name} ({row.opponent}: {row.absent})" for row in rows if row.absent]:
+            raise ValueError(f"the report has no figure for {'; '.join(absent)}")
+        ratios = [row.ratio.median for row in sections[component].rows if row.ratio]
+        note = subject.note.format(slower=sum(each < 1 for each in ratios), compared=len(ratios))
+        blocks += [f"## {subject.title}", note, rows_table(rows)]
     return "\n\n".join(filter(None, blocks)) + "\n"

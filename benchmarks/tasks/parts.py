@@ -7,7 +7,7 @@ import shutil
 import statistics
 import sys
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 from pathlib import Path
@@ -66,7 +66,8 @@ async def _beside_rivals(
     """The rounds run on a thread, so that our member stays responsive while the rivals' calls block."""
     async with _cluster(bench) as cluster:
         await cluster.add_worker()
-        sides = [Side(PEERCORE, lambda: asyncio.run_coroutine_threadsafe(ours(cluster.mesh), bench.loop).result())]
+        loop = asyncio.get_running_loop()
+        sides = [Side(PEERCORE, lambda: asyncio.run_coroutine_threadsafe(ours(cluster.mesh), loop).result())]
         for side, kind in rivals.RIVALS.items():
             if installed(side.lower()) and shutil.which("redis-server"):
                 url = cluster.stack.enter_context(servers.redis()).url
@@ -121,8 +122,8 @@ async def _backlog_rows(bench: Bench) -> list[Row]:
     return [compared(f"a task with {long:,} waiting", other, samples, unit="µs")]
 
 
-def _run(part: Callable[[Bench], Awaitable[list[Row]]], bench: Bench) -> list[Row]:
-    return bench.loop.run_until_complete(part(bench))
+def _run(part: Callable[[Bench], Coroutine[Any, Any, list[Row]]], bench: Bench) -> list[Row]:
+    return asyncio.run(part(bench))  # which also ends the workers after Ctrl-C
 
 
 _PARTS = {"many": _many_rows, "single": _single_rows, "killed": _killed_rows, "backlog": _backlog_rows}

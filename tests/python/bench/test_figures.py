@@ -54,6 +54,14 @@ def test_the_plot_is_of_the_recorded_run() -> None:
     assert caption(load(ROOT / FIGURES)).encode() in (ROOT / PLOT).read_bytes()
 
 
+def test_a_report_without_an_opponent_of_the_page_is_refused(copy: Path) -> None:
+    rows = json.loads(texts(ROOT)[0])["rows"]
+    rows = [row | {"absent": "not installed"} if row["opponent"] == "serf" else row for row in rows]
+    with pytest.raises(ValueError, match="serf: not installed"):
+        update(copy, report(copy, rows=rows))
+    assert texts(copy) == texts(ROOT)
+
+
 @pytest.mark.parametrize(("fields", "text"), [({"quick": True}, "quick"), ({"rows": []}, "no figure for")])
 def test_a_quick_or_incomplete_report_is_refused(copy: Path, fields: dict[str, Any], text: str) -> None:
     with pytest.raises(ValueError, match=text):
