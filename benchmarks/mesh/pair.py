@@ -46,11 +46,16 @@ async def _increment(method: str, params: dict[str, int]) -> int:
 async def time_topic(count: int) -> float:
     """Return the nanoseconds for each of `count` small messages, until the other member has handled them."""
     handled, done = itertools.count(1), asyncio.Event()
+
+    def handle(message: object) -> None:
+        if next(handled) > count:
+            done.set()
+
     async with (
         Mesh(None, create=True, **_OPTIONS) as publisher,
         Mesh(None, join=await publisher.invite(), **_OPTIONS) as subscriber,
     ):
-        await subscriber.topics.subscribe("news", lambda message: next(handled) > count and done.set())
+        await subscriber.topics.subscribe("news", handle)
         await publisher.topics.publish("news", None, qos=1)
         begun = time.perf_counter_ns()
         for _ in range(count):
