@@ -24,7 +24,7 @@ from typing import Any
 from tests.soak.journal import ACCEPTED, ARRIVED, SENDING, UNSURE
 from tests.soak.ledger import ONCE, ONCE_A_LIFE, Ledger
 from tests.soak.mesh.repeats import Repeats
-from tests.soak.mesh.seats import HUBS, PUBLIC, STEADY, VISITOR, seat_of
+from tests.soak.mesh.seats import FOUNDER, HUBS, PUBLIC, STEADY, VISITOR, seat_of
 from tests.soak.mesh.ways import CALL, EVENT, GROUP, MAIL, TASK, TOOL, TOPIC, WRITE, Id
 
 ACKNOWLEDGED, RUNNING, SUBSCRIBED, ROSTER, STALL = "^", "%", "*", "@", "~"
@@ -169,8 +169,9 @@ class MeshLedger(Ledger):
                 self._release(way, copy)
 
     def has_pending_removal(self) -> bool:
-        """Whether somebody still lists a removed member."""
-        return any(map(self.who_lists, self._removed))
+        """Whether somebody still lists a removed member, or no folder but the founder's can have its removal."""
+        witnesses = self._rosters.keys() - self._removed - {FOUNDER, VISITOR}
+        return any(not witnesses or self.who_lists(member) for member in self._removed)
 
     def who_lists(self, member: str) -> list[str]:
         """Return those who take a member for one, by their last word."""
