@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 from collections import Counter
 from collections.abc import Awaitable, Callable
 from logging import ERROR, WARNING
@@ -26,6 +27,7 @@ from peercore.outbox.store import SendResult
 logger = get_logger("peercore.groups")
 
 _CONCURRENCY = 5000  # a member that does not respond occupies one attempt
+_WARN_AFTER_S = 10.0  # while a member starts or stops, it has links but no handlers
 _FAILURES = NodeError | OSError | ValueError | asyncio.TimeoutError | asyncio.CancelledError  # any other is our own bug
 
 
@@ -49,6 +51,7 @@ class Contact(Entry):
         self.informed = False  # it has the member list
         self.absent = False  # the last attempt has failed, and nobody needs to wait for the next
         self.failures = 0
+        self.warn_at: float | None = None  # set while the peer has a link, and yet the attempts fail
 
 
 class Delivery:
@@ -118,7 +121,7 @@ class Delivery:
         while contact.again and not self.refusal:
             contact.again = False  # before the exchange, so that news during it cause another
             contact.again = await contact.exchange(contact) or contact.again
-            contact.failures, contact.absent = 0, False
+            contact.failures, contact.absent, contact.warn_at = 0, False, None
             self.notify()
         return True
 
@@ -131,14 +134,22 @@ class Delivery:
             return None
         contact.again = contact.absent = True
         contact.failures += 1
-        is_final = isinstance(result.exception, VersionMismatch)
-        is_worth_a_line = contact.failures == (1 if is_final else 3) and not isinstance(result.exception, LinkLost)
-        if is_worth_a_line and self._throttle.admit() is not None:
+        if isinstance(result.exception, LinkLost):
+            contact.warn_at = None
+        else:
+            self._warn_if_lasting(contact, result)
+        return backoff_delay(contact.failures - 1, 0.1, 3.0, jitter=0.2)
+
+    def _warn_if_lasting(self, contact: Contact, result: SendResult) -> None:
+        now, is_final = clock.monotonic(), isinstance(result.exception, VersionMismatch)
+        if contact.warn_at is None:
+            contact.warn_at = now if is_final else now + _WARN_AFTER_S
+        if now >= contact.warn_at and self._throttle.admit() is not None:
+            contact.warn_at = math.inf
             text = "The member %s takes no group messages (%.300s); they stay pending"
             logger.log(
                 ERROR if is_final else WARNING, text, contact.peer, result.error, extra={"peer_id": contact.peer}
             )
-        return backoff_delay(contact.failures - 1, 0.1, 3.0, jitter=0.2)
 
 
 class Contacts(dict[str, Contact]):

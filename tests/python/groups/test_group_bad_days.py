@@ -434,6 +434,23 @@ async def test_a_member_that_joins_again_keeps_its_list_whatever_the_inviter_sen
     assert (await ann.groups.join(token)).members == {ann.id: "owner"}
 
 
+async def test_a_member_without_handlers_is_logged_once_and_only_if_that_lasts(start, caplog):
+    ann = await start(1)
+    team = await ann.create()
+    async with Node(identity(2)) as node:
+        async with Groups(node) as groups:
+            await groups.join(team.invite())
+        await team.send("anybody there?")
+        await until(lambda: node.peer_id in team._session.contacts)
+        contact = team._session.contacts[node.peer_id]
+        await until(lambda: contact.failures >= 3)
+        assert "takes no group messages" not in caplog.text
+        contact.warn_at -= 10
+        failures = contact.failures
+        await until(lambda: contact.failures >= failures + 2)
+        assert caplog.text.count("takes no group messages") == 1
+
+
 async def test_a_current_member_that_asks_for_the_version_is_not_logged_as_old(start, caplog):
     ann, ben = await start(1), await start(2)
     await ann.create(ben)
