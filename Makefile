@@ -3,7 +3,7 @@
 #
 #   make PYTHON=python3.12 test    another interpreter (the virtual environment is made anew when it changes)
 #   make FUZZ_S=600 fuzz           seconds per fuzzer
-#   make SOAK_S=600 soak           seconds of the services, and again of a mesh, under load and faults
+#   make SOAK_S=600 soak           seconds of the services and of a mesh under load and faults
 #   make SEED=7 sim                one run of the simulator; with SIM_S=600, fresh seeds for so many seconds
 #   make BASE=HEAD~3 test-changed  what to compare with, instead of origin/main
 #   make PYTEST_ARGS="-k overlay" test
@@ -143,10 +143,15 @@ soak: package deps cpp-tests released  ## long versions of the tests, then servi
 	$(call step,C++ tests with the long crash images and a thousand simulated clusters)
 	PEERCORE_SOAK=1 $(CTEST) build/unit
 	$(call step,Long Python tests)
-	$(VENV_PYTHON) -m pytest -m soak $(PYTEST_ARGS)
-	$(call step,All services under load and faults for $(SOAK_S) s)
+	$(VENV_PYTHON) -m pytest $(WORKERS) $(call marked,soak) -m soak $(PYTEST_ARGS)
+	$(call step,The services and a whole mesh under load and faults for $(SOAK_S) s)
+	@$(MAKE) -j 2 --keep-going soak-services soak-mesh
+
+# These two work at a fixed pace and leave the cores mostly idle, so they can run side by side.
+soak-services: package deps
 	$(VENV_PYTHON) -m tests.soak.run --seconds $(SOAK_S) --report build/soak/report.json
-	$(call step,A whole mesh under load and faults for $(SOAK_S) s)
+
+soak-mesh: package deps released
 	$(VENV_PYTHON) -m tests.soak.mesh.run --seconds $(SOAK_S) --report build/soak/mesh/report.json
 
 release-check:  ## all of CI with nothing skipped, and then the checks that are too long for every change
