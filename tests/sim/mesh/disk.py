@@ -43,6 +43,11 @@ class Disk:
         """Let the kernel write what nobody has synced."""
         self._written_back = {name: path.read_bytes() for name, path in self._files_at_risk(folder).items()}
 
+    def forget(self) -> None:
+        """Free the copies of files, which are no memory of the member's. A loss of power cannot follow."""
+        self._synced.clear()
+        self._written_back.clear()
+
     def copy(self, folder: Path, to: Path, *, only_synced: bool = False) -> None:
         """Copy a folder as it is at this instant, or as a loss of power would leave it."""
         shutil.copytree(folder, to)

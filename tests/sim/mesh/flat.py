@@ -40,8 +40,7 @@ class Measured(Simulation):
         accounts, events = self.ledger.accounts(), self.ledger.totals()["events_begun"]
         causes = Counter(events=events * len(_SEATS), jobs=accounts["task"].sent)
         receiver, sender = multiprocessing.Pipe(duplex=False)
-        folders = [Path(each.task.folder) for each in team.members.values()]
-        child = multiprocessing.get_context("fork").Process(target=lambda: sender.send(self._measure(folders)))
+        child = multiprocessing.get_context("fork").Process(target=lambda: sender.send(self._measure(team)))
         child.start()
         figures = receiver.recv()
         child.join()
@@ -49,13 +48,15 @@ class Measured(Simulation):
             figures[name] -= sum(each * causes[cause] for cause, each in BY_DESIGN.get(name, {}).items())
         self.rests.append((self.operations, figures))
 
-    def _measure(self, folders: list[Path]) -> dict[str, float]:
-        """In a forked copy of this process, where the judge's own records can be freed."""
+    def _measure(self, team: SimulatedTeam) -> dict[str, float]:
+        """In a forked copy of this process, where the records of the judge and of the simulated disks can be freed."""
+        for member in team.members.values():
+            member.disk.forget()
         for records in (vars(self.ledger), self.world.events, self.rests):
             records.clear()
         gc.collect()
         figures = Counter(python_blocks=sys.getallocatedblocks(), heap_kib=heap_bytes() / 1024)
-        for folder in folders:
+        for folder in (Path(each.task.folder) for each in team.members.values()):
             figures.update(rows_in(folder), files_mib=sum(files_in(folder).values()) / 2**20)
         return dict(figures)
 
