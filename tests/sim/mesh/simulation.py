@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import gc
 import logging
+import re
 import sys
 import tempfile
 import time
@@ -12,7 +13,9 @@ import traceback
 from collections import Counter
 from dataclasses import dataclass
 from pathlib import Path
+from types import SimpleNamespace
 
+from peercore.mesh.tasks import wire as task_wire
 from tests.sim.mesh import disk
 from tests.sim.mesh.network import Network
 from tests.sim.mesh.plan import Plan
@@ -50,6 +53,7 @@ class Simulation(logging.Handler):
         self.operations, self._faults = 0, Counter[str]()
         disk.install()
         journal.write = self._on_line
+        task_wire.traceback = SimpleNamespace(format_exception=_format_without_folders)
         logging.getLogger().handlers = [self, Tracebacks(logging.ERROR)]
         logging.getLogger("peercore").setLevel(logging.INFO)
         sys.unraisablehook = lambda what: self._wrong(f"unraisable: {what.exc_value!r} in {what.object!r}")
@@ -115,6 +119,11 @@ class Simulation(logging.Handler):
         life = getattr(asyncio._get_running_loop(), "life", None)
         if life and not life.is_over:
             self.world.note(f"{life.part.name} logs: {record.getMessage()}")
+
+
+def _format_without_folders(error: BaseException) -> list[str]:
+    """A failed task's traceback is sent, so the length of the checkout's path would change the times of a run."""
+    return [re.sub(r'File ".*/', 'File "', text) for text in traceback.format_exception(error)]
 
 
 async def _collect_garbage() -> None:

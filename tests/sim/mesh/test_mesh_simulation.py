@@ -15,9 +15,9 @@ from tests.soak.mesh.seats import HUBS, VISITOR
 ROOT = Path(__file__).parents[3]
 
 
-def digests(*seeds, **variables):
+def digests(*seeds, cwd=ROOT, **variables):
     command = [sys.executable, "-m", "tests.sim.mesh", "--jobs", "1", *map(str, seeds)]
-    done = subprocess.run(command, cwd=ROOT, env=os.environ | variables, capture_output=True, text=True, check=False)
+    done = subprocess.run(command, cwd=cwd, env=os.environ | variables, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
     return re.findall(r"Digest (\w+)", done.stdout)
 
@@ -27,9 +27,11 @@ def test_a_seed_passes(seed):
     assert len(digests(seed)) == 1
 
 
-def test_a_seed_replays_whatever_has_run_before():
+def test_a_seed_replays_in_another_folder_whatever_has_run_before(tmp_path):
     first, second = digests(*FIXED_SEEDS[:2])
-    assert digests(FIXED_SEEDS[1], PYTHONMALLOC="malloc") == [second]  # which gives all objects other addresses
+    (tmp_path / "tests").symlink_to(ROOT / "tests")
+    (tmp_path / "benchmarks").symlink_to(ROOT / "benchmarks")
+    assert digests(FIXED_SEEDS[1], cwd=tmp_path, PYTHONMALLOC="malloc") == [second]  # objects get other addresses
     assert first != second
 
 
