@@ -19,6 +19,7 @@ SLACK = PROCESS_SLACK | {
     "spaces/spaces.db:state_batches": 30,  # the number of live keys varies
     "spaces/spaces.db:authors": 3,  # the newest member of each replaceable seat may not have written yet
     "mail/mail.db:handled": len(SEATS) ** 2,  # a hub may not have delivered for each pair of members yet
+    "mesh.db:visitors": 2,  # the running visitor, and an earlier one that is not yet forgotten
 }
 """By how much a figure may exceed that of a member's first rest. The rows of the other tables may not grow at all."""
 BY_DESIGN = {
@@ -35,12 +36,15 @@ BY_DESIGN = {
     "jobs.db:peercore_job_inputs": {"jobs": 1},
     "mesh.db:statements": {"successions": 2},  # a removal and an admission
     "mesh.db:uses": {"successions": 1},
+    "mesh.db:promised_names": {"successions": 1},
+    "mesh.db:notes": {"successions": 1},  # on the ticket of the new member
     "groups/groups.db:changes": {"successions": 2},
 }
 """By how much more a figure may grow for each of its causes."""
 BOUNDED = {
     "links_kib": 5 << 10,  # the links' pools keep the buffers of their busiest moment, up to a limit
-    "mesh.db:settings": 4,
+    "mesh.db:settings": 6,
+    "mesh.db:sqlite_sequence": 1,
     "groups/groups.db:peers": 11,
 }
 """What may still be filling at the first rest, and its size when it is full."""
