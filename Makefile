@@ -139,15 +139,18 @@ sim-flat: package  ## that nothing grows over 100,000 simulated operations
 sim-lines: package $(STAMPS)/extra-coverage  ## the lines of the protocols that the simulator does not reach
 	@.ci/sim-lines $(SIM_ARGS)
 
-soak: package deps cpp-tests released  ## long versions of the tests, then services and a mesh under faults, SOAK_S s
-	$(call step,C++ tests with the long crash images and a thousand simulated clusters)
-	PEERCORE_SOAK=1 $(CTEST) build/unit
+# ctest knows only the two rings of members that it has listed during the build.
+sim-cpp: cpp-tests  ## the C++ tests with thousands of seeds and crash images; takes hours of processor time
+	PEERCORE_SOAK=1 $(CTEST) build/unit -E '^sim\.Rings/'
+	PEERCORE_SOAK=1 build/unit/tests/sim/members_sim --gtest_filter='Rings/*' --gtest_brief=1
+
+soak: package deps released  ## long versions of the Python tests, then services and a mesh under faults, SOAK_S s
 	$(call step,Long Python tests)
 	$(VENV_PYTHON) -m pytest $(WORKERS) $(call marked,soak) -m soak $(PYTEST_ARGS)
 	$(call step,The services and a whole mesh under load and faults for $(SOAK_S) s)
 	@$(MAKE) -j 2 --keep-going soak-services soak-mesh
 
-# These two work at a fixed pace and leave the cores mostly idle, so they can run side by side.
+# These two work at a fixed pace. Together they need less than two cores.
 soak-services: package deps
 	$(VENV_PYTHON) -m tests.soak.run --seconds $(SOAK_S) --report build/soak/report.json
 
