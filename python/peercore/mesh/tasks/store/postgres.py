@@ -22,6 +22,8 @@ from peercore.queue.location import server_url
 from peercore.queue.options import QueueOptions
 
 with needs_extra("postgres", "tasks_url"):
+    from asyncpg import InterfaceError, InternalClientError
+
     from peercore.queue.postgres import schema
     from peercore.queue.postgres.server import Loop, Server, ServerReplaced, Unavailable
     from peercore.queue.postgres.session import Session
@@ -46,7 +48,7 @@ _IDLE_MS, _READER_IDLE_MS = 3000, 60_000
 _MIN_BYTES_PER_MS = 50
 """To the server a session is idle until a whole statement has arrived, and as soon as the response has left."""
 _SEQUENCE_ADVICE = "; its sequence is behind, as after logical replication: start one member as the table's owner"
-_DEADLOCK = "40P01"
+_DEADLOCK, _IDLE_TOO_LONG = "40P01", "25P03"
 _MAX_TRIES = 5
 
 
@@ -159,10 +161,18 @@ class Postgres:
         try:
             return list(await self._session.run(self._session.transact(statements, size), size))
         except sqlite3.Error as error:
-            is_undone = isinstance(error, ServerReplaced) or getattr(error.__cause__, "sqlstate", None) == _DEADLOCK
-            if not is_undone or tries == 1:
+            if not _is_undone(error) or tries == 1:
                 raise
         return await self._try(statements, tries - 1)
+
+
+def _is_undone(error: sqlite3.Error) -> bool:
+    """Whether the transaction has certainly not been committed, for a reason that need not come again."""
+    cause = error.__cause__
+    # asyncpg refuses to send more, also a commit, if it has heard between two statements that the session has ended.
+    is_unsent = isinstance(error, Unavailable) and type(cause) in (InterfaceError, InternalClientError)
+    is_rolled_back = getattr(cause, "sqlstate", None) in (_DEADLOCK, _IDLE_TOO_LONG)
+    return is_unsent or is_rolled_back or isinstance(error, ServerReplaced)
 
 
 def _translated(sql: str, has_extra: bool = True) -> str:
