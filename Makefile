@@ -144,9 +144,12 @@ sim-cpp: cpp-tests  ## the C++ tests with thousands of seeds and crash images; t
 	PEERCORE_SOAK=1 $(CTEST) build/unit -E '^sim\.Rings/'
 	PEERCORE_SOAK=1 build/unit/tests/sim/members_sim --gtest_filter='Rings/*' --gtest_brief=1
 
-soak: package deps released  ## long versions of the Python tests, then services and a mesh under faults, SOAK_S s
+test-long: package deps released  ## the long versions of Python tests
 	$(call step,Long Python tests)
-	$(VENV_PYTHON) -m pytest $(WORKERS) $(call marked,soak) -m soak $(PYTEST_ARGS)
+	$(VENV_PYTHON) -m pytest -n $$(($(JOBS) + 1)) --dist worksteal -o faulthandler_timeout=1800 $(call marked,soak) \
+	  -m soak $(PYTEST_ARGS)
+
+soak: package deps released  ## the services and a whole mesh under load and faults, for SOAK_S seconds
 	$(call step,The services and a whole mesh under load and faults for $(SOAK_S) s)
 	@$(MAKE) -j 2 --keep-going soak-services soak-mesh
 

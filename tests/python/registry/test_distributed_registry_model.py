@@ -4,7 +4,7 @@ import asyncio
 from datetime import timedelta
 
 import pytest
-from hypothesis import settings
+from hypothesis import seed, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule, run_state_machine_as_test
 from manual_clock import ManualClock
@@ -270,7 +270,7 @@ def test_random_operations():
 
 
 @pytest.mark.soak
-def test_random_operations_for_long():
-    run_state_machine_as_test(
-        RegistryMachine, settings=settings(max_examples=3000, stateful_step_count=60, deadline=None)
-    )
+@pytest.mark.parametrize("number", range(10))
+def test_random_operations_for_long(number):
+    machine = seed(number)(type("SeededMachine", (RegistryMachine,), {}))
+    run_state_machine_as_test(machine, settings=settings(max_examples=300, stateful_step_count=60, deadline=None))
