@@ -160,7 +160,7 @@ soak-services: package deps
 soak-mesh: package deps released
 	$(VENV_PYTHON) -m tests.soak.mesh.run --seconds $(SOAK_S) --report build/soak/mesh/report.json
 
-release-check:  ## all of CI with nothing skipped, and then the checks that are too long for every change
+release-check:  ## all of CI with nothing skipped, and the checks that are too long for every change
 	@.ci/run --release
 
 # --- checking ---------------------------------------------------------------------------------------------------------
