@@ -7,7 +7,6 @@ import asyncio
 import itertools
 import os
 import sys
-from functools import partial
 from pathlib import Path
 
 from peercore import Mesh
@@ -37,11 +36,11 @@ class Pay(Task):
 async def submit(mesh):
     job = None
     for number in itertools.takewhile(lambda _: not Path("enough").exists(), itertools.count()):
-        store = partial(mesh.tasks.submit, Pay(number), id=f"{mesh.name}-{number}", after=[job] * (number % 5 == 4))
+        options = {"id": f"{mesh.name}-{number}", "after": [job] if number % 5 == 4 else []}
         try:
-            job = await store()
+            job = await mesh.tasks.submit(Pay(number), **options)
         except OSError:  # after a freeze just before the commit, nobody can tell whether the server has taken it
-            job = await store()
+            job = await mesh.tasks.submit(Pay(number), **options)
         note("accepted", job.id)
         if job.status != "done":  # a restarted submitter hurries through the ids that it has used
             await asyncio.sleep(0.01)

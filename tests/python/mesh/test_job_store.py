@@ -5,6 +5,7 @@ import contextlib
 import gc
 import shutil
 import sqlite3
+import time
 from pathlib import Path
 
 import pytest
@@ -13,6 +14,7 @@ from waiting import until
 
 from benchmarks.servers import postgres
 from peercore.mesh.tasks.store import JobStore, Record, store, table, takeover
+from peercore.mesh.tasks.store import postgres as postgres_store
 from peercore.node.errors import NodeClosed
 from tests.python.queue.test_postgres_deployments import new_database, new_role
 
@@ -373,3 +375,22 @@ async def test_the_sample_of_a_spec_in_a_file_opens(local):
         db.executescript("UPDATE peercore_jobs SET spec = x'8202480102030405060708' WHERE id = 'second'")
     _, owner = await local.open()
     assert owner.jobs["second"].spec == b"spec"
+
+
+@pytest.mark.slow
+async def test_a_transaction_that_a_pause_has_ended_is_repeated(queue_url, monkeypatch):
+    store, translated, pauses = postgres_store.Postgres(queue_url), postgres_store._translated, [1.5]
+
+    def translate_after_a_pause(sql, *rest):
+        if "count" in sql and pauses:
+            time.sleep(pauses.pop())
+        return translated(sql, *rest)
+
+    try:
+        await store.run(("CREATE TABLE marks (mark integer)", ()))
+        monkeypatch.setattr(postgres_store, "_IDLE_MS", 500)
+        monkeypatch.setattr(postgres_store, "_translated", translate_after_a_pause)
+        assert await store.run(("INSERT INTO marks VALUES (1)", ()), ("SELECT count(*) FROM marks", ())) == [(1,)]
+        assert store.connections > 1
+    finally:
+        await store.close()

@@ -44,7 +44,7 @@ class Disk:
         self._written_back = {name: path.read_bytes() for name, path in self._files_at_risk(folder).items()}
 
     def forget(self) -> None:
-        """Free the copies of files, which are no memory of the member's. A loss of power cannot follow."""
+        """Free the simulator's copies of the files. Afterwards it cannot simulate a loss of power."""
         self._synced.clear()
         self._written_back.clear()
 
