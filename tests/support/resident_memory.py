@@ -4,8 +4,16 @@ import ctypes
 import gc
 import os
 
+PR_SET_THP_DISABLE = 41
+
 
 def resident_bytes():
+    """From the first call on, this process gets no more large pages.
+
+    A large message of an earlier test leaves a part of the heap marked for them. The kernel fills such a part up at a
+    time of its own choosing, which looks like a leak of 2 MiB.
+    """
+    ctypes.CDLL(None).prctl(PR_SET_THP_DISABLE, *map(ctypes.c_ulong, (1, 0, 0, 0)))
     gc.collect()
     with open("/proc/self/statm", encoding="ascii") as statm:
         return int(statm.read().split()[1]) * os.sysconf("SC_PAGE_SIZE")
