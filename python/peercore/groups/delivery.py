@@ -63,7 +63,7 @@ class Delivery:
 
     def __init__(self) -> None:
         self.is_open, self.refusal = False, ""
-        self._throttle = LogThrottle(5, 60.0)
+        self._bug_throttle, self._refusal_throttle = LogThrottle(5, 60.0), LogThrottle(5, 60.0)
 
     def start(self) -> None:
         """Begin a run, with no contacts."""
@@ -127,7 +127,7 @@ class Delivery:
 
     def _ended(self, contact: Contact, result: SendResult, _counted: bool) -> float | None:
         self.notify()
-        if not isinstance(result.exception, _FAILURES | None) and self._throttle.admit() is not None:
+        if not isinstance(result.exception, _FAILURES | None) and self._bug_throttle.admit() is not None:
             logger.error("An exchange with the member %s has failed", contact.peer, exc_info=result.exception)
         if result.error is None or not contact.retry:
             del contact.owner[contact.peer]
@@ -144,7 +144,7 @@ class Delivery:
         now, is_final = clock.monotonic(), isinstance(result.exception, VersionMismatch)
         if contact.warn_at is None:
             contact.warn_at = now if is_final else now + _WARN_AFTER_S
-        if now >= contact.warn_at and self._throttle.admit() is not None:
+        if now >= contact.warn_at and self._refusal_throttle.admit() is not None:
             contact.warn_at = math.inf
             text = "The member %s takes no group messages (%.300s); they stay pending"
             logger.log(
