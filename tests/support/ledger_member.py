@@ -39,7 +39,7 @@ async def submit(mesh):
         options = {"id": f"{mesh.name}-{number}", "after": [job] if number % 5 == 4 else []}
         try:
             job = await mesh.tasks.submit(Pay(number), **options)
-        except OSError:  # after a freeze just before the commit, nobody can tell whether the server has taken it
+        except OSError:  # if the connection is lost at the commit, the server may or may not have taken the job
             job = await mesh.tasks.submit(Pay(number), **options)
         note("accepted", job.id)
         if job.status != "done":  # a restarted submitter hurries through the ids that it has used

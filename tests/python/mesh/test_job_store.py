@@ -8,6 +8,7 @@ import sqlite3
 import time
 from pathlib import Path
 
+import asyncpg
 import pytest
 from queue_servers import pgbouncer, sql
 from waiting import until
@@ -378,19 +379,50 @@ async def test_the_sample_of_a_spec_in_a_file_opens(local):
 
 
 @pytest.mark.slow
-async def test_a_transaction_that_a_pause_has_ended_is_repeated(queue_url, monkeypatch):
-    store, translated, pauses = postgres_store.Postgres(queue_url), postgres_store._translated, [1.5]
+@pytest.mark.parametrize(
+    ("is_pooled", "method", "pause_before"),
+    # Behind a pooler, the fate of a commit is unknown.
+    [(False, "fetch", "SELECT count"), (True, "fetch", "SELECT count"), (False, "execute", "COMMIT")],
+)
+async def test_a_transaction_that_a_pause_has_ended_is_repeated(
+    queue_url, postgres_server, monkeypatch, is_pooled, method, pause_before
+):
+    send, pauses = getattr(asyncpg.Connection, method), [1.5]
 
-    def translate_after_a_pause(sql, *rest):
-        if "count" in sql and pauses:
+    def send_after_a_pause(connection, statement, *values):
+        if statement.startswith(pause_before) and pauses:
             time.sleep(pauses.pop())
-        return translated(sql, *rest)
+        return send(connection, statement, *values)
+
+    with pgbouncer(postgres_server, "transaction") if is_pooled else contextlib.nullcontext(postgres_server) as server:
+        store = postgres_store.Postgres(queue_url.replace(postgres_server.url, server.url))
+        try:
+            await store.run(("CREATE TABLE marks (mark integer)", ()))
+            with monkeypatch.context() as patch:
+                patch.setattr(postgres_store, "_IDLE_MS", 500)
+                patch.setattr(asyncpg.Connection, method, send_after_a_pause)
+                await store.run(("INSERT INTO marks VALUES (1)", ()), ("SELECT count(*) FROM marks", ()))
+            assert store.connections > 1
+            assert await store.run(("SELECT count(*) FROM marks", ())) == [(1,)]
+        finally:
+            await store.close()
+
+
+async def test_a_commit_whose_response_is_lost_is_not_repeated(queue_url, monkeypatch):
+    store, execute = postgres_store.Postgres(queue_url), asyncpg.Connection.execute
+
+    async def lose_the_response(connection, statement):
+        response = await execute(connection, statement)
+        if statement.startswith("COMMIT"):
+            raise asyncpg.ConnectionDoesNotExistError("connection was closed in the middle of operation")
+        return response
 
     try:
         await store.run(("CREATE TABLE marks (mark integer)", ()))
-        monkeypatch.setattr(postgres_store, "_IDLE_MS", 500)
-        monkeypatch.setattr(postgres_store, "_translated", translate_after_a_pause)
-        assert await store.run(("INSERT INTO marks VALUES (1)", ()), ("SELECT count(*) FROM marks", ())) == [(1,)]
-        assert store.connections > 1
+        with monkeypatch.context() as patch:
+            patch.setattr(asyncpg.Connection, "execute", lose_the_response)
+            with pytest.raises(OSError, match="connection was closed"):
+                await store.run(("INSERT INTO marks VALUES (1)", ()))
+        assert await store.run(("SELECT count(*) FROM marks", ())) == [(1,)]
     finally:
         await store.close()

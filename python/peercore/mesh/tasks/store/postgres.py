@@ -22,7 +22,7 @@ from peercore.queue.location import server_url
 from peercore.queue.options import QueueOptions
 
 with needs_extra("postgres", "tasks_url"):
-    from asyncpg import InterfaceError, InternalClientError
+    from asyncpg import InterfaceError, InternalClientError, PostgresConnectionError
 
     from peercore.queue.postgres import schema
     from peercore.queue.postgres.server import Loop, Server, ServerReplaced, Unavailable
@@ -53,7 +53,7 @@ _MAX_TRIES = 5
 
 
 class _JobSession(Session):
-    has_extra = False
+    has_extra = has_reached_commit = False
 
     async def _open_tables(self) -> None:
         if (version := await self.run(self._version())) != VERSION:
@@ -95,6 +95,7 @@ class _JobSession(Session):
             results = [
                 await self.connection.fetch(_translated(sql, self.has_extra), *values) for sql, values in statements
             ]
+            self.has_reached_commit = True
         return [tuple(row) for row in results[-1]]
 
 
@@ -158,21 +159,25 @@ class Postgres:
             await self._session.open()
             self.has_extra, self.connections = self._session.has_extra, self.connections + 1
         size = sum(len(value) for _, values in statements for value in values if isinstance(value, bytes))
+        self._session.has_reached_commit = False
         try:
             return list(await self._session.run(self._session.transact(statements, size), size))
         except sqlite3.Error as error:
-            if not _is_undone(error) or tries == 1:
+            if not _is_undone(error, self._session.has_reached_commit) or tries == 1:
                 raise
         return await self._try(statements, tries - 1)
 
 
-def _is_undone(error: sqlite3.Error) -> bool:
+def _is_undone(error: sqlite3.Error, has_reached_commit: bool) -> bool:
     """Whether the transaction has certainly not been committed, for a reason that need not come again."""
     cause = error.__cause__
     # asyncpg refuses to send more, also a commit, if it has heard between two statements that the session has ended.
     is_unsent = isinstance(error, Unavailable) and type(cause) in (InterfaceError, InternalClientError)
-    is_rolled_back = getattr(cause, "sqlstate", None) in (_DEADLOCK, _IDLE_TOO_LONG)
-    return is_unsent or is_rolled_back or isinstance(error, ServerReplaced)
+    # The error with which a server ends a session is the cause of asyncpg's own, about the closed connection.
+    states = {getattr(each, "sqlstate", None) for each in (cause, cause and cause.__cause__)}
+    is_rolled_back = _DEADLOCK in states or _IDLE_TOO_LONG in states
+    is_cut_short = isinstance(cause, PostgresConnectionError) and not has_reached_commit  # a pooler may give no reason
+    return is_unsent or is_rolled_back or is_cut_short or isinstance(error, ServerReplaced)
 
 
 def _translated(sql: str, has_extra: bool = True) -> str:
