@@ -42,6 +42,7 @@ class Holdings:
 async def measure(member: Process) -> Holdings:
     """Watch an idle member for half a minute, and take the lowest of what comes and goes with attempts to dial."""
     pid, rates, samples, counts = member.pid, [], [], []
+    await member.ask("free_buffers")
     for _ in range(_SPANS):
         before, begun = _bytes_sent(pid), time.monotonic()
         for _ in range(_SAMPLES_IN_SPAN):

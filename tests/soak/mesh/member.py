@@ -21,7 +21,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
-from peercore import Mesh
+from peercore import Mesh, _core
 from peercore.base import clock
 from peercore.errors import NotPermitted
 from peercore.groups import Group
@@ -256,6 +256,17 @@ class Member:
     def do_history(self) -> str:
         """Return a hash of the order of all events. It is apart from `do_look` because it reads the whole log."""
         return hashlib.sha256("".join(event.id for event in self.space.history()).encode()).hexdigest()
+
+    async def do_free_buffers(self) -> None:
+        """Free the two buffers for encoding, which stay as large as the longest message so far, up to 1 MiB each.
+
+        A longer message frees them. This one cannot be encoded to its end, so it is not sent.
+        """
+        message = ["x" * (1 << 20), object()]
+        with suppress(TypeError):
+            _core.encode_cbor(message)
+        with suppress(TypeError):
+            await self.mesh.node.send(next(iter(self.mesh.node.transports)), "soak.unsent", message)
 
     def do_count(self) -> dict[str, int]:
         """Return the figures that rise during an attempt to dial. The heap is without the links' pools."""

@@ -32,6 +32,8 @@ from tests.soak.process import Process
 
 _LINES = 30
 _RELEASE = Path(__file__).parents[3] / "build/released/0.7.0"
+_NO_MALLOC_CACHES = "GLIBC_TUNABLES=glibc.malloc.tcache_count=0"
+"""The freed blocks that glibc keeps for each thread would count as used."""
 
 
 @dataclass
@@ -59,7 +61,7 @@ class Week:
         first = Part(FOUNDER, 0, options.seed, str(folder / FOUNDER), None, options.pace, release=str(_RELEASE))
 
         def new_process(seat: str, part: Part) -> Process:
-            command = net.hosts[seat].command(sys.executable, "-m", "tests.soak.mesh.launch")
+            command = net.hosts[seat].command("env", _NO_MALLOC_CACHES, sys.executable, "-m", "tests.soak.mesh.launch")
             (log := options.report.parent / f"{part.name}.log").unlink(missing_ok=True)
             return Process(command, part, log, self.ledger, self.note_wrong)
 
