@@ -18,6 +18,7 @@ SLACK = PROCESS_SLACK | {
     "files_mib": 4,  # SQLite reuses free pages and its log, but does not give them back
     "spaces/spaces.db:state_batches": 30,  # the number of live keys varies
     "spaces/spaces.db:authors": 3,  # the newest member of each replaceable seat may not have written yet
+    "spaces/spaces.db:event_tips": len(SEATS),  # a run that began before the first rest may write only after it
     "mail/mail.db:handled": len(SEATS) ** 2,  # a hub may not have delivered for each pair of members yet
     "mesh.db:visitors": 2,  # the running visitor, and an earlier one that is not yet forgotten
 }
@@ -25,7 +26,7 @@ SLACK = PROCESS_SLACK | {
 BY_DESIGN = {
     "resident_mib": {"events": 0.001, "jobs": 0.001},  # SQLite's caches fill, up to their limit
     "heap_kib": {"starts": 4},  # a node remembers `max_peers` peers, and a space remembers each run that has written
-    "python_blocks": {"starts": 20},
+    "python_blocks": {"starts": 20, "successions": 100},  # the statements and changes below are also in memory
     "files_mib": {"events": 0.001, "jobs": 0.001},
     "spaces/spaces.db:event_batches": {"events": 1},  # nobody prunes the log
     "spaces/spaces.db:event_tips": {"starts": 1},

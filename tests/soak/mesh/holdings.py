@@ -53,12 +53,12 @@ async def measure(member: Process) -> Holdings:
     inner, folder = await member.ask("measure"), member.task.folder and Path(member.task.folder)
     files, rows = (files_in(folder), rows_in(folder)) if folder else ({}, {})
     counts.append(await member.ask("count"))  # after the collection of garbage
-    carried = inner["stats"].get("relay_passages", 0)
+    carried, pools = inner["stats"].get("relay_passages", 0), inner["stats"]["memory_bytes"]
     figures = {
         "untrimmed_mib": round(samples[-1].resident_mib, 1),
-        "resident_mib": round(look(pid, 0).resident_mib, 1),
+        "resident_mib": round(look(pid, 0).resident_mib - pools / 2**20, 1),  # `links_kib` judges the pools
         **{name: min(each[name] for each in counts) for name in counts[0]},
-        "links_kib": inner["stats"]["memory_bytes"] >> 10,
+        "links_kib": pools >> 10,
         "descriptors": min(each.descriptors for each in samples) - 2 * carried,  # a link may use either hub
         "threads": samples[-1].threads,
         "children": _children(pid),
