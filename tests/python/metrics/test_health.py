@@ -11,6 +11,7 @@ import pytest
 from asgi_client import ManualClock, ask
 from node_pairs import identity
 from prometheus_client import CollectorRegistry
+from waiting import until
 from watched import everything
 
 from peercore import Node, metrics
@@ -29,6 +30,8 @@ DOCUMENT = Path(__file__).parents[3] / "docs/reference/metrics.md"
 async def test_all_is_well(tmp_path: Path) -> None:
     async with everything(tmp_path) as components:
         monitor = metrics.Monitor(**components)
+        # Each attempt to register at the absent mailbox leaves a message in the node's queue for a moment.
+        await until(lambda: monitor.health()["status"] == "healthy")
         health = monitor.health()
         assert (health["status"], health["reasons"]) == ("healthy", [])
         inner = {f"mesh.{kind}" for kind in ("node", "agents", "topics", "groups")}

@@ -16,6 +16,7 @@ from pathlib import Path
 import pytest
 from agents import Clock, add, at, ids, made, names, on_a_loop, record, stored, stored_ids, write
 
+from peercore.bench.child_environment import without_leak_check
 from peercore.registry import registry_file
 from peercore.registry.merge import Changes, merge
 from peercore.registry.registry_file import Document
@@ -401,6 +402,8 @@ def test_nothing_is_lost_at_the_end_of_a_process(tmp_path, end):
         """,
         tmp_path,
         end,
+        # The interpreter does not wait for a thread that an exit hook has started, so its last objects may stay.
+        environ=without_leak_check() if end == "atexit" else None,
     )
     assert len(stored_ids(tmp_path)) == 50 + (end == "atexit")
 

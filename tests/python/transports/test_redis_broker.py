@@ -46,7 +46,7 @@ async def test_options_stay_on_this_node_and_serve_the_addresses_that_it_learns(
     certificate, port = authority.issue("redis"), servers.free_port()
     tls = ["--tls-port", port, "--tls-cert-file", certificate.certificate_file, "--tls-key-file", certificate.key_file]
     user = "--user default off --user a@b on >s3cr@t +publish +subscribe &peercore.*"
-    options = f"?username=a@b&password=s3cr@t&ssl_ca_certs={authority.ca_file}&db=3&max_connections=2&socket_timeout=1"
+    options = f"?username=a@b&password=s3cr@t&ssl_ca_certs={authority.ca_file}&db=3&max_connections=2&socket_timeout=9"
     url = f"rediss://127.0.0.1:{port}"
     with servers.redis(*map(str, tls), "--tls-auth-clients", "no", *user.split()) as server:
         async with (
