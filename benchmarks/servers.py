@@ -12,6 +12,7 @@ import tempfile
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from urllib.parse import quote
 
@@ -144,8 +145,17 @@ def redis(*options: str) -> Iterator[Server]:
     """Run Redis without persistence. `options` are its own, such as ``--requirepass``."""
     port = free_port()
     command = [program("redis-server"), "--bind", "127.0.0.1", "--port", str(port), "--save", "", *options]
-    with temporary_folder() as folder, Server(command, folder, port, f"redis://127.0.0.1:{port}") as server:
+    url, is_ready = f"redis://127.0.0.1:{port}", partial(redis_responds, port)
+    with temporary_folder() as folder, Server(command, folder, port, url, is_ready=is_ready) as server:
         yield server
+
+
+def redis_responds(port: int) -> bool:
+    """Whether Redis or a sentinel has started. It accepts on `port` before its TLS port and its Unix socket listen."""
+    with suppress(OSError), socket.create_connection(("127.0.0.1", port), timeout=1) as probe:
+        probe.sendall(b"PING\r\n")
+        return bool(probe.recv(1024))
+    return False
 
 
 @contextmanager

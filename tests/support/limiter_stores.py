@@ -59,7 +59,8 @@ def sentinel(primary, *settings):
     with servers.temporary_folder() as folder:
         (folder / "sentinel.conf").write_text("\n".join(lines))
         start = [servers.program("redis-server"), "sentinel.conf", "--sentinel"]
-        with servers.Server(start, folder, port, f"redis+sentinel://127.0.0.1:{port}/main") as server:
+        url = f"redis+sentinel://127.0.0.1:{port}/main"
+        with servers.Server(start, folder, port, url, is_ready=lambda: servers.redis_responds(port)) as server:
             yield server
 
 

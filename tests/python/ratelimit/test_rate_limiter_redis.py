@@ -263,7 +263,6 @@ async def test_the_urls_of_redis_py_work_without_further_permissions():
     user = "--user limiter on >p@ss ~peercore:rl1:* +eval +evalsha +time +get +set +del +scan +select"
     options = "max_connections=20&timeout=3&health_check_interval=1&retry_on_timeout=true&protocol=3&decode_responses=1"
     with servers.redis("--unixsocket", "redis.sock", *user.split()) as server:
-        wait_for((server.folder / "redis.sock").exists)
         urls = [
             f"valkey://limiter:p%40ss@127.0.0.1:{server.port}/1?{options}&socket_keepalive=true",
             f"redis://127.0.0.1:{server.port}?db=1&username=limiter&password=p@ss",

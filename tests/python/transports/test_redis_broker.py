@@ -6,7 +6,7 @@ import re
 
 import pytest
 import redis
-from limiter_stores import cluster, command, name_with_address, replicated, sentinel, wait_for
+from limiter_stores import cluster, command, name_with_address, replicated, sentinel
 from node_pairs import identity
 from stream_proxy import Ledger, proxy_to
 from waiting import until
@@ -98,7 +98,6 @@ async def test_the_timeout_and_the_retry_of_the_url_apply_while_connecting(serve
 
 async def test_a_unix_socket_and_valkey_reach_the_same_server():
     with servers.redis("--unixsocket", "redis.sock", "--requirepass", "s3cret") as server:
-        wait_for((server.folder / "redis.sock").exists)
         address = f"redis+unix://:s3cret@{server.folder}/redis.sock/right"
         async with pair(address, f"valkey://s3cret@127.0.0.1:{server.port}/right") as (left, right):
             assert await echoes(left, right)
