@@ -89,7 +89,6 @@ async def test_a_request_after_a_kill_waits_for_the_node_at_its_new_address(star
 
 
 async def test_requests_in_a_long_outage_get_its_cause_and_never_run(start_node, monkeypatch):
-    monkeypatch.setattr("peercore.agents.host_session.MAX_WAIT_S", 0.05)
     far = await start_node(agents={"a": (probe := Probe())}, give_up_after=0.1, shared_memory=False)
     async with proxy_to(far.address) as proxy:
         far._members.own_addresses = list  # so that the proxy is the only way to it
@@ -97,6 +96,7 @@ async def test_requests_in_a_long_outage_get_its_cause_and_never_run(start_node,
         near = await start_node(proxy.address, address=None, give_up_after=0.1)
         async with bridge_to(near, f"{far.node_id}:a") as (_, ask):
             assert "result" in await ask("before")
+            monkeypatch.setattr("peercore.agents.host_session.MAX_WAIT_S", 0.05)
             proxy.refusing = True
             proxy.cut()
             await until(lambda: far.node_id not in near.node.links)

@@ -1,7 +1,6 @@
 """How nodes learn of each other and their agents."""
 
 import asyncio
-import socket
 from contextlib import suppress
 from pathlib import Path
 
@@ -10,6 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from waiting import until
 
+from benchmarks.servers import free_port
 from peercore import Identity, Node, Relay, cbor
 from peercore.agents import P2PNode, Peer
 from peercore.agents.records import read_section
@@ -17,11 +17,6 @@ from peercore.discovery import Discovery, Record
 
 SAMPLE = Path(__file__).parents[2] / "data/agents/section_2.hex"
 ONE = Identity.from_seed(bytes(32))
-
-
-def free_port():
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        return listener.getsockname()[1]
 
 
 def test_a_kept_section_opens():

@@ -25,8 +25,13 @@ LAUNCHERS = {
 
 
 @pytest.fixture
-async def node(start_node, monkeypatch):
+def short_grace(monkeypatch):
+    """Only for servers that must be ended by a signal: the grace period also limits the wait for an exit code."""
     monkeypatch.setattr("peercore.agents.process._EXIT_GRACE_S", 0.1)
+
+
+@pytest.fixture
+async def node(start_node):
     return await start_node(agents={"a": UNRULY})
 
 
@@ -75,7 +80,7 @@ async def test_each_session_has_a_process_and_its_json_is_unchanged(node):
     assert not any(map(is_alive, pids))
 
 
-async def test_a_server_that_hangs_ends_with_its_agent(node):
+async def test_a_server_that_hangs_ends_with_its_agent(short_grace, node):
     pid = await pid_of(node, "hang")
     stuck = asyncio.create_task(node.call_agent("a", "echo", {"text": "x" * (1 << 20)}))
     await asyncio.sleep(0)
@@ -93,7 +98,7 @@ async def test_a_server_that_hangs_ends_with_a_killed_node():
 
 
 @pytest.mark.parametrize("command", [["/no/such/program"], ["false"], ["sleep", "600"]])
-async def test_a_server_that_does_not_start_refuses_calls(node, command, monkeypatch):
+async def test_a_server_that_does_not_start_refuses_calls(short_grace, node, command, monkeypatch):
     monkeypatch.setattr("peercore.agents.stdio.START_TIMEOUT_S", 0.1)
     node.register_agent("b", command)
     error = (await node.call_agent("b", "tools/list"))["error"]

@@ -2,12 +2,12 @@
 
 import asyncio
 import os
-import socket
 
 import pytest
 from waiting import until
 from web_proxies import behind_nginx, office_proxy  # noqa: F401
 
+from benchmarks.servers import free_port
 from peercore import Identity, Node
 from peercore.base.url import parse_url
 from peercore.mesh import hubs
@@ -39,8 +39,7 @@ async def found_behind(meshes, listen, outside):
 
 
 def free_address():
-    with socket.create_server(("127.0.0.1", 0)) as taken:
-        return f"ws://127.0.0.1:{taken.getsockname()[1]}"
+    return f"ws://127.0.0.1:{free_port()}"
 
 
 @pytest.mark.parametrize("listen", [WS, "wss://127.0.0.1:0"])

@@ -17,6 +17,7 @@ from pathlib import Path
 import pytest
 from stack_process import TIMEOUT_S, copy_stack, python
 
+from benchmarks.servers import free_port
 from peercore.overlay import children
 
 
@@ -155,9 +156,7 @@ def test_inner_run_has_the_last_word(stack):
 
 @pytest.mark.slow
 def test_uvicorn_workers_serve_through_the_native_limiter(stack):
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        port = probe.getsockname()[1]
+    port = free_port()
     arguments = ["-m", "uvicorn", "services.api_server:app", "--workers", "2", "--port", str(port)]
     command = [sys.executable, "-m", "peercore", "run", *arguments]
     with subprocess.Popen(command, cwd=stack, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as server:

@@ -3,7 +3,6 @@
 import asyncio
 import contextlib
 import json
-import socket
 import ssl
 
 import pytest
@@ -12,6 +11,7 @@ from waiting import until
 from websocket_fakes import FakeWebSocket, Raw
 from websockets.asyncio.server import serve
 
+from benchmarks.servers import free_port
 from peercore.services.connection_pool import (
     CircuitBreakerOpenError,
     PeerNotRegisteredError,
@@ -26,8 +26,7 @@ class Server:
     def __init__(self):
         self.got = []
         self.connections = set()
-        with socket.create_server(("127.0.0.1", 0)) as listener:
-            self.port = listener.getsockname()[1]
+        self.port = free_port()
         self.url = f"ws://127.0.0.1:{self.port}/ws"
 
     async def _serve(self, connection):

@@ -4,7 +4,6 @@ import importlib.metadata
 import json
 import os
 import re
-import socket
 import subprocess
 import sys
 from contextlib import ExitStack
@@ -14,6 +13,8 @@ import pytest
 from agents import record
 from queue_command import mixed_file
 from stack_process import copy_stack
+
+from benchmarks.servers import free_port
 
 ROOT = Path(__file__).parents[3]
 README = (ROOT / "README.md").read_text()
@@ -49,9 +50,7 @@ def test_a_python_example_runs_without_a_warning(block: str, tmp_path: Path) -> 
 
 
 def test_the_example_with_two_processes_prints_what_its_comment_says() -> None:
-    with socket.socket(type=socket.SOCK_DGRAM) as free:
-        free.bind(("127.0.0.1", 0))
-        port = str(free.getsockname()[1])
+    port = str(free_port())
     workers, client = ([sys.executable, "-W", "error", "-c", block.replace("8468", port)] for block in TWO_PROCESSES)
     with subprocess.Popen(workers, stdout=subprocess.PIPE, text=True) as running:
         try:
@@ -100,11 +99,6 @@ def test_the_example_of_new_code_prints_what_its_comments_say(tmp_path: Path) ->
     assert third == "[False, True]"
 
 
-def free_port() -> str:
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        return str(listener.getsockname()[1])
-
-
 @pytest.fixture
 def stack(tmp_path: Path) -> Path:
     """A stack that has the files which the commands name."""
@@ -122,7 +116,7 @@ def test_the_commands_run_one_after_the_other(stack: Path) -> None:
     assert len(COMMANDS) >= 4
     with ExitStack() as running:
         for line in (RELAY, *COMMANDS):
-            here = re.sub("|".join(ports), lambda port: ports[port[0]], line)
+            here = re.sub("|".join(ports), lambda port: str(ports[port[0]]), line)
             process = running.enter_context(
                 subprocess.Popen(
                     ["sh", "-c", f"exec {here}"],

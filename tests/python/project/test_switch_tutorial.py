@@ -2,13 +2,14 @@
 
 import os
 import re
-import socket
 import subprocess
 import sys
 from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
+
+from benchmarks.servers import free_port
 
 ROOT = Path(__file__).parents[3]
 PAGE = (ROOT / "docs/tutorials/switch_a_stack.md").read_text()
@@ -28,8 +29,7 @@ def test_the_tutorial_works_on_the_practice_stack(tmp_path):
     checkout.mkdir()
     for folder in ("tests", "benchmarks"):
         (checkout / folder).symlink_to(ROOT / folder)
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        metrics_port = str(free.getsockname()[1])
+    metrics_port = str(free_port())
     environment = {**os.environ, "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}", "UVICORN_PORT": "0"}
     assert sum(bool(shown) for _, shown in steps()) == 2
     with ExitStack() as server:

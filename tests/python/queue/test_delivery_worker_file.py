@@ -310,8 +310,8 @@ CRASHING = """
 
 
 @pytest.mark.slow
-async def test_what_a_killed_worker_was_sending_is_sent_again(open_queue, queue_path):
-    queue = open_queue(clock=None)
+async def test_what_a_killed_worker_was_sending_is_sent_again(queue, queue_path, wall_clock):
+    wall_clock.now = time.time()  # the child has the real clock
     keys = [await put(queue, recipient) for recipient in ("a", "a", "a", "b")]
     command = [sys.executable, "-c", textwrap.dedent(CRASHING), str(queue_path)]
     process = await asyncio.create_subprocess_exec(*command, stdout=asyncio.subprocess.PIPE)
@@ -329,6 +329,7 @@ async def test_what_a_killed_worker_was_sending_is_sent_again(open_queue, queue_
     async with DeliveryWorker(queue, send, poll_interval=0.02) as worker:
         await worker.idle()
         assert not set(sent) & {keys[0], keys[1], keys[3]}, "not before the leases have run out"
+        wall_clock.now = time.time() + 2
         await until(lambda: len(sent) == 4)
         await worker.idle()
     assert [key for key in sent if key != keys[3]] == keys[:3]

@@ -64,7 +64,7 @@ def wait_until(condition, timeout=TIMEOUT_S):
 
 
 def lines_of(log):
-    return [line.split() for line in log.read_text().splitlines()] if log.exists() else []
+    return [line.split() for line in log.read_text().split("\n")[:-1]] if log.exists() else []
 
 
 def check_leases(lines):
@@ -89,21 +89,32 @@ def check_leases(lines):
 def deliver(path, log, count, kills, lease_seconds, seed):
     """Let a fleet deliver messages while its workers are killed one after the other; the log."""
 
-    async def fill():
-        async with PersistentOfflineQueue(str(path)) as queue:
+    async def fill(size):
+        async with PersistentOfflineQueue(str(path), busy_timeout=TIMEOUT_S) as queue:
             return await asyncio.gather(
-                *(put(queue, f"peer {number % 10}", max_retries=1000) for number in range(count))
+                *(put(queue, f"peer {number % 10}", max_retries=1000) for number in range(size))
             )
 
     def left():
         return execute(path, "SELECT COUNT(*) FROM messages WHERE status <> 'delivered'")[0][0]
 
-    sent, chance = asyncio.run(fill()), random.Random(seed)
+    def have_sent(workers):
+        """Add messages until so many have sent one: the others can empty the queue while a process starts."""
+        if left():
+            return False
+        if len({line[2] for line in lines_of(log)}) >= workers:
+            return True
+        sent.extend(asyncio.run(fill(20)))
+        return False
+
+    sent, chance = asyncio.run(fill(20)), random.Random(seed)
     with Fleet(path, log, lease_seconds) as fleet:
+        wait_until(lambda: have_sent(WORKERS))
+        sent.extend(asyncio.run(fill(count)))
         for number in range(kills):
             wait_until(lambda goal=count * (number + 1) // (2 * kills): count - left() >= goal)
             fleet.kill(chance.randrange(WORKERS))
-        wait_until(lambda: left() == 0, timeout=TIMEOUT_S + count / 20)
+        wait_until(lambda: have_sent(WORKERS + 1), timeout=TIMEOUT_S + count / 20)
         fleet.stop()
     assert {line[1] for line in lines_of(log) if line[0] == "end" and line[4] == "True"} >= set(sent)
     assert execute(path, "PRAGMA integrity_check") == [("ok",)]
