@@ -24,6 +24,7 @@ from peercore.groups import (
     history,
 )
 from peercore.groups.channel import Channel
+from peercore.groups.delivery import Contacts, Delivery
 from peercore.node.errors import LinkLost, VersionMismatch
 from tests.python.groups.members import delivered
 
@@ -449,6 +450,30 @@ async def test_a_member_without_handlers_is_logged_once_and_only_if_that_lasts(s
         failures = contact.failures
         await until(lambda: contact.failures >= failures + 2)
         assert caplog.text.count("takes no group messages") == 1
+
+
+async def test_refusals_and_our_own_errors_have_separate_limits_in_the_log(caplog):
+    async def refuse(_contact):
+        raise VersionMismatch("its release is too old")  # the refusal that is logged at once
+
+    async def crash(_contact):
+        raise KeyError("a bug")
+
+    delivery = Delivery()
+    delivery.start()
+    refusing, crashing = Contacts(delivery, refuse), Contacts(delivery, crash)
+    try:
+        for peer in "abcdef":
+            refusing.add(peer, retry=True)
+        await until(lambda: all(each.failures for each in refusing.values()))
+        for peer in "abcdef":
+            crashing.add(peer)
+        await until(lambda: not crashing)
+    finally:
+        delivery.stop()
+        await delivery.outbox.wait()
+    assert sum("takes no group messages" in line for line in caplog.messages) == 5
+    assert sum("has failed" in line for line in caplog.messages) == 5
 
 
 async def test_a_current_member_that_asks_for_the_version_is_not_logged_as_old(start, caplog):
