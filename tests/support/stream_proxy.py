@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 from collections.abc import AsyncIterator
 
 from waiting import until
@@ -19,6 +20,7 @@ class Proxy:
         self.address = ""
         self.silent = self.refusing = False
         self.bytes = 0
+        self.bytes_per_s = math.inf
         self._target, self._delay = target, delay
         self._writers: set[asyncio.StreamWriter] = set()
         self._forgotten: set[asyncio.StreamWriter] = set()
@@ -51,7 +53,7 @@ class Proxy:
         broken = False
         with contextlib.closing(writer), contextlib.suppress(OSError):
             while data := await reader.read(1 << 16):
-                await asyncio.sleep(self._delay)
+                await asyncio.sleep(self._delay + len(data) / self.bytes_per_s)
                 broken = broken or self.silent or writer in self._forgotten
                 if not broken and not writer.is_closing():
                     self.bytes += len(data)

@@ -131,6 +131,17 @@ async def test_a_pooler_does_not_cut_a_long_call(postgres_server, queue_url, ope
         assert (await queue.get_stats()).pending == 2
 
 
+@pytest.mark.slow
+async def test_a_response_that_is_still_arriving_is_no_silence(postgres_server, queue_url, open_queue, monkeypatch):
+    monkeypatch.setattr(session, "_IDLE_TIMEOUT_S", 1.5)
+    async with proxy_to(f"tcp://127.0.0.1:{postgres_server.port}") as line:
+        url = queue_url.replace(f"127.0.0.1:{postgres_server.port}", line.address.removeprefix("tcp://"))
+        async with open_queue(url) as queue:
+            await put(queue, "far", payload=(payload := {"text": "x" * 1_000_000}))
+            line.bytes_per_s = 200_000
+            assert [each.payload for each in await queue._get_pending_messages_for_test("far", 1)] == [payload]
+
+
 async def test_a_new_schema_hides_no_queue(postgres_server, open_queue):
     admin = new_database(postgres_server)
     owner, owners_url = new_role(admin, "GRANT CREATE ON SCHEMA public TO {0}")

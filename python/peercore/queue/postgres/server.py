@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 import os
 import random
 import socket
 import sqlite3
 import ssl
+import struct
 from contextvars import ContextVar
 from dataclasses import dataclass
 from datetime import datetime
@@ -33,6 +35,7 @@ _TCP_OPTIONS = {
     "keepalives_count": socket.TCP_KEEPCNT,
     "tcp_user_timeout": socket.TCP_USER_TIMEOUT,
 }
+_LAST_DATA_RECEIVED_MS = struct.Struct("52xI")  # in Linux's `struct tcp_info`
 # The server also tells its role at the login, but a pooler repeats what it heard long ago.
 _STATE = """SELECT pg_backend_pid(), pg_postmaster_start_time(), pg_is_in_recovery(),
     current_setting('transaction_read_only')::bool"""
@@ -76,6 +79,14 @@ class Backend:
     is_pooled: bool
     is_shared: bool = False
     """Each transaction may get another process, which serves other clients afterwards."""
+
+    def silence_s(self) -> float:
+        """Return how long ago the last bytes arrived. asyncpg tells nothing of a response until it is whole."""
+        if channel := self.connection._transport.get_extra_info("socket"):
+            with contextlib.suppress(OSError, struct.error):  # such as on a Unix socket
+                info = channel.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _LAST_DATA_RECEIVED_MS.size)
+                return float(_LAST_DATA_RECEIVED_MS.unpack(info)[0] / 1000)
+        return math.inf
 
 
 class Server:

@@ -204,7 +204,8 @@ class Session:
             if not self.is_open:  # a replaced primary may wait for ever for the standby that has replaced it
                 return
             try:
-                is_working = await self._is_working()
+                # The server counts as idle once its response is in the buffers of a slow line.
+                is_working = self.backend.silence_s() < _STALL_S / 2 or await self._is_working()
             except asyncpg.TooManyConnectionsError:
                 continue  # a response, at least
             except asyncpg.PostgresError:  # such as a password that has changed, or a pooler's limit on clients
