@@ -11,6 +11,7 @@ from pathlib import Path
 import asyncpg
 import pytest
 from queue_servers import pgbouncer, sql
+from stream_proxy import proxy_to
 from waiting import until
 
 from benchmarks.servers import postgres
@@ -369,6 +370,19 @@ async def test_a_large_spec_has_a_file_for_as_long_as_its_row(local, monkeypatch
     assert not file.exists()
 
 
+async def test_a_spec_that_cannot_be_read_costs_no_other_job_its_file(local):
+    opened, owner = await local.open()
+    old, new = (job(each)._replace(spec=bytes(200_000)) for each in ("old", "new"))
+    await opened.add(old)
+    (file,) = (local.folder / "jobs").iterdir()
+    file.unlink()
+    file.mkdir()  # not even root can read that
+    failures = await asyncio.gather(opened.add(old), opened.add(new), return_exceptions=True)
+    assert [type(each) for each in failures] == [IsADirectoryError] * 2
+    assert (await opened.add(new)).spec == new.spec
+    await until(lambda: "new" in owner.jobs)
+
+
 async def test_the_sample_of_a_spec_in_a_file_opens(local):
     shutil.copytree(SAMPLES / "spec_file", local.folder / "jobs")
     with contextlib.closing(sqlite3.connect(local.folder / "jobs.db")) as db:
@@ -406,6 +420,20 @@ async def test_a_transaction_that_a_pause_has_ended_is_repeated(
             assert await store.run(("SELECT count(*) FROM marks", ())) == [(1,)]
         finally:
             await store.close()
+
+
+@pytest.mark.slow
+async def test_an_id_with_a_large_result_can_be_added_again_on_a_slow_line(shared, postgres_server, monkeypatch):
+    async with proxy_to(f"tcp://127.0.0.1:{postgres_server.port}") as line:
+        shared.url = shared.url.replace(f"127.0.0.1:{postgres_server.port}", line.address.removeprefix("tcp://"))
+        opened, _ = await shared.open()
+        await opened.add(job("x"))
+        await opened.save(done := settled("x")._replace(outcome=bytes(600_000)))
+        monkeypatch.setattr(postgres_store, "_IDLE_MS", 1000)
+        line.bytes_per_s = 300_000
+        again, new = await asyncio.gather(opened.add(job("x")), opened.add(job("y")))
+        assert (again.outcome, new) == (done.outcome, None)
+        await opened.close()
 
 
 async def test_a_commit_whose_response_is_lost_is_not_repeated(queue_url, monkeypatch):

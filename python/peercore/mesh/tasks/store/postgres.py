@@ -8,7 +8,7 @@ import math
 import re
 import sqlite3
 import threading
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Any
 
 from peercore.base import randomness
@@ -54,6 +54,7 @@ _MAX_TRIES = 5
 
 class _JobSession(Session):
     has_extra = has_reached_commit = False
+    response_size = 0
 
     async def _open_tables(self) -> None:
         if (version := await self.run(self._version())) != VERSION:
@@ -95,7 +96,7 @@ class _JobSession(Session):
             results = [
                 await self.connection.fetch(_translated(sql, self.has_extra), *values) for sql, values in statements
             ]
-            self.has_reached_commit = True
+            self.has_reached_commit, self.response_size = True, _size_of(results[-1])
         return [tuple(row) for row in results[-1]]
 
 
@@ -154,18 +155,22 @@ class Postgres:
             is_behind = getattr(error.__cause__, "constraint_name", None) == "peercore_jobs_pkey"
             raise OSError(f"{error}{_SEQUENCE_ADVICE if is_behind else ''}") from None
 
-    async def _try(self, statements: Sequence[Statement], tries: int) -> list[Any]:
+    async def _try(self, statements: Sequence[Statement], tries: int, response_size: int = 0) -> list[Any]:
         if not self._session.is_open:
             await self._session.open()
             self.has_extra, self.connections = self._session.has_extra, self.connections + 1
-        size = sum(len(value) for _, values in statements for value in values if isinstance(value, bytes))
-        self._session.has_reached_commit = False
+        size = _size_of(values for _, values in statements) + response_size  # a slow response may have ended a try
+        self._session.has_reached_commit, self._session.response_size = False, response_size
         try:
             return list(await self._session.run(self._session.transact(statements, size), size))
         except sqlite3.Error as error:
             if not _is_undone(error, self._session.has_reached_commit) or tries == 1:
                 raise
-        return await self._try(statements, tries - 1)
+        return await self._try(statements, tries - 1, self._session.response_size)
+
+
+def _size_of(rows: Iterable[Sequence[Any]]) -> int:
+    return sum(len(value) for row in rows for value in row if isinstance(value, bytes))
 
 
 def _is_undone(error: sqlite3.Error, has_reached_commit: bool) -> bool:

@@ -173,7 +173,7 @@ class JobStore:
             try:
                 existing = await self._table.insert(batch, inputs)
             except OSError as error:
-                self._needs_reload |= self.is_shared  # only the response to the commit may be lost
+                self._needs_reload = True  # the error may have come after the commit
                 self._fail_additions(error)
                 return
             for _ in batch:

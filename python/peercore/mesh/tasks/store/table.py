@@ -95,15 +95,17 @@ class JobTable:
     async def insert(self, records: Sequence[Record], inputs: Mapping[str, Sequence[str]]) -> dict[str, Record]:
         """Store waiting jobs with the ids of their inputs. Return the stored jobs that had one of the ids already."""
         if self._files is None:
-            return await self._insert(records, [each.spec for each in records], inputs)
+            return await self._records_of(await self._insert(records, [each.spec for each in records], inputs))
         async with self._files.put([each.spec for each in records]) as specs:
-            existing = await self._insert(records, specs, inputs)
-            await self._files.delete([spec for job, spec in zip(records, specs, strict=True) if job.id in existing])
+            found = await self._insert(records, specs, inputs)
+        # Outside the block, where an error would delete the files of the rows that are now stored.
+        existing = await self._records_of(found)
+        await self._files.delete([spec for job, spec in zip(records, specs, strict=True) if job.id in existing])
         return existing
 
     async def _insert(
         self, records: Sequence[Record], specs: list[bytes], inputs: Mapping[str, Sequence[str]]
-    ) -> dict[str, Record]:
+    ) -> list[Any]:
         batch, ids = randomness.source.getrandbits(62), [each.id for each in records]
         origin = self.mesh, self.owner, batch
         rows: list[tuple[Any, ...]]
@@ -113,12 +115,11 @@ class JobTable:
             column, mark, rows = ", extra", ", ?", [(*row, job.extra) for row, job in zip(rows, records, strict=True)]
         edges = [(self.mesh, each, job) for job in inputs for each in inputs[job]]
         older = f"SELECT {_COLUMNS} FROM peercore_jobs WHERE id IN ({marks(ids)}) AND mesh = ? AND batch <> ?"
-        found = await self.backend.run(
+        return await self.backend.run(
             *_for_rows(_INSERT % column, _INSERT_ROW % mark, rows),
             *_for_rows(_INSERT_INPUTS, "(?, ?, ?)", edges),
             (older, [*ids, self.mesh, batch]),
         )
-        return await self._records_of(found)
 
     async def update(self, records: Sequence[Record]) -> set[str]:
         """Store what can change of jobs. Return the ids of those that are not stored, or have another owner."""
