@@ -132,13 +132,23 @@ async def test_a_pooler_does_not_cut_a_long_call(postgres_server, queue_url, ope
 
 
 @pytest.mark.slow
-async def test_a_response_that_is_still_arriving_is_no_silence(postgres_server, queue_url, open_queue, monkeypatch):
+@pytest.mark.parametrize("is_line_full", [False, True])
+async def test_a_response_that_is_still_arriving_is_no_silence(
+    postgres_server, queue_url, open_queue, monkeypatch, is_line_full
+):
+    async def time_out(_session):
+        await asyncio.sleep(3)
+        raise asyncio.TimeoutError
+
     monkeypatch.setattr(session, "_IDLE_TIMEOUT_S", 1.5)
     async with proxy_to(f"tcp://127.0.0.1:{postgres_server.port}") as line:
         url = queue_url.replace(f"127.0.0.1:{postgres_server.port}", line.address.removeprefix("tcp://"))
         async with open_queue(url) as queue:
             await put(queue, "far", payload=(payload := {"text": "x" * 1_000_000}))
             line.bytes_per_s = 200_000
+            if is_line_full:
+                monkeypatch.setattr(session, "_STALL_S", 0.1)  # less than the gaps in the response
+                monkeypatch.setattr(session.Session, "_is_working", time_out)
             assert [each.payload for each in await queue._get_pending_messages_for_test("far", 1)] == [payload]
 
 

@@ -203,6 +203,7 @@ class Session:
             self._note_outage()
             if not self.is_open:  # a replaced primary may wait for ever for the standby that has replaced it
                 return
+            asked = time.monotonic()
             try:
                 # The server counts as idle once its response is in the buffers of a slow line.
                 is_working = self.backend.silence_s() < _STALL_S / 2 or await self._is_working()
@@ -211,7 +212,9 @@ class Session:
             except asyncpg.PostgresError:  # such as a password that has changed, or a pooler's limit on clients
                 is_working = None
             except Exception:
-                return
+                if not self.is_open or self.backend.silence_s() > time.monotonic() - asked:
+                    return
+                is_working = True  # the response may have left no room on the line for a second connection
             # While nobody can tell, the operation may be waiting for a lock.
             limit_s = idle_timeout_s if is_working is False else max(idle_timeout_s, self.options.busy_timeout + 2)
             if is_working:
