@@ -105,6 +105,29 @@ async def test_an_id_is_one_job(stores):
     assert second.kind == "Add"
 
 
+async def test_a_reload_hands_over_no_job_that_is_being_added(stores, monkeypatch):
+    opened, owner = await stores.open()
+    insert, reloads = opened._table.insert, []
+
+    async def return_late(*arguments):
+        existing = await insert(*arguments)
+        reloads.append(asyncio.create_task(opened._reload()))
+        await asyncio.wait(reloads, timeout=0.2)
+        return existing
+
+    monkeypatch.setattr(opened._table, "insert", return_late)
+    assert await opened.add(job("x")) is None
+    await reloads[0]
+    assert not owner.adopted
+
+
+async def test_a_job_whose_commit_landed_late_is_adopted_when_it_is_added_again(stores):
+    opened, owner = await stores.open()
+    await opened._table.insert([job("x")], {})
+    assert (await opened.add(job("x"))).status == "waiting"
+    await until(lambda: "x" in owner.jobs)
+
+
 async def test_the_latest_change_counts(stores):
     opened, _ = await stores.open()
     await opened.add(job("x"))

@@ -344,3 +344,28 @@ async def test_a_repetition_asks_the_function_in_where_again(team):
         first = await steps.worker(name)
         await job.repeat()
         assert await job.result() == ["a", name, 1]
+
+
+# -- submitting again
+
+
+@simulated
+async def test_a_submit_that_failed_after_its_commit_keeps_its_where_when_repeated(team, monkeypatch):
+    steps = await steps_of(team)
+    table = steps.boss.tasks._submitter.store._table
+    insert, options = table.insert, {"id": "a", "waits": True, "where": lambda member: member.name == "late"}
+
+    async def lose_the_response(*arguments):
+        await insert(*arguments)
+        raise OSError("the response is lost")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(table, "insert", lose_the_response)
+        with pytest.raises(OSError, match="is lost"):
+            await steps.submit("a", **options)
+    job = await steps.submit("a", **options)
+    await steps.worker("other")
+    await steps.worker("late")
+    await until(lambda: steps.running)
+    assert [each[1] for each in steps.running] == ["late"]
+    await until(lambda: job.status == "running")

@@ -124,6 +124,8 @@ class Recovery:
         job.foreign_author = None if author == own_id else author
         job.missing_inputs = 1  # so that nothing queues it before `_resume` does
         self._submitter.own(job)
+        if job.where:
+            self._submitter.select(job, job.where)
         if record.spec == LOST_SPEC:
             self._submitter.finish(job, "failed", encode_error("LookupError", "the file with the job's fields is lost"))
             self._submitter.save(job)  # also one that had ended is settled, since no hook can run

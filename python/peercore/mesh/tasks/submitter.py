@@ -149,9 +149,9 @@ class Submitter:
         self._unsaved.pop(job, None)
 
     def select(self, job: JobState, where: Callable[[Member], object]) -> None:
-        """Let a function decide from now on who may work on a job."""
+        """Let a function decide from now on who may work on a job. For a foreign job, that begins with its adoption."""
+        job.where = where
         if job in self.unfinished:
-            job.where = where
             self._selective[job] = None
             self._allow(job, accepted_by(where, *self._host.members.values()))
 

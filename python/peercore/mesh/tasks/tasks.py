@@ -135,7 +135,6 @@ class Job(Generic[Result]):
         where, again = self._state.where, await self._tasks._repeat(self.id)
         self._submitter, self._state = again._submitter, again._state
         if where:  # the store cannot keep a function
-            self._state.where = where
             self._submitter.select(self._state, where)
 
     async def _current(self) -> JobState:

@@ -83,7 +83,8 @@ class JobStore:
         """
         self._table, self._owner, self.scope = JobTable(self._backend, mesh_id, peer_id), owner, peer_id
         self._takeover = Takeover(self._table, owner.is_living, owner.knows)
-        self._is_open, self._loop, self._serving = True, asyncio.get_running_loop(), asyncio.Lock()
+        self._is_open, self._loop = True, asyncio.get_running_loop()
+        self._adding, self._serving = asyncio.Lock(), asyncio.Lock()
         if isinstance(self._backend, Sqlite):
             self._backend.may_move_times = True
         try:
@@ -171,7 +172,8 @@ class JobStore:
         while batch := _first_batch((each.record, len(each.record.spec)) for each in self._additions):
             inputs = {each.record.id: each.after for each, _ in zip(self._additions, batch, strict=False) if each.after}
             try:
-                existing = await self._table.insert(batch, inputs)
+                async with self._adding:
+                    existing = await self._table.insert(batch, inputs)
             except OSError as error:
                 self._needs_reload = True  # the error may have come after the commit
                 self._fail_additions(error)
@@ -184,6 +186,8 @@ class JobStore:
     def _on_added(self, record: Record, future: asyncio.Future[Record | None], existing: Record | None) -> None:
         if existing is None:
             self._held.add(record.id)
+        elif existing.owner == self._table.owner and not existing.is_settled and record.id not in self._held:
+            self._needs_reload = True  # a commit that seemed to have failed can land after the reload for it
         if not future.cancelled():
             future.set_result(existing)
         elif existing is None:
@@ -298,7 +302,8 @@ class JobStore:
     async def _reload(self) -> None:
         """Make the owner's jobs those that the database says."""
         self._needs_reload, self._connections, held = False, self._backend.connections, set(self._held)
-        own = await self._table.own_ids(requested=False)
+        async with self._adding:  # a job that is stored, but not yet held, would reach the owner twice
+            own = await self._table.own_ids(requested=False)
         # A job with a change on its way may just have been settled, and that write finds out what became of it.
         await self._restore((held.difference(own) & self._held).difference(self._changes))
         for ids in batches([each for each in own if each not in self._held]):
