@@ -28,6 +28,7 @@ class HopDispatcher:
         self._process = os.getpid()
         self._timer: asyncio.TimerHandle | None = None
         self._tasks = TaskGroup()
+        self._paused: dict[str, bool] = {}  # by next hop: whether `wake` has claimed its lane meanwhile
 
     @property
     def running(self) -> bool:
@@ -41,6 +42,7 @@ class HopDispatcher:
             # before their first step.
             self._forget_lost_tasks()
             self._forwarding.release_all()
+            self._paused.clear()
         self._end_timer()
         self._serve, self._after = serve, after
         self._loop, self._process = asyncio.get_running_loop(), os.getpid()
@@ -56,7 +58,10 @@ class HopDispatcher:
                 loop.call_soon_threadsafe(self.wake)
             return
         for hop in self._forwarding.serve():
-            self.own(self._lane(serve, hop))
+            if hop in self._paused:
+                self._paused[hop] = True
+            else:
+                self.own(self._lane(serve, hop))
         self._set_timer(loop)
 
     def own(self, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
@@ -91,12 +96,19 @@ class HopDispatcher:
             raise
         except BaseException as error:
             self._forwarding.release(hop)
-            asyncio.get_running_loop().call_later(1.0, self.wake)  # a persistent error must not flood the log
+            asyncio.get_running_loop().call_later(1.0, self._resume, hop)  # a persistent error must not flood the log
             if not isinstance(error, Exception):
+                # `asyncio.run` cancels the tasks only once, so one that began during its last turns would never end.
+                self._paused.setdefault(hop, False)
                 raise  # `stop` has cancelled this task, or the caller's own method raises CancelledError
             logger.exception("Sending to next hop %s failed", hop, extra={"peer_id": hop})
         else:
             self.wake()
+
+    def _resume(self, hop: str) -> None:
+        if self._paused.pop(hop, False):
+            self._forwarding.release(hop)
+        self.wake()
 
     def _set_timer(self, loop: asyncio.AbstractEventLoop) -> None:
         due = loop.time() + max(self._forwarding.next_due(), 0.001)

@@ -101,6 +101,28 @@ def test_an_overriding_transport_goes_on_after_a_stop_and_after_a_loop_that_ende
     assert router.sent == [{"n": number} for number in range(4)]
 
 
+def test_a_cancelled_send_begins_again_only_after_the_last_turns_of_a_loop_that_ends() -> None:
+    class Slow(Own):
+        async def _send_to_peer(self, peer_id: str, message: dict[str, Any]) -> bool:
+            await asyncio.sleep(0.5)
+            return await super()._send_to_peer(peer_id, message)
+
+    async def main(_clock: Any) -> None:
+        router = Slow("a")
+        router.add_route("d", "d", 1, [], True)
+        await router.send_message("d", {"n": 1})
+        await asyncio.sleep(0)
+        (sending,) = asyncio.all_tasks() - {asyncio.current_task()}
+        sending.cancel()
+        await asyncio.sleep(0.1)
+        assert asyncio.all_tasks() == {asyncio.current_task()}
+        await asyncio.sleep(2)
+        assert router.sent == [{"n": 1}]
+        await router.stop()
+
+    virtual_time.run(main)
+
+
 def test_what_has_gone_on_is_recorded_after_a_stop_at_the_wrong_moment(tmp_path: Path) -> None:
     async def main() -> None:
         async with PersistentOfflineQueue(str(tmp_path / "hops.db")) as queue, Nodes() as nodes:
