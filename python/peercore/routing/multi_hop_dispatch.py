@@ -46,6 +46,8 @@ class HopDispatcher:
         self._end_timer()
         self._serve, self._after = serve, after
         self._loop, self._process = asyncio.get_running_loop(), os.getpid()
+        for hop in list(self._paused):  # their timers may be on a loop that no longer runs
+            self._resume(hop)
         self.wake()
 
     def wake(self) -> None:

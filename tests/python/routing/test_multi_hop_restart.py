@@ -7,6 +7,7 @@ import os
 import threading
 import time
 import warnings
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 from unittest.mock import AsyncMock, patch
@@ -121,6 +122,25 @@ def test_a_cancelled_send_begins_again_only_after_the_last_turns_of_a_loop_that_
         await router.stop()
 
     virtual_time.run(main)
+
+
+def test_a_send_that_was_cancelled_on_a_loop_that_stays_open_goes_on_at_the_next_start() -> None:
+    router = Own("a")
+    router.add_route("d", "d", 1, [], True)
+
+    async def first() -> None:
+        with patch.object(router, "_send_to_peer", side_effect=asyncio.CancelledError) as send:
+            await router.send_message("d", {"n": 1})
+            await until(lambda: send.called)
+            await router.send_message("d", {"n": 2})
+
+    async def second() -> None:
+        async with router:
+            await until(lambda: router.sent == [{"n": 1}, {"n": 2}])
+
+    with closing(asyncio.new_event_loop()) as loop:
+        loop.run_until_complete(first())
+        asyncio.run(second())
 
 
 def test_what_has_gone_on_is_recorded_after_a_stop_at_the_wrong_moment(tmp_path: Path) -> None:
