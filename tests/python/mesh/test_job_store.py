@@ -7,6 +7,7 @@ import shutil
 import sqlite3
 import time
 from pathlib import Path
+from unittest.mock import patch
 
 import asyncpg
 import pytest
@@ -125,6 +126,24 @@ async def test_a_job_whose_commit_landed_late_is_adopted_when_it_is_added_again(
     opened, owner = await stores.open()
     await opened._table.insert([job("x")], {})
     assert (await opened.add(job("x"))).status == "waiting"
+    await until(lambda: "x" in owner.jobs)
+
+
+async def test_a_commit_that_lands_after_the_reload_for_its_failure_is_found(shared, monkeypatch):
+    monkeypatch.setattr(store, "_RELOAD_ROUNDS", (100,))
+    opened, owner = await shared.open()
+    await rounds_pass(opened, 102)
+    with patch.object(opened._table, "insert", side_effect=OSError("cut")), pytest.raises(OSError, match="cut"):
+        await opened.add(job("x"))
+    await rounds_pass(opened, 3)
+    await opened._table.insert([job("x")], {})
+    await until(lambda: "x" in owner.jobs)
+
+
+async def test_a_commit_of_the_last_run_that_lands_after_the_start_is_found(shared):
+    opened, owner = await shared.open()
+    await rounds_pass(opened, 3)
+    await opened._table.insert([job("x")], {})
     await until(lambda: "x" in owner.jobs)
 
 

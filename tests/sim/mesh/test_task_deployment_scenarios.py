@@ -363,9 +363,9 @@ async def test_a_submit_that_failed_after_its_commit_keeps_its_where_when_repeat
         patch.setattr(table, "insert", lose_the_response)
         with pytest.raises(OSError, match="is lost"):
             await steps.submit("a", **options)
-    job = await steps.submit("a", **options)
+    await steps.submit("a", **options)  # its `Job` is dropped
     await steps.worker("other")
     await steps.worker("late")
     await until(lambda: steps.running)
     assert [each[1] for each in steps.running] == ["late"]
-    await until(lambda: job.status == "running")
+    assert not steps.boss.tasks._recovery._awaited

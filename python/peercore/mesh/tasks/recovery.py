@@ -46,6 +46,7 @@ class Recovery:
         self._submitter, self._host, self._wire = submitter, host, wire
         self._store, self._dispatcher = submitter.store, submitter.dispatcher
         self._foreign = submitter.foreign
+        self._awaited: dict[str, JobState] = {}  # keeps those in `_foreign` alive whose `where` the adoption needs
         self._adopted: dict[JobState, int] = {}  # with their numbers, which change if they are lost and adopted again
         self._final: WeakValueDictionary[tuple[str, bytes], JobState] = WeakValueDictionary()  # by id and state
         self._polling: asyncio.Task[None] | None = None
@@ -68,7 +69,7 @@ class Recovery:
                     self._repeat(record)
                 elif record.id not in self._submitter.jobs and not record.is_settled:
                     # A `Job` handle may refer to the foreign state, so the same object goes on.
-                    job = self._foreign.pop(record.id, None) or JobState.read(record)
+                    job = self._unfollow(record.id) or JobState.read(record)
                     job.load(record)
                     self._take(job, record)
             except ValueError as error:
@@ -108,6 +109,8 @@ class Recovery:
         job = self.state_of(record)
         if where and not job.where and job.allowed is not None:
             self._submitter.select(job, where)  # a restart has lost the function
+            if job.id in self._foreign and record.owner == self._host.node.peer_id:
+                self._awaited[job.id] = job
         return job
 
     def _repeat(self, record: Record) -> None:
@@ -196,6 +199,11 @@ class Recovery:
                 self._polling = self._wire.spawn(self._poll())
         return job
 
+    def _unfollow(self, job_id: str) -> JobState | None:
+        job = self._foreign.pop(job_id, None)
+        self._awaited.pop(job_id, None)
+        return job
+
     async def _poll(self) -> None:
         misses: dict[str, int] = {}
         while self._foreign:
@@ -209,7 +217,7 @@ class Recovery:
                     self._give_up(job_id)
 
     def _give_up(self, job_id: str) -> None:
-        if job := self._foreign.pop(job_id, None):
+        if job := self._unfollow(job_id):
             job.outcome = encode_error("LookupError", f"the store has lost the job {job_id!r}")
             job.status, job.is_final = "failed", True
             job.notify()
@@ -219,4 +227,5 @@ class Recovery:
             job.load(record)
             job.placement = None  # only the owner follows attempts
             if job.is_final:
-                self._foreign.pop(job.id).notify()
+                self._unfollow(job.id)
+                job.notify()

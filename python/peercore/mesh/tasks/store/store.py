@@ -21,6 +21,8 @@ from peercore.node.errors import NodeClosed
 
 ROUND_S = 0.5
 """Between looks for requests, between heartbeats, and before a failed write is tried again."""
+_RELOAD_ROUNDS = (8, 32, 128, 512, 2048)
+"""After a start or a failure. A commit whose connection is gone can land much later, as when it waits for a standby."""
 _PRUNE_S = 600.0
 _CLOSE_TIMEOUT_S = 5.0
 _MAX_BATCH_BYTES = 4 * 2**20
@@ -74,6 +76,7 @@ class JobStore:
         self._held: set[str] = set()  # the unsettled jobs that the owner knows of
         self._tasks: dict[Callable[[], object], asyncio.Task[None]] = {}
         self._is_open = self._needs_reload = False
+        self._rounds_since_failure = 0
         self._log_throttle = LogThrottle(1, 60)
 
     async def open(self, mesh_id: bytes, peer_id: str, owner: Owner) -> None:
@@ -175,7 +178,7 @@ class JobStore:
                 async with self._adding:
                     existing = await self._table.insert(batch, inputs)
             except OSError as error:
-                self._needs_reload = True  # the error may have come after the commit
+                self._plan_reloads()
                 self._fail_additions(error)
                 return
             for _ in batch:
@@ -275,10 +278,16 @@ class JobStore:
         try:
             await step
         except OSError as error:
-            self._needs_reload = True
+            self._plan_reloads()
             self._report(error)
 
+    def _plan_reloads(self) -> None:
+        """Look for what a failed write has done, because it may have been committed all the same."""
+        self._needs_reload, self._rounds_since_failure = True, 0
+
     async def _round(self) -> None:
+        self._rounds_since_failure += 1
+        self._needs_reload |= self.is_shared and self._rounds_since_failure in _RELOAD_ROUNDS
         may_have_lost = self.is_shared and await self._takeover.beat()
         if may_have_lost or self._needs_reload or self._connections != self._backend.connections:
             await self._reload()
