@@ -83,6 +83,23 @@ async def test_an_author_takes_its_waiting_jobs_back_also_from_a_second_heir(tea
     assert await (await second.tasks.get("waiting")).result() == "author"
 
 
+async def test_an_owner_that_has_yet_to_learn_of_a_takeover_starts_only_what_is_still_its_own(team, join, monkeypatch):
+    owner, heir = await join("owner"), await join("heir")
+    monkeypatch.setattr(heir.tasks._store._takeover, "_knows", lambda kind: kind == "Step")
+    taken, kept = await owner.tasks.submit(Step("a"), id="a"), await owner.tasks.submit(Refund(1))
+    monkeypatch.setattr(owner.tasks._store._takeover, "beat", asyncio.Event().wait)
+    await until(lambda: owned_by(heir) == ["a"])
+    with monkeypatch.context() as patch:
+        patch.setattr(owner.tasks._submitter.dispatcher, "_may_get", lambda *_: False)
+        worker = await team.worker()
+        await (await heir.tasks.get("a")).result()
+        await until(lambda: not worker.tasks._worker._held)
+    worker.tasks.serve(Refund)
+    assert await kept.result() == "owner"
+    await taken.result()
+    assert team.starts == ["a"]
+
+
 async def test_cancel_needs_neither_the_owner_nor_the_class(team, join):
     await team.worker()
     owner, admin = await join("owner"), await join("admin")

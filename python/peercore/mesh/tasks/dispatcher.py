@@ -321,8 +321,9 @@ class Dispatcher:
             assert job.status == "waiting", "a job that runs or has ended gets no further attempt"
             assert job.allowed is None or not job.allowed.isdisjoint(worker.names), "a job keeps to its `where`"
             self._submitter.place(job, worker.names[0], Placement(worker.peer_id, worker.run, job.attempt + 1))
-        if choice.jobs and worker.peer_id == self._wire.node.peer_id:
-            # A task that crashes this very process must leave a trace, or it would do so at every start.
+        # A task that crashes this very process must leave a trace, or it would do so at every start.
+        is_local = worker.peer_id == self._wire.node.peer_id
+        if choice.jobs and (is_local or self._submitter.store.may_have_lost_jobs()):
             saved = asyncio.gather(*map(self._submitter.save, choice.jobs))
             saved.add_done_callback(lambda _: self._give(worker, choice, ask_again=True))
         else:

@@ -10,13 +10,14 @@ from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterable
 from pathlib import Path
 from typing import Any, NamedTuple, Protocol
 
+from peercore.base import clock
 from peercore.base.age_clock import MAX_LAG_S
 from peercore.base.log_throttle import LogThrottle
 from peercore.base.waiting import end_task
 from peercore.mesh.member_list import logger
 from peercore.mesh.tasks.store.sqlite import Sqlite
 from peercore.mesh.tasks.store.table import MAX_ROWS, JobTable, Record, backend_for, batches
-from peercore.mesh.tasks.store.takeover import Takeover
+from peercore.mesh.tasks.store.takeover import NOTICE_ROUNDS, Takeover
 from peercore.node.errors import NodeClosed
 
 ROUND_S = 0.5
@@ -77,6 +78,7 @@ class JobStore:
         self._tasks: dict[Callable[[], object], asyncio.Task[None]] = {}
         self._is_open = self._needs_reload = False
         self._rounds_since_failure = 0
+        self._confirmed_at = -math.inf  # when `_held` was last known to be right
         self._log_throttle = LogThrottle(1, 60)
 
     async def open(self, mesh_id: bytes, peer_id: str, owner: Owner) -> None:
@@ -144,6 +146,10 @@ class JobStore:
         else:
             future.set_result(False)
         return future
+
+    def may_have_lost_jobs(self) -> bool:
+        """Return whether another member may run jobs that the owner takes for its own. A `save` finds that out."""
+        return self.is_shared and clock.uptime() > self._confirmed_at + NOTICE_ROUNDS * ROUND_S
 
     def lacks_room_for(self, job_id: str) -> bool:
         """Return whether the last change of a job waits for room on the disk."""
@@ -288,9 +294,11 @@ class JobStore:
     async def _round(self) -> None:
         self._rounds_since_failure += 1
         self._needs_reload |= self.is_shared and self._rounds_since_failure in _RELOAD_ROUNDS
+        begun_at = clock.uptime()
         may_have_lost = self.is_shared and await self._takeover.beat()
         if may_have_lost or self._needs_reload or self._connections != self._backend.connections:
             await self._reload()
+        self._confirmed_at = begun_at
         if self.is_shared and (taken := await self._takeover.take()):
             logger.info("This member takes over %d jobs", len(taken))
             self._lose(self._held.intersection(taken))  # they were elsewhere meanwhile
