@@ -56,6 +56,7 @@ class Stores:
 @pytest.fixture
 async def local(tmp_path, monkeypatch):
     monkeypatch.setattr(store, "ROUND_S", 0.005)
+    monkeypatch.setattr(store, "_RELOAD_ROUNDS", ())  # they would make up for any reload that is missing
     monkeypatch.setattr(takeover, "SILENT_ROUNDS", 10**9)
     yield (made := Stores(tmp_path))
     await asyncio.gather(*(each.close() for each in made.opened))
@@ -140,11 +141,24 @@ async def test_a_commit_that_lands_after_the_reload_for_its_failure_is_found(sha
     await until(lambda: "x" in owner.jobs)
 
 
-async def test_a_commit_of_the_last_run_that_lands_after_the_start_is_found(shared):
+async def test_a_commit_of_the_last_run_that_lands_after_the_start_is_found(shared, monkeypatch):
+    monkeypatch.setattr(store, "_RELOAD_ROUNDS", (100,))
     opened, owner = await shared.open()
     await rounds_pass(opened, 3)
     await opened._table.insert([job("x")], {})
     await until(lambda: "x" in owner.jobs)
+
+
+async def test_a_reload_finds_the_takeover_of_a_job_whose_change_is_not_yet_written(shared):
+    opened, owner = await shared.open()
+    await opened.add(job("x"))
+    shared.living.add("b")
+    with patch.object(opened._table, "update", side_effect=OSError("cut")):
+        saved = opened.save(job("x", attempt=1))
+        await asyncio.to_thread(sql, shared.url, "UPDATE peercore_jobs SET owner = 'b'")
+        await opened._reload()
+        assert owner.jobs == {"x": "lost"}
+        assert not await saved
 
 
 async def test_the_latest_change_counts(stores):

@@ -1,6 +1,7 @@
 """Jobs in PostgreSQL: their authors, owners that are gone, and rows that are lost."""
 
 import asyncio
+from unittest.mock import Mock, patch
 
 import pytest
 from queue_servers import pgbouncer, sql
@@ -26,6 +27,7 @@ class Refund(Task):
 @pytest.fixture
 def join(team, queue_url, monkeypatch):
     monkeypatch.setattr(store, "ROUND_S", 0.02)
+    monkeypatch.setattr(store, "_RELOAD_ROUNDS", ())  # they would make up for any reload that is missing
     monkeypatch.setattr(dispatcher, "_REFUSAL_S", 0.05)
     return lambda name, tasks_url=queue_url: team.meshes.join(team.boss, name, tasks_url=tasks_url)
 
@@ -83,18 +85,25 @@ async def test_an_author_takes_its_waiting_jobs_back_also_from_a_second_heir(tea
     assert await (await second.tasks.get("waiting")).result() == "author"
 
 
-async def test_an_owner_that_has_yet_to_learn_of_a_takeover_starts_only_what_is_still_its_own(team, join, monkeypatch):
-    owner, heir = await join("owner"), await join("heir")
+@pytest.mark.parametrize("is_session_new", [False, True])
+async def test_an_owner_without_a_heartbeat_starts_no_job_that_was_taken_over(team, join, monkeypatch, is_session_new):
+    owner, heir, worker = await join("owner"), await join("heir"), await team.worker()
+    owners_dispatcher, owners_store = owner.tasks._submitter.dispatcher, owner.tasks._store
     monkeypatch.setattr(heir.tasks._store._takeover, "_knows", lambda kind: kind == "Step")
+    monkeypatch.setattr(owners_dispatcher, "_may_get", may_get := Mock(return_value=False))
     taken, kept = await owner.tasks.submit(Step("a"), id="a"), await owner.tasks.submit(Refund(1))
-    monkeypatch.setattr(owner.tasks._store._takeover, "beat", asyncio.Event().wait)
-    await until(lambda: owned_by(heir) == ["a"])
-    with monkeypatch.context() as patch:
-        patch.setattr(owner.tasks._submitter.dispatcher, "_may_get", lambda *_: False)
-        worker = await team.worker()
+    await until(lambda: any(each.ready_at < owners_store._confirmed_at for each in owners_dispatcher.workers.values()))
+    with patch.object(owners_store._takeover, "beat", side_effect=OSError("no connection")):
         await (await heir.tasks.get("a")).result()
         await until(lambda: not worker.tasks._worker._held)
-    worker.tasks.serve(Refund)
+        if is_session_new:  # as after a freeze, when a takeover needs only a few rounds
+            monkeypatch.setattr(store, "SILENT_ROUNDS", 10**9)
+            owners_dispatcher.call_roll()
+        with patch.object(owners_dispatcher, "_on_offer", wraps=owners_dispatcher._on_offer) as on_offer:
+            may_get.return_value = True
+            worker.tasks.serve(Refund)
+            await until(lambda: on_offer.called)
+        assert (taken.status, kept.status) == ("waiting", "waiting")
     assert await kept.result() == "owner"
     await taken.result()
     assert team.starts == ["a"]

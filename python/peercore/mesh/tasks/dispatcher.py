@@ -20,7 +20,7 @@ import math
 from functools import partial
 from typing import Any, Protocol
 
-from peercore.base import randomness
+from peercore.base import clock, randomness
 from peercore.base.logs import printable
 from peercore.members import Members
 from peercore.mesh.member_list import TASKS_2, Member, MemberList, logger
@@ -84,6 +84,7 @@ class _Remote(Session):
     refusals: dict[Lane, tuple[float, str]]  # when and why
     denied: frozenset[str] = frozenset()  # the routes whose `allow` does not admit this member
     is_ready = False  # it has listed all
+    ready_at = math.inf  # a worker ends the session when it takes this member for dead
     is_wanted = False
     budget: float = _MIN_BUDGET_BYTES  # for the jobs of one offer, which may exceed it by one job
     last_burst: tuple[float, int] | None = None  # when the budget was used up, and by how many bytes
@@ -302,10 +303,13 @@ class Dispatcher:
                 self._submitter.on_lost(job, may_have_died=job.placement.run != worker.run)
         self._submitter.blame.on_return(worker.peer_id, crashed)
         self._submitter.on_held(self._members[worker.peer_id], worker.run, held)
-        worker.is_ready = True
+        worker.is_ready, worker.ready_at = True, clock.uptime()
         self._ask(worker, *self.backlog.lanes)
 
     def _on_offer(self, worker: _Remote, room: Room) -> None:
+        if self._submitter.store.may_have_lost_jobs(living_since=worker.ready_at):
+            worker.send("pass", worker.is_wanted, False)  # the next ping brings a new offer
+            return
         # The first worker to offer gets only its share, so that a few jobs spread over idle workers.
         share = math.ceil(len(self.backlog) / max(1, sum(each.is_wanted for each in self.workers.values())))
         now = self._wire.loop.time()
@@ -321,9 +325,8 @@ class Dispatcher:
             assert job.status == "waiting", "a job that runs or has ended gets no further attempt"
             assert job.allowed is None or not job.allowed.isdisjoint(worker.names), "a job keeps to its `where`"
             self._submitter.place(job, worker.names[0], Placement(worker.peer_id, worker.run, job.attempt + 1))
-        # A task that crashes this very process must leave a trace, or it would do so at every start.
-        is_local = worker.peer_id == self._wire.node.peer_id
-        if choice.jobs and (is_local or self._submitter.store.may_have_lost_jobs()):
+        if choice.jobs and worker.peer_id == self._wire.node.peer_id:
+            # A task that crashes this very process must leave a trace, or it would do so at every start.
             saved = asyncio.gather(*map(self._submitter.save, choice.jobs))
             saved.add_done_callback(lambda _: self._give(worker, choice, ask_again=True))
         else:

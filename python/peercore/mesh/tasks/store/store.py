@@ -17,7 +17,7 @@ from peercore.base.waiting import end_task
 from peercore.mesh.member_list import logger
 from peercore.mesh.tasks.store.sqlite import Sqlite
 from peercore.mesh.tasks.store.table import MAX_ROWS, JobTable, Record, backend_for, batches
-from peercore.mesh.tasks.store.takeover import NOTICE_ROUNDS, Takeover
+from peercore.mesh.tasks.store.takeover import GONE_ROUNDS, SILENT_ROUNDS, Takeover
 from peercore.node.errors import NodeClosed
 
 ROUND_S = 0.5
@@ -95,6 +95,7 @@ class JobStore:
         try:
             if self.is_shared:
                 [(self.scope,)] = await self._backend.run(("SELECT scope FROM peercore_job_store", ()))
+                self._confirmed_at = clock.uptime()
                 await self._takeover.beat()
             await self._try(self._reload())
         except BaseException:
@@ -147,9 +148,10 @@ class JobStore:
             future.set_result(False)
         return future
 
-    def may_have_lost_jobs(self) -> bool:
-        """Return whether another member may run jobs that the owner takes for its own. A `save` finds that out."""
-        return self.is_shared and clock.uptime() > self._confirmed_at + NOTICE_ROUNDS * ROUND_S
+    def may_have_lost_jobs(self, living_since: float) -> bool:
+        """Return whether a takeover may have gone unnoticed. Before `living_since`, the member may have seemed dead."""
+        rounds = SILENT_ROUNDS if living_since <= self._confirmed_at else GONE_ROUNDS
+        return self.is_shared and clock.uptime() > self._confirmed_at + rounds * ROUND_S
 
     def lacks_room_for(self, job_id: str) -> bool:
         """Return whether the last change of a job waits for room on the disk."""
@@ -321,8 +323,10 @@ class JobStore:
         self._needs_reload, self._connections, held = False, self._backend.connections, set(self._held)
         async with self._adding:  # a job that is stored, but not yet held, would reach the owner twice
             own = await self._table.own_ids(requested=False)
+        owners = await self._table.owners_of(sorted(absent := held.difference(own)))
+        self._lose([each for each, owner in owners.items() if owner != self._table.owner])
         # A job with a change on its way may just have been settled, and that write finds out what became of it.
-        await self._restore((held.difference(own) & self._held).difference(self._changes))
+        await self._restore((absent & self._held).difference(self._changes))
         for ids in batches([each for each in own if each not in self._held]):
             # A round hands each request over again, and only a cancellation can be done twice.
             records = await self._read_own(ids)

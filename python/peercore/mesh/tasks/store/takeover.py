@@ -36,7 +36,7 @@ _LENT = "mesh = ? AND batch = ? AND settled_at IS NULL AND status = 'waiting' AN
 _TAKE_BACK = f"""WITH heirs AS (UPDATE peercore_job_owners SET epoch = epoch + 1
         WHERE mesh = ? AND owner IN (SELECT owner FROM peercore_jobs WHERE {_LENT}))
     UPDATE peercore_jobs SET owner = ?, batch = 0 WHERE {_LENT} AND kind IN (%s) RETURNING id"""
-NOTICE_ROUNDS = 2
+_NOTICE_ROUNDS = 2
 """How long jobs that were taken back rest. Their last owner still runs, and hands them out until its next round."""
 _FORGET = f"DELETE FROM peercore_job_owners WHERE {_STILL_SILENT}"
 # Such as a job that is to be repeated long after its owner was forgotten.
@@ -54,7 +54,7 @@ class Takeover:
         self._silent_rounds: dict[tuple[str, int], int] = {}  # by owner and heartbeat
         self._epoch: int | None = None
         self._rounds = self._takes = 0
-        self._resting: deque[list[str]] = deque([[]] * NOTICE_ROUNDS)
+        self._resting: deque[list[str]] = deque([[]] * _NOTICE_ROUNDS)
 
     async def beat(self) -> bool:
         """Begin a round with a heartbeat. Return whether this member may have lost jobs since the last one."""
