@@ -65,8 +65,8 @@ CTEST = ctest --no-tests=error --output-on-failure -j $(JOBS) --test-dir
 # Of each simulation only the first block of seeds is quick, and of the crash images those of the default journal mode.
 SLOW_CTESTS := '^sim\..*/[1-9][0-9]*$$|QueueCrash.*/Wal$$'
 # A worker more than cores, because tests wait for a quarter of their time. Files go in the order of their names: by the
-# number of their tests, the slowest would come last.
-WORKERS = -n $$(($(JOBS) + 1)) --dist loadfile --no-loadscope-reorder -p slowest_files
+# number of their tests, the slowest would come last. A worker that was restarted would hang in the same test again.
+WORKERS = -n $$(($(JOBS) + 1)) --dist loadfile --no-loadscope-reorder --max-worker-restart 0 -p slowest_files
 SIM_ARGS = $(SEED) $(SIM_S:%=--seconds %) --jobs $(JOBS)
 # The files that have tests with a marker. Collecting the others takes longer than some of these run.
 marked = $(shell grep -rl --include='test_*.py' 'mark\.$(1)' tests | sort)

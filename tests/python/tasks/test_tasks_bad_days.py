@@ -105,13 +105,13 @@ async def test_damaged_items_raise_only_value_error(team):
     await team.run("after")
 
 
-async def test_a_worker_learns_no_scope_that_counts_at_another(team):
+async def test_a_worker_learns_no_scope_that_counts_at_another(team, queue_url):
     workers = [await team.worker(name) for name in "ab"]
-    team.tasks._store.is_shared = True
-    team.tasks._store._start_upkeep = lambda: None  # heartbeats need PostgreSQL
-    await asyncio.gather(*(team.run(name, where=name) for name in "ab"))
-    scopes = {each.tasks._worker._clients[team.boss.node.peer_id].scope[1] for each in workers}
-    assert len(scopes - {team.tasks._store.scope}) == 2
+    owner = await team.meshes.join(team.boss, "owner", tasks_url=queue_url)
+    for name in "ab":
+        await (await owner.tasks.submit(Step(name), where=name)).result()
+    scopes = {each.tasks._worker._clients[owner.node.peer_id].scope[1] for each in workers}
+    assert len(scopes - {owner.tasks._store.scope}) == 2
 
 
 async def test_a_removed_submitters_jobs_in_postgresql_are_taken_over(team, queue_url, monkeypatch):
