@@ -70,8 +70,10 @@ def test_a_job_of_format_1_is_read_and_written():
     assert (job.spec.encode(), job.record().state) == (spec, state)
     later = JobState.read(Record("b", "A", b"\x89%b\0" % spec[1:], "running", b"\x89%b\x84apAr\3\0\0" % state[1:-6]))
     assert (later.spec, later.record().state) == (job.spec, state), "appended fields are left out"
-    signed = JobState.read(Record("b", "A", spec, "running", state, extra=bytes.fromhex("83 82417280 6174 00")))
-    assert (signed.spec.signature, signed.spec.trace) == ([b"r", []], "t")
-    assert (signed.spec.encode(), signed.spec.encode_extra()) == (spec, bytes.fromhex("82 82417280 6174"))
+    signed = JobState.read(Record("b", "A", spec, "running", state, extra=bytes.fromhex("82 82417280 6174")))
+    assert signed.spec == job.spec._replace(signature=[b"r", []], trace="t")
+    named = JobState.read(Record("b", "A", spec, "running", state, extra=bytes.fromhex("84 82417280 6174 f5 00")))
+    assert named.spec == signed.spec._replace(names_workers=True)
+    assert (named.spec.encode(), named.spec.encode_extra()) == (spec, bytes.fromhex("83 82417280 6174 f5"))
     with pytest.raises(ValueError, match="format 2"):
         JobState.read(Record("b", "A", b"\x81\x02"))

@@ -65,6 +65,19 @@ async def test_a_restarted_submitter_computes_nothing_again(team):
     await until(lambda: len(team.hooks) == 3)
 
 
+@pytest.mark.parametrize("restarts", [False, True])
+async def test_a_second_submit_does_not_widen_a_list_of_workers(team, restarts):
+    await team.worker("other")
+    await team.submit("a", id="a", where=["chosen"])
+    if restarts:
+        await team.boss.stop()
+        await team.boss.start()
+    job = await team.submit("a", id="a", where=lambda member: True)
+    assert await team.run("later") == ["later", "other", 1]
+    await team.worker("chosen")
+    assert await job.result() == ["a", "chosen", 1]
+
+
 async def test_removal_moves_a_workers_tasks_and_ends_a_submitters(team):
     gone = await team.worker("gone")
     await team.submit("ours", waits=True)

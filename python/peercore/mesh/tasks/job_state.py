@@ -51,6 +51,7 @@ class Spec(NamedTuple):
     has_hooks: bool = False
     signature: list[Any] | None = None  # its author's
     trace: str | None = None
+    names_workers: bool | None = None  # true if `where` was a list, which looks like a function's verdicts when stored
 
     def encode(self) -> bytes:
         """Return it as it is stored."""
@@ -220,7 +221,7 @@ def describe(record: Record) -> dict[str, Any]:
     """Return a stored job's fields and options, and its `result` or `error`. Raises ValueError."""
     job = JobState.read(record)
     details = job.spec._asdict() | {"fields": plain_fields(job.spec.fields)}
-    del details["has_hooks"], details["signature"], details["trace"]
+    del details["has_hooks"], details["signature"], details["trace"], details["names_workers"]
     if job.status == "done":
         details["result"] = decode_result(job.outcome or b"")
     elif job.outcome:
