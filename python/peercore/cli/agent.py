@@ -181,7 +181,7 @@ def serve(
     logging.basicConfig(format=f"{PROGRAM} agent serve: %(message)s")
 
     async def run() -> None:
-        end, arguments = termination(), node_arguments(identity, network_key, relays) | servers
+        end, arguments = termination(is_server=True), node_arguments(identity, network_key, relays) | servers
         node = P2PNode(address=listen or LOOPBACK, bootstrap_nodes=bootstrap, allow=allow or None, **arguments)
         node.register_agent(name, [program, *command[1:]], roots=roots)
         async with node:

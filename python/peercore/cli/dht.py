@@ -110,7 +110,7 @@ def serve(
     """
 
     async def work() -> None:
-        end = termination()
+        end = termination(is_server=True)
         async with _joined(listen, bootstrap, lan, network_key, needs_others=False) as node:
             print_json({"address": node.address})
             await end.wait()

@@ -86,6 +86,9 @@ def _flush_or_discard_output() -> None:
         discard_output()
 
 
-def discard_output() -> None:
-    """Redirect stdout to /dev/null, also for a write in progress."""
-    os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+def discard_output(*, with_stderr: bool = False) -> None:
+    """Redirect stdout to /dev/null, also for a write in progress. with_stderr: stderr too, if it is the same file."""
+    nowhere, stdout = os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno()
+    if with_stderr and sys.stderr is not None and os.path.sameopenfile(stdout, sys.stderr.fileno()):
+        os.dup2(nowhere, sys.stderr.fileno())
+    os.dup2(nowhere, stdout)

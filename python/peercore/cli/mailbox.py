@@ -99,7 +99,7 @@ def serve(
 
 
 async def _serve(node: Node, queue: PersistentOfflineQueue, is_temporary: bool, **options: Any) -> None:
-    end = termination()
+    end = termination(is_server=True)
     async with node, queue, Mailbox(node, queue, **options):
         if is_temporary:
             warning = "without --identity the mailbox's id changes at each start, and the mail that waits is lost"

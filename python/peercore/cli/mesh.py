@@ -204,7 +204,7 @@ def up(
             with reported("", OSError, ValueError):
                 await mesh.load_config(path)
         async with serving_http(mesh, http, origin) as link:
-            await run_until(termination(), stay_up(mesh, **link))
+            await run_until(termination(is_server=True), stay_up(mesh, **link))
 
     run_async(run())
 

@@ -97,7 +97,7 @@ def worker(
     async def run() -> None:
         for kind in kinds:
             mesh.tasks.serve(kind, concurrency=concurrency, grace=grace, allow=allow or None, processes=processes)
-        await run_until(termination(), stay_up(mesh, tasks=[kind.__name__ for kind in kinds]))
+        await run_until(termination(is_server=True), stay_up(mesh, tasks=[kind.__name__ for kind in kinds]))
 
     run_async(run())
 

@@ -10,6 +10,7 @@ import os
 import re
 import select
 import signal
+import stat
 import sys
 import time
 from collections.abc import Coroutine, Iterator
@@ -287,8 +288,11 @@ def payload_in(text: str, name: str = "PAYLOAD") -> Any:
         raise typer.BadParameter("nested too deeply", param_hint=name) from None
 
 
-def termination() -> asyncio.Event:
-    """Return an event that SIGTERM sets, instead of ending the program; so does the loss of stdout's reader."""
+def termination(*, is_server: bool = False) -> asyncio.Event:
+    """Return an event that SIGTERM sets, instead of ending the program; so does the loss of stdout's reader.
+
+    A server ends only with the reader of a pipe, as behind ``| head``. It outlasts a terminal and journald's socket.
+    """
     stopping = asyncio.Event()
     loop, watch = asyncio.get_running_loop(), reader_watch()
 
@@ -298,7 +302,10 @@ def termination() -> asyncio.Event:
 
     def on_reader_gone() -> None:
         loop.remove_reader(watch)
-        stopping.set()
+        if is_server and not stat.S_ISFIFO(os.fstat(sys.stdout.fileno()).st_mode):
+            discard_output(with_stderr=True)
+        else:
+            stopping.set()
 
     loop.add_signal_handler(signal.SIGTERM, stopping.set)
     signal.signal(signal.SIGTERM, free_loop)  # runs besides, and during a print, when the loop does not
@@ -370,7 +377,7 @@ async def _send(own: Node, address: str, peer_id: str | None, kind: str, payload
 
 
 async def _relay(listen: list[str], peers: dict[str, str], allow: list[str]) -> None:
-    end = termination()
+    end = termination(is_server=True)
     with Relay(listen, peers, allow=allow) as running:
         print_json({"addresses": running.addresses})
         await end.wait()
