@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import gc
+import math
 import shutil
 import sqlite3
 import time
@@ -329,6 +330,66 @@ async def test_a_member_that_is_only_cut_off_keeps_its_jobs(shared):
     await a.beat()
     assert await b.take() == []
     await asyncio.gather(*(each.backend.close() for each in tables))
+
+
+@pytest.mark.parametrize("are_rows_lost", [False, True])
+async def test_a_long_reload_has_heartbeats_between_its_reads_and_writes(shared, monkeypatch, are_rows_lost):
+    async def slowly(ids, *more):
+        steps.append((len(ids), opened._takeover._rounds, opened._confirmed_at))
+        await asyncio.sleep(2 * store.ROUND_S)
+        return await step(ids, *more)
+
+    opened, owner = await shared.open()
+    await opened._table.insert([job(each)._replace(spec=bytes(400_000)) for each in "abcde"], {})
+    if are_rows_lost:
+        opened._plan_reloads()
+        await until(lambda: len(owner.jobs) == 5)
+        sql(shared.url, "DELETE FROM peercore_jobs")
+    steps, step = [], getattr(opened._table, name := "insert" if are_rows_lost else "get")
+    monkeypatch.setattr(opened._table, name, slowly)
+    opened._plan_reloads()
+    await until(lambda: sum(each[0] for each in steps) == 5)
+    sizes, rounds, confirmations = zip(*steps, strict=True)
+    assert sizes == ((1,) * 5 if are_rows_lost else (2, 2, 1))
+    assert len(set(rounds)) == len(set(confirmations)) == len(steps)
+
+
+@pytest.mark.parametrize("has_change", [False, True])
+@pytest.mark.parametrize("has_heir", [False, True])
+async def test_after_a_day_a_missing_job_is_stored_again_only_if_nobody_has_taken_it(shared, has_heir, has_change):
+    opened, owner = await shared.open()
+    await opened.add(owner.jobs.setdefault("x", job("x")))
+    with patch.object(opened._takeover, "beat", side_effect=OSError("no connection")) as beat:
+        await until(lambda: beat.called)
+        if has_heir:
+            shared.living.remove("a")
+            _, heir = await shared.open("b")
+            await until(lambda: heir.jobs)
+            await shared.opened[-1].close()
+            shared.living.add("a")
+        opened._confirmed_at -= table.KEEP_S
+        sql(shared.url, "DELETE FROM peercore_jobs")
+        if has_change:
+            with patch.object(opened, "_restore", wraps=opened._restore) as restore:
+                opened.save(job("x", status="running"))
+                await until(lambda: restore.called)
+    await until(lambda: owner.jobs["x"] == "lost" or sql(shared.url, "SELECT FROM peercore_jobs"))
+    await rounds_pass(opened)
+    assert (owner.jobs["x"] == "lost", bool(await opened.get(["x"]))) == (has_heir, not has_heir)
+
+
+async def test_a_member_that_loses_the_database_and_another_owner_doubts_its_jobs_soon(shared, monkeypatch):
+    monkeypatch.setattr(store, "SILENT_ROUNDS", 10**9)
+    (opened, _), _ = await shared.open(), await shared.open("b")
+    await rounds_pass(opened)
+    with patch.object(opened._takeover, "beat", side_effect=OSError("no connection")) as beat:
+        await until(lambda: beat.call_count > takeover.GONE_ROUNDS)
+        assert not opened.may_have_lost_jobs(living_since=-math.inf)
+        shared.living.remove("b")
+        assert opened.may_have_lost_jobs(living_since=-math.inf)
+    await rounds_pass(opened)
+    monkeypatch.setattr(store, "GONE_ROUNDS", 0)
+    assert not opened.may_have_lost_jobs(living_since=-math.inf), "a heartbeat after the loss ends the doubt"
 
 
 async def test_the_job_of_a_forgotten_owner_can_be_repeated(shared):

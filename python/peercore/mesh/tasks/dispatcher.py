@@ -214,9 +214,12 @@ class Dispatcher:
             if lane in worker.refusals:
                 causes.append(f"the worker {worker.names[0]} refuses such jobs: {worker.refusals[lane][1]}")
             elif self._may_get(worker, lane):
-                if route not in worker.denied:
+                if route in worker.denied:
+                    causes.append(f"the allow= of the worker {worker.names[0]} does not admit {self._members.own.name}")
+                elif self._submitter.store.may_have_lost_jobs(living_since=worker.ready_at):
+                    causes.append("PostgreSQL has not confirmed that they are still this member's")
+                else:
                     return None
-                causes.append(f"the allow= of the worker {worker.names[0]} does not admit {self._members.own.name}")
             elif lane.suits(worker.names, worker.capacity):
                 causes.append(f"the worker {worker.names[0]} runs 0.7.0, which takes no typed values")
         if causes:

@@ -109,7 +109,7 @@ class Recovery:
         job = self.state_of(record)
         if where and not job.where and job.allowed is not None and not job.spec.names_workers:
             self._submitter.select(job, where)  # a restart has lost the function
-            if job.id in self._foreign and record.owner == self._host.node.peer_id:
+            if job.id in self._foreign and (record.is_taken or record.owner == self._host.node.peer_id):
                 self._awaited[job.id] = job
         return job
 
@@ -133,6 +133,8 @@ class Recovery:
             self._submitter.finish(job, "failed", encode_error("LookupError", "the file with the job's fields is lost"))
             self._submitter.save(job)  # also one that had ended is settled, since no hook can run
         if job.is_final:
+            if not job.spec.has_hooks:  # a member that does not know the class has cancelled it, and left it unsettled
+                self._submitter.save(job)
             self._submitter.settle(job, may_have_begun=True)
             job.notify()
             return

@@ -6,7 +6,7 @@ import asyncio
 import heapq
 import math
 from collections import deque
-from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple, Protocol
 
@@ -16,7 +16,7 @@ from peercore.base.log_throttle import LogThrottle
 from peercore.base.waiting import end_task
 from peercore.mesh.member_list import logger
 from peercore.mesh.tasks.store.sqlite import Sqlite
-from peercore.mesh.tasks.store.table import MAX_ROWS, JobTable, Record, backend_for, batches
+from peercore.mesh.tasks.store.table import KEEP_S, MAX_ROWS, JobTable, Record, backend_for
 from peercore.mesh.tasks.store.takeover import GONE_ROUNDS, SILENT_ROUNDS, Takeover
 from peercore.node.errors import NodeClosed
 
@@ -27,6 +27,8 @@ _RELOAD_ROUNDS = (8, 32, 128, 512, 2048)
 _PRUNE_S = 600.0
 _CLOSE_TIMEOUT_S = 5.0
 _MAX_BATCH_BYTES = 4 * 2**20
+_MAX_LOAD_BYTES = 2**20
+"""Of the jobs that are read between two heartbeats. At 1 Mbit/s they take a third of the silence that is allowed."""
 
 
 class Owner(Protocol):
@@ -77,7 +79,9 @@ class JobStore:
         self._held: set[str] = set()  # the unsettled jobs that the owner knows of
         self._tasks: dict[Callable[[], object], asyncio.Task[None]] = {}
         self._is_open = self._needs_reload = False
+        self._may_be_pruned = False  # this member's jobs were taken so long ago that finished ones may be deleted
         self._rounds_since_failure = 0
+        self._beat_at = -math.inf  # when the last heartbeat began that has reached the database
         self._confirmed_at = -math.inf  # when `_held` was last known to be right
         self._log_throttle = LogThrottle(1, 60)
 
@@ -96,7 +100,7 @@ class JobStore:
             if self.is_shared:
                 [(self.scope,)] = await self._backend.run(("SELECT scope FROM peercore_job_store", ()))
                 self._confirmed_at = clock.uptime()
-                await self._takeover.beat()
+                await self._beat()
             await self._try(self._reload())
         except BaseException:
             await self.close()
@@ -150,8 +154,13 @@ class JobStore:
 
     def may_have_lost_jobs(self, living_since: float) -> bool:
         """Return whether a takeover may have gone unnoticed. Before `living_since`, the member may have seemed dead."""
-        rounds = SILENT_ROUNDS if living_since <= self._confirmed_at else GONE_ROUNDS
-        return self.is_shared and clock.uptime() > self._confirmed_at + rounds * ROUND_S
+        if not self._is_unconfirmed_for(GONE_ROUNDS * ROUND_S):
+            return False
+        may_seem_dead = living_since > self._confirmed_at or self._takeover.is_cut_off()
+        return may_seem_dead or self._is_unconfirmed_for(SILENT_ROUNDS * ROUND_S)
+
+    def _is_unconfirmed_for(self, seconds: float) -> bool:
+        return self.is_shared and clock.uptime() > self._confirmed_at + seconds
 
     def lacks_room_for(self, job_id: str) -> bool:
         """Return whether the last change of a job waits for room on the disk."""
@@ -243,6 +252,8 @@ class JobStore:
 
         Only another owner's row shows a takeover. A missing row was lost, as in a failover, and is stored again.
         """
+        if self._is_unconfirmed_for(KEEP_S):
+            raise OSError("it is not yet known whether another member has finished this member's jobs")
         owners, restored = await self._table.owners_of(sorted(ids)), []
         for job_id in sorted(ids):
             job = None if job_id in owners else self._owner.recall(job_id)
@@ -296,23 +307,40 @@ class JobStore:
     async def _round(self) -> None:
         self._rounds_since_failure += 1
         self._needs_reload |= self.is_shared and self._rounds_since_failure in _RELOAD_ROUNDS
-        begun_at = clock.uptime()
-        may_have_lost = self.is_shared and await self._takeover.beat()
-        if may_have_lost or self._needs_reload or self._connections != self._backend.connections:
+        if self.is_shared:
+            await self._beat()
+        if self._is_reload_due():
             await self._reload()
-        self._confirmed_at = begun_at
         if self.is_shared and (taken := await self._takeover.take()):
             logger.info("This member takes over %d jobs", len(taken))
             self._lose(self._held.intersection(taken))  # they were elsewhere meanwhile
             await self._reload()
         await self._serve_requests()
 
+    async def _beat(self) -> None:
+        """Write a heartbeat. It confirms this member's jobs, unless a reload has to do that."""
+        begun_at = clock.uptime()
+        if await self._takeover.beat():
+            self._needs_reload = True
+            self._may_be_pruned |= self._is_unconfirmed_for(KEEP_S)
+        self._beat_at = begun_at
+        if not self._is_reload_due():
+            self._confirmed_at = begun_at
+
+    async def _beat_if_due(self) -> None:
+        """Keep a long reload from looking like silence. The next member would take the jobs, and load them as long."""
+        if self.is_shared and clock.uptime() > self._beat_at + ROUND_S and self._owner.is_living(self._table.owner):
+            await self._beat()
+
+    def _is_reload_due(self) -> bool:
+        return self._needs_reload or self._connections != self._backend.connections
+
     async def _serve_requests(self) -> None:
         async with self._serving:  # or a request might be handed over twice
             await self._try(self._hand_over_requests())
 
     async def _hand_over_requests(self) -> None:
-        if requested := await self._read_own((await self._table.own_ids(requested=True))[:MAX_ROWS]):
+        if requested := await self._read_own([*await self._table.own_sizes(requested=True)][:MAX_ROWS]):
             self._hand_over(requested)
             if saves := [self._changes[each.id][1] for each in requested if each.id in self._changes]:
                 await asyncio.wait(saves)
@@ -322,15 +350,23 @@ class JobStore:
         """Make the owner's jobs those that the database says."""
         self._needs_reload, self._connections, held = False, self._backend.connections, set(self._held)
         async with self._adding:  # a job that is stored, but not yet held, would reach the owner twice
-            own = await self._table.own_ids(requested=False)
-        owners = await self._table.owners_of(sorted(absent := held.difference(own)))
+            own = await self._table.own_sizes(requested=False)
+        owners = await self._table.owners_of(absent := sorted(held.difference(own)))
         self._lose([each for each, owner in owners.items() if owner != self._table.owner])
-        # A job with a change on its way may just have been settled, and that write finds out what became of it.
-        await self._restore((absent & self._held).difference(self._changes))
-        for ids in batches([each for each in own if each not in self._held]):
+        if self._may_be_pruned and (missing := [each for each in absent if each not in owners]):
+            logger.warning("%d jobs are taken for finished, since this member was away for over a day", len(missing))
+            self._lose(missing)
+        self._may_be_pruned, self._confirmed_at = False, self._beat_at
+        for job_id in absent:
+            # A job with a change on its way may just have been settled, and that write finds out what became of it.
+            if job_id in self._held and job_id not in self._changes:
+                await self._restore([job_id])
+                await self._beat_if_due()
+        for ids in _loads([(each, size) for each, size in own.items() if each not in self._held]):
             # A round hands each request over again, and only a cancellation can be done twice.
             records = await self._read_own(ids)
             self._hand_over([each._replace(request=None) if each.request == "repeat" else each for each in records])
+            await self._beat_if_due()
 
     async def _read_own(self, ids: Sequence[str]) -> list[Record]:
         return [each for each in (await self._table.get(ids)).values() if each.owner == self._table.owner]
@@ -375,6 +411,20 @@ class JobStore:
 
 def _size_of(change: Record) -> int:
     return len(change.state) + len(change.outcome or b"")
+
+
+def _loads(sized: Iterable[tuple[str, int]]) -> Iterator[list[str]]:
+    """Split jobs into the ids that one transaction reads."""
+    ids: list[str] = []
+    total = 0
+    for job_id, size in sized:
+        if len(ids) == MAX_ROWS or (ids and total + size > _MAX_LOAD_BYTES):
+            yield ids
+            ids, total = [], 0
+        ids.append(job_id)
+        total += size
+    if ids:
+        yield ids
 
 
 def _first_batch(sized: Iterable[tuple[Record, int]]) -> list[Record]:

@@ -150,11 +150,12 @@ class JobTable:
             rows += await self._select("id, owner", f"id IN ({marks(some)})", *some)
         return dict(rows)
 
-    async def own_ids(self, *, requested: bool) -> list[str]:
-        """Return the owner's jobs that have a request, or else the unsettled ones, in order of submission."""
+    async def own_sizes(self, *, requested: bool) -> dict[str, int]:
+        """Return the bytes of the owner's jobs that have a request, or else are unsettled, in order of submission."""
         condition = "request IS NOT NULL" if requested else "settled_at IS NULL"
-        rows = await self._select("number, id", f"owner = ? AND {condition}", self.owner)
-        return [job_id for _, job_id in sorted(rows)]  # ORDER BY would make SQLite read the whole table
+        columns = "number, id, length(spec) + coalesce(length(outcome), 0)"
+        rows = await self._select(columns, f"owner = ? AND {condition}", self.owner)
+        return {job_id: size for _, job_id, size in sorted(rows)}  # ORDER BY would make SQLite read the whole table
 
     async def summaries(self, statuses: Sequence[str], limit: int) -> list[dict[str, Any]]:
         """Return the small columns of jobs in the order of `statuses`, and the newest first within each."""

@@ -52,6 +52,7 @@ class Takeover:
         self._run, self._mesh, self._own_id = table.backend.run, table.mesh, table.owner
         self._is_living, self._knows = is_living, knows
         self._silent_rounds: dict[tuple[str, int], int] = {}  # by owner and heartbeat
+        self._living: list[str] = []  # the owners that lived at the last heartbeat
         self._epoch: int | None = None
         self._rounds = self._takes = 0
         self._resting: deque[list[str]] = deque([[]] * _NOTICE_ROUNDS)
@@ -64,8 +65,13 @@ class Takeover:
         beat = self._mesh, self._own_id, randomness.source.getrandbits(62), randomness.source.getrandbits(62)
         owners = await self._run((_BEAT, beat), (_OWNERS, [self._mesh]))
         self._silent_rounds = {row[:2]: self._silent_rounds.get(row[:2], -1) + 1 for row in owners}
+        self._living = [owner for owner, _, _ in owners if self._is_living(owner)]
         before, self._epoch = self._epoch, next(int(epoch) for owner, _, epoch in owners if owner == self._own_id)
         return self._epoch != before
+
+    def is_cut_off(self) -> bool:
+        """Return whether the mesh has lost an owner since the last heartbeat. That one may take this one for dead."""
+        return not all(map(self._is_living, self._living))
 
     async def take(self) -> list[str]:
         """Take the jobs of those who are gone, and this member's own waiting jobs back. Return their ids.
