@@ -74,7 +74,7 @@ SUBJECTS = {
         "The rate limiter",
         ("whole server", "check_rate_limit, all admitted", "shared memory", "Redis"),
         "Calls are CPU time. Redis and the whole server (one uvicorn worker that wrk loads) are wall time. In that\n"
-        "server, our middleware is plain ASGI, where v1.2's is a `BaseHTTPMiddleware`.",
+        "server, our middleware is plain ASGI, where v1.2's is a `BaseHTTPMiddleware`. `limits` uses a fixed window.",
     ),
     "persistent_offline_queue": Subject(
         "The persistent queue",
@@ -131,7 +131,7 @@ SUBJECTS = {
         "Links",
         ("over TCP", "requests", "over QUIC", "over WebSocket", "through brokers", "through NATs"),
         "The ends are two processes. Our links are encrypted; the other sides are not. Where ours use shared memory,\n"
-        "the other sides use loopback.",
+        "the other sides use loopback. The pause over QUIC is the longest of nine changes of address.",
         ("memory://", "SLIM", "asyncio streams"),
     ),
     "bandwidth": Subject(

@@ -37,6 +37,11 @@ PACKAGES = (
     "eclipse-zenoh",
     "nats-py",
     "slim-bindings",
+    "limits",
+    "asyncpg",
+    "aiomqtt",
+    "kademlia",
+    "mcp",
 )
 
 
