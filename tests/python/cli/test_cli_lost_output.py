@@ -1,5 +1,6 @@
 """Commands that run for long, and whose output nobody reads any more."""
 
+import asyncio
 import json
 import os
 import socket
@@ -11,6 +12,7 @@ import pytest
 from waiting import SAFETY_S, until
 
 from peercore import Mesh
+from peercore.tasks import Task
 
 HERE = "--listen tcp://127.0.0.1:0"
 PEER = "0" * 64
@@ -22,7 +24,13 @@ SERVERS = [
     "dht serve --listen 127.0.0.1:0",
     f"node relay --allow {PEER} {HERE}",
 ]
-TASKS = "from peercore.tasks import Task\n\nclass Nothing(Task):\n    def process(self): ...\n"
+TASKS = """
+from peercore.tasks import Task
+
+class Chatter(Task):
+    def process(self):
+        print("hello", flush=True)
+"""
 
 
 def journal():
@@ -54,6 +62,25 @@ async def test_a_server_outlasts_its_journal_or_terminal(words, make_ends, tmp_p
         assert server.poll() is None
         server.terminate()
         assert server.wait(SAFETY_S) == 0
+
+
+async def test_a_child_of_a_worker_may_print_when_the_journal_has_gone(tmp_path, monkeypatch):
+    class Chatter(Task):
+        def process(self): ...
+
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "tasks.py").write_text(TASKS)
+    reader, writer = socket.socketpair()
+    async with Mesh(None, create=True, listen="tcp://127.0.0.1:0") as boss:
+        words = f"-m peercore mesh worker tasks.py --processes --ephemeral --join {await boss.invite()} {HERE}".split()
+        worker = await asyncio.create_subprocess_exec(sys.executable, *words, stdout=writer, stderr=writer)
+        try:
+            with reader, writer:
+                await asyncio.wait_for((await boss.tasks.submit(Chatter())).result(), SAFETY_S)
+            assert await asyncio.wait_for((await boss.tasks.submit(Chatter())).result(), SAFETY_S) is None
+        finally:
+            worker.terminate()
+            await worker.wait()
 
 
 @pytest.mark.parametrize(("words", "make_ends"), [(HUB, os.pipe), (f"topic sub news {HERE}", journal)])

@@ -12,6 +12,7 @@ import importlib
 import inspect
 import math
 import os
+import select
 import signal
 import socket
 import sys
@@ -117,12 +118,24 @@ def main(descriptor: int) -> None:
         asyncio.set_event_loop(loop := asyncio.new_event_loop())  # one for all attempts, which may share clients
         while True:
             run, trace = receive(connection)
+            _discard_unread_output()
             with tracing.continuing(trace if tracing.provider() else ""):
                 ending = _attempt(cls, Run(*run), _Progress(connection), loop)
             for stream in (sys.stdout, sys.stderr):
                 with suppress(OSError, ValueError, AttributeError):
                     stream.flush()
             send(connection, *ending)
+
+
+def _discard_unread_output() -> None:
+    """A worker outlasts the reader of its output, such as journald, and then a `print` must not fail every task."""
+    outputs = select.poll()
+    for descriptor in (1, 2):
+        outputs.register(descriptor, 0)
+    for descriptor, events in outputs.poll(0):
+        if events & (select.POLLHUP | select.POLLERR):
+            with open(os.devnull, "wb") as nowhere:
+                os.dup2(nowhere.fileno(), descriptor)
 
 
 def _after_fork(connection: socket.socket) -> None:
