@@ -335,6 +335,8 @@ async def test_a_member_that_is_only_cut_off_keeps_its_jobs(shared):
 @pytest.mark.parametrize("are_rows_lost", [False, True])
 async def test_a_long_reload_has_heartbeats_between_its_reads_and_writes(shared, monkeypatch, are_rows_lost):
     async def slowly(ids, *more):
+        if not ids:  # each round reads the jobs that have a request
+            return {}
         steps.append((len(ids), opened._takeover._rounds, opened._confirmed_at))
         await asyncio.sleep(2 * store.ROUND_S)
         return await step(ids, *more)
@@ -390,6 +392,31 @@ async def test_a_member_that_loses_the_database_and_another_owner_doubts_its_job
     await rounds_pass(opened)
     monkeypatch.setattr(store, "GONE_ROUNDS", 0)
     assert not opened.may_have_lost_jobs(living_since=-math.inf), "a heartbeat after the loss ends the doubt"
+
+
+async def test_a_takeover_during_a_long_reload_stays_in_doubt_until_its_jobs_are_dropped(shared, monkeypatch):
+    async def read_slowly(ids):
+        if not ids:  # each round reads the jobs that have a request
+            return {}
+        if len(reads) == 1:
+            sql(shared.url, "UPDATE peercore_jobs SET owner = 'b' WHERE id = 'a'")
+            sql(shared.url, "UPDATE peercore_job_owners SET epoch = epoch + 1")
+        reads.append(owner.jobs.get("a") == "lost")
+        await asyncio.sleep(2 * takeover.GONE_ROUNDS * store.ROUND_S)
+        return await get(ids)
+
+    def lose(ids):
+        doubts.append(opened.may_have_lost_jobs(living_since=-math.inf))
+        Owner.lose(owner, ids)
+
+    monkeypatch.setattr(store, "SILENT_ROUNDS", 10**9)
+    opened, owner = await shared.open()
+    await opened._table.insert([job(each)._replace(spec=bytes(600_000)) for each in "abc"], {})
+    reads, doubts, get, owner.lose = [], [], opened._table.get, lose
+    monkeypatch.setattr(opened._table, "get", read_slowly)
+    opened._plan_reloads()
+    await until(lambda: "c" in owner.jobs)
+    assert (reads, doubts) == ([False, False, True], [True])
 
 
 async def test_the_job_of_a_forgotten_owner_can_be_repeated(shared):

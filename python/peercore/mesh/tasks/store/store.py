@@ -156,8 +156,9 @@ class JobStore:
         """Return whether a takeover may have gone unnoticed. Before `living_since`, the member may have seemed dead."""
         if not self._is_unconfirmed_for(GONE_ROUNDS * ROUND_S):
             return False
-        may_seem_dead = living_since > self._confirmed_at or self._takeover.is_cut_off()
-        return may_seem_dead or self._is_unconfirmed_for(SILENT_ROUNDS * ROUND_S)
+        # A heartbeat that has confirmed nothing may have revealed a takeover, whose jobs the reload has yet to drop.
+        is_in_doubt = max(living_since, self._beat_at) > self._confirmed_at or self._takeover.is_cut_off()
+        return is_in_doubt or self._is_unconfirmed_for(SILENT_ROUNDS * ROUND_S)
 
     def _is_unconfirmed_for(self, seconds: float) -> bool:
         return self.is_shared and clock.uptime() > self._confirmed_at + seconds
@@ -327,10 +328,14 @@ class JobStore:
         if not self._is_reload_due():
             self._confirmed_at = begun_at
 
-    async def _beat_if_due(self) -> None:
-        """Keep a long reload from looking like silence. The next member would take the jobs, and load them as long."""
+    async def _may_go_on(self) -> bool:
+        """Return whether a reload may take its next step, or has to begin again in the next round.
+
+        It writes heartbeats, or the next member would take the jobs over, and load them for just as long.
+        """
         if self.is_shared and clock.uptime() > self._beat_at + ROUND_S and self._owner.is_living(self._table.owner):
             await self._beat()
+        return not self._is_reload_due()
 
     def _is_reload_due(self) -> bool:
         return self._needs_reload or self._connections != self._backend.connections
@@ -361,12 +366,14 @@ class JobStore:
             # A job with a change on its way may just have been settled, and that write finds out what became of it.
             if job_id in self._held and job_id not in self._changes:
                 await self._restore([job_id])
-                await self._beat_if_due()
+                if not await self._may_go_on():
+                    return
         for ids in _loads([(each, size) for each, size in own.items() if each not in self._held]):
             # A round hands each request over again, and only a cancellation can be done twice.
             records = await self._read_own(ids)
             self._hand_over([each._replace(request=None) if each.request == "repeat" else each for each in records])
-            await self._beat_if_due()
+            if not await self._may_go_on():
+                return
 
     async def _read_own(self, ids: Sequence[str]) -> list[Record]:
         return [each for each in (await self._table.get(ids)).values() if each.owner == self._table.owner]
