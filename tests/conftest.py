@@ -7,8 +7,9 @@ import gc
 import importlib
 import os
 import signal
+import sys
 import tempfile
-import threading
+import time
 from collections.abc import Generator, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -52,11 +53,14 @@ def pytest_sessionstart() -> None:
 
 
 def pytest_sessionfinish() -> None:
-    """Under LeakSanitizer, let anyio's idle threads end. What a thread still holds at the exit counts as leaked."""
+    """Under LeakSanitizer, let idle threads end, such as anyio's and a registry's timers.
+
+    The interpreter ends a thread that wakes during the exit, and what that thread holds counts as leaked.
+    """
     if hasattr(ctypes.CDLL(None), "__lsan_disable"):
-        for thread in threading.enumerate():
-            if thread.name == "AnyIO worker thread":
-                thread.join(30)
+        deadline = time.monotonic() + 30
+        while len(sys._current_frames()) > 1 and time.monotonic() < deadline:  # `threading` does not know the timers
+            time.sleep(0.05)
 
 
 @pytest.hookimpl(wrapper=True)
