@@ -9,6 +9,7 @@ import pytest
 import uvloop
 from websockets.asyncio.server import serve
 
+from benchmarks.servers import free_port
 from peercore.pool.websocket_opening import open_websocket
 from peercore.wire import happy_eyeballs
 
@@ -83,8 +84,7 @@ def test_a_refusal_does_not_wait(new_loop):
 @LOOPS
 def test_no_address_takes_the_connection(new_loop):
     async def main():
-        with socket.create_server(("127.0.0.3", 0)) as listener:
-            port = listener.getsockname()[1]
+        port = free_port()
         with pytest.raises(OSError, match=rf"127\.0\.0\.2.*{port}.*127\.0\.0\.1"):
             await happy_eyeballs.connect("host.test", port)
 
