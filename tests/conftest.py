@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
+import _thread
 import ctypes
 import gc
 import importlib
 import os
 import signal
-import sys
 import tempfile
 import time
 from collections.abc import Generator, Iterator
@@ -59,7 +59,7 @@ def pytest_sessionfinish() -> None:
     """
     if hasattr(ctypes.CDLL(None), "__lsan_disable"):
         deadline = time.monotonic() + 30
-        while len(sys._current_frames()) > 1 and time.monotonic() < deadline:  # `threading` does not know the timers
+        while _thread._count() and time.monotonic() < deadline:  # `threading` does not know the timers
             time.sleep(0.05)
 
 
