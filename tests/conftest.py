@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import _thread
 import ctypes
 import gc
 import importlib
 import os
 import signal
 import tempfile
-import time
+import threading
 from collections.abc import Generator, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -53,14 +52,11 @@ def pytest_sessionstart() -> None:
 
 
 def pytest_sessionfinish() -> None:
-    """Under LeakSanitizer, let idle threads end, such as anyio's and a registry's timers.
-
-    The interpreter ends a thread that wakes during the exit, and what that thread holds counts as leaked.
-    """
+    """Under LeakSanitizer, let anyio's idle threads end. What a thread still holds at the exit counts as leaked."""
     if hasattr(ctypes.CDLL(None), "__lsan_disable"):
-        deadline = time.monotonic() + 30
-        while _thread._count() and time.monotonic() < deadline:  # `threading` does not know the timers
-            time.sleep(0.05)
+        for thread in threading.enumerate():
+            if thread.name == "AnyIO worker thread":
+                thread.join(30)
 
 
 @pytest.hookimpl(wrapper=True)
