@@ -51,7 +51,7 @@ class Spec(NamedTuple):
     has_hooks: bool = False
     signature: list[Any] | None = None  # its author's
     trace: str | None = None
-    names_workers: bool | None = None  # true if `where` was a list, which looks like a function's verdicts when stored
+    has_worker_list: bool | None = None  # `where` was a list, so a function must not replace `allowed`
 
     def encode(self) -> bytes:
         """Return it as it is stored."""
@@ -221,7 +221,7 @@ def describe(record: Record) -> dict[str, Any]:
     """Return a stored job's fields and options, and its `result` or `error`. Raises ValueError."""
     job = JobState.read(record)
     details = job.spec._asdict() | {"fields": plain_fields(job.spec.fields)}
-    del details["has_hooks"], details["signature"], details["trace"], details["names_workers"]
+    del details["has_hooks"], details["signature"], details["trace"], details["has_worker_list"]
     if job.status == "done":
         details["result"] = decode_result(job.outcome or b"")
     elif job.outcome:

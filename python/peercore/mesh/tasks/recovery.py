@@ -107,7 +107,7 @@ class Recovery:
     def resubmitted(self, record: Record, where: Callable[[Member], object] | None) -> JobState:
         """Return the stored job whose id was submitted again, with this `where`."""
         job = self.state_of(record)
-        if where and not job.where and job.allowed is not None and not job.spec.names_workers:
+        if where and not job.where and job.allowed is not None and not job.spec.has_worker_list:
             self._submitter.select(job, where)  # a restart has lost the function
             if job.id in self._foreign and (record.is_taken or record.owner == self._host.node.peer_id):
                 self._awaited[job.id] = job

@@ -351,7 +351,7 @@ class Tasks:
         if callable(where) and not inspect.iscoroutinefunction(where):
             job.where, job.allowed = where, accepted_by(where, *self._host.members.values())
         elif where is not None:
-            job.allowed, spec = read_names("where", where), spec._replace(names_workers=True)
+            job.allowed, spec = read_names("where", where), spec._replace(has_worker_list=True)
         with job_span("send", job.kind, job_id) as trace:
             job.spec = spec._replace(trace=trace) if trace else spec
             existing = await submitter.add(job)

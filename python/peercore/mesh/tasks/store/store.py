@@ -331,7 +331,7 @@ class JobStore:
     async def _may_go_on(self) -> bool:
         """Return whether a reload may take its next step, or has to begin again in the next round.
 
-        It writes heartbeats, or the next member would take the jobs over, and load them for just as long.
+        It also writes a heartbeat if one is due. Otherwise another member would take the jobs over during a long load.
         """
         if self.is_shared and clock.uptime() > self._beat_at + ROUND_S and self._owner.is_living(self._table.owner):
             await self._beat()
@@ -368,7 +368,7 @@ class JobStore:
                 await self._restore([job_id])
                 if not await self._may_go_on():
                     return
-        for ids in _loads([(each, size) for each, size in own.items() if each not in self._held]):
+        for ids in _split_by_size({each: size for each, size in own.items() if each not in self._held}):
             # A round hands each request over again, and only a cancellation can be done twice.
             records = await self._read_own(ids)
             self._hand_over([each._replace(request=None) if each.request == "repeat" else each for each in records])
@@ -420,11 +420,11 @@ def _size_of(change: Record) -> int:
     return len(change.state) + len(change.outcome or b"")
 
 
-def _loads(sized: Iterable[tuple[str, int]]) -> Iterator[list[str]]:
+def _split_by_size(sizes: dict[str, int]) -> Iterator[list[str]]:
     """Split jobs into the ids that one transaction reads."""
     ids: list[str] = []
     total = 0
-    for job_id, size in sized:
+    for job_id, size in sizes.items():
         if len(ids) == MAX_ROWS or (ids and total + size > _MAX_LOAD_BYTES):
             yield ids
             ids, total = [], 0
