@@ -85,7 +85,8 @@ class Simulation(logging.Handler):
             await team.trouble(f"{plan.seed} {number}", plan.intervals, world.now + plan.round_s)
             world.note("the mesh comes to rest")
             calm_since = world.now
-            self._problems += [f"at rest, {text}" for text in (await team.settle())[1]]
+            _, disputes = await team.settle()
+            self._problems += [f"at rest, {text}" for text in disputes + await team.compare_histories()]
             if not self._problems:
                 await team.call_in_calm(calm_since)
             self._problems += self.ledger.faults()

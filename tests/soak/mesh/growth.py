@@ -47,6 +47,9 @@ BOUNDED = {
     "mesh.db:settings": 6,
     "mesh.db:sqlite_sequence": 1,
     "groups/groups.db:peers": 11,
+    "jobs.db:age_clocks": 1,  # an upgraded member writes each of these three when it first needs it
+    "mail/mail.db:age_clocks": 1,
+    "spaces/spaces.db:age_clocks": 1,
 }
 """What may still be filling at the first rest, and its size when it is full."""
 IDLE_BYTES, BYTES_PER_RELAYED_LINK = 1200, 1500
@@ -76,15 +79,16 @@ def growth(rests: list[Rest]) -> list[str]:
             process = name, held.life
             texts = _excess(name, firsts.setdefault(process, rest), rest) if process in warm else []
             warm.add(process)
-            if held.idle_bytes > (limit := _idle_limit(held)):
+            if held.idle_bytes > (limit := _idle_limit(name, held)):
                 texts.append(f"it sends {held.idle_bytes} bytes a second while idle, and the limit is {limit}")
             found += [f"at rest {number}, {name}: {text}" for text in texts]
     return found
 
 
-def _idle_limit(held: Holdings) -> int:
-    """The sockets of a killed process send for 15 more minutes. A first life has no such excuse."""
-    return IDLE_BYTES + BYTES_PER_RELAYED_LINK * held.relayed_links + (held.orphans_bytes if held.life else 0)
+def _idle_limit(name: str, held: Holdings) -> int:
+    """The sockets of a killed process send for 15 more minutes. The first process on a host has no such excuse."""
+    is_first = held.life == 0 and name in SEATS
+    return IDLE_BYTES + BYTES_PER_RELAYED_LINK * held.relayed_links + (0 if is_first else held.orphans_bytes)
 
 
 def _excess(name: str, first: Rest, later: Rest) -> list[str]:

@@ -77,6 +77,9 @@ class Week:
                 await self._settle()
                 self.rests.append(await self._measure())
                 self._end_round(loop.time() - begun)
+            # Only now, because reading the whole log leaves free pages resident, which would count as growth.
+            for text in await team.compare_histories():
+                self.note_wrong(f"at the last rest, {text}")
             await team.stop()
         except (OSError, asyncio.TimeoutError) as error:
             self.note_wrong(f"the run has ended early: {error}")

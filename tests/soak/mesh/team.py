@@ -94,10 +94,13 @@ class Team:
         seconds = clock.monotonic() - begun
         await asyncio.sleep(_CALM_S)
         disputes += self._ledger.close_rest(await self.ask_all("look"))
-        holders = [each for seat, each in self.members.items() if seat != VISITOR]
-        if len(set(await together(*(each.ask("history") for each in holders)))) > 1:
-            disputes.append("the histories of the space differ")
         return seconds, disputes
+
+    async def compare_histories(self) -> list[str]:
+        """Return a dispute unless all members of a settled mesh have the same events in the same order."""
+        holders = [each for seat, each in self.members.items() if seat != VISITOR]
+        hashes = set(await together(*(each.ask("history") for each in holders)))
+        return ["the histories of the space differ"] if len(hashes) > 1 else []
 
     async def stop(self) -> None:
         """End all members in good order."""

@@ -233,10 +233,10 @@ def test_a_call_is_judged_once_the_faults_excuse_nothing():
     assert (totals["calls_during_faults"], totals["calls_outside_faults"]) == (1, 1)
 
 
-def rest(events=0, life=0, idle_bytes=600, relayed_links=0, orphans_bytes=0, rows=(), **figures):
+def rest(events=0, name="ann", life=0, idle_bytes=600, relayed_links=0, orphans_bytes=0, rows=(), **figures):
     figures = {"descriptors": 50, "heap_kib": 9000} | figures
     held = Holdings(life, 0, idle_bytes, relayed_links, figures, dict(rows), {}, orphans_bytes)
-    return Rest({"events": events, "starts": 13, "successions": 0}, {"ann": held})
+    return Rest({"events": events, "starts": 13, "successions": 0}, {name: held})
 
 
 EVENTS = "spaces/spaces.db:event_batches"
@@ -251,6 +251,7 @@ LATER_RESTS = {
     "idle traffic": (rest(idle_bytes=4000), "4000 bytes a second"),
     "idle traffic of relayed links": (rest(idle_bytes=4000, relayed_links=3), ""),
     "the sockets of a killed process": (rest(life=1, idle_bytes=1800, orphans_bytes=1200), ""),
+    "the sockets of a killed predecessor": (rest(name="bea-2", idle_bytes=1800, orphans_bytes=1200), ""),
     "sockets that a living process has left": (rest(idle_bytes=1800, orphans_bytes=1200), "1800 bytes a second"),
     "pools that fill": (rest(links_kib=2000), ""),
     "pools beyond their limit": (rest(links_kib=6000), "links_kib went"),
