@@ -19,8 +19,10 @@ from hypothesis import HealthCheck, settings
 collect_ignore = ["data"]  # the example stack there has tests of its own, which python/test_example_stack.py runs
 
 # By default Hypothesis fails an example that takes 200 ms, as any example can on a busy machine or under an emulator.
-settings.register_profile("untimed", settings.default, deadline=None, suppress_health_check=[HealthCheck.too_slow])
-settings.load_profile("untimed")
+settings.register_profile("fresh", settings.default, deadline=None, suppress_health_check=[HealthCheck.too_slow])
+# A change should not fail for an old fault that chance has found. `--hypothesis-profile=fresh` searches new examples.
+settings.register_profile("seeded", settings.get_profile("fresh"), derandomize=True)
+settings.load_profile("seeded")
 
 # Links, and the HTTP clients of tests and their programs, would send to a proxy that the developer's shell names.
 for _name in [each for each in os.environ if each.lower().endswith("_proxy")]:

@@ -24,6 +24,12 @@ DIFFERENCES = {
     "a status below 100, whose body aiohttp drops": rb"HTTP/\d\.\d 0",
     "a bare CR, which aiohttp takes for a line end before a value only": rb":[ \t\r\n]*\r(?!\n)",
     "white space on the line after the status": rb"HTTP/[^\n]*\n[ \t]",
+    "a space within a name, which aiohttp allows after the names that it knows": (
+        rb"(?i)\n((proxy-)?connection|content-length|transfer-encoding|upgrade) +[^ :]"
+    ),
+    "two LFs after a chunk's size, which aiohttp takes for one line end": (
+        rb"(?is)chunked.*\n0*[1-9a-f][0-9a-f]*[ \t]*(;[^\r\n]*)?\n\n"
+    ),
     "a Transfer-Encoding with control characters, or as a trailer": (
         rb"(?i)transfer-encoding[^\n]*[\x00-\x08\x0b\x0c\x0e-\x1f\x7f]|\n0(?s:.*)transfer-encoding"
     ),
