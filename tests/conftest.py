@@ -20,7 +20,7 @@ collect_ignore = ["data"]  # the example stack there has tests of its own, which
 
 # By default Hypothesis fails an example that takes 200 ms, as any example can on a busy machine or under an emulator.
 settings.register_profile("fresh", settings.default, deadline=None, suppress_health_check=[HealthCheck.too_slow])
-# A change should not fail for an old fault that chance has found. `--hypothesis-profile=fresh` searches new examples.
+# Seeded examples keep a run from failing by chance. `pytest --hypothesis-profile=fresh` tries new ones.
 settings.register_profile("seeded", settings.get_profile("fresh"), derandomize=True)
 settings.load_profile("seeded")
 

@@ -294,7 +294,6 @@ def test_any_header_is_read_or_refused(id_bytes: int, rest: bytes, filler: int) 
         assert admission.Tokens().first_id(("192.0.2.1", 7), initial, 0) is None
 
 
-@settings(deadline=None)
 @given(st.lists(st.tuples(st.integers(1, 3), st.integers(1, 70)), max_size=6))
 def test_the_kernel_can_cut_each_run_into_the_same_datagrams(repeats: list[tuple[int, int]]) -> None:
     datagrams, cut = [bytes(size) for size, count in repeats for _ in range(count)], []

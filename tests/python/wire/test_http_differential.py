@@ -24,7 +24,7 @@ DIFFERENCES = {
     "a status below 100, whose body aiohttp drops": rb"HTTP/\d\.\d 0",
     "a bare CR, which aiohttp takes for a line end before a value only": rb":[ \t\r\n]*\r(?!\n)",
     "white space on the line after the status": rb"HTTP/[^\n]*\n[ \t]",
-    "a space within a name, which aiohttp allows after the names that it knows": (
+    "a space within a header's name, which aiohttp accepts if the name begins with one of these": (
         rb"(?i)\n((proxy-)?connection|content-length|transfer-encoding|upgrade) +[^ :]"
     ),
     "two LFs after a chunk's size, which aiohttp takes for one line end": (

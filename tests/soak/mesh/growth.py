@@ -87,7 +87,7 @@ def growth(rests: list[Rest]) -> list[str]:
 
 def _idle_limit(name: str, held: Holdings) -> int:
     """The sockets of a killed process send for 15 more minutes. The first process on a host has no such excuse."""
-    is_first = held.life == 0 and name in SEATS
+    is_first = held.life == 0 and name in SEATS  # a successor, such as "bea-2", takes over a used host
     return IDLE_BYTES + BYTES_PER_RELAYED_LINK * held.relayed_links + (0 if is_first else held.orphans_bytes)
 
 

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import copy
+from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 
 from tests.soak.mesh.growth import Rest, growth
 from tests.soak.mesh.holdings import Holdings
 from tests.soak.mesh.ledger import MeshLedger
+from tests.soak.mesh.team import Team
 
 MEMBERS = "ann", "bea", "cal"
 
@@ -231,6 +234,13 @@ def test_a_topic_may_lose_only_what_is_beyond_repair_and_has_to_count_it(faults,
 def test_a_call_is_judged_once_the_faults_excuse_nothing():
     totals = ledger_of(sent("call", 1, "bea", at=45) + sent("call", 2, "bea", at=51) + "disturb bea 10 20").totals()
     assert (totals["calls_during_faults"], totals["calls_outside_faults"]) == (1, 1)
+
+
+@pytest.mark.parametrize(("other", "disputes"), [("a", []), ("b", ["the histories of the space differ"])])
+async def test_the_histories_of_all_members_with_a_folder_must_be_equal(other, disputes):
+    hashes = {"ann": "a", "bea": other, "visitor": "none"}
+    members = {seat: SimpleNamespace(ask=AsyncMock(return_value=each)) for seat, each in hashes.items()}
+    assert await Team.compare_histories(SimpleNamespace(members=members)) == disputes
 
 
 def rest(events=0, name="ann", life=0, idle_bytes=600, relayed_links=0, orphans_bytes=0, rows=(), **figures):
