@@ -8,7 +8,6 @@ import importlib
 import os
 import signal
 import tempfile
-import threading
 from collections.abc import Generator, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -51,14 +50,6 @@ def pytest_sessionstart() -> None:
         for name in ("cryptography.hazmat.bindings._rust", "nacl._sodium"):
             importlib.import_module(name)
         process["__lsan_enable"]()
-
-
-def pytest_sessionfinish() -> None:
-    """Under LeakSanitizer, let anyio's idle threads end. What a thread still holds at the exit counts as leaked."""
-    if hasattr(ctypes.CDLL(None), "__lsan_disable"):
-        for thread in threading.enumerate():
-            if thread.name == "AnyIO worker thread":
-                thread.join(30)
 
 
 @pytest.hookimpl(wrapper=True)

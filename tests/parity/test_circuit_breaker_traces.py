@@ -41,7 +41,7 @@ def shown(breaker: Any) -> list[Any]:
     return [breaker.state.value, *(getattr(breaker, name) for name in SHOWN)]
 
 
-@settings(max_examples=400, deadline=None)
+@settings(max_examples=400)
 @given(
     parameters=st.tuples(st.integers(0, 4), st.sampled_from([0.0, 1.0, 2.0]), st.integers(0, 4)),
     trace=st.lists(STEPS, min_size=1, max_size=60),

@@ -36,7 +36,7 @@ TRACES = st.lists(STEPS, min_size=1, max_size=60)
 
 
 @pytest.mark.parametrize("name", [NATIVE, NATIVE_V1_2])
-@settings(max_examples=80, deadline=None)
+@settings(max_examples=80)
 @given(default=CONFIGS, trace=TRACES)
 def test_random_traces(name: str, default: tuple[int, int, int], trace: list[Any]) -> None:
     clock = ManualClock()

@@ -8,6 +8,7 @@ import subprocess
 import sys
 from contextlib import contextmanager
 
+import plain_server
 import pytest
 from waiting import SAFETY_S, until
 
@@ -23,6 +24,7 @@ SERVERS = [
     f"mailbox serve mail.db --identity key.pem --allow {PEER} {HERE}",
     "dht serve --listen 127.0.0.1:0",
     f"node relay --allow {PEER} {HERE}",
+    f"agent serve plain {HERE} -- {sys.executable} {plain_server.__file__}",
 ]
 TASKS = """
 from peercore.tasks import Task

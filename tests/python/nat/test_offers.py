@@ -97,7 +97,7 @@ ADDRESSES = st.builds(IpPort, st.ip_addresses(), st.integers(0, 70_000)).map(str
 FIELDS = st.dictionaries(st.sampled_from(["address", "local", "turn", "token"]), ADDRESSES | st.none())
 
 
-@settings(max_examples=100, deadline=None)
+@settings(max_examples=100)
 @given(FIELDS, FIELDS)
 def test_any_offer_is_refused_or_has_only_ordinary_targets(fields: Any, udp_fields: Any) -> None:
     with suppress(ValueError):

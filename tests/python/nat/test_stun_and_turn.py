@@ -76,7 +76,7 @@ def test_a_bad_address_is_refused_without_its_password(option: str, address: str
     assert PASSWORD not in "".join(traceback.format_exception(caught.value))
 
 
-@settings(max_examples=200, deadline=None)
+@settings(max_examples=200)
 @given(st.sampled_from(["stun:", "turn:", "turn:u:p@", "turns:u:"]), st.text("a1.:@%[]?/é\udc80\0", max_size=12))
 def test_any_text_is_a_server_or_a_value_error(start: str, rest: str) -> None:
     with suppress(ValueError):

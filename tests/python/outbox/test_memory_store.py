@@ -203,6 +203,6 @@ class AgainstAModelWithoutOrder(AgainstAModel):
 
 
 for machine in (AgainstAModel, AgainstAModelWithoutOrder):
-    machine.TestCase.settings = settings(max_examples=25, stateful_step_count=50, deadline=None)
+    machine.TestCase.settings = settings(max_examples=25, stateful_step_count=50)
 TestInOrder = AgainstAModel.TestCase
 TestWithoutOrder = AgainstAModelWithoutOrder.TestCase

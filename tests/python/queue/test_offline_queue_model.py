@@ -180,9 +180,9 @@ def machine(request):
 
 
 def test_queue_agrees_with_the_model(machine):
-    run_state_machine_as_test(machine, settings=settings(max_examples=6, stateful_step_count=25, deadline=None))
+    run_state_machine_as_test(machine, settings=settings(max_examples=6, stateful_step_count=25))
 
 
 @pytest.mark.soak
 def test_queue_agrees_with_the_model_for_long(machine):
-    run_state_machine_as_test(machine, settings=settings(max_examples=250, stateful_step_count=50, deadline=None))
+    run_state_machine_as_test(machine, settings=settings(max_examples=250, stateful_step_count=50))

@@ -226,7 +226,7 @@ class LimiterAgainstModel(RuleBasedStateMachine):
 
 
 TestLimiterAgainstModel = LimiterAgainstModel.TestCase
-TestLimiterAgainstModel.settings = settings(max_examples=25, stateful_step_count=60, deadline=None)
+TestLimiterAgainstModel.settings = settings(max_examples=25, stateful_step_count=60)
 
 
 def test_equal_keys_share_a_bucket_and_others_do_not():

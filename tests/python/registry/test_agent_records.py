@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from peercore import _core
 from peercore.services.registry import ServiceInfo
 
-QUICK = settings(max_examples=300, deadline=None)
+QUICK = settings(max_examples=300)
 JSON = st.recursive(
     st.none() | st.integers() | st.floats() | st.text('a"\\,:[]{}\né'),
     lambda inner: st.lists(inner, max_size=3) | st.dictionaries(st.text('a"{', max_size=2), inner, max_size=3),

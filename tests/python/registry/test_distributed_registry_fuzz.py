@@ -11,7 +11,7 @@ from registry_nodes import NOW_MS, Recorder, check, entry, gossip, make, rejecte
 
 from peercore.services.distributed_registry import RegistryEntry
 
-ROUNDS = settings(max_examples=40, deadline=None, suppress_health_check=list(HealthCheck))
+ROUNDS = settings(max_examples=40, suppress_health_check=list(HealthCheck))
 
 
 @contextlib.contextmanager

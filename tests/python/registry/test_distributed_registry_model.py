@@ -265,7 +265,7 @@ class RegistryMachine(RuleBasedStateMachine):
 
 def test_random_operations():
     run_state_machine_as_test(
-        RegistryMachine, settings=settings(max_examples=25, stateful_step_count=30, deadline=None)
+        RegistryMachine, settings=settings(max_examples=25, stateful_step_count=30)
     )
 
 
@@ -273,4 +273,4 @@ def test_random_operations():
 @pytest.mark.parametrize("number", range(10))
 def test_random_operations_for_long(number):
     machine = seed(number)(type("SeededMachine", (RegistryMachine,), {}))
-    run_state_machine_as_test(machine, settings=settings(max_examples=300, stateful_step_count=60, deadline=None))
+    run_state_machine_as_test(machine, settings=settings(max_examples=300, stateful_step_count=60))

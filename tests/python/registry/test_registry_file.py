@@ -171,7 +171,7 @@ def test_half_a_surrogate_pair_is_saved_and_read(tmp_path):
     assert made(tmp_path).find_by_id("\ud800").entity_name == "ü"
 
 
-@settings(max_examples=25, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
+@settings(max_examples=25, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(st.lists(ALMOST | JSON, max_size=4))
 def test_any_entries_load_and_none_is_lost(tmp_path_factory, entries):
     folder = tmp_path_factory.mktemp("agents")
@@ -190,7 +190,7 @@ def test_any_entries_load_and_none_is_lost(tmp_path_factory, entries):
     assert ids(made(folder).list_all()) == agents
 
 
-@settings(max_examples=25, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
+@settings(max_examples=25, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(st.binary(max_size=60) | JSON.map(lambda value: json.dumps(value).encode()))
 def test_any_content_is_read_or_kept_aside(tmp_path_factory, content):
     folder = tmp_path_factory.mktemp("agents")

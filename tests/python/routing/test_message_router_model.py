@@ -43,7 +43,7 @@ async def outcomes(router: MessageRouter, calls: list[Any]) -> list[Any]:
     return [*found, router.get_stats(), router.peer_service.sent]
 
 
-@settings(max_examples=60, deadline=None)
+@settings(max_examples=60)
 @given(CALLS, OPTIONS, st.sampled_from([Peers, PlainPeers]), st.booleans())
 def test_a_strategy_and_its_value_give_the_same_results(
     calls: list[Any], options: dict[str, Any], kind: Any, refusing: bool

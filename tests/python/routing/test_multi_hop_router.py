@@ -470,7 +470,7 @@ MESSAGES = st.fixed_dictionaries(
 )
 
 
-@settings(max_examples=300, deadline=None)
+@settings(max_examples=300)
 @given(ANYTHING | MESSAGES, ANYTHING)
 def test_no_content_raises(message: Any, sender: Any) -> None:
     async def main() -> None:
@@ -481,7 +481,7 @@ def test_no_content_raises(message: Any, sender: Any) -> None:
     asyncio.run(main())
 
 
-@settings(max_examples=50, deadline=None)
+@settings(max_examples=50)
 @given(ANYTHING | st.fixed_dictionaries({"messages": st.lists(ANYTHING, max_size=3)}))
 def test_no_content_of_the_file_raises(tmp_path_factory: pytest.TempPathFactory, content: Any) -> None:
     import json

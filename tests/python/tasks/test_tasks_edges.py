@@ -31,7 +31,7 @@ class Echo(Task):
         return [self.value, *self.inputs]
 
 
-@settings(max_examples=40, deadline=None)
+@settings(max_examples=40)
 @given(VALUES)
 def test_a_value_keeps_its_order_and_its_size(value):
     encoded = values.encode_result(Echo, value, True)

@@ -422,7 +422,7 @@ _VALUES = st.recursive(
 )
 
 
-@settings(max_examples=150, deadline=None)
+@settings(max_examples=150)
 @given(st.data())
 def test_a_damaged_frame_is_refused_or_harmless(data):
     frames = target = cbor.decode(SAMPLE.read_bytes()) + cbor.decode(GONE_SAMPLE.read_bytes())
@@ -435,7 +435,7 @@ def test_a_damaged_frame_is_refused_or_harmless(data):
     assert {message[1] for each in member.overlay.deliveries for message in each.messages} <= {"live", "kept", "will"}
 
 
-@settings(max_examples=200, deadline=None)
+@settings(max_examples=200)
 @given(st.data())
 def test_damaged_bytes_on_a_link_are_refused_or_harmless(data):
     frames = cbor.decode(SAMPLE.read_bytes())
@@ -448,7 +448,7 @@ def test_damaged_bytes_on_a_link_are_refused_or_harmless(data):
     assert {message[1] for each in member.overlay.deliveries for message in each.messages} <= {"live", "kept", "will"}
 
 
-@settings(max_examples=200, deadline=None)
+@settings(max_examples=200)
 @given(_VALUES)
 def test_whatever_a_publisher_signs_is_delivered_or_counted(message):
     publisher = Network(1).add().identity

@@ -41,7 +41,7 @@ def test_the_frame_that_v1_2_wrote():
     assert CBORCodec().decode(frame + b"more") == message
 
 
-@settings(max_examples=150, deadline=None)
+@settings(max_examples=150)
 @given(VALUES, TIMES | st.datetimes())
 def test_writes_and_reads_what_cbor2_does(value, time):
     v12 = baseline("binary_protocol")

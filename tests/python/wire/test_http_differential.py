@@ -105,14 +105,14 @@ def mutated(draw: st.DrawFn) -> bytes:
     return data
 
 
-@settings(max_examples=200, deadline=None)
+@settings(max_examples=200)
 @given(data=mutated(), head=st.booleans())
 def test_mutated_answers_are_not_read_otherwise(readers: dict[str, Reader], data: bytes, head: bool) -> None:
     assert disagreements(readers, data, head) == []
 
 
 @pytest.mark.soak
-@settings(max_examples=20_000, deadline=None)
+@settings(max_examples=20_000)
 @given(data=mutated(), head=st.booleans())
 def test_many_mutated_answers_are_not_read_otherwise(readers: dict[str, Reader], data: bytes, head: bool) -> None:
     assert disagreements(readers, data, head) == []

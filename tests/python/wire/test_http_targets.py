@@ -58,7 +58,7 @@ def test_targets_are_those_of_yarl(base: str, path: str) -> None:
 TEXT = st.text(st.sampled_from("aZ0%2F2e.. /?&=+;#:@[]\"'\\~ä€\x01\x7f") | st.characters(codec="utf-8"), max_size=12)
 
 
-@settings(max_examples=300, deadline=None)
+@settings(max_examples=300)
 @given(base=st.sampled_from(BASES), path=TEXT, parameters=st.lists(st.tuples(TEXT, TEXT), max_size=3))
 def test_any_target_is_that_of_yarl(base: str, path: str, parameters: list[tuple[str, str]]) -> None:
     path = "/" + path.translate({ord(c): None for c in "\r\n\t"})

@@ -128,7 +128,7 @@ def test_a_str_with_lone_surrogates_is_read() -> None:
     assert read_json('"\ud800"') == "\ud800"
 
 
-@settings(max_examples=60, deadline=None)
+@settings(max_examples=60)
 @given(VALUES, st.booleans(), st.sampled_from([None, 0, "\t"]), st.booleans())
 def test_what_dumps_writes_comes_back(value: object, ascii_only: bool, indent: int | str | None, tight: bool) -> None:
     separators = (",", ":") if tight else None
@@ -138,14 +138,14 @@ def test_what_dumps_writes_comes_back(value: object, ascii_only: bool, indent: i
     assert same_types(read_json(text), json.loads(text))
 
 
-@settings(max_examples=60, deadline=None)
+@settings(max_examples=60)
 @given(st.binary(max_size=40) | st.lists(st.sampled_from(BYTE_PIECES), max_size=12).map(b"".join))
 @example(b"\xef\xbb\xbf{}")
 def test_arbitrary_bytes(text: bytes) -> None:
     assert outcome(read_json, text) == outcome(python_reads, text)
 
 
-@settings(max_examples=60, deadline=None)
+@settings(max_examples=60)
 @given(st.floats(allow_nan=False) | st.floats(-1e9, 1e9), st.sampled_from([".17g", ".25f", ".3e", "r", ".16e", ".40e"]))
 def test_floats_are_rounded_as_python_rounds_them(number: float, form: str) -> None:
     text = repr(number) if form == "r" else format(number, form)

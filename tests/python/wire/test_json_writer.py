@@ -122,13 +122,13 @@ def test_every_kind_of_value(value: object) -> None:
     assert outcome(json_body, value) == outcome(dumped, value)
 
 
-@settings(max_examples=80, deadline=None)
+@settings(max_examples=80)
 @given(VALUES | ODD_KEYED)
 def test_values_of_every_shape(value: object) -> None:
     assert json_body(value) == dumped(value)
 
 
-@settings(max_examples=80, deadline=None)
+@settings(max_examples=80)
 @given(st.floats())
 def test_floats_are_written_as_repr_writes_them(number: float) -> None:
     assert json_body(number) == dumped(number)
