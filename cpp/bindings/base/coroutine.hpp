@@ -18,11 +18,6 @@ struct NativeMethod;
 /// The same with null for those that are not given.
 [[nodiscard]] PyObject* new_coroutine_with_gaps(NativeMethod& method, std::span<PyObject* const> arguments);
 
-/// Whether a Python function is an `async def` one: its call makes a coroutine, and runs none of its code.
-[[nodiscard]] inline bool is_async_def(PyObject* function) noexcept {
-  return (reinterpret_cast<PyCodeObject*>(PyFunction_GET_CODE(function))->co_flags & CO_COROUTINE) != 0;
-}
-
 /// What `await object` steps, or nothing, with no error set, if the object cannot be awaited.
 [[nodiscard]] Ref awaited_iterator(PyObject* object);
 

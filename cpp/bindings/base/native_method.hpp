@@ -67,10 +67,6 @@ inline void keep(PyObject* const* arguments, Ref state) noexcept {
   const_cast<PyObject**>(arguments)[kMaxArguments - 1] = state.release();
 }
 [[nodiscard]] inline PyObject* kept(PyObject* const* arguments) noexcept { return arguments[kMaxArguments - 1]; }
-/// Takes it back, in the operation's last step.
-[[nodiscard]] inline Ref take_kept(PyObject* const* arguments) noexcept {
-  return Ref::steal(std::exchange(const_cast<PyObject**>(arguments)[kMaxArguments - 1], nullptr));
-}
 
 /// Calls the Python coroutine function with arguments laid out as for `NativeOperation::run`.
 [[nodiscard]] PyObject* call_function(const NativeMethod& method, PyObject* const* arguments);

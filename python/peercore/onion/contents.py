@@ -36,7 +36,6 @@ class Assembly:
         self._max_bytes = max_bytes
         self._bytes = 0
         self._unfinished: OrderedDict[bytes, dict[int, bytes]] = OrderedDict()
-        self.given_up = 0
 
     def add(self, content: bytes) -> tuple[bytes, bytes] | None:
         """Take a packet's content; return id and body of the message that it completes.
@@ -60,7 +59,6 @@ class Assembly:
             return message_id, b"".join(pieces[number] for number in sorted(pieces))
         while self._bytes > self._max_bytes:
             self._drop(next(iter(self._unfinished)))
-            self.given_up += 1
         return None
 
     def _drop(self, message_id: bytes) -> None:

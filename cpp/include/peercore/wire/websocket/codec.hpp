@@ -20,7 +20,6 @@ enum class Role : std::uint8_t { client, server };
 enum class Opcode : std::uint8_t { text = 1, binary = 2, close = 8, ping = 9, pong = 10 };
 
 /// RFC 6455 §7.4.1, those that the codec itself uses.
-inline constexpr std::uint16_t kNormalClosure = 1000;
 inline constexpr std::uint16_t kProtocolError = 1002;
 inline constexpr std::uint16_t kNoStatus = 1005;  ///< a close frame without a code; never sent
 inline constexpr std::uint16_t kInvalidPayload = 1007;
