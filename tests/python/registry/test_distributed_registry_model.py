@@ -264,9 +264,7 @@ class RegistryMachine(RuleBasedStateMachine):
 
 
 def test_random_operations():
-    run_state_machine_as_test(
-        RegistryMachine, settings=settings(max_examples=25, stateful_step_count=30)
-    )
+    run_state_machine_as_test(RegistryMachine, settings=settings(max_examples=25, stateful_step_count=30))
 
 
 @pytest.mark.soak
