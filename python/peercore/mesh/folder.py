@@ -42,6 +42,9 @@ _VISITORS = "visitors (peer_id TEXT PRIMARY KEY, proof BLOB NOT NULL, is_hub INT
 _ADD_STATEMENT = "INSERT OR IGNORE INTO statements (id, record) VALUES (?, ?)"
 _SET_NOTE = """REPLACE INTO notes (key, count, id, record) SELECT ?1, ?2, ?3, ?4
     WHERE NOT EXISTS (SELECT 1 FROM notes WHERE key = ?1 AND (count > ?2 OR id = ?3))"""
+# After a rollback, 0.7.0 counts the rows of `uses` and knows no notes. So each use in a note gets a row with a stand-in
+# for the peer id. Larger tickets get none, or the folder would grow with every run of a member without a folder.
+_MAX_STAND_INS = 1000
 
 
 class News(NamedTuple):
@@ -148,18 +151,22 @@ class Folder:
         listed = list(statements)
         notes = [(n.author.encode() + n.ticket, n.count, n.id, n.record) for n in listed if isinstance(n, TicketNote)]
         others = [(each.id, each.record) for each in listed if not isinstance(each, TicketNote)]
+        own = [each for each in listed if isinstance(each, TicketNote) and each.author == self.identity.peer_id]
 
         def write(db: sqlite3.Connection) -> None:
             db.executemany(_ADD_STATEMENT, others)
             if notes:
                 db.execute(f"CREATE TABLE IF NOT EXISTS {_NOTES}")
                 db.executemany(_SET_NOTE, notes)
+            for note in own:
+                db.executemany("INSERT OR IGNORE INTO uses VALUES (?, ?)", _stand_ins(note))
 
         await self._transact(write)
 
     async def users_of(self, invitation: Invitation) -> list[str]:
         """Return the peers that 0.7.0 has admitted here with a counted ticket."""
-        return [peer_id for (peer_id,) in await self._read("SELECT peer_id FROM uses WHERE ticket = ?", invitation.id)]
+        query = "SELECT peer_id FROM uses WHERE ticket = ? AND peer_id NOT LIKE '#%'"
+        return [peer_id for (peer_id,) in await self._read(query, invitation.id)]
 
     async def promise_name(self, invitation: Invitation) -> None:
         """Note the name on a new ticket."""
@@ -196,6 +203,12 @@ class Folder:
             db.executemany("INSERT INTO records VALUES (?, ?, ?)", [(key, *row) for key, row in records.items() if row])
 
         await self._transact(write)
+
+
+def _stand_ins(note: TicketNote) -> list[tuple[bytes, str]]:
+    if note.limit is None or note.limit > _MAX_STAND_INS:
+        return []
+    return [(note.ticket, f"#{number}") for number in range(min(note.count, note.limit))]
 
 
 def _rows(db: sqlite3.Connection, query: str, *values: object) -> list[Any]:

@@ -100,3 +100,21 @@ async def test_a_member_joins_again_beside_an_old_one_that_has_its_void_admissio
         await member.sees("founder", "witness", "late")
     await late.ask("mesh.send('witness', 'number', 1)")
     await team.has_got("witness", "mail", "late", [1])
+
+
+async def test_a_ticket_keeps_its_count_through_a_rollback_and_the_next_upgrade(team):
+    founder = await team.start(NEW, "founder", create=True)
+    once, thrice = await founder.invite("cron"), await founder.invite(uses=3)
+    for ticket in (once, thrice):
+        await (await team.start(NEW, "run", is_lasting=False, join=ticket)).stop()
+
+    for release in (OLD, NEW):
+        await founder.stop()
+        founder = await team.start(release, "founder")
+        assert "used up" in await team.refusal(release, once)
+        await (await team.start(release, "run", is_lasting=False, join=thrice)).stop()
+
+    assert "used up" in await team.refusal(NEW, thrice)
+    await founder.stop()
+    await team.start(OLD, "founder")
+    assert "used up" in await team.refusal(OLD, thrice)

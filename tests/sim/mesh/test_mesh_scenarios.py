@@ -87,6 +87,11 @@ async def test_the_loser_of_a_clash_keeps_its_suffix_for_good(team, folder):
         assert [names_at(member)[each.node.peer_id] for each in (guest, heir)] == [loser, "ann"]
 
 
+def rows_of(team, member, *tables):
+    with closing(sqlite3.connect(team.folder(member) / "mesh.db")) as db:
+        return [db.execute(f"SELECT count(*) FROM {name}").fetchone()[0] for name in tables]
+
+
 @simulated
 async def test_the_runs_of_a_ticket_share_its_name_and_leave_one_note(team):
     hub = await team.start("hub", create=True, hub=True)
@@ -108,9 +113,24 @@ async def test_the_runs_of_a_ticket_share_its_name_and_leave_one_note(team):
     assert got == [("cron", number) for number in range(40)]
     assert laptop.members["cron"].peer_id == cron.node.peer_id
     await asyncio.sleep(80)
-    with closing(sqlite3.connect(team.folder(hub) / "mesh.db")) as db:
-        rows = [db.execute(f"SELECT count(*) FROM {name}").fetchone()[0] for name in ("notes", "uses", "visitors")]
-    assert rows == [1, 0, 2]
+    assert rows_of(team, hub, "notes", "visitors") == [1, 2]
+
+
+@pytest.mark.parametrize(("uses", "rows"), [(1000, 3), (1001, 0)])
+@simulated
+async def test_only_a_small_ticket_leaves_rows_for_a_rollback_and_a_restore_brings_them_back(team, uses, rows):
+    boss = await team.start("boss", create=True)
+    hub = await team.join(boss, "hub", hub=True)
+    await asyncio.sleep(1)  # for the hub's address to be saved
+    ticket, backup = await boss.invite("cron", uses=uses), team.back_up(boss)
+    for _ in range(3):
+        await (await team.start("cron", folder=None, join=ticket)).stop()
+    await asyncio.sleep(3)
+    assert rows_of(team, boss, "uses") + rows_of(team, hub, "uses") == [rows, 0]
+    await team.restore(boss, backup)
+    boss = await team.restart("boss")
+    await asyncio.sleep(10)
+    assert rows_of(team, boss, "uses") == [rows]
 
 
 @simulated
