@@ -126,8 +126,8 @@ async def _request(table: JobTable, ids: list[str], request: str) -> None:
     if request == "repeat":  # a step that came before its input would get that input's old outcome
         ids = [each.id for each in sorted(records, key=lambda each: each.submitted_at)]
     refused = [each for each in dict.fromkeys(ids) if not await table.request(each, request)]
-    give_up = time.monotonic() + _OWNER_TIMEOUT_S
-    while any(each.request for each in (await table.get(ids)).values()):
+    stored, give_up = list(set(ids).difference(refused)), time.monotonic() + _OWNER_TIMEOUT_S
+    while any(each.request for each in (await table.get(stored)).values()):
         if time.monotonic() > give_up:
             logger.warning("The request is stored. It takes effect when the job's submitter runs.")
             break
@@ -157,9 +157,17 @@ async def _list(table: JobTable, statuses: Sequence[str], limit: int, as_json: b
 def _as_text(listed: list[dict[str, Any]], counts: dict[str, int], width: int) -> str:
     rows = [["ID", "TASK", "STATUS", "ATTEMPT", "WORKER", "PROGRESS"]]
     for job in listed:
-        cells = [printable(str(job[field] or "-")) for field in ("id", "kind", "status", "attempt", "worker")]
+        values = job["id"], job["kind"], _status_of(job), job["attempt"], job["worker"]
+        cells = [printable(str(each or "-")) for each in values]
         rows.append([*cells, _bar(job["progress"] or 0.0) if job["status"] == "running" else "-"])
     return table_of(_narrowed(rows, width)) + "\n" + ", ".join(f"{counts.get(each, 0)} {each}" for each in _STATUSES)
+
+
+def _status_of(job: dict[str, Any]) -> str:
+    from peercore.mesh.tasks.store.table import REQUESTS
+
+    is_due = job["status"] in REQUESTS.get(job["request"], ())
+    return f"{job['status']}, to {job['request']}" if is_due else str(job["status"])
 
 
 def _narrowed(rows: list[list[str]], width: int) -> list[list[str]]:

@@ -190,6 +190,18 @@ async def test_a_request_reaches_the_owner_once(stores):
     assert [(each.id, each.request) for each in owner.adopted] == [("x", "repeat"), ("y", "cancel")]
 
 
+async def test_a_request_to_cancel_replaces_one_to_repeat(stores):
+    opened, _ = await stores.open()
+    await opened.add(job("x"))
+    await opened.save(settled("x"))
+    async with opened._serving:  # the owner has yet to look
+        assert await opened.request("x", "repeat")
+        assert [each["id"] for each in await opened._table.summaries(["running", "waiting"], 9)] == ["x"]
+        assert await opened.request("x", "cancel")
+        assert await opened._table.summaries(["running", "waiting"], 9) == []
+        assert (await opened.get(["x"]))["x"].request == "cancel"
+
+
 async def test_old_results_go_unless_a_job_needs_them(stores, monkeypatch):
     opened, _ = await stores.open()
     ids = [str(number) for number in range(300)]

@@ -94,7 +94,25 @@ async def test_a_request_waits_for_a_member_that_is_not_running(meshes):
         await (await (await meshes.start("server")).tasks.get("x")).result()
 
 
+async def test_a_job_that_is_to_be_repeated_is_listed_as_waiting_and_can_be_cancelled(meshes):
+    server = await meshes.found()
+    for job_id in ("again", "withdrawn", "untouched"):
+        await (await server.tasks.submit(ReadFile(""), id=job_id)).cancel()
+    await server.stop()
+    assert (await run("jobs repeat again withdrawn --home server"))[0] == 0
+    assert (await output_of("jobs --status waiting --home server")).count("cancelled, to repeat") == 2
+    assert (await run("jobs cancel withdrawn --home server"))[0] == 0
+    [listed] = json.loads(await output_of("jobs --json --status waiting --home server"))
+    assert listed["id"] == "again"
+    code, _, errors = await run("jobs cancel untouched --home server")
+    assert (code, "whose status is cancelled" in errors, "is stored" in errors) == (1, True, False)
+
+    server = await meshes.start("server")
+    await until(lambda: "again" in server.tasks._submitter.jobs)  # it gets all requests at once
+    assert [(await server.tasks.get(each)).status for each in ("again", "withdrawn")] == ["waiting", "cancelled"]
+
+
 def test_a_watched_row_fits_the_terminal():
     job = {"id": "0" * 22 + "1d", "kind": "Summarise", "status": "running", "attempt": 1, "worker": "w" * 63}
-    row = _as_text([job | {"progress": 0.5}], {}, 80).splitlines()[1]
+    row = _as_text([job | {"progress": 0.5, "request": None}], {}, 80).splitlines()[1]
     assert row == "000~00001d  Summarise  running  1        www~wwwwww  [##########..........]  50%"

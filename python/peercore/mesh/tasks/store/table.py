@@ -158,9 +158,13 @@ class JobTable:
         return {job_id: size for _, job_id, size in sorted(rows)}  # ORDER BY would make SQLite read the whole table
 
     async def summaries(self, statuses: Sequence[str], limit: int) -> list[dict[str, Any]]:
-        """Return the small columns of jobs in the order of `statuses`, and the newest first within each."""
+        """Return the small columns of jobs in the order of `statuses`, and the newest first within each.
+
+        A job that is to be repeated will run, so it is among the waiting ones too.
+        """
         ranks = " ".join(f"WHEN ? THEN {rank}" for rank in range(len(statuses)))
-        condition = f"status IN ({marks(statuses)}) ORDER BY CASE status {ranks} END, number DESC LIMIT ?"
+        chosen = f"status IN ({marks(statuses)})" + (" OR request = 'repeat'" if "waiting" in statuses else "")
+        condition = f"({chosen}) ORDER BY CASE status {ranks} ELSE {len(statuses)} END, number DESC LIMIT ?"
         rows = await self._select(", ".join(SUMMARY), condition, *statuses, *statuses, limit)
         return [dict(zip(SUMMARY, row, strict=True), kind=class_name(row[1])) for row in rows]
 
@@ -169,8 +173,12 @@ class JobTable:
         return dict(await self._select("status, count(*)", "true GROUP BY status"))
 
     async def request(self, job_id: str, request: str) -> bool:
-        """Leave one of `REQUESTS` for the job's owner. Return False unless the job has a status that suits it."""
-        condition = f"WHERE id = ? AND mesh = ? AND status IN ({marks(REQUESTS[request])})"
+        """Leave one of `REQUESTS` for the job's owner. Return False unless the job has a status that suits it.
+
+        A request to cancel also replaces a request to repeat, whether or not the owner has just acted on that.
+        """
+        suits = f"status IN ({marks(REQUESTS[request])})" + (" OR request IS NOT NULL" if request == "cancel" else "")
+        condition = f"WHERE id = ? AND mesh = ? AND ({suits})"
         values = job_id, self.mesh, *REQUESTS[request]
         update = f"UPDATE peercore_jobs SET request = ? {condition}", (request, *values)
         return bool(await self.backend.run(update, (f"SELECT 1 FROM peercore_jobs {condition}", values)))
