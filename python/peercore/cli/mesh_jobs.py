@@ -37,7 +37,7 @@ def jobs(
         argument(
             "[list|show|cancel|repeat]",
             "What to do. `show` prints each job as JSON, with its result or error. `cancel` cancels waiting or "
-            "running jobs. `repeat` runs finished jobs again. Default: list.",
+            "running jobs, or withdraws a stored `repeat`. `repeat` runs finished jobs again. Default: list.",
         ),
     ] = "list",
     ids: Annotated[Texts, argument("[ID]...", "The ids of the jobs to show, cancel or repeat.")] = None,
@@ -166,8 +166,8 @@ def _as_text(listed: list[dict[str, Any]], counts: dict[str, int], width: int) -
 def _status_of(job: dict[str, Any]) -> str:
     from peercore.mesh.tasks.store.table import REQUESTS
 
-    is_due = job["status"] in REQUESTS.get(job["request"], ())
-    return f"{job['status']}, to {job['request']}" if is_due else str(job["status"])
+    is_pending = job["status"] in REQUESTS.get(job["request"], ())
+    return f"{job['status']}, to {job['request']}" if is_pending else str(job["status"])
 
 
 def _narrowed(rows: list[list[str]], width: int) -> list[list[str]]:

@@ -43,7 +43,7 @@ _ADD_STATEMENT = "INSERT OR IGNORE INTO statements (id, record) VALUES (?, ?)"
 _SET_NOTE = """REPLACE INTO notes (key, count, id, record) SELECT ?1, ?2, ?3, ?4
     WHERE NOT EXISTS (SELECT 1 FROM notes WHERE key = ?1 AND (count > ?2 OR id = ?3))"""
 # After a rollback, 0.7.0 counts the rows of `uses` and knows no notes. So each use in a note gets a row with a stand-in
-# for the peer id. Larger tickets get none, or the folder would grow with every run of a member without a folder.
+# for the peer id. A ticket with more uses than this gets none, so that the table grows with tickets and not with runs.
 _MAX_STAND_INS = 1000
 
 

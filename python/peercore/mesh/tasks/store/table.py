@@ -177,6 +177,7 @@ class JobTable:
 
         A request to cancel also replaces a request to repeat, whether or not the owner has just acted on that.
         """
+        # Any request counts, since the SELECT comes after the UPDATE and so finds "cancel" where "repeat" was.
         suits = f"status IN ({marks(REQUESTS[request])})" + (" OR request IS NOT NULL" if request == "cancel" else "")
         condition = f"WHERE id = ? AND mesh = ? AND ({suits})"
         values = job_id, self.mesh, *REQUESTS[request]
