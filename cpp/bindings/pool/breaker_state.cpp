@@ -61,6 +61,8 @@ class BreakerState {
     return reading;
   }
 
+  void log_change(pool::CircuitBreaker::State before) const { or_raise(log_breaker_change(owner_.ptr(), before)); }
+
   /// What makes epoch seconds of a reading. A caller's own clock stands for both.
   [[nodiscard]] Seconds epoch_offset() const {
     if (object_->clock != nullptr) {
@@ -83,14 +85,24 @@ class Admission {
   Admission& operator=(Admission&&) = delete;
   Admission(const Admission&) = delete;
   Admission& operator=(const Admission&) = delete;
-  ~Admission() { settle("neutral"); }
+  ~Admission() {
+    if (permit_) {
+      breaker_->settle(std::move(permit_), pool::Outcome::neutral, {});
+    }
+  }
 
   void settle(std::string_view outcome) {
     if (permit_) {
+      const auto before = breaker_->state();
       breaker_->settle(std::exchange(permit_, {}), outcome_of(outcome), SystemClock().monotonic());
+      breaker_.log_change(before);
     }
   }
-  void note(std::string_view outcome) { breaker_->note(permit_, outcome_of(outcome), SystemClock().monotonic()); }
+  void note(std::string_view outcome) {
+    const auto before = breaker_->state();
+    breaker_->note(permit_, outcome_of(outcome), SystemClock().monotonic());
+    breaker_.log_change(before);
+  }
   [[nodiscard]] bool still_admitted() const { return permit_ && breaker_->still_admitted(permit_); }
 
  private:
@@ -108,8 +120,11 @@ py::object admit(const py::object& breaker) {
   if (plain == nullptr) {
     return py::reinterpret_borrow<py::object>(Py_NotImplemented);
   }
+  const auto before = plain->state();
   std::optional<pool::Permit> permit = plain->admit(SystemClock().monotonic());
-  return permit ? py::cast(Admission(breaker, std::move(*permit))) : py::none();
+  py::object admission = permit ? py::cast(Admission(breaker, std::move(*permit))) : py::none();
+  or_raise(log_breaker_change(breaker.ptr(), before));
+  return admission;
 }
 
 }  // namespace

@@ -71,12 +71,15 @@ PyObject* can_execute(PyObject* object, PyObject* /*unused*/) {
   if (self->breaker.needs_time() && !read_clock(self, now)) {
     return nullptr;
   }
-  return Py_NewRef(self->breaker.can_execute(now) ? Py_True : Py_False);
+  const auto before = self->breaker.state();
+  PyObject* admitted = self->breaker.can_execute(now) ? Py_True : Py_False;
+  return log_breaker_change(object, before) ? Py_NewRef(admitted) : nullptr;
 }
 
 PyObject* record_success(PyObject* object, PyObject* /*unused*/) {
+  const auto before = as_breaker(object)->breaker.state();
   as_breaker(object)->breaker.record_success();
-  Py_RETURN_NONE;
+  return log_breaker_change(object, before) ? Py_NewRef(Py_None) : nullptr;
 }
 
 PyObject* record_failure(PyObject* object, PyObject* /*unused*/) {
@@ -85,8 +88,9 @@ PyObject* record_failure(PyObject* object, PyObject* /*unused*/) {
   if (!read_clock(self, now)) {
     return nullptr;
   }
+  const auto before = self->breaker.state();
   self->breaker.record_failure(now);
-  Py_RETURN_NONE;
+  return log_breaker_change(object, before) ? Py_NewRef(Py_None) : nullptr;
 }
 
 PyObject* record_completion(PyObject* object, PyObject* /*unused*/) {
@@ -180,6 +184,12 @@ bool read_clock(CircuitBreakerObject* self, Seconds& now) {
   }
   now = Seconds{PyFloat_AsDouble(reading.get())};
   return now.count() != -1.0 || PyErr_Occurred() == nullptr;
+}
+
+bool log_breaker_change(PyObject* object, pool::CircuitBreaker::State before) {
+  const auto after = as_breaker(object)->breaker.state();
+  return after == before || Ref::steal(PyObject_CallMethod(object, "_log_change", "ii", static_cast<int>(before),
+                                                           static_cast<int>(after)));
 }
 
 bool register_circuit_breaker(PyObject* module) {

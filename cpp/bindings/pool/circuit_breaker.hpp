@@ -7,7 +7,8 @@
 namespace peercore::bindings {
 
 /// peercore._core.CircuitBreaker: the base of CircuitBreaker, with its four hot methods. Its attributes go through
-/// BreakerState. Thread safety: the GIL, which no method releases; a clock callable runs before the breaker is touched.
+/// BreakerState. Thread safety: the GIL, which no method releases; a clock callable runs before the breaker is touched,
+/// and a change is logged afterwards.
 struct CircuitBreakerObject {
   PyObject_HEAD
   PyObject* dict;
@@ -25,6 +26,9 @@ struct CircuitBreakerObject {
 
 /// False with a Python error set, if a clock callable raised.
 [[nodiscard]] bool read_clock(CircuitBreakerObject* self, Seconds& now);
+
+/// Calls the breaker's `_log_change` if its state is no longer `before`. False with a Python error set.
+[[nodiscard]] bool log_breaker_change(PyObject* object, pool::CircuitBreaker::State before);
 
 /// Wraps a permit as peercore._core.Admission. New reference, or null with a Python error set.
 [[nodiscard]] PyObject* new_admission(PyObject* breaker, pool::Permit permit);

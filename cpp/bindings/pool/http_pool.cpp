@@ -25,6 +25,7 @@ PyTypeObject* type_ = nullptr;
 PyObject *continue_ = nullptr, *record_success_ = nullptr, *connect_timeout_ = nullptr, *total_timeout_ = nullptr;
 PyObject *get_ = nullptr, *post_ = nullptr, *find_native_ = nullptr;
 PyObject *total_ = nullptr, *connect_ = nullptr, *sock_connect_ = nullptr, *sock_read_ = nullptr;
+PyObject *trace_api_ = nullptr, *tracer_provider_ = nullptr;
 
 // Watches PooledConnectionManager.request, which `get` and `post` call through self.
 OverrideGuard guard_;
@@ -144,6 +145,16 @@ bool timeouts_of(PyObject* given, PyObject* config, double& connect_s, double& t
          read_s <= 0.0;
 }
 
+// What `tracing.provider` tells, without the cost of a call into Python.
+bool has_tracer_provider() {
+  PyObject* api = PyDict_GetItemWithError(PyImport_GetModuleDict(), trace_api_);
+  if (api == nullptr || !PyModule_Check(api)) [[likely]] {
+    return false;
+  }
+  PyObject* provider = PyDict_GetItemWithError(PyModule_GetDict(api), tracer_provider_);
+  return provider != nullptr && provider != Py_None;
+}
+
 Step begin(PyObject* pool, const Call& call, PyObject** result) {
   Ref entry = Ref::share(PyDict_GetItemWithError(as_pool(pool)->natives, call.peer_id));
   if (!entry && PyErr_Occurred() == nullptr) [[unlikely]] {  // perhaps the peer's first request
@@ -158,7 +169,10 @@ Step begin(PyObject* pool, const Call& call, PyObject** result) {
   const char* method = PyUnicode_Check(call.method) ? PyUnicode_AsUTF8(call.method) : nullptr;
   double connect_s = 0.0, total_s = 0.0;
   net::HttpRequest request;
-  if (peer->has_cookies || breaker == nullptr || method == nullptr || !known_method(method, request.idempotent) ||
+  // A probe can change the breaker's state, which Python's path logs.
+  const bool closed = breaker != nullptr && breaker->state() == pool::CircuitBreaker::State::closed;
+  if (peer->has_cookies || !closed || has_tracer_provider() || method == nullptr ||
+      !known_method(method, request.idempotent) ||
       !timeouts_of(call.timeout, field_of(entry.get(), Field::config), connect_s, total_s)) {
     PyErr_Clear();
     return Step::delegate;
@@ -173,7 +187,7 @@ Step begin(PyObject* pool, const Call& call, PyObject** result) {
     case Built::failed:
       return Step::raised;
   }
-  std::optional<pool::Permit> permit = breaker->admit(breaker->needs_time() ? SystemClock().monotonic() : Seconds{});
+  std::optional<pool::Permit> permit = breaker->admit({});  // a closed breaker needs no time
   if (!permit) {
     return Step::delegate;
   }
@@ -348,6 +362,7 @@ Step finish_call(Exchange& exchange, PyObject** result) {
   PoolCall& call = *exchange.call;
   const HttpPeer& peer = exchange.peer();
   if (http.error || status >= 500 || is_redirect(status) || (status >= 400 && peer.raise_for_status) ||
+      (status == 429 && contains_ignoring_case(http.response.fields, "retry-after:")) ||
       (http.response.sets_cookie && !peer.ignores_cookies)) {
     return Step::delegate;
   }
@@ -394,6 +409,8 @@ bool register_http_pool(PyObject* module) {
   sock_connect_ = PyUnicode_InternFromString("sock_connect");
   sock_read_ = PyUnicode_InternFromString("sock_read");
   find_native_ = PyUnicode_InternFromString("_find_native");
+  trace_api_ = PyUnicode_InternFromString("opentelemetry.trace");
+  tracer_provider_ = PyUnicode_InternFromString("_TRACER_PROVIDER");
   get_ = PyUnicode_InternFromString("GET");
   post_ = PyUnicode_InternFromString("POST");
   add_operation(kRequest);

@@ -142,7 +142,7 @@ bool operator==(const Address& a, const Address& b) noexcept {
   return a.size == b.size && std::memcmp(&a.storage, &b.storage, a.size) == 0;
 }
 
-std::vector<Address> interleave_families(const std::vector<Address>& addresses) {
+std::vector<Address> interleave_families(const std::vector<Address>& addresses, std::size_t rotation) {
   std::vector<Address> first;
   std::vector<Address> second;
   for (const Address& address : addresses) {
@@ -152,10 +152,10 @@ std::vector<Address> interleave_families(const std::vector<Address>& addresses) 
   order.reserve(addresses.size());
   for (std::size_t i = 0; i < std::max(first.size(), second.size()); ++i) {
     if (i < first.size()) {
-      order.push_back(first[i]);
+      order.push_back(first[(i + rotation) % first.size()]);
     }
     if (i < second.size()) {
-      order.push_back(second[i]);
+      order.push_back(second[(i + rotation) % second.size()]);
     }
   }
   return order;

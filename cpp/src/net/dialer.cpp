@@ -142,7 +142,7 @@ void Dial::race_for(const Result<Resolver::Addresses>& found) {
     finish(found.error());
     return;
   }
-  for (const Address& address : found.value()) {
+  for (const Address& address : interleave_families(found.value(), target_.rotation)) {
     if (const auto shortcut = target_.shortcut ? address.shortcut() : std::nullopt) {
       addresses_.push_back(*shortcut);
     }

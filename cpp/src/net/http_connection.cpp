@@ -35,6 +35,9 @@ constexpr int kMaxReads = 16;
 /// After a batch of responses, the next requests all follow within this time.
 constexpr Seconds kFresh{1e-3};
 
+/// How long a peer that announces no timeout is trusted to keep an idle connection. uvicorn closes it after 5 s.
+constexpr Seconds kAssumedKeepAlive{4.0};
+
 /// After an unhandled exception uvicorn responds as if it kept the connection, and then closes it. The status is
 /// this one, or a higher one that the application has chosen.
 constexpr int kInternalServerError = 500;
@@ -74,9 +77,10 @@ HttpConnection::~HttpConnection() {
 // ---- connecting
 
 void HttpConnection::dial(Seconds deadline) {
-  dialing_ =
-      origin_.loop_.dialer.dial(origin_.settings_of(*exchange_).target, deadline,
-                                [this](Result<std::unique_ptr<Stream>> dialed) { on_dialed(std::move(dialed)); });
+  DialTarget target = origin_.settings_of(*exchange_).target;
+  target.rotation = origin_.dials_++;
+  dialing_ = origin_.loop_.dialer.dial(
+      std::move(target), deadline, [this](Result<std::unique_ptr<Stream>> dialed) { on_dialed(std::move(dialed)); });
 }
 
 void HttpConnection::on_dialed(Result<std::unique_ptr<Stream>> dialed) {
@@ -87,6 +91,7 @@ void HttpConnection::on_dialed(Result<std::unique_ptr<Stream>> dialed) {
   }
   stream_ = std::move(dialed).value();
   dialing_.reset();
+  idle_since_ = origin_.loop_.driver.now();
   if (auto added = origin_.loop_.driver.poller().add(stream_->fd(), stream_->wanted_events(true, false), *this);
       !added) {
     broke(added.error());
@@ -111,7 +116,6 @@ void HttpConnection::take(HttpExchange& exchange) noexcept {
 void HttpConnection::end_lease() {
   std::exchange(lease_, nullptr)->connection_ = nullptr;
   if (exchange_ == nullptr) {
-    // A waiter treats it as in use until now.
     const Seconds now = origin_.loop_.driver.now();
     origin_.put_back(*this, !stale(now, false), now, keep_for_);
   }
@@ -220,10 +224,11 @@ void HttpConnection::idle_event() {
 }
 
 bool HttpConnection::stale(Seconds now, bool repeatable) {
-  if (last_status_ >= kInternalServerError && !repeatable) {
+  const Seconds rested = now - idle_since_;
+  const Seconds safe_for = keep_for_ < pool::PeerSlots::kForever ? keep_for_ : kAssumedKeepAlive;
+  if (!repeatable && (last_status_ >= kInternalServerError || rested >= safe_for)) {
     return true;
   }
-  const Seconds rested = now - idle_since_;
   if (rested < kFresh && (repeatable || rested <= Seconds{})) {
     return false;
   }

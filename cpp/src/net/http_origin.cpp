@@ -135,7 +135,7 @@ void HttpOrigin::open(HttpExchange& exchange, ConnectionId id) {
 // Validate, use.
 void HttpOrigin::reuse(HttpExchange& exchange, ConnectionId id, Seconds now) {
   if (exchange.request.placeholder || connection(id).version() != settings_of(exchange).version ||
-      connection(id).stale(now, exchange.request.idempotent)) {
+      connection(id).stale(now, exchange.request.idempotent && !exchange.request.upload)) {
     destroy(id);
     open(exchange, slots_.replace(id));
     return;
@@ -163,9 +163,10 @@ void HttpOrigin::on_response(HttpConnection& from, bool reusable, Seconds keep_f
   from.detach();
   exchange.connection_ = nullptr;
   const Seconds now = loop_.driver.now();
-  if (reusable && from.is_leased()) {
-    from.rest(now, keep_for);
-  } else {
+  if (!exchange.request.only_connect) {
+    from.rest(now);
+  }
+  if (!reusable || !from.is_leased()) {
     put_back(from, reusable, now, keep_for);
   }
   complete(exchange, std::nullopt, now);
@@ -176,11 +177,9 @@ void HttpOrigin::put_back(HttpConnection& from, bool reusable, Seconds now, Seco
   const PeerSlots::Released released = slots_.released(id, reusable, now, keep_for);
   switch (released.kind) {
     case PeerSlots::Released::Kind::handed:
-      from.rest(now, keep_for);
       grant(released.grant, now);
       break;
     case PeerSlots::Released::Kind::kept:
-      from.rest(now, keep_for);
       watch_expiry();
       break;
     case PeerSlots::Released::Kind::close:

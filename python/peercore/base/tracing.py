@@ -45,7 +45,7 @@ def span(name: str, kind: str, attributes: Mapping[str, Any], parent: object = N
         try:
             yield _capture()
         except Exception as error:
-            code = getattr(error, "code", None)
+            code = getattr(error, "status" if hasattr(error, "request_info") else "code", None)  # aiohttp's code warns
             current.set_attribute("error.type", str(code) if type(code) is int else type(error).__qualname__)
             current.set_status(api.StatusCode.ERROR)
             raise

@@ -8,25 +8,31 @@ from __future__ import annotations
 
 import asyncio
 import io
+import math
+import re
 import ssl
 import time
+import weakref
 from collections.abc import AsyncGenerator
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
+from peercore import _core
 from peercore.base.url import parse_url
-from peercore.pool.call import MIN_TIMEOUT_S, OWN
+from peercore.pool.call import IDEMPOTENT, MIN_TIMEOUT_S, OWN
 from peercore.pool.error_import import import_errors
 from peercore.pool.response import PooledResponse, RequestInfo
 from peercore.pool.tls import file_version
 
 if TYPE_CHECKING:
-    from peercore import _core
     from peercore.pool.call import Call
     from peercore.pool.peer import Peer
 
 MAX_TLS_SETTINGS = 16
 """Different TLS settings of one peer whose contexts are kept."""
+
+ASSUMED_KEEP_ALIVE_S = 4.0
+"""How long a peer that announces no timeout is trusted to keep an idle connection. uvicorn closes it after 5 s."""
 
 
 class Sessions:
@@ -79,10 +85,23 @@ async def _session(socket_path: str, keepalive_timeout: float, fingerprint: byte
     async def note_sent(_session: Any, context: Any, _details: Any) -> None:
         context.trace_request_ctx.sent = True
 
+    safe_until: weakref.WeakKeyDictionary[Any, float] = weakref.WeakKeyDictionary()  # by a connection's protocol
+
+    class Connector(aiohttp.UnixConnector if socket_path else aiohttp.TCPConnector):  # type: ignore[misc]
+        async def connect(self, req: Any, *args: Any, **kwargs: Any) -> Any:
+            repeatable = req.method in IDEMPOTENT and not req.body
+            while True:
+                connection = await super().connect(req, *args, **kwargs)
+                if repeatable or time.monotonic() < safe_until.get(connection.protocol, math.inf):
+                    return connection
+                connection.close()  # the peer's own close might cross the request
+
     class Response(aiohttp.ClientResponse):
         async def start(self, connection: Any) -> Any:
             protocol = connection.protocol
             await super().start(connection)
+            seconds = _safe_idle_seconds(self.headers.get("Keep-Alive", ""))
+            self.content.on_eof(lambda: safe_until.update({protocol: time.monotonic() + seconds}))
             if self.status >= 500:  # uvicorn closes the connection a moment later, under the next request
                 protocol.force_close()
                 if self.connection is None:
@@ -94,11 +113,20 @@ async def _session(socket_path: str, keepalive_timeout: float, fingerprint: byte
     options: dict[str, Any] = {"limit": 0, "keepalive_timeout": keepalive_timeout}  # the native pool has the limit
     if fingerprint and not socket_path:  # the request has the context, for a client certificate
         options["ssl"] = aiohttp.Fingerprint(fingerprint)
-    connector = aiohttp.UnixConnector(socket_path, **options) if socket_path else aiohttp.TCPConnector(**options)
     async with aiohttp.ClientSession(
-        connector=connector, cookie_jar=jar, trace_configs=[tracing], response_class=Response
+        connector=Connector(socket_path, **options) if socket_path else Connector(**options),
+        cookie_jar=jar,
+        trace_configs=[tracing],
+        response_class=Response,
+        json_serialize=lambda value: _core.json_body(value).decode(),
     ) as session:
         yield session
+
+
+def _safe_idle_seconds(keep_alive: str) -> float:
+    """Return how long the peer keeps an idle connection, by its Keep-Alive field and the native client's rule."""
+    announced = re.search(r"timeout=([0-9]{1,9})", keep_alive)
+    return max(int(announced[1]) - 1, 0.5) if announced else ASSUMED_KEEP_ALIVE_S
 
 
 class AiohttpExchange:

@@ -15,12 +15,14 @@ from types import AsyncGeneratorType
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from peercore import _core
+from peercore.base import tracing
 from peercore.base.url import ascii_url
 from peercore.base.waiting import end_task
 from peercore.pool.aiohttp_session import AiohttpExchange, require_aiohttp
 from peercore.pool.body import EMPTY
 from peercore.pool.call import MIN_TIMEOUT_S, Call
 from peercore.pool.error_import import import_errors
+from peercore.pool.failure_log import log_retry
 from peercore.pool.peer import OverriddenAdmission, Peer, basic_authorization
 from peercore.pool.refusals import CircuitBreakerOpenError, PeerNotRegisteredError
 from peercore.pool.response import FullResponse, Headers, PooledResponse, RequestInfo, body_value
@@ -35,6 +37,7 @@ UPLOAD_BUFFER = 1 << 18
 REDIRECTS = frozenset({301, 302, 303, 307, 308})
 CREDENTIALS = frozenset({"authorization", "cookie", "proxy-authorization"})
 """Fields that another origin does not get."""
+TOO_MANY_REQUESTS = 429
 SERVER_ERROR = 500
 
 
@@ -81,6 +84,7 @@ async def perform(
             if not await _record_failure(peer, admission, error, delay):
                 metrics.record_failure()
                 raise _public_error(peer, error) from None
+            log_retry(peer.peer_id, call.method, retries + 1, error, delay or 0.0)
             await _pause(peer, delay or 0.0)
             if peer.closed or not admission.still_admitted:  # unregistered, or opened by others, in the meantime
                 metrics.record_failure()
@@ -88,6 +92,17 @@ async def perform(
             metrics.record_retry()
     finally:
         await _settle(admission, "neutral")  # does nothing if it is settled already
+
+
+async def perform_traced(peer: Peer, call: Call) -> Any:
+    """Call `perform` in a client span whose context the request carries, unless the caller has set a context."""
+    given = {name.lower() for name, _ in call.headers}
+    if call.only_connect or "traceparent" in given:
+        return await perform(peer, call)
+    attributes = {"http.request.method": call.method, "peer.service": str(peer.peer_id)}
+    with tracing.span(call.method, "CLIENT", attributes) as context:
+        call.add_headers([field for field in tracing.as_fields(context).items() if field[0] not in given])
+        return await perform(peer, call)
 
 
 async def _prepare_to_raise(call: Call, exchange: Exchange) -> None:
@@ -114,14 +129,18 @@ async def _pause(peer: Peer, seconds: float) -> None:
 
 def _next_delay(peer: Peer, call: Call, error: Exception, retries: int, ends: float | None) -> float | None:
     """Return the seconds to wait before the next attempt, None when there is none."""
-    from peercore.pool.errors import ServerError
+    from peercore.pool.errors import ServerError, TooManyRequests
 
     options = peer.options
-    if retries + 1 >= peer.config.max_retries or call.body.pieces is not None or not is_retryable(error, options):
+    if retries + 1 >= peer.config.max_retries or not is_retryable(error, options):
+        return None
+    # A limiter may get a file again from its start, but not through aiohttp, which has closed the file.
+    rewinds = isinstance(error, TooManyRequests) and not call.body.consumed and not call.foreign
+    if call.body.pieces is not None and not rewinds:
         return None
     if call.sent and not (call.idempotent or options.retry_non_idempotent):
         return None
-    retry_after = error.headers.get("retry-after") if isinstance(error, ServerError) else None
+    retry_after = error.headers.get("retry-after") if isinstance(error, (ServerError, TooManyRequests)) else None
     delay = retry_delay(retries, options.retry_jitter or 0.0, retry_after)
     return None if delay is None or (ends is not None and time.monotonic() + delay >= ends) else delay
 
@@ -142,6 +161,8 @@ async def _record_failure(
     theirs = (json.JSONDecodeError, UnicodeDecodeError, errors.InvalidRedirect)
     blameless = isinstance(error, ours) and not isinstance(error, theirs)
     outcome = "neutral" if blameless or peer.closed else "failure"
+    if isinstance(error, errors.TooManyRequests):
+        outcome = "success"  # as for every 4xx: the peer is alive
     if peer.options.breaker_per_attempt:
         pending = admission.note(outcome)
         if pending is not None:
@@ -422,7 +443,8 @@ async def _feed(exchange: _core.HttpExchange, pieces: AsyncIterator[bytes], leng
 async def result_of(call: Call, exchange: Exchange, info: RequestInfo) -> Any:
     """Return the decoded body, an open response, a FullResponse or a `_Refusal`, as the call asks.
 
-    Raises the exchange's error, ServerError for a status of 500 or more, and errors of decoding the body.
+    Raises the exchange's error, ServerError for a status of 500 or more, and errors of decoding the body. Raises
+    TooManyRequests where the body of a limiter's rejection would pass for a result.
     """
     if exchange.failed:
         raise (await import_errors()).failure_of(exchange, info)
@@ -447,6 +469,9 @@ async def result_of(call: Call, exchange: Exchange, info: RequestInfo) -> Any:
         errors = await import_errors()
         kind = errors.ServerStatusError if check and not callable(check) else errors.ServerError
         raise kind(status, Headers(exchange.headers), content, exchange.reason, info)
-    if not call.whole:
-        return body_value(content, exchange.content_type)
-    return FullResponse(status, exchange.reason, Headers(exchange.headers), content, exchange.content_type, info)
+    if call.whole:
+        return FullResponse(status, exchange.reason, Headers(exchange.headers), content, exchange.content_type, info)
+    if status == TOO_MANY_REQUESTS and check is None and "retry-after" in (headers := Headers(exchange.headers)):
+        call.sent = info.method != call.method  # a POST that was redirected to a GET has had its effect
+        raise (await import_errors()).TooManyRequests(status, headers, content, exchange.reason, info)
+    return body_value(content, exchange.content_type)

@@ -12,6 +12,7 @@ import threading
 from collections.abc import AsyncIterable, AsyncIterator, Iterable, Mapping
 from typing import Any, NamedTuple
 
+from peercore import _core
 from peercore.wire.json_text import json_text
 
 CHUNK = 1 << 16
@@ -19,7 +20,7 @@ CHUNK = 1 << 16
 
 
 class Body(NamedTuple):
-    """A request body. `pieces` is None when `data` is all of it; a streamed one is never retried.
+    """A request body. `pieces` is None when `data` is all of it; a streamed one is retried only after a 429.
 
     length: bytes in all, or None if unknown. headers: what an aiohttp payload says of itself.
     """
@@ -32,7 +33,7 @@ class Body(NamedTuple):
 
     @property
     def consumed(self) -> bool:
-        """Whether a redirect cannot have it again, once it was sent."""
+        """Whether it can be sent only once."""
         return self.pieces is not None and getattr(self.pieces, "consumed", True)
 
 
@@ -49,7 +50,8 @@ def body_of(data: Any, json_value: Any) -> Body:
     if json_value is not None:
         if data is not None:
             raise ValueError("data and json parameters can not be used at the same time")
-        return _whole(json_text(json_value).encode(), "application/json")
+        text = _core.plain_json(json_value, False) or json_text(json_value)
+        return _whole(text.encode(), "application/json")
     if data is None:
         return EMPTY
     if isinstance(data, (bytes, bytearray, memoryview)):

@@ -12,6 +12,7 @@ from peercore import _core
 from peercore.base.native import native
 from peercore.compat import V1_2, check_compat
 from peercore.pool.config import CircuitState, PeerConnectionPool
+from peercore.pool.failure_log import log_breaker_change
 
 _STATES = (CircuitState.CLOSED, CircuitState.OPEN, CircuitState.HALF_OPEN)
 _STATE_NAMES = tuple(state.value for state in _STATES)
@@ -102,7 +103,8 @@ class CircuitBreaker(_core.CircuitBreaker):
         A setting is not a number, or `compat` is unknown.
     """
 
-    __slots__ = ("__weakref__", "_given", "_loop_lock")
+    __slots__ = ("__weakref__", "_given", "_loop_lock", "_peer_id")
+    _peer_id: str  # set by a pool, for the log
 
     # In the order in which a pickle is restored: the last failure dates the state.
     failure_threshold = _Attribute()
@@ -164,6 +166,10 @@ class CircuitBreaker(_core.CircuitBreaker):
         With ``compat="v1.2"``, every probe needs it.
         """
         self.record_completion_now()
+
+    def _log_change(self, before: int, after: int) -> None:
+        """Called by the native methods, with the indexes of the two states."""
+        log_breaker_change(getattr(self, "_peer_id", None), _STATES[before], _STATES[after])
 
     @property
     def trips(self) -> int:

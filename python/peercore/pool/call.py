@@ -65,7 +65,7 @@ class Timeouts(NamedTuple):
 class Call:
     """What one request asks for. `headers`: pairs in the caller's order, names as given.
 
-    uploading: the task that sends a streamed body. sent: some attempt may have sent bytes of the request."""
+    uploading: the task that sends a streamed body. sent: the peer may have acted on some attempt."""
 
     method: str
     path: str
@@ -76,7 +76,7 @@ class Call:
     read_response: bool
     follow: bool
     max_redirects: int
-    raise_for_status: bool | Callable[[Any], Awaitable[None]]
+    raise_for_status: bool | Callable[[Any], Awaitable[None]] | None
     ssl: Any
     decode: bool
     deadline: float | None
@@ -89,6 +89,12 @@ class Call:
     uploading: asyncio.Task[None] | None = None
     sent: bool = False
 
+    def add_headers(self, fields: list[tuple[str, str]]) -> None:
+        """Send these header fields too. The caller's own object stays as it is."""
+        self.headers += fields
+        if self.foreign:
+            self.given["headers"] = _headers(self.given.get("headers")) + fields
+
 
 def read_call(
     method: str,
@@ -96,7 +102,7 @@ def read_call(
     read_response: bool,
     options: dict[str, Any],
     defaults: Timeouts,
-    raise_for_status: bool = False,
+    raise_for_status: bool | None = None,
 ) -> Call:
     """Return the call that `options`, the keywords of `request`, describe.
 

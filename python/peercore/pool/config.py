@@ -35,7 +35,8 @@ class PeerConnectionPool:
     max_connections
         How many connections to the peer may be open.
     max_keepalive
-        How many connections the pool keeps after they have been idle for more than 2 s.
+        How many connections the pool keeps after they have been idle for more than 2 s. The limit applies only if you
+        set it. By default, the pool keeps all of them for `keepalive_timeout`.
     keepalive_timeout
         How long the pool keeps an idle connection.
     connect_timeout

@@ -17,8 +17,8 @@ class PeerConnection:
     """A connection reserved for one caller: ``async with pool.acquire(peer_id) as connection``.
 
     Its methods take, return and raise what those of the pool do. Requests wait for each other. When the peer ends the
-    connection, or it breaks, the next request takes another one from the pool. Belongs to the event loop it was
-    acquired on.
+    connection, or it breaks, the next request takes another one from the pool. So does a request that cannot be
+    repeated, if the peer may be about to close the idle connection. Belongs to the event loop it was acquired on.
     """
 
     def __init__(self, send: Send) -> None:

@@ -191,12 +191,8 @@ class StatusError(_ResponseError, base.ClientResponseError):
         return f"{self.status} {self.message}".rstrip()
 
 
-class ServerError(_ResponseError, base.ClientError):
-    """The peer responded to the last attempt with a status of 500 or more.
-
-    The error has the attributes of aiohttp's ``ClientResponseError``, such as ``status``. Its attribute ``body`` has
-    the response's body as bytes.
-    """
+class _ErrorWithBody(_ResponseError):
+    """Adds the attribute `body`."""
 
     def __init__(
         self,
@@ -209,11 +205,26 @@ class ServerError(_ResponseError, base.ClientError):
         super().__init__(status, message, headers, request_info)
         self.body = body
 
-    def _text(self) -> str:
-        return f"Server error: {self.status}"
-
     def __reduce__(self) -> tuple[Any, ...]:
         return type(self), (self.status, self.headers, self.body, self.message, self.request_info)
+
+
+class TooManyRequests(_ErrorWithBody, StatusError):
+    """The peer rejected the request with 429 and ``Retry-After``, and the pool cannot try again.
+
+    The error has the response's ``status`` and ``headers``, and its ``body`` as bytes.
+    """
+
+
+class ServerError(_ErrorWithBody, base.ClientError):
+    """The peer responded to the last attempt with a status of 500 or more.
+
+    The error has the attributes of aiohttp's ``ClientResponseError``, such as ``status``. Its attribute ``body`` has
+    the response's body as bytes.
+    """
+
+    def _text(self) -> str:
+        return f"Server error: {self.status}"
 
 
 class ServerStatusError(ServerError, StatusError):

@@ -11,13 +11,13 @@ from dataclasses import fields
 from typing import Any
 
 from peercore import _core
-from peercore.base import life_cycle, loop_io
+from peercore.base import life_cycle, loop_io, tracing
 from peercore.base.fork import reset_after_fork
 from peercore.base.monitored import monitored
 from peercore.base.native import native
 from peercore.base.task_group import TaskGroup
 from peercore.compat import V1_2
-from peercore.pool.attempts import perform
+from peercore.pool.attempts import perform, perform_traced
 from peercore.pool.breaker import CircuitBreaker, apply_settings, states_of
 from peercore.pool.call import Call, read_call
 from peercore.pool.config import CircuitState, ConnectionMetrics, PeerConnectionPool
@@ -31,6 +31,13 @@ from peercore.pool.tls import client_tls
 
 _CONFIG = frozenset(field.name for field in fields(PeerConnectionPool) if field.name not in ("peer_id", "base_url"))
 _TLS = ("verify", "ca_file", "client_cert", "client_key", "spki_pins")
+
+
+class _Default(int):
+    """A parameter's default that can be told from the same number given by a caller."""
+
+
+_MAX_KEEPALIVE = _Default(PeerConnectionPool.max_keepalive)
 
 
 class SessionsView(Mapping[str, Peer]):
@@ -68,7 +75,9 @@ class PooledConnectionManager(_core.HttpPool):
     default_max_connections, default_max_keepalive, default_keepalive_timeout
         The settings for peers that are registered without their own. `PeerConnectionPool` explains them.
     raise_for_status
-        Raise an exception for every status of 400 or more. A single request can also set this option.
+        With True, every status of 400 or more raises an exception. With False, the body of every 4xx response is
+        returned. By default it is too, but a 429 with ``Retry-After`` is retried and then raised. A single request can
+        also set this option.
     retry_timeouts
         Retry a request after a timeout. The default is True.
     retry_non_idempotent
@@ -99,10 +108,10 @@ class PooledConnectionManager(_core.HttpPool):
     def __init__(
         self,
         default_max_connections: int = 10,
-        default_max_keepalive: int = 5,
+        default_max_keepalive: int = _MAX_KEEPALIVE,
         default_keepalive_timeout: int = 30,
         *,
-        raise_for_status: bool = False,
+        raise_for_status: bool | None = None,
         retry_timeouts: bool | None = None,
         retry_non_idempotent: bool | None = None,
         retry_jitter: float | None = None,
@@ -114,7 +123,9 @@ class PooledConnectionManager(_core.HttpPool):
         compat: str | None = None,
     ) -> None:
         self.default_max_connections = default_max_connections
-        self.default_max_keepalive = default_max_keepalive
+        self._keepalive_given = default_max_keepalive is not _MAX_KEEPALIVE
+        self._keepalive_given_for: set[str] = set()  # peer ids
+        self.default_max_keepalive = default_max_keepalive if self._keepalive_given else int(_MAX_KEEPALIVE)
         self.default_keepalive_timeout = default_keepalive_timeout
         self._options = HttpPoolOptions(
             raise_for_status=raise_for_status,
@@ -162,6 +173,7 @@ class PooledConnectionManager(_core.HttpPool):
         """
         with self._peers_lock:
             self._pools.clear()
+            self._keepalive_given_for.clear()
             self._circuit_breakers.clear()
             if not self._options.v1_2:
                 self._metrics.clear()
@@ -238,8 +250,12 @@ class PooledConnectionManager(_core.HttpPool):
                 if config.base_url != (peer or before).base_url:  # what failed was the old address
                     breaker.state, breaker.failure_count = CircuitState.CLOSED, 0
             self._pools[peer_id] = config
+            if keepalive_given := self._keepalive_given or "max_keepalive" in kwargs:
+                self._keepalive_given_for.add(peer_id)
+            elif before is not None:
+                self._keepalive_given_for.discard(peer_id)
             if peer is not None:
-                peer.reconfigure(config, tls)
+                peer.reconfigure(config, tls, keepalive_given)
                 # Other keywords can be mutable or name files, and v1.2's side has something to do at every call.
                 peer.note_registration(arguments if kwargs.keys() <= _CONFIG and not self._options.v1_2 else None)
                 self._publish(peer)
@@ -248,9 +264,11 @@ class PooledConnectionManager(_core.HttpPool):
         return config
 
     def _new_breaker(self, config: PeerConnectionPool) -> CircuitBreaker:
-        return CircuitBreaker(
+        breaker = CircuitBreaker(
             config.failure_threshold, config.recovery_timeout, config.half_open_max_calls, compat=self._options.compat
         )
+        breaker._peer_id = config.peer_id
+        return breaker
 
     def _find_peer(self, peer_id: str) -> Peer | None:
         """Return a registered peer. It is made at its first use: that takes five times as long as registering."""
@@ -265,7 +283,8 @@ class PooledConnectionManager(_core.HttpPool):
         # Callers may have emptied v1.2's two tables, which does not unregister a peer.
         breaker = self._circuit_breakers.get(peer_id) or self._new_breaker(config)
         metrics = self._metrics.get(peer_id) or ConnectionMetrics()
-        peer = self._peers[peer_id] = Peer(peer_id, config, breaker, metrics, self._options, tls)
+        keepalive_given = peer_id in self._keepalive_given_for
+        peer = self._peers[peer_id] = Peer(peer_id, config, breaker, metrics, self._options, tls, keepalive_given)
         self._publish(peer)
         return peer
 
@@ -288,6 +307,7 @@ class PooledConnectionManager(_core.HttpPool):
         """
         with self._peers_lock:
             self._pools.pop(peer_id, None)
+            self._keepalive_given_for.discard(peer_id)
             self._circuit_breakers.pop(peer_id, None)
             self._metrics.pop(peer_id, None)
             if peer_id in self._peers:
@@ -333,7 +353,8 @@ class PooledConnectionManager(_core.HttpPool):
         TypeError, ValueError
             An argument is invalid. Nothing was sent.
         aiohttp.ClientError
-            The last attempt failed. For a status of 500 or more, the error is a `ServerError`.
+            The last attempt failed. For a status of 500 or more, the error is a `ServerError`. For a 429 with
+            ``Retry-After``, it is a `TooManyRequests`.
         asyncio.TimeoutError
             The last attempt took longer than ``total_timeout``, or the ``deadline`` has passed.
         json.JSONDecodeError, UnicodeDecodeError
@@ -414,10 +435,10 @@ class PooledConnectionManager(_core.HttpPool):
             connection.end()
             lease.end()
 
-    async def _perform(self, peer: Peer, call: Call) -> Any:
+    def _perform(self, peer: Peer, call: Call) -> Coroutine[Any, Any, Any]:
         if self._options.v1_2 and peer.config.max_retries < 1:
             raise ConnectionPoolError(f"Request to peer {peer.peer_id} failed")
-        return await perform(peer, call)
+        return perform(peer, call) if tracing.provider() is None else perform_traced(peer, call)
 
     async def _continue(
         self,

@@ -16,7 +16,7 @@ MAX_SPIN_S = 0.01
 class HttpPoolOptions(NamedTuple):
     """The options that v1.2 does not have. None is the default, which `compat` decides."""
 
-    raise_for_status: bool = False
+    raise_for_status: bool | None = None  # None, also when resolved: of the 4xx, only a 429 with Retry-After raises
     retry_timeouts: bool | None = None
     retry_non_idempotent: bool | None = None
     retry_jitter: float | None = None
@@ -43,7 +43,7 @@ class HttpPoolOptions(NamedTuple):
         if not 0 <= self.receive_spin <= MAX_SPIN_S:
             raise ValueError(f"receive_spin must be from 0 to {MAX_SPIN_S} seconds, got {self.receive_spin!r}")
         return HttpPoolOptions(
-            raise_for_status=self.raise_for_status,
+            raise_for_status=_choice(self.raise_for_status, False) if v1_2 else self.raise_for_status,
             retry_timeouts=_choice(self.retry_timeouts, not v1_2),
             retry_non_idempotent=_choice(self.retry_non_idempotent, v1_2),
             retry_jitter=jitter,

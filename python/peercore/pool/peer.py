@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import base64
+import sys
 from collections import OrderedDict
 from collections.abc import Hashable
 from contextlib import suppress
@@ -41,6 +42,7 @@ class Peer:
         "sessions",
         "base_url",
         "_limits",
+        "_keepalive_given",
         "_tls",
         "_ca_versions",
         "_registration",
@@ -57,6 +59,7 @@ class Peer:
         metrics: ConnectionMetrics,
         options: HttpPoolOptions,
         tls: dict[str, Any],
+        keepalive_given: bool,
     ) -> None:
         self.peer_id = peer_id
         self.config = config
@@ -70,6 +73,7 @@ class Peer:
         self.cookies = Cookies()
         self.sessions = Sessions()
         self._tls = tls
+        self._keepalive_given = keepalive_given
         self._ca_versions: dict[str, Hashable] = {}  # of the files that variants have read
         self._registration: tuple[Any, ...] | None = None
         self._variants: OrderedDict[Any, _core.HttpPeer] = OrderedDict()
@@ -81,7 +85,7 @@ class Peer:
 
     def _connect(self) -> _core.HttpPeer:
         """Return the connections for the present settings. Those are noted, because callers can change `config`."""
-        self.base_url, self._limits = self.config.base_url, _limits_of(self.config)
+        self.base_url, self._limits = self.config.base_url, self._limits_of(self.config)
         return self._connect_to(self.base_url, self._tls)
 
     def _connect_to(self, url: str, tls: dict[str, Any]) -> _core.HttpPeer:
@@ -94,11 +98,11 @@ class Peer:
                     raise TypeError(f"{name} must be a number, not {value!r}")
             return _core.HttpPeer(
                 ascii_url(url),
-                raise_for_status=options.raise_for_status,
+                raise_for_status=bool(options.raise_for_status),
                 step_directly=options.step_directly,
                 receive_spin=options.receive_spin,
                 max_connections=config.max_connections,
-                max_keepalive=config.max_keepalive,
+                max_keepalive=self._max_keepalive(config),
                 keepalive_timeout=config.keepalive_timeout,
                 max_answer_bytes=options.max_answer_bytes,
                 tls=tls,
@@ -107,6 +111,14 @@ class Peer:
         except (ValueError, TypeError) as error:
             kind = TypeError if isinstance(error, TypeError) else ValueError
             raise kind(f"peer {self.peer_id!r} at {url!r}: {error}") from None
+
+    def _max_keepalive(self, config: PeerConnectionPool) -> int:
+        """The default limits nothing, as in v1.2, so that the connections of one burst serve the next."""
+        is_set = self._keepalive_given or config.max_keepalive != PeerConnectionPool.max_keepalive
+        return config.max_keepalive if is_set else sys.maxsize
+
+    def _limits_of(self, config: PeerConnectionPool) -> tuple[int, int, int]:
+        return config.max_connections, self._max_keepalive(config), config.keepalive_timeout
 
     @property
     def connections(self) -> int:
@@ -173,9 +185,9 @@ class Peer:
 
     # -- lifetime
 
-    def reconfigure(self, config: PeerConnectionPool, tls: dict[str, Any]) -> None:
+    def reconfigure(self, config: PeerConnectionPool, tls: dict[str, Any], keepalive_given: bool) -> None:
         """Apply new settings. Connections that were made with other settings finish their requests and close."""
-        old, self.config = self.native, config
+        old, self.config, self._keepalive_given = self.native, config, keepalive_given
         if old is not None and self._connections_fit(config, tls):
             return
         self._tls, self._ca_versions, new = tls, {}, None
@@ -201,7 +213,7 @@ class Peer:
         return self._registration == present and not self._ca_versions
 
     def _connections_fit(self, config: PeerConnectionPool, tls: dict[str, Any]) -> bool:
-        if config.base_url != self.base_url or _limits_of(config) != self._limits or tls != self._tls:
+        if config.base_url != self.base_url or self._limits_of(config) != self._limits or tls != self._tls:
             return False
         versions = self._ca_versions
         return not versions or all(file_version(path) == version for path, version in list(versions.items()))
@@ -267,10 +279,6 @@ class OverriddenAdmission:
             await breaker.record_success()
         elif outcome == "failure":
             await breaker.record_failure()
-
-
-def _limits_of(config: PeerConnectionPool) -> tuple[int, int, int]:
-    return config.max_connections, config.max_keepalive, config.keepalive_timeout
 
 
 def default_fields(url: str, keepalive_timeout: float) -> list[tuple[str, str]]:

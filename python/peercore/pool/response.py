@@ -15,6 +15,7 @@ from functools import cached_property
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from peercore import _core
 from peercore.pool.body_reader import BodyReader
 from peercore.pool.error_import import import_errors
 
@@ -214,7 +215,7 @@ class FullResponse(_ResponseHead):
 
     def json(self) -> Any:
         """Parse the content as JSON, whatever its content type is. Invalid JSON raises `json.JSONDecodeError`."""
-        return _loads(self.content.decode(charset_of(self.content_type)))
+        return _read_json(self.content, self.content_type)
 
 
 class _Done:
@@ -381,9 +382,17 @@ class _Source:
                 self._loop.call_soon_threadsafe(self._exchange.cancel)
 
 
+def _read_json(content: bytes, content_type: str) -> Any:
+    charset = charset_of(content_type)
+    if charset.lower() == "utf-8":
+        with suppress(RecursionError):  # reported below
+            return _core.read_json(bytes(content))
+    return _loads(content.decode(charset))
+
+
 def _loads(text: str, loads: Callable[[str], Any] = json.loads) -> Any:
     try:
-        return loads(text)
+        return _core.read_json(text) if loads is json.loads else loads(text)
     except RecursionError:
         raise json.JSONDecodeError("JSON is nested too deeply", text, 0) from None
 
@@ -419,5 +428,5 @@ def body_value(content: bytes, content_type: str) -> Any:
     """
     if "application/json" in content_type.lower():
         content = content.strip()
-        return _loads(content.decode(charset_of(content_type))) if content else None
+        return _read_json(content, content_type) if content else None
     return content.decode(charset_of(content_type))

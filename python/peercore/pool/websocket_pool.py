@@ -246,13 +246,14 @@ class WebSocketConnectionPool:
         )
         if kwargs:
             apply_options(config, kwargs, self._options.ignore_unknown_options)
-        self._circuit_breakers[peer_id] = CircuitBreaker(
+        breaker = self._circuit_breakers[peer_id] = CircuitBreaker(
             config.failure_threshold,
             config.recovery_timeout,
             config.half_open_max_calls,
             clock=None if self._options.clock is time.monotonic else self._options.clock,
             compat=self._options.compat,
         )
+        breaker._peer_id = peer_id
         if (link := self._links.get(peer_id)) is not None:
             link.received -= self._received(peer_id)  # traffic that only the old metrics show still counts as traffic
         self._configs[peer_id], self._metrics[peer_id] = config, WebSocketMetrics()  # the breaker may refuse a setting

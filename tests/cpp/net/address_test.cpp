@@ -59,17 +59,24 @@ TEST(Address, ThoseOfThisMachineAloneHaveAShortcut) {
   EXPECT_FALSE(Address::unix_socket("/a").value().shortcut());
 }
 
-std::vector<std::string> order(const std::vector<std::string>& hosts) {
+std::vector<std::string> order(const std::vector<std::string>& hosts, std::size_t rotation = 0) {
   std::vector<Address> addresses;
   for (const std::string& host : hosts) {
     addresses.push_back(*Address::numeric(host, 1));
   }
   std::vector<std::string> shown_in_order;
-  for (const Address& address : interleave_families(addresses)) {
+  for (const Address& address : interleave_families(addresses, rotation)) {
     const std::string text = address.text();
     shown_in_order.push_back(text.substr(0, text.rfind(':')));
   }
   return shown_in_order;
+}
+
+TEST(InterleaveFamilies, ARotationKeepsThePreferredFamilyFirst) {
+  EXPECT_THAT(order({"::1", "0.0.0.1"}, 1), ElementsAre("[::1]", "0.0.0.1"));
+  EXPECT_THAT(order({"::1", "0.0.0.1", "::2", "0.0.0.2", "::3"}, 5),
+              ElementsAre("[::3]", "0.0.0.2", "[::1]", "0.0.0.1", "[::2]"));
+  EXPECT_THAT(order({}, 1), ElementsAre());
 }
 
 TEST(InterleaveFamilies, TheFamilyOfTheFirstBegins) {

@@ -320,5 +320,27 @@ TEST_F(HttpOriginTest, TheNthSystemCallFails) {
   }
 }
 
+TEST_F(HttpOriginTest, NewConnectionsTakeTheAddressesOfANameInTurn) {
+  const Listener second(*Address::numeric("127.0.0.2", listener.port()));
+  const Resolver::Addresses addresses{listener.address(), second.address(), *Address::numeric("127.0.0.3", 0)};
+  const auto lookup = [addresses](const std::string& /*host*/) { return Result<Resolver::Addresses>(addresses); };
+  const auto resolver = std::make_shared<Resolver>(IoThread::shared(), loop.clock, ResolverConfig{}, lookup);
+  HttpLoop named(*loop.driver, Dialer(*loop.driver, resolver));
+  HttpOriginSettings settings;
+  settings.target.host = "replicas.test";
+  settings.target.port = listener.port();
+  HttpOrigin replicas(named, settings);
+  const Listener& first = listener;
+  for (const Listener* expected : {&first, &second, &first, &first, &second}) {  // the third address refuses
+    Request request;
+    replicas.submit(request.exchange);
+    loop.run_until([&] { return request.exchange.sent(); });
+    replicas.cancel(request.exchange);
+    pollfd waiting{expected->fd(), POLLIN, 0};
+    ASSERT_EQ(::poll(&waiting, 1, 30'000), 1);
+    EXPECT_TRUE(expected->accept().is_open());
+  }
+}
+
 }  // namespace
 }  // namespace peercore::net::testing

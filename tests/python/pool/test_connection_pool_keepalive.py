@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 import asyncio
+import io
 import threading
+from contextlib import AsyncExitStack
+from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
 import aiohttp
 import pytest
-from pool_managers import PEER, manager_for
+from pool_managers import PEER, make_manager, manager_for
+from waiting import until
 
 from peercore.bench.http_bodies import SMALL
 from peercore.bench.nginx import Nginx, running
@@ -64,3 +68,52 @@ async def test_a_cancelled_request_leaves_the_wait_queue_at_once() -> None:
             await first
             await manager.post(PEER, "/third")
             assert [each.target for each in server.requests] == ["/first", "/third"]
+
+
+@pytest.mark.integration
+async def test_only_a_max_keepalive_that_the_caller_has_set_closes_connections(nginx_server: Nginx) -> None:
+    async with make_manager() as plain, make_manager(default_max_keepalive=5) as limited:
+        register = partial(plain.register_peer, base_url=nginx_server.url, keepalive_timeout=600)
+        default = register("default").max_keepalive
+        assert (default, type(default)) == (5, int)
+        register("no longer", max_keepalive=5)
+        register("later")
+        plain.snapshot()  # from now on these peers are in use
+        register("no longer")
+        register("later", max_keepalive=5)
+        register("given", max_keepalive=5)
+        register("assigned").max_keepalive = 3
+        limited.register_peer("inherited", nginx_server.url)
+        peers = [(manager, peer_id) for manager in (plain, limited) for peer_id in manager._pools]
+        for manager, peer_id in peers:
+            await asyncio.gather(*(manager.get(peer_id, "/small") for _ in range(8)))
+        expected = {"default": 8, "no longer": 8, "later": 5, "given": 5, "assigned": 3, "inherited": 5}
+        await until(lambda: {each: manager._sessions[each].connections for manager, each in peers} == expected)
+
+
+async def connections_for_two_requests(way: str, method: str, keep_alive: str, idle_s: float) -> int:
+    options = {"max_headers": 99} if way == "through aiohttp" else {}
+    with ScriptedServer([forever(request(), send(json_answer(headers={"Keep-Alive": keep_alive})))]) as server:
+        async with manager_for(server.url, keepalive_timeout=600) as manager, AsyncExitStack() as stack:
+            call = partial(manager.request, PEER)
+            if way == "reserved":
+                call = (await stack.enter_async_context(manager.acquire(PEER))).request
+            await call("GET", "/", **options)
+            await asyncio.sleep(idle_s / 2)
+            if way == "reserved meanwhile":  # which the server does not notice
+                async with manager.acquire(PEER):
+                    pass
+            await asyncio.sleep(idle_s / 2)
+            await call(method, "/", data=io.BytesIO(b"stream") if method == "PUT" else None, **options)
+        return len(server.connections)
+
+
+@pytest.mark.integration
+async def test_what_cannot_be_repeated_avoids_a_connection_that_may_be_about_to_close() -> None:
+    expected = {("reserved meanwhile", "POST", "max=9", 4.1): 2}
+    for way in ("natively", "reserved", "through aiohttp"):
+        expected[way, "POST", "max=9", 4.1] = expected[way, "PUT", "max=9", 4.1] = 2
+        expected[way, "POST", "timeout=2", 1.1] = 2
+        expected[way, "GET", "max=9", 4.1] = expected[way, "POST", "max=9, timeout=600", 4.1] = 1
+    found = await asyncio.gather(*(connections_for_two_requests(*case) for case in expected))
+    assert dict(zip(expected, found, strict=True)) == expected

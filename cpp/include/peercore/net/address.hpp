@@ -36,6 +36,7 @@ struct Address {
 };
 
 /// Alternates the families, starting with the first address's and otherwise keeping the order (RFC 8305 section 4).
-[[nodiscard]] std::vector<Address> interleave_families(const std::vector<Address>& addresses);
+/// Each family's addresses are rotated by `rotation` places.
+[[nodiscard]] std::vector<Address> interleave_families(const std::vector<Address>& addresses, std::size_t rotation = 0);
 
 }  // namespace peercore::net

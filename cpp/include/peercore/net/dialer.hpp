@@ -32,6 +32,8 @@ struct DialTarget {
   bool shortcut = false;
   /// Instead of `tls`: creates each connection's TLS codec.
   std::function<std::unique_ptr<TlsCodec>(std::string server_name, TlsBuffers& buffers)> tls_codec{};
+  /// Which of a family's addresses is tried first. Counting it up spreads connections over the replicas of a name.
+  std::size_t rotation = 0;
 
   /// "host:port" or the path, as errors name it.
   [[nodiscard]] std::string text() const;

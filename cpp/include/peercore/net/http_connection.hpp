@@ -35,17 +35,15 @@ class HttpConnection final : private Poller::Handler {
   void dial(Seconds deadline);
   /// Sends the exchange on an idle connection.
   void start(HttpExchange& exchange);
-  /// Becomes idle. `keep_for`: how long the peer keeps it.
-  void rest(Seconds now, Seconds keep_for) noexcept {
-    idle_since_ = now;
-    keep_for_ = keep_for;
-  }
+  /// A response has ended, so the peer counts the connection as idle from `now` on.
+  void rest(Seconds now) noexcept { idle_since_ = now; }
   /// Writes as much of the rest of the request as the socket takes. False when the connection may have been destroyed.
   bool flush();
   /// Resumes reading after the observer has taken the buffered body.
   void resume();
   /// Whether the peer closed it, or sent unsolicited bytes, while it was idle. Right after the last response, a request
-  /// that can be resent is not worth the system call.
+  /// that can be resent is not worth the system call. For any other request, a connection that the peer may be about to
+  /// close is stale too.
   [[nodiscard]] bool stale(Seconds now, bool repeatable);
   /// Whether the request is sent completely and the response is being read.
   [[nodiscard]] bool waits_for_peer() const noexcept;

@@ -136,6 +136,7 @@ class HttpOrigin final : private TimerHeap::Handler {
   Timer expiry_;
   Seconds expiry_at_ = pool::PeerSlots::kForever;
   Counters counters_;
+  std::size_t dials_ = 0;
 };
 
 /// What several origins have counted together.

@@ -18,8 +18,8 @@
 namespace peercore::net {
 
 struct ResolverConfig {
-  /// The cache lifetime. getaddrinfo reports no TTL; 30 s lets a moved service be found soon.
-  Seconds ttl{30.0};
+  /// The cache lifetime. getaddrinfo reports no TTL; 10 s, as in aiohttp, finds a moved service soon.
+  Seconds ttl{10.0};
   /// The same for failures: long enough for concurrent callers to share one.
   Seconds negative_ttl{1.0};
   /// The limit on cached names, and again on pending lookups. The entry that expires first is evicted.

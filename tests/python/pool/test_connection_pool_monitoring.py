@@ -1,0 +1,125 @@
+"""What an operator sees of the pools: log lines and traces."""
+
+from __future__ import annotations
+
+import logging
+from typing import Any
+from unittest.mock import AsyncMock
+
+import aiohttp
+import pytest
+from pool_managers import OK, PEER, Delays, busy, manager_for, outcome
+
+from peercore.base.log_throttle import LogThrottle
+from peercore.pool import failure_log
+from peercore.services.connection_pool import CircuitBreaker, WebSocketConnectionPool
+from tests.servers.misbehaviour import FLAWLESS
+from tests.servers.scripted import ScriptedServer, answer, forever, respond
+
+PARENT = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01"
+BY_PATH = [forever(respond(lambda request: answer(status=int(request.target[1:4]))))]
+
+
+@pytest.fixture(autouse=True)
+def now(monkeypatch: pytest.MonkeyPatch) -> list[float]:
+    """The time of fresh throttles, which admit three lines a minute."""
+    now = [0.0]
+    for name in ("_retries", "_probes", "_outages"):
+        monkeypatch.setattr(failure_log, name, LogThrottle(3, 60.0, lambda: now[0]))
+    return now
+
+
+async def test_retries_are_logged_throttled_and_without_secrets(
+    delays: Delays, caplog: pytest.LogCaptureFixture, now: list[float]
+) -> None:
+    with ScriptedServer(busy()) as server:
+        url = server.url.replace("//", "//me:hunter2@")
+        async with manager_for(url, {"retry_jitter": 0}, max_retries=6, failure_threshold=2) as manager:
+            for _ in range(2):
+                await outcome(manager.get(PEER, "/hunter2?key=hunter2", headers={"X-Key": "hunter2"}))
+                now[0] += 60
+    first = "Attempt 1 of a GET request to peer peer failed (ServerError, status 503): retrying in 1.0 s"
+    opened = "Circuit breaker is now OPEN for peer peer"
+    assert caplog.messages[::3] == [first, f"{first} (2 similar lines were left out)", opened]
+    assert "hunter2" not in repr([vars(record) for record in caplog.records])
+
+
+@pytest.mark.parametrize("of_manager", [{}, {"compat": "v1.2"}])
+async def test_each_change_of_a_breaker_is_logged_once(
+    caplog: pytest.LogCaptureFixture, of_manager: dict[str, Any]
+) -> None:
+    caplog.set_level(logging.INFO, "services.connection_pool")
+    with ScriptedServer(BY_PATH) as server:
+        async with manager_for(server.url, of_manager, failure_threshold=2, recovery_timeout=0) as manager:
+            for status in [503] * 3 + [200] * 5:
+                await outcome(manager.get(PEER, f"/{status}"))
+    states = ["OPEN", "HALF_OPEN", "OPEN", "HALF_OPEN", "CLOSED"]
+    assert caplog.messages == [f"Circuit breaker is now {state} for peer peer" for state in states]
+    assert [record.levelname for record in caplog.records] == ["WARNING"] + ["INFO"] * 4
+
+
+async def test_a_breaker_outside_a_pool_logs_too(caplog: pytest.LogCaptureFixture) -> None:
+    caplog.set_level(logging.INFO, "services.connection_pool")
+    breaker = CircuitBreaker(1, 0, 1)
+    await breaker.record_failure()
+    await breaker.can_execute()
+    await breaker.record_success()
+    assert caplog.messages == [f"Circuit breaker is now {state}" for state in ("OPEN", "HALF_OPEN", "CLOSED")]
+
+
+async def test_a_websockets_breaker_names_its_peer(caplog: pytest.LogCaptureFixture) -> None:
+    pool = WebSocketConnectionPool()
+    pool.register_peer("bob", "ws://127.0.0.1/", failure_threshold=1)
+    await outcome(pool.accept_connection("bob", AsyncMock(accept=AsyncMock(side_effect=OSError))))
+    assert caplog.messages == ["Circuit breaker is now OPEN for peer bob"]
+
+
+@pytest.fixture
+def spans(monkeypatch: pytest.MonkeyPatch) -> list[Any]:
+    """The spans that have ended, under a provider that lasts for one test."""
+    sdk = pytest.importorskip("opentelemetry.sdk.trace")
+    ended: list[Any] = []
+    provider, processor = sdk.TracerProvider(shutdown_on_exit=False), sdk.SpanProcessor()
+    processor.on_end = ended.append
+    provider.add_span_processor(processor)
+    monkeypatch.setattr("opentelemetry.trace._TRACER_PROVIDER", provider)
+    return ended
+
+
+@pytest.mark.parametrize("options", [{}, {"max_headers": 99}], ids=["natively", "through aiohttp"])
+async def test_a_request_continues_the_callers_trace(spans: list[Any], options: dict[str, Any]) -> None:
+    from opentelemetry import trace
+
+    headers = {"X-Own": "1"}
+    with ScriptedServer(FLAWLESS) as server:
+        async with manager_for(server.url) as manager:
+            with trace.get_tracer("test").start_as_current_span("order"):
+                await manager.post(PEER, "/?key=secret", headers=headers, **options)
+                await manager.submit(PEER, "POST", "/", headers=headers, **options)
+                await manager.get(PEER, "/", headers={"TraceParent": PARENT}, **options)
+    (*clients, order), (*traced, own) = spans, server.requests
+    for span, request in zip(clients, traced, strict=True):
+        assert request.headers["traceparent"].startswith(
+            f"00-{order.context.trace_id:032x}-{span.context.span_id:016x}"
+        )
+        assert (request.headers["x-own"], span.parent.span_id) == ("1", order.context.span_id)
+        assert dict(span.attributes) == {"http.request.method": "POST", "peer.service": PEER}
+    assert (own.headers["traceparent"], own.head.lower().count(b"traceparent")) == (PARENT, 1)
+    assert headers == {"X-Own": "1"}
+
+
+async def test_a_failed_requests_span_has_its_status(spans: list[Any]) -> None:
+    with ScriptedServer(BY_PATH) as server:
+        async with manager_for(server.url) as manager:
+            with pytest.raises(aiohttp.ClientResponseError):
+                await manager.get(PEER, "/404", raise_for_status=True)
+    assert [span.attributes["error.type"] for span in spans] == ["404"]
+
+
+async def test_without_a_provider_a_request_stays_on_the_fast_path(monkeypatch: pytest.MonkeyPatch) -> None:
+    pytest.importorskip("opentelemetry.trace")
+    monkeypatch.delattr("peercore.pool.manager.read_call")
+    with ScriptedServer(FLAWLESS) as server:
+        async with manager_for(server.url) as manager:
+            assert await manager.get(PEER, "/") == OK
+    assert "traceparent" not in server.requests[0].headers
