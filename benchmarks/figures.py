@@ -15,20 +15,16 @@ from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from itertools import groupby
 from pathlib import Path
-from typing import NamedTuple
 
 from benchmarks.connection_pool import epoll_server
-from benchmarks.connection_pool.parts import SINGLE_NGINX
 from benchmarks.measurements import SUBJECTS, page
-from benchmarks.rate_limiter import server
 from peercore.bench import components, plot
-from peercore.bench.baseline import OURS
-from peercore.bench.connection_pool import CONCURRENT
 from peercore.bench.harness import installed
 from peercore.bench.report import Report, Row, Section
 from peercore.bench.report_page import rows_table
 from peercore.bench.rounds import Spread
 from peercore.bench.scale import FULL
+from peercore.bench.short import BARS, Headline
 
 ROOT = Path(__file__).parents[1]
 FIGURES = Path("benchmarks/figures.json")
@@ -39,29 +35,7 @@ START, END = "<!-- figures -->", "<!-- /figures -->"
 """The README's table stands between these lines."""
 
 
-class Headline(NamedTuple):
-    """A bar or a row of the README. row: its name in the report."""
-
-    label: str
-    component: str
-    row: str
-    opponent: str = OURS
-
-
-_LIMITER, _QUEUE, _REGISTRY, _POOL, _ROUTER, _ = components.SERVICES
 _VETH = "TCP between network namespaces"
-BARS = (
-    Headline("find_by_capability among 10,000", _REGISTRY, "find_by_capability, 10,000 entries, 200 hits"),
-    Headline("on_gossip with 100 newer entries", _REGISTRY, "on_gossip, 100 newer entries"),
-    Headline("route_message to 10 of 10,000", _ROUTER, "MULTICAST: 10,000 agents, 10 match"),
-    Headline("route_message to a peer", _ROUTER, "route_message to a peer"),
-    Headline("check_rate_limit", _LIMITER, "check_rate_limit, all admitted"),
-    Headline("a whole FastAPI server", _LIMITER, server.NAME),
-    Headline("HTTP get, 50 in flight", _POOL, f"{CONCURRENT.name}, epoll server"),
-    Headline("HTTP get, one at a time", _POOL, f"{SINGLE_NGINX.name}, nginx"),
-    Headline("durable enqueue, 100 at once", _QUEUE, "durable enqueue, 100 waiting, rollback journal"),
-    Headline("durable enqueue, one at a time", _QUEUE, "durable enqueue, one at a time, rollback journal"),
-)
 ROWS = (
     Headline("an MCP tool call", "agents", f"tools/call, mcp.Client over a link, {_VETH}, p50", "Streamable HTTP"),
     Headline("a task, until its result", "tasks", "one task, from submit to its result, p50", "Celery"),

@@ -5,8 +5,7 @@ from __future__ import annotations
 import math
 from typing import NamedTuple
 
-from benchmarks.connection_pool.parts import SINGLE_NGINX
-from peercore.bench.connection_pool import CONCURRENT
+from peercore.bench.connection_pool import CONCURRENT, SINGLE_NGINX
 from peercore.bench.report import Report, Row, Section
 from peercore.bench.report_page import rows_table
 from peercore.bench.table import conditions

@@ -30,6 +30,7 @@ from peercore.bench.connection_pool import (
     LARGER,
     NGINX,
     SINGLE,
+    SINGLE_NGINX,
     TLS,
     UNIT,
     Open,
@@ -52,7 +53,6 @@ STREAMS: dict[str, Open] = {"asyncio streams, json.loads": http_clients.streams}
 _ALL = AIOHTTP | WREQ | AIOSONIC | STREAMS
 _TRANSFERS = 4
 _large = partial(Task, counts=(40, 8), in_flight=_TRANSFERS)
-SINGLE_NGINX = replace(SINGLE, name="GET small JSON, one at a time, p50", server=NGINX)
 _COMPARISONS = (
     (CONCURRENT, _ALL),
     (SINGLE, AIOHTTP | AIOSONIC),

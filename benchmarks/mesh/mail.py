@@ -20,7 +20,7 @@ from typing import Any
 import peercore
 from benchmarks import servers
 from peercore.bench.child_environment import without_leak_check
-from peercore.bench.harness import PEERCORE
+from peercore.bench.harness import PEERCORE, require
 from peercore.bench.queue_disk import on_disk
 from peercore.bench.report import Row, compared
 from peercore.bench.report_page import rows_table
@@ -60,6 +60,7 @@ def _cpu_ns(processes: Sequence[_Process | servers.Server], count: int, work: Ca
 
 
 def _direct(stack: ExitStack, folder: Path, scale: Scale) -> list[Row]:
+    require("nats")
     server = stack.enter_context(servers.nats("--jetstream", "--store_dir", str(folder / "jetstream")))
     consumer, publisher = (_Process(stack, _OWN, "jetstream", server.url) for _ in range(2))
     consumer.ask("subscribe")

@@ -11,7 +11,7 @@ from types import ModuleType
 
 from benchmarks.memory import memory_row, probed, resident_bytes
 from peercore.bench import multi_hop_router as shipped
-from peercore.bench.harness import Parts
+from peercore.bench.harness import Parts, require
 from peercore.bench.hop_line import HopNode, connect, running
 from peercore.bench.multi_hop_router import MANY, PAYLOAD, TEXT, HopBench
 from peercore.bench.report import Row, compared
@@ -28,6 +28,7 @@ def travel_rows(bench: HopBench) -> list[Row]:
     """Time per message of a burst, and the median time of single messages, from the first node to the last.
 
     Both sides' nodes run under uvicorn; the other side's one fixed URL is resolved to the next hop."""
+    require("uvicorn")
     bursts, alone = [], []
     opponent_name, opponent_file = bench.services.name, bench.services.file(bench.SERVICE)
     with ExitStack() as stack:

@@ -11,12 +11,11 @@ import tempfile
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager
 from functools import partial
-from importlib.util import find_spec
 from pathlib import Path
 
 from benchmarks.wrk import microseconds_per_request
 from peercore.bench.child_environment import without_leak_check
-from peercore.bench.harness import Bench
+from peercore.bench.harness import Bench, require
 from peercore.bench.report import Row, compared
 from peercore.bench.rounds import ResultsDiffer, Side, interleave
 
@@ -28,8 +27,10 @@ _START_S = 120
 def server_rows(bench: Bench) -> list[Row]:
     """Time per request of the same program, started by `python` and by `python -m peercore run`."""
     opponent = bench.services
-    if not (shutil.which("wrk") and find_spec("uvicorn") and (opponent.folder / "registry.py").is_file()):
-        return [Row(NAME, "µs", absent="not installed", note="needs wrk, uvicorn, and a registry.py to compare with")]
+    require("fastapi", "uvicorn")
+    opponent.file("registry")
+    if not shutil.which("wrk"):
+        return [Row(NAME, "µs", absent="not installed", note="apt-get install wrk")]
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         (folder / "services").symlink_to(opponent.folder)

@@ -15,7 +15,7 @@ from typing import Any
 from benchmarks.namespaces import FAR, Host, NoNamespaces, pair
 from benchmarks.servers import program, temporary_folder
 from peercore.bench.child_environment import without_leak_check, without_preload
-from peercore.bench.harness import PEERCORE, Bench, Parts
+from peercore.bench.harness import PEERCORE, Bench, Parts, require
 from peercore.bench.report import Row, compared
 from peercore.bench.rounds import ResultsDiffer, Side, interleave
 
@@ -50,6 +50,7 @@ def _members(stack: ExitStack, near: Host, far: Host) -> tuple[_End, _End]:
 
 def _clients(stack: ExitStack, near: Host, far: Host) -> tuple[_End, _End]:
     """The server is on the reader's host, so the data crosses the line once, as ours does."""
+    require("nats")
     folder = stack.enter_context(temporary_folder())
     command = far.command(program("nats-server"), "--addr", FAR, "--jetstream", "--store_dir", str(folder))
     stack.callback(stack.enter_context(Popen(command, stderr=DEVNULL, env=without_preload())).kill)

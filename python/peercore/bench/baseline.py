@@ -44,6 +44,15 @@ class Opponent:
         return load_file(self.file(component))
 
 
+class _Alone(Opponent):
+    def load(self, component: str) -> ModuleType:
+        return importlib.import_module(f"peercore.services.{component}")
+
+
+ALONE = _Alone(Path(peercore.__file__).with_name("services"), "none")
+"""For want of other services, peercore takes both sides, so that the work and its checks stay as they are."""
+
+
 def load_file(path: Path) -> ModuleType:
     """Import the service in `path` under a name of our own; its sibling modules are importable while it loads.
 

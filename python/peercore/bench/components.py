@@ -6,14 +6,15 @@ import asyncio
 import importlib
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import ExitStack, closing
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
 from peercore.bench import baseline, environment, fresh_process, nginx
-from peercore.bench.baseline import NoBaseline, Opponent
+from peercore.bench.baseline import ALONE, NoBaseline, Opponent
 from peercore.bench.harness import Bench
 from peercore.bench.queue_disk import Disk, on_disk
-from peercore.bench.report import Report, Result, Section
+from peercore.bench.report import Report, Result, Row, Section
 from peercore.bench.rounds import nothing_logged
 from peercore.bench.scale import Scale
 
@@ -31,20 +32,21 @@ _ONLY_IN_CHECKOUT = (
     *("agents", "mesh", "gateway", "spaces", "tasks"),
 )
 COMPONENTS = (*SERVICES, "node", "cbor", *_ONLY_IN_CHECKOUT)
+_MISSING = (ModuleNotFoundError, FileNotFoundError, NoBaseline)  # a library, a program, or a module of the other side
 Announce = Callable[[str], object]
 
 
 def run(
     wanted: Mapping[str, Sequence[str]], against: Path | None, folder: Path | None, scale: Scale, announce: Announce
 ) -> Report:
-    """Measure components, each in a new process.
+    """Measure components, each in a new process. A part that lacks something gives a row that says so.
 
     Parameters
     ----------
     wanted
         Component -> names of its parts, or none for all. Empty: every component that there is another side for.
     against
-        A services folder in place of our baseline.
+        A services folder in place of our baseline. Without either, the rows have only peercore's times.
     folder
         Where the queue files go.
     announce
@@ -54,9 +56,10 @@ def run(
     ------
     NoBaseline, NotADisk, ResultsDiffer
     """
-    services = baseline.find(against)
+    services = baseline.find(against) if against or baseline.checkout() else ALONE
     names = chosen(wanted, services)
-    about = environment.describe(str(services.folder if against else baseline.IN_CHECKOUT))
+    compared_with = services.folder if against else ALONE.name if services == ALONE else baseline.IN_CHECKOUT
+    about = environment.describe(str(compared_with))
     if "connection_pool" in names:
         about["nginx"] = nginx.version()
     with ExitStack() as stack:
@@ -71,6 +74,11 @@ def run(
 
 def chosen(wanted: Collection[str], services: Opponent) -> list[str]:
     """Return the `wanted` components in order, or else all that `services` has a module of. Raises NoBaseline."""
+    for name in wanted:  # now, while no measurement is lost by it
+        if name in SERVICES:
+            services.file(name)
+        elif name in _ONLY_IN_CHECKOUT:
+            baseline.from_checkout(name)
     if wanted:
         return [name for name in COMPONENTS if name in wanted]
     if services.name == baseline.OURS:
@@ -84,16 +92,56 @@ def chosen(wanted: Collection[str], services: Opponent) -> list[str]:
 def _section(
     name: str, parts: Sequence[str], services: Opponent, scale: Scale, disk: Disk | None, announce: Announce
 ) -> Section:
-    in_checkout = name in _ONLY_IN_CHECKOUT or baseline.checkout()  # a checkout's parts include the package's
-    module = (
-        baseline.from_checkout(f"{name}.parts") if in_checkout else importlib.import_module(f"peercore.bench.{name}")
-    )
     results: list[Result] = []
-    with closing(asyncio.new_event_loop()) as loop, nothing_logged():
-        bench: Bench = module.BENCH(services, scale, loop, disk)
-        with bench.running():
-            for part in parts or module.PARTS:
-                announce(f"{name}: {part}")
-                results += module.PARTS[part](bench)
-        loop.run_until_complete(loop.shutdown_default_executor())
-    return Section(name, bench.rounds, results)
+    lack = _lack_of(services, name)
+    services = ALONE if lack else services
+    with closing(asyncio.new_event_loop()) as loop, nothing_logged(), ExitStack() as stack:
+        stack.callback(lambda: loop.run_until_complete(loop.shutdown_default_executor()))
+        try:
+            if services != ALONE and baseline.checkout():
+                module = baseline.from_checkout(f"{name}.parts")  # which include the package's
+            else:
+                module = importlib.import_module(f"peercore.bench.{name}")
+            bench: Bench = module.BENCH(services, scale, loop, disk)
+            stack.enter_context(bench.running())
+        except _MISSING as error:
+            return Section(name, 0, [_skipped(part, error) for part in parts or ["all rows"]])
+        for part in parts or module.PARTS:
+            announce(f"{name}: {part}")
+            try:
+                if part not in module.PARTS:
+                    raise lack or NoBaseline("needs a checkout of peercore")
+                results += module.PARTS[part](bench)[: 1 if scale.short else None]
+            except _MISSING as error:
+                results.append(_skipped(part, error))
+    return Section(name, bench.rounds, [_without_stand_in(result, lack) for result in results])
+
+
+def _lack_of(services: Opponent, name: str) -> NoBaseline | None:
+    """Return why the other side's module of a service cannot be loaded, or None."""
+    try:
+        if name in SERVICES:
+            services.load(name)
+    except NoBaseline as error:
+        return error
+    return None
+
+
+def _without_stand_in(result: Result, lack: NoBaseline | None) -> Result:
+    """Keep only our own time of a row in which peercore took both sides."""
+    if not isinstance(result, Row) or result.opponent != ALONE.name:
+        return result
+    note = result.note if result.absent else f"not compared, {_reason(lack)}" if lack else ""
+    return replace(result, opponent="", theirs=None, ratio=None, note=note)
+
+
+def _skipped(name: str, error: Exception) -> Row:
+    return Row(name, "", absent="not installed", note=_reason(error))
+
+
+def _reason(error: Exception) -> str:
+    cause = error.__cause__ or error
+    if isinstance(cause, ModuleNotFoundError) and cause.name:
+        is_ours = cause is error or cause.name in environment.PACKAGES  # a user's services may import anything
+        return f"needs {cause.name}" + ": pip install 'peercore[bench]'" * is_ours
+    return str(error)

@@ -145,12 +145,14 @@ class Task:
 _POSTED = {"text": "x" * 900, "tags": ["report", "weekly"], "number": 17, "urgent": False, "cost": 0.25}
 CONCURRENT = Task(f"GET small JSON, {IN_FLIGHT} in flight")
 SINGLE = Task("GET small JSON, 1 in flight, p50", counts=(500, 30), in_flight=1)
+SINGLE_NGINX = replace(SINGLE, name="GET small JSON, one at a time, p50", server=NGINX)
 LARGER = Task(f"GET 2.3 KB JSON, {IN_FLIGHT} in flight", arguments=("/medium",), expected=MEDIUM)
 TASKS = (
     CONCURRENT,
     replace(CONCURRENT, name=f"{CONCURRENT.name}, step_directly", options={"step_directly": True}),
     SINGLE,
     replace(SINGLE, name=f"{SINGLE.name}, receive_spin", options={"receive_spin": 60e-6}),
+    SINGLE_NGINX,
     LARGER,
     Task(f"POST 1 KB JSON, {IN_FLIGHT} in flight", "post", (SINK, _POSTED), json.loads(POSTED_JSON)),
     Task(f"GET small JSON, {IN_FLIGHT} kept connections", server=TLS),

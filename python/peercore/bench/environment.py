@@ -42,6 +42,7 @@ PACKAGES = (
     "aiomqtt",
     "kademlia",
     "mcp",
+    "cryptography",
 )
 
 

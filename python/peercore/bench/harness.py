@@ -60,6 +60,12 @@ Parts = dict[str, Callable[[Any], Sequence[Result]]]
 """The parts of a benchmark by name. Each takes the component's `Bench`."""
 
 
+def require(*modules: str) -> None:
+    """Raise ModuleNotFoundError, which skips the rows, before a child process dies for lack of one of these."""
+    for module in modules:
+        importlib.import_module(module)
+
+
 def installed(module: str) -> ModuleType | None:
     """Return an optional package, or None where it is not installed."""
     try:

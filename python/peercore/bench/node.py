@@ -19,9 +19,9 @@ from time import perf_counter_ns
 from types import ModuleType
 from typing import Any
 
-from peercore.bench.baseline import V1_2
+from peercore.bench.baseline import ALONE, V1_2, NoBaseline
 from peercore.bench.child_environment import without_leak_check
-from peercore.bench.harness import PEERCORE, Bench, Parts
+from peercore.bench.harness import PEERCORE, Bench, Parts, require
 from peercore.bench.node_server import ASK, COUNT, NOTE, serve_node, serve_v1_2
 from peercore.bench.report import Row, compared
 from peercore.bench.rounds import ResultsDiffer, Samples, Side, interleave
@@ -191,6 +191,9 @@ class NodeBench(Bench):
 
     def contenders(self) -> tuple[dict[str, Requester], dict[str, str]]:
         """Return the clients to connect, and those that are missing."""
+        if self.services == ALONE:
+            raise NoBaseline("needs a checkout of peercore, or --against")
+        require("fastapi", "uvicorn")
         return {PEERCORE: NodeSender(), V1_2: HttpSender(self.opponent)}, {}
 
     @contextmanager

@@ -91,7 +91,9 @@ class QueueBench(Bench):
 
     def messages(self, batched: bool) -> int:
         """Messages per sample of a side that batches them into few commits, or else commits each."""
-        return self.scale.pick(5_000, 300) if batched else self.scale.pick(300, 100)
+        if batched:
+            return self.scale.pick(5_000, 300)
+        return 100 if self.scale.quick or self.scale.short else 300
 
     def measured(self, contenders: Iterable[Contender]) -> Samples:
         """Interleave the contenders; return microseconds per message."""

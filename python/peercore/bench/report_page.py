@@ -7,7 +7,7 @@ from pathlib import Path
 
 from peercore.bench.plot import beside
 from peercore.bench.report import KINDS, Kind, Report, Row, Section
-from peercore.bench.table import conditions, curve_cells, figure, not_measured, ratio, side_name
+from peercore.bench.table import advice, conditions, curve_cells, figure, not_measured, ratio, side_name
 
 _CURVES: dict[Kind, tuple[str, str]] = {
     "scaling": ("Scaling", "The time per call as load or data grows"),
@@ -24,7 +24,7 @@ def as_markdown(report: Report, picture: str | None = None) -> str:
     blocks = [f"# peercore {report.environment['native']['version']}, measured"]
     if report.quick:
         blocks.append("**From a quick run, whose figures are not to be quoted.**")
-    blocks.append(_RATIOS)
+    blocks += [_RATIOS, *advice(report)]
     if picture is not None:
         blocks.append(f"![How many times as quick as the other side, for all comparisons](<{picture}>)")
     blocks += [block for kind in KINDS if report.curves(kind) for block in _curve_blocks(report, kind, picture)]

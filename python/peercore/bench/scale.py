@@ -1,4 +1,4 @@
-"""How much work a run does: the full measurement, or a quick one that only shows that everything works."""
+"""How much work a run does: the full measurement, fewer rounds, or a quick one that only shows that all works."""
 
 from __future__ import annotations
 
@@ -10,11 +10,13 @@ Amount = TypeVar("Amount")
 
 @dataclass(frozen=True)
 class Scale:
-    """quick: samples are small. rounds: of a comparison; `wall_rounds` of one that waits for disk or network."""
+    """quick: samples are small. rounds: of a comparison; `wall_rounds` of one that waits for disk or network.
+    short: only the first row of each part is reported, and a sample waits for fewer syncs."""
 
     quick: bool
     rounds: int
     wall_rounds: int
+    short: bool = False
 
     def pick(self, full: Amount, quick: Amount) -> Amount:
         """Return the amount of work for this kind of run."""
@@ -22,4 +24,5 @@ class Scale:
 
 
 FULL = Scale(quick=False, rounds=25, wall_rounds=15)
+SHORT = Scale(quick=False, rounds=5, wall_rounds=5, short=True)
 QUICK = Scale(quick=True, rounds=3, wall_rounds=1)

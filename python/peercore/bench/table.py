@@ -5,7 +5,7 @@ from __future__ import annotations
 from rich.console import Console
 from rich.table import Table
 
-from peercore.bench.baseline import OURS
+from peercore.bench.baseline import ALONE, OURS
 from peercore.bench.report import Curve, Report, Row, Section
 
 _TIMES = ("ns", "µs", "ms", "s")
@@ -18,6 +18,17 @@ def show(report: Report, console: Console) -> None:
         for curve in section.curves:
             _show_curve(curve, console)
     console.print(circumstances(report), highlight=False, style="dim", markup=False)
+    for line in advice(report):
+        console.print(line, highlight=False, markup=False)
+
+
+def advice(report: Report) -> list[str]:
+    """Say how to get the figures that the report lacks."""
+    if report.environment["opponent"] == ALONE.name:
+        return ["These are peercore's own times. To compare, add --against PATH/TO/STACK, or run this in a checkout."]
+    if any(row.absent == "not installed" for row in report.rows):
+        return ["For the skipped rows: pip install 'peercore[bench]', and in a checkout `make deps-bench`."]
+    return []
 
 
 def _show(section: Section, quick: bool, console: Console) -> None:
@@ -35,7 +46,7 @@ def _show(section: Section, quick: bool, console: Console) -> None:
     for row in section.rows:
         if row.note:
             against = f" (against {row.opponent})" if row.opponent else ""
-            console.print(f"[dim]{row.name}{against}: {row.note}[/dim]", highlight=False)
+            console.print(f"{row.name}{against}: {row.note}", highlight=False, style="dim", markup=False)
 
 
 def _show_curve(curve: Curve, console: Console) -> None:

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from dataclasses import replace
 from errno import EACCES, EISDIR
+from itertools import count
 from pathlib import Path
 from typing import Annotated, Optional
 
@@ -17,12 +19,13 @@ from rich.progress import Progress, SpinnerColumn, TextColumn, TimeElapsedColumn
 from peercore.bench import environment, table
 from peercore.bench import plot as picture
 from peercore.bench import report_page as page
-from peercore.bench.baseline import NoBaseline, from_checkout
-from peercore.bench.components import COMPONENTS, run
+from peercore.bench import short as main_rows
+from peercore.bench.baseline import ALONE, NoBaseline, find, from_checkout
+from peercore.bench.components import COMPONENTS, chosen, run
 from peercore.bench.queue_disk import NotADisk
 from peercore.bench.report import KINDS, Report
 from peercore.bench.rounds import ResultsDiffer
-from peercore.bench.scale import FULL, QUICK
+from peercore.bench.scale import FULL, QUICK, SHORT, Scale
 from peercore.cli.queue_view import console
 
 _CHECK_FAILED, _USAGE_ERROR = 1, 2
@@ -78,6 +81,10 @@ def bench(
             "Default: the first writable one of build/, the current folder and the folder for temporary files.",
         ),
     ] = None,
+    short: Annotated[
+        bool,
+        typer.Option("--short", help="Measure only two main rows of each of the five services, in about a minute."),
+    ] = False,
     quick: Annotated[
         bool,
         typer.Option("--quick", help="Run for seconds instead of minutes. The figures are then too rough to quote."),
@@ -90,7 +97,8 @@ def bench(
 
     The two implementations take turns, so that both run under the same conditions. Run the command in a checkout of
     peercore, which has the plain Python services and the comparisons with other libraries. Outside a checkout, name
-    your own services with --against.
+    your own services with --against, or you get only peercore's times. A row that lacks a library or a server is
+    skipped, and the report says what to install.
 
     \b
     Exit codes:
@@ -100,12 +108,15 @@ def bench(
 
     \b
     Examples:
+      peercore bench --short
       peercore bench --json report.json --plot report.png
       peercore bench rate_limiter message_router --against ~/stack/services
     """
     for name in components or ():
         if name not in COMPONENTS:
             raise typer.BadParameter(f"no benchmark for {name!r}; there is one for: {', '.join(COMPONENTS)}")
+        if short and name not in main_rows.PARTS:
+            raise typer.BadParameter(f"--short has no row of {name}; it has rows of: {', '.join(main_rows.PARTS)}")
     if plot is not None and environment.version_of("matplotlib") is None:
         raise typer.BadParameter("--plot needs matplotlib: pip install 'peercore[bench]'")
     for option, path in (("--json", json_file), ("--markdown", markdown), ("--plot", plot)):
@@ -116,7 +127,8 @@ def bench(
     for path in [] if plot is None else [picture.beside(plot, kind) for kind in KINDS]:
         _check_writable("--plot", path)
     try:
-        report = _measure(components or (), against, folder, quick)
+        scale = replace(QUICK, short=short) if quick else SHORT if short else FULL
+        report = _measure(_wanted(components or (), against, short), against, folder, scale)
     except (NoBaseline, NotADisk) as error:
         typer.echo(f"peercore bench: {error}", err=True)
         raise typer.Exit(_USAGE_ERROR) from None
@@ -126,17 +138,31 @@ def bench(
             err=True,
         )
         raise typer.Exit(_CHECK_FAILED) from None
-    _publish(report, json_file, markdown, plot)
+    _publish(report, json_file, markdown, plot, short)
 
 
-def _measure(components: Sequence[str], against: Path | None, folder: Path | None, quick: bool) -> Report:
+def _wanted(components: Sequence[str], against: Path | None, short: bool) -> Mapping[str, Sequence[str]]:
+    if not short:
+        return dict.fromkeys(components, ())
+    names = chosen(components, find(against) if against else ALONE)
+    if wanted := {name: parts for name, parts in main_rows.PARTS.items() if name in names}:
+        return wanted
+    raise NoBaseline(f"none of the five services is in {against}")
+
+
+def _measure(wanted: Mapping[str, Sequence[str]], against: Path | None, folder: Path | None, scale: Scale) -> Report:
     columns = (SpinnerColumn(), TimeElapsedColumn(), TextColumn("{task.description}"))
     with Progress(*columns, console=Console(stderr=True), transient=True) as progress:
-        task = progress.add_task("", total=None)
-        wanted = dict.fromkeys(components, ())
-        return run(
-            wanted, against, folder, QUICK if quick else FULL, lambda part: progress.update(task, description=part)
-        )
+        task, numbers = progress.add_task("", total=None), count(1)
+
+        def announce(part: str) -> None:
+            if scale.short:
+                part = f"{next(numbers)} of {sum(map(len, wanted.values()))}, {part}"
+                if not progress.console.is_interactive:
+                    typer.echo(part, err=True)
+            progress.update(task, description=part)
+
+        return run(wanted, against, folder, scale, announce)
 
 
 def _check_writable(option: str, path: Path) -> None:
@@ -151,7 +177,7 @@ def _check_writable(option: str, path: Path) -> None:
         raise typer.BadParameter(f"{option}: {path} cannot be written: {error.strerror}") from None
 
 
-def _publish(report: Report, json_file: Path | None, markdown: Path | None, plot: Path | None) -> None:
+def _publish(report: Report, json_file: Path | None, markdown: Path | None, plot: Path | None, short: bool) -> None:
     drawn = None if plot is None or markdown is None else os.path.relpath(plot, markdown.parent)
     texts = {json_file: report.as_json(), markdown: page.as_markdown(report, drawn)}
     for target, text in texts.items():  # files first: they survive a closed standard output
@@ -171,7 +197,7 @@ def _publish(report: Report, json_file: Path | None, markdown: Path | None, plot
     if _STDOUT in texts:
         sys.stdout.write(texts[_STDOUT])
     else:
-        table.show(report, console(markup=True))
+        (main_rows.show if short else table.show)(report, console(markup=True))
 
 
 @contextmanager

@@ -17,9 +17,11 @@ import pytest
 import peercore
 from benchmarks.figures import BARS, ROWS
 from peercore.bench import baseline, child_environment, environment, queue_disk
-from peercore.bench.components import COMPONENTS, SERVICES, chosen
+from peercore.bench.components import COMPONENTS, SERVICES, chosen, run
 from peercore.bench.queue_disk import file_system_of
 from peercore.bench.rounds import Side, interleave, order_of, own_code
+from peercore.bench.scale import QUICK
+from peercore.bench.table import figure
 from peercore.cli import main
 
 ROOT = Path(__file__).parents[3]
@@ -29,6 +31,11 @@ BASELINE = ROOT / "benchmarks" / "baseline"
 def bench(*options: object, cwd: Path = ROOT, **variables: str) -> subprocess.CompletedProcess[str]:
     command = [sys.executable, "-m", "peercore", "bench", "--quick", *map(str, options)]
     return subprocess.run(command, cwd=cwd, env=os.environ | variables, capture_output=True, text=True, timeout=280)
+
+
+def stem(name: str) -> str:
+    """A row's name without what depends on the scale, or on what is built."""
+    return re.sub(r"[\d,]+|epoll server|nginx", "", name)
 
 
 def test_every_side_takes_every_place_and_goes_both_ways() -> None:
@@ -115,6 +122,8 @@ def test_wrong_usage(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: py
     for options, text in (
         (["no_such_service"], "no benchmark for"),
         (["cbor", "no_such_service"], "no benchmark for 'no_such_service'"),
+        (["--short", "cbor"], "--short has no row of cbor"),
+        (["cbor", "message_router", "--against", str(tmp_path)], "no message_router.py"),
         (["--plot", str(tmp_path / "p.png")], "matplotlib"),
         (["--against", str(tmp_path)], "no rate_limiter.py"),
         (["--against", str(tmp_path / "missing")], "does not exist"),
@@ -187,6 +196,60 @@ def test_a_services_folder_is_measured_without_a_checkout(tmp_path: Path) -> Non
     assert (done.returncode, "inside a checkout" in done.stderr) == (2, True)
 
 
+def without(folder: Path, *modules: str) -> str:
+    """Return a folder for PYTHONPATH with which these modules are missing, in child processes too."""
+    (folder / "sitecustomize.py").write_text(f"import sys; sys.modules.update(dict.fromkeys({modules}))")
+    return str(folder)
+
+
+@pytest.mark.integration
+def test_a_missing_library_costs_only_its_own_figures(tmp_path: Path) -> None:
+    lacking = without(tmp_path, "fastapi", "aiohttp")
+    done = bench("rate_limiter", "node", "cbor", "methods", "--json", tmp_path / "r.json", PYTHONPATH=lacking)
+    assert done.returncode == 0, done.stderr
+    first = {row["component"]: row for row in reversed(json.loads((tmp_path / "r.json").read_text())["rows"])}
+    assert first["cbor"]["ratio"]
+    assert (first["rate_limiter"]["ours"] > 0, first["rate_limiter"]["ratio"]) == (True, None)
+    assert first["node"]["absent"] == first["methods"]["absent"] == "not installed"
+    for module in ("fastapi", "aiohttp"):
+        assert f"needs {module}: pip install 'peercore[bench]'" in done.stdout
+
+
+@pytest.mark.integration
+def test_the_parts_after_a_missing_server_are_measured(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("PATH", str(tmp_path))
+    skipped, measured = run({"rate_limiter": ["Redis", "middleware"]}, None, None, QUICK, print).rows
+    assert (skipped.absent, "redis-server" in skipped.note) == ("not installed", True)
+    assert measured.ratio
+
+
+@pytest.mark.integration
+def test_without_another_side_the_times_are_peercore_s_own(tmp_path: Path) -> None:
+    shutil.copytree(Path(peercore.__file__).parent, tmp_path / "peercore")
+    lacking = without(tmp_path, "fastapi", "starlette", "aiohttp", "uvicorn")
+    done = bench("--json", "r.json", cwd=tmp_path, PYTHONPATH=lacking)
+    assert done.returncode == 0, done.stderr
+    rows = json.loads((tmp_path / "r.json").read_text())["rows"]
+    assert {row["component"] for row in rows} == set(SERVICES)
+    assert all(row["ours"] and not (row["opponent"] or row["theirs"] or row["ratio"]) for row in rows)
+    assert "--against" in done.stdout.splitlines()[-1]
+
+
+@pytest.mark.integration
+def test_short_shows_the_rows_of_the_plot_on_one_screen(tmp_path: Path) -> None:
+    done = bench("--short", "--json", tmp_path / "r.json")
+    assert done.returncode == 0, done.stderr
+    rows = json.loads((tmp_path / "r.json").read_text())["rows"]
+    assert sorted(stem(row["name"]) for row in rows) == sorted(stem(bar.row) for bar in BARS)
+    assert {row["opponent"] for row in rows if row["ratio"]} == {baseline.OURS}
+    for bar, line in zip(BARS, done.stdout.splitlines()[2:12], strict=True):
+        (row,) = [row for row in rows if stem(row["name"]) == stem(bar.row)]
+        assert line.startswith(bar.label)
+        assert (figure(row["ours"], row["unit"]) or "skipped") in line
+    assert len(done.stdout.splitlines()) < 24
+    assert "10 of 10" in done.stderr
+
+
 @pytest.mark.slow
 @pytest.mark.rss
 @pytest.mark.parametrize("component", COMPONENTS)
@@ -196,10 +259,7 @@ def test_every_part_runs_in_a_checkout(component: str) -> None:
     report = json.loads(done.stdout)
     assert any(row["ratio"] for row in report["rows"])
     assert all(len(curve["points"]) >= 2 for curve in report["curves"])
-
-    def stem(name: str) -> str:
-        """A row's name without what depends on the scale, or on what is built."""
-        return re.sub(r"[\d,]+|epoll server|nginx", "", name)
-
+    skipped_parts = [row for row in report["rows"] if row["absent"] == "not installed" and not row["unit"]]
+    assert not skipped_parts
     headlines = {stem(each.row) for each in (*BARS, *ROWS) if each.component == component}
     assert headlines <= {stem(row["name"]) for row in report["rows"]}
