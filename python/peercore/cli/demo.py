@@ -5,6 +5,9 @@ from __future__ import annotations
 import asyncio
 import importlib.util
 import json
+import os
+import shlex
+import sys
 from typing import Annotated, Optional
 
 import typer
@@ -15,6 +18,12 @@ from peercore.demo import acts
 from peercore.demo.process import ProcessFailed
 
 _CHECK_FAILED, _USAGE_ERROR, _INTERRUPTED = 1, 2, 130
+_NEXT = {
+    "bench --short": "measures the five services",
+    "doctor PATH/TO/STACK": "checks your own stack",
+    "run -m uvicorn server:app": "runs it on peercore",
+    "mesh up --create": "starts a mesh",
+}
 
 
 def demo(
@@ -38,7 +47,7 @@ def demo(
     The demonstration consists of these acts. Each act checks its own outcome.
 
     \b
-    switch   An unchanged stack runs on plain Python, then on peercore.
+    switch   A stack of five services runs on plain Python, then on peercore.
     team     A mesh's tool, group, space and task survive a kill -9.
     abuse    A rate limiter faces well-behaved and abusive clients.
     sleep    Messages wait on disk for an agent that is offline.
@@ -65,7 +74,7 @@ def demo(
         raise typer.BadParameter(f"no act {unknown[0]!r}; choose from {', '.join(program)}", param_hint="ACT")
     missing = [name for name in ("fastapi", "uvicorn") if importlib.util.find_spec(name) is None]
     if missing:
-        typer.echo(f"peercore demo needs {' and '.join(missing)}: pip install {' '.join(missing)}", err=True)
+        typer.echo(f"peercore demo needs {' and '.join(missing)}: pip install 'peercore[demo]'", err=True)
         raise typer.Exit(_USAGE_ERROR)
     console = stdout_console(80, markup=True, quiet=as_json)
     try:
@@ -82,4 +91,10 @@ def demo(
         raise typer.Exit(_CHECK_FAILED) from None
     if as_json:
         typer.echo(json.dumps(outcome, indent=2))
+    elif outcome["ok"]:
+        console.print("\nWhat to do next", style="bold")
+        if sys.prefix != sys.base_prefix and os.environ.get("VIRTUAL_ENV") != sys.prefix:  # as after `make demo`
+            console.print(f"  . {shlex.quote(sys.prefix)}/bin/activate", style="cyan", markup=False, soft_wrap=True)
+        for command, effect in _NEXT.items():
+            console.print(f"  [cyan]peercore {command:27}[/]# {effect}")
     raise typer.Exit(0 if outcome["ok"] else _CHECK_FAILED)

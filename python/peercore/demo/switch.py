@@ -11,7 +11,8 @@ import sys
 import time
 from collections.abc import Iterator, Mapping
 from contextlib import AsyncExitStack, ExitStack, contextmanager
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
+from importlib.util import find_spec
 from pathlib import Path
 from statistics import median
 from typing import Any
@@ -29,7 +30,18 @@ WORKERS = 3
 LIMIT = 10
 """Logins that the stack admits at once."""
 _LOGINS = 2 * LIMIT  # at each worker
-_PATHS = (*(f"/agents/agent-{number}" for number in range(29)), "/agents/nobody", *["/login"] * _LOGINS)
+_NOTE = ("/send/translate", "/wake/agent-2")
+_PATHS = (*(f"/agents/agent-{number}" for number in range(27)), "/agents/nobody", *_NOTE, *["/login"] * _LOGINS)
+_AGENTS = ["agent-0", "agent-1", "agent-2"]
+WORK = {"registry": _AGENTS, "router": _AGENTS, "pool": _AGENTS[:2], "queue": _AGENTS[2:], "limiter": LIMIT}
+"""Whom each service is to find, reach or admit."""
+_NARRATION = {
+    "registry": "finds who can translate: {}",
+    "router": "sends a note to {}",
+    "pool": "posts it to those that are online: {}",
+    "queue": "keeps it on disk until {} wakes",
+    "limiter": f"admits {{}} of {_LOGINS} logins",
+}
 _STATUSES = [200, 404, 429]
 _ROUNDS, _REQUESTS = 10, 100
 _TIMEOUT_S = 60.0
@@ -40,24 +52,29 @@ _TIED_TO_STDIN = ("sh", "-c", '("$@"; kill -9 0) & read line; kill -9 0', "sh")
 
 @dataclass(frozen=True)
 class Switch:
-    """The outcome. limiter: side -> the module that its limiter came from. request_us: side -> median microseconds of
-    a request. statuses: of the responses. different: paths at which the sides' responses differ; None without plain
-    Python. admitted_apart, admitted_shared: logins that the workers admitted without a store, and with one."""
+    """The outcome. modules: side -> service -> where it came from. request_us: side -> median microseconds of a
+    request. statuses: of the responses. different: paths at which the sides' responses differ; None without plain
+    Python. work: what peercore did, as in `WORK`. admitted_apart, admitted_shared: logins that the workers admitted
+    without a store, and with one."""
 
-    limiter: dict[str, str]
+    modules: dict[str, dict[str, str]]
     request_us: dict[str, float]
     statuses: list[int]
     different: list[str] | None
-    admitted_apart: int
-    admitted_shared: int
+    work: dict[str, Any]
+    admitted_apart: int = 0
+    admitted_shared: int = 0
 
     def problems(self) -> list[str]:
         found = [f"the responses to {path} differ" for path in self.different or ()]
         if self.statuses != _STATUSES:
             found.append(f"the responses have the statuses {self.statuses}, not {_STATUSES}")
-        for side, module in self.limiter.items():
-            if module.startswith("peercore.") != (side == NATIVE):
-                found.append(f"on {side} the limiter came from {module}")
+        for service, expected in WORK.items():
+            if self.work.get(service) != expected:
+                found.append(f"the {service} served {self.work.get(service)}, not {expected}")
+            for side, modules in self.modules.items():
+                if modules[service].startswith("peercore.") != (side == NATIVE):
+                    found.append(f"on {side} the {service} came from {modules[service]}")
         if self.admitted_apart != WORKERS * LIMIT:
             found.append(f"without a store {self.admitted_apart} logins were admitted, not {WORKERS * LIMIT}")
         if self.admitted_shared != LIMIT:
@@ -76,29 +93,35 @@ class Switch:
         return {"equal_responses": len(_PATHS) - len(self.different), "times_as_fast": ratio, **figures}
 
     def as_dict(self) -> dict[str, Any]:
-        return {**asdict(self), "workers": WORKERS, "limit": LIMIT, "problems": self.problems()}
+        limiter = {side: modules["limiter"] for side, modules in self.modules.items()}
+        return {**asdict(self), "limiter": limiter, "workers": WORKERS, "limit": LIMIT, "problems": self.problems()}
 
 
 def play(stage: Stage) -> Switch:
     """Play the act. Raises ProcessFailed, OSError, EOFError."""
     shutil.copy(Path(__file__).with_name("stack.py"), stage.folder / "server.py")
-    stage.say("server.py is a FastAPI app on services.rate_limiter and services.registry.")
+    stage.say("server.py is a FastAPI app on the five services of v1.2.")
     sides = {NATIVE: f"{_RUN} {_SERVE}"}
     if not stage.compare:
         stage.say("It runs on peercore only, because of --no-compare:")
     elif baseline.checkout() is None:
         stage.say("It runs on peercore only, because the plain-Python services come with a checkout:")
+    elif find_spec("aiohttp") is None:
+        stage.say("It runs on peercore only, because the plain-Python pool needs aiohttp, from peercore\\[demo]:")
     else:
         shutil.copytree(baseline.find().folder, stage.folder / "services")
         stage.say("It runs on plain Python, and then unchanged on peercore:")
         sides = {PLAIN: _SERVE, **sides}
     with ExitStack() as stack:
         ports = {side: stack.enter_context(_serving(stage, arguments)) for side, arguments in sides.items()}
-        limiter, request_us, statuses, different = asyncio.run(_compare(ports))
-    if different is not None:
-        same = len(_PATHS) - len(different)
-        stage.say(f"{same} of {len(_PATHS)} responses are the same (statuses {', '.join(map(str, statuses))}).")
-    stage.say(f"A request takes {', '.join(f'{us:,.0f} µs on {side}' for side, us in request_us.items())}.")
+        result = asyncio.run(_compare(ports))
+    for service, done in result.work.items():
+        whom = ", ".join(done) if isinstance(done, list) else done
+        stage.say(f"  [cyan]{service:9}[/]{_NARRATION[service].format(whom)}")
+    if result.different is not None:
+        same = len(_PATHS) - len(result.different)
+        stage.say(f"{same} of {len(_PATHS)} responses are the same (statuses {', '.join(map(str, result.statuses))}).")
+    stage.say(f"A lookup takes {', '.join(f'{us:,.0f} µs on {side}' for side, us in result.request_us.items())}.")
 
     stage.say(f"\nIt allows {LIMIT} logins. But each of {WORKERS} workers counts for itself:")
     apart = _admitted(stage, _RUN)
@@ -109,7 +132,7 @@ def play(stage: Stage) -> Switch:
     finally:
         for file in Path(shared_memory.FOLDER).glob(f"peercore-{store}.*"):
             file.unlink()
-    return Switch(limiter, request_us, statuses, different, apart, shared)
+    return replace(result, admitted_apart=apart, admitted_shared=shared)
 
 
 @contextmanager
@@ -124,6 +147,9 @@ def _serving(stage: Stage, arguments: str) -> Iterator[int]:
         listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # uvicorn does not, on an inherited socket
         fd, port = listener.fileno(), listener.getsockname()[1]
         env |= {"UVICORN_FD": str(fd), "UVICORN_LOG_LEVEL": "warning", "UVICORN_TIMEOUT_KEEP_ALIVE": "600"}
+        env["AGENTS_URL"] = f"http://127.0.0.1:{port}"
+        # v1.2's services import each other by their bare names.
+        env["PYTHONPATH"] = os.pathsep.join(filter(None, [env.get("PYTHONPATH"), str(stage.folder / "services")]))
         command = [*_TIED_TO_STDIN, sys.executable, *arguments.split()]
         with started(stage.folder / f"server-{port}.out", command, pass_fds=[fd], cwd=stage.folder, env=env) as server:
             listener.close()  # or this process would keep the port of a dead server open
@@ -142,19 +168,24 @@ async def _connect(stack: AsyncExitStack, port: int) -> tuple[Connection, dict[s
     return connection, json.loads((await connection.get("/health")).body)
 
 
-async def _compare(ports: dict[str, int]) -> tuple[dict[str, str], dict[str, float], list[int], list[str] | None]:
-    """Return the first four fields of `Switch`."""
-    connections, limiter, statuses, different = {}, {}, set(), []
+async def _compare(ports: dict[str, int]) -> Switch:
+    """Return the outcome without the workers' logins. peercore's port is the last."""
+    connections, modules, statuses, different = {}, {}, set(), []
+    work: dict[str, Any] = {}
     taken: dict[str, list[float]] = {side: [] for side in ports}
     async with AsyncExitStack() as stack:
         for side, port in ports.items():
             connections[side], health = await _connect(stack, port)
-            limiter[side] = health["limiter"]
+            modules[side] = health["modules"]
         for path in _PATHS:
             responses = [await connection.get(path) for connection in connections.values()]
             statuses |= {each.status for each in responses}
             if len({(each.status, each.body, each.headers.get("x-ratelimit-limit")) for each in responses}) > 1:
                 different.append(path)
+            if path == "/login":
+                work["limiter"] = work.get("limiter", 0) + (responses[-1].status == 200)
+            elif path in _NOTE and responses[-1].status == 200:
+                work |= json.loads(responses[-1].body)
         for _ in range(_ROUNDS):  # in turn, so that a busy moment slows both sides
             for side, connection in connections.items():
                 for _ in range(_REQUESTS):
@@ -162,7 +193,7 @@ async def _compare(ports: dict[str, int]) -> tuple[dict[str, str], dict[str, flo
                     await connection.get(_PATHS[0])
                     taken[side].append(time.perf_counter() - start)
     request_us = {side: 1e6 * median(each) for side, each in taken.items()}
-    return limiter, request_us, sorted(statuses), different if PLAIN in ports else None
+    return Switch(modules, request_us, sorted(statuses), different if PLAIN in ports else None, work)
 
 
 def _admitted(stage: Stage, run: str) -> int:

@@ -17,9 +17,9 @@ from demo_processes import alive, children, until
 from peercore.bench import baseline
 from peercore.demo import switch
 from peercore.demo.stage import Stage
-from peercore.demo.switch import NATIVE, PLAIN
+from peercore.demo.switch import NATIVE, PLAIN, WORK
 
-LIMITERS = {PLAIN: "services.rate_limiter", NATIVE: "peercore.services.rate_limiter"}
+MODULES = {PLAIN: dict.fromkeys(WORK, "services.x"), NATIVE: dict.fromkeys(WORK, "peercore.x")}
 
 
 def files_of_the_store(said: str) -> list[Path]:
@@ -38,6 +38,8 @@ def test_the_stack_is_switched_whatever_the_user_has_set(tmp_path: Path, monkeyp
     assert result.problems() == []
     assert (result.different, result.admitted_apart, result.admitted_shared) == ([], 30, 10)
     assert json.loads(json.dumps(result.as_dict()))["request_us"].keys() == {PLAIN, NATIVE}
+    assert re.findall(r"\[cyan](\w+)", "".join(said)) == ["registry", "router", "pool", "queue", "limiter"]
+    assert result.as_dict()["limiter"] == {PLAIN: "services.rate_limiter", NATIVE: "peercore.services.rate_limiter"}
     assert "$ python -m uvicorn server:app" in "".join(said)
     assert "$ python -m peercore run -m uvicorn server:app" in "".join(said)
     assert files_of_the_store("".join(said)) == []
@@ -71,14 +73,15 @@ def test_no_worker_outlives_the_demonstration(how: signal.Signals, sight: str) -
     ("changes", "says"),
     [
         ({"different": ["/login"]}, "the responses to /login differ"),
-        ({"limiter": dict.fromkeys(LIMITERS, LIMITERS[PLAIN])}, "on peercore the limiter came from services."),
-        ({"limiter": dict.fromkeys(LIMITERS, LIMITERS[NATIVE])}, "on plain Python the limiter came from peercore."),
+        ({"modules": {NATIVE: MODULES[NATIVE] | {"pool": "services.x"}}}, "on peercore the pool came from services."),
+        ({"modules": {PLAIN: MODULES[PLAIN] | {"limiter": "peercore.x"}}}, "on plain Python the limiter came from"),
+        ({"work": WORK | {"queue": []}}, "the queue served [], not"),
         ({"statuses": [500]}, "the statuses [500]"),
         ({"admitted_apart": 10}, "without a store 10 logins"),
         ({"admitted_shared": 11}, "with a store 11 logins"),
     ],
 )
 def test_the_act_checks_itself(changes: dict[str, Any], says: str) -> None:
-    fine = switch.Switch(LIMITERS, {PLAIN: 2.0, NATIVE: 1.0}, [200, 404, 429], [], 30, 10)
+    fine = switch.Switch(MODULES, {PLAIN: 2.0, NATIVE: 1.0}, [200, 404, 429], [], WORK, 30, 10)
     (problem,) = replace(fine, **changes).problems()
     assert says in problem

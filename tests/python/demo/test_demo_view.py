@@ -118,6 +118,16 @@ def test_acts_are_chosen_by_name(
     assert titles == [f"Act {number} of 2, {name}: nothing" for number, name in enumerate(played, 1)]
 
 
+@pytest.mark.parametrize("wrong", [[], ["1 is lost"]])
+def test_only_a_success_ends_with_what_to_do_next(
+    wrong: list[str], monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr(acts, "program", lambda seconds: (acts.Act("one", "one", "", lambda stage: Played(wrong)),))
+    with pytest.raises(SystemExit):
+        main(["demo"])
+    assert ("peercore bench --short" in capsys.readouterr().out) == (not wrong)
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize(("act", "sight"), [("abuse", "flood"), ("relays", "killed")])
 def test_ctrl_c_leaves_the_terminal_as_it_was(act: str, sight: str) -> None:
