@@ -112,11 +112,12 @@ def doctor(
         ),
     ] = None,
     as_json: Annotated[bool, typer.Option("--json", help="Print the report as JSON.")] = False,
+    verbose: Annotated[bool, typer.Option("--verbose", help="Also print what needs no action.")] = False,
 ) -> None:
     """Check the installation, and whether peercore fits a stack.
 
-    The report shows the versions, which native code is active, whether encrypted links work, and which v1.2 services
-    `peercore run` would replace. It ends with a verdict.
+    The report shows what needs action, and ends with a verdict. --verbose adds the versions, which native code is
+    active, the checks that pass, and which v1.2 modules `peercore run` would replace or keep.
 
     If you give a path, the command also reads the source files of the stack there, without importing them. It checks
     that the native services have everything that the stack uses, including private attributes. It warns where a native
@@ -132,7 +133,7 @@ def doctor(
             if as_json:
                 typer.echo(report_of.as_json(report))
             else:
-                report_of.show(report)
+                report_of.show(report, verbose=verbose)
         raise typer.Exit(0 if report["ok"] else 1)
 
 

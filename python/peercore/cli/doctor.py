@@ -12,7 +12,7 @@ import pkgutil
 import platform
 import re
 import sys
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from importlib.metadata import PackageNotFoundError
 from importlib.metadata import version as distribution_version
 from pathlib import Path
@@ -98,17 +98,23 @@ def as_json(report: dict[str, Any]) -> str:
     return json.dumps(report, indent=2)
 
 
-def show(report: dict[str, Any], console: Console | None = None) -> None:
-    """Print the report as tables, and the verdict."""
+def show(report: dict[str, Any], console: Console | None = None, verbose: bool = False) -> None:
+    """Print what needs action, the nodes that were visited, and the verdict. verbose: print the whole report."""
     console = console or stdout_console()
-    console.print(_table("peercore", _version_rows(report)))
-    console.print(_table("overlay", _overlay_rows(report["overlay"])))
+    checks = report["checks"]
+    if verbose:
+        console.print(_table("peercore", _version_rows(report)))
+        console.print(_table("overlay", _overlay_rows(report["overlay"])))
+    else:
+        console.print(Text("\n".join(map(printable, _summary(report)))), soft_wrap=True)
+        checks = [check for check in checks if not check["ok"] or check["name"].startswith("link to ")]
     for address, links in report["links"].items():
         console.print(_table(f"links of {address}", _link_rows(links)))
-    rows = [(_finding(check), f"{'ok' if check['ok'] else 'FAILED'}: {check['detail']}") for check in report["checks"]]
+    rows = [(_finding(check), f"{'ok' if check['ok'] else 'FAILED'}: {check['detail']}") for check in checks]
     rows += [("warning", text) for text in report["warnings"]]
     rows += [("suggestion", text) for text in report["suggestions"]]
-    console.print(_table("checks", rows))
+    if rows:
+        console.print(_table("checks", rows))
     console.print(Text(f"Verdict: {printable(report['verdict'])}"), soft_wrap=True)
 
 
@@ -272,6 +278,14 @@ def _version(name: str) -> str | None:
         return distribution_version(name)
     except PackageNotFoundError:
         return None
+
+
+def _summary(report: dict[str, Any]) -> Iterator[str]:
+    overlay, checks = report["overlay"], report["checks"]
+    yield f"peercore {report['peercore'] or 'without its core'} on Python {report['python']['version']}."
+    if replaced := [service["name"] for service in overlay["replaced"] if service["file"]]:
+        yield f"In {overlay['folder']}, it replaces {', '.join(replaced)}."
+    yield f"{sum(check['ok'] for check in checks)} of {len(checks)} checks pass. --verbose prints the whole report."
 
 
 def _version_rows(report: dict[str, Any]) -> list[tuple[str, ...]]:

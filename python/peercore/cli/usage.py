@@ -206,7 +206,8 @@ class _Original:
         for each in self._classes:
             for name in dict.fromkeys(member.name for member in each.body if isinstance(member, Function)):
                 is_used = name in used and not name.startswith("_") and hasattr(native, each.name)
-                if is_used and not hasattr(getattr(native, each.name), name):
+                kind = getattr(native, each.name, object)
+                if is_used and not hasattr(kind, name) and name not in _attributes_of_class(kind):
                     yield f"{each.name}.{name}"
 
     def private_names(self, owner: str) -> set[str]:
@@ -248,7 +249,13 @@ def _classes(tree: ast.Module) -> list[ast.ClassDef]:
 @cache
 def _attributes_of(module: ModuleType) -> set[str]:
     """Return what the objects of a native module's classes have, at least."""
-    kinds = {each for value in vars(module).values() if isinstance(value, type) for each in value.__mro__}
-    methods = [each for kind in kinds for each in vars(kind).values() if isinstance(each, FunctionType)]
+    kinds = [value for value in vars(module).values() if isinstance(value, type)]
+    return {name for kind in kinds for name in _attributes_of_class(kind) if is_private(name)}
+
+
+def _attributes_of_class(kind: type) -> set[str]:
+    """Return what a class has, with its fields and what its methods assign: v1.2 may have a property for those."""
+    family = getattr(kind, "__mro__", ())  # v1.2's class may be a function here
+    methods = [each for base in family for each in vars(base).values() if isinstance(each, FunctionType)]
     assigned = {step.argval for each in methods for step in dis.get_instructions(each) if step.opname == "STORE_ATTR"}
-    return set(filter(is_private, assigned.union(*map(vars, kinds))))
+    return assigned.union(getattr(kind, "__dataclass_fields__", ()), *map(vars, family))

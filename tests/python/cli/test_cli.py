@@ -146,8 +146,18 @@ def test_doctor_leaves_a_lone_bare_module_out(capsys, tmp_path):
     assert overlay["replaced"][0]["spellings"] == ["services.rate_limiter"]
 
 
-def test_doctor_prints_tables(capsys, stack):
+def test_doctor_prints_only_what_needs_action(capsys, stack):
+    report = doctor_report(capsys, str(stack))[1]
     assert call("doctor", str(stack)) == 0
+    printed = capsys.readouterr().out
+    assert len(printed.splitlines()) <= 30
+    assert "ok: " not in printed
+    for text in (*report["warnings"], *report["suggestions"], report["verdict"], "--verbose"):
+        assert text[:60] in printed
+
+
+def test_doctor_prints_all_tables_on_request(capsys, stack):
+    assert call("doctor", str(stack), "--verbose") == 0
     printed = capsys.readouterr().out
     for expected in (
         peercore.__version__,

@@ -30,7 +30,7 @@ def test_this_process_has_one_sqlite():
 
 
 def test_doctor_shows_the_linked_version(capsys):
-    code, printed = doctor(capsys)
+    code, printed = doctor(capsys, "--verbose")
     assert code == 0
     assert f"SQLite {sqlite3.sqlite_version}" in printed
 

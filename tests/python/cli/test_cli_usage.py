@@ -96,7 +96,8 @@ def test_warnings_about_test_files_are_summed_up(stack: Path, file: str) -> None
 
 
 def test_what_the_stack_needs_may_be_missing_here(stack: Path) -> None:
-    code = "import sys; sys.modules['fastapi'] = None; from peercore import cli; sys.exit(cli.main(['doctor', '.']))"
+    code = "import sys; sys.modules['fastapi'] = None; from peercore import cli; "
+    code += "sys.exit(cli.main(['doctor', '.', '--verbose']))"
     ended = subprocess.run([sys.executable, "-c", code], cwd=stack, capture_output=True, text=True, check=False)
     assert (ended.returncode, ended.stderr) == (0, "")
     assert "rate_limiter fits" in ended.stdout
@@ -153,6 +154,15 @@ def test_a_name_that_the_stacks_own_module_lacks_too_is_a_warning(stack: Path) -
     assert doctor.examine(stack)["verdict"] == "what could be checked fits; 1 of the warnings names what could not."
     (stack / "services/chunked_transfer.py").unlink()
     assert doctor.examine(stack)["verdict"] == "FAILED: chunked_transfer does not fit."
+
+
+@pytest.mark.parametrize(("owner", "name"), [("WebSocketClient", "state"), ("WSMessage", "payload")])
+def test_a_property_may_be_an_attribute_of_the_native_objects(stack: Path, owner: str, name: str) -> None:
+    source = f"class {owner}:\n  @property\n  def {name}(self): ...\n  def added(self): ...\n"
+    (stack / "services/websocket_transport.py").write_text(source)
+    (stack / "more.py").write_text(f"def use(it): return it.{name}, it.added()\n")
+    (warning,) = [text for text in doctor.examine(stack)["warnings"] if "calls these methods" in text]
+    assert warning.endswith(f"lacks them: {owner}.added")
 
 
 def test_a_failed_check_is_shown_as_what_is_so(stack: Path, capsys: pytest.CaptureFixture[str]) -> None:
