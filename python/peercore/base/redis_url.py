@@ -219,8 +219,11 @@ def _read_options(url: str, refusal: ValueError) -> dict[str, Any]:
             raise ValueError(
                 f"the Redis URL has the option {name}, which takes a Python object and not text: remove it"
             )
-        if named := kept.get("retry_on_error"):  # older releases of redis-py split the names into letters
-            kept["retry_on_error"] = [each if isinstance(each, type) else redis.ConnectionError for each in named]
+        if (named := kept.get("retry_on_error")) and isinstance(named[0], str):
+            # Older releases of redis-py split the names into letters. They also lack some of the classes.
+            known = {name: each for name, each in vars(redis.exceptions).items() if name.endswith("Error")}
+            names = re.split(r"\W+", "".join(named))
+            kept["retry_on_error"] = [known.get(name, redis.ConnectionError) for name in names]
         kept |= {name: user_path(name, kept[name]) for name in _FILES if name in kept}
         return kept | {"protocol": 2, "decode_responses": False}
     raise refusal

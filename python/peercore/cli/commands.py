@@ -34,7 +34,7 @@ def command_of(app: typer.Typer, words: Sequence[str] = ()) -> Any:
         command: Any = typer.main.get_group(app)
     else:
         command = typer.main.get_command(app)
-    _read_paths(command)
+    _adapt_parameters(command)
     return command
 
 
@@ -42,14 +42,16 @@ def _name_of(command: Any) -> str:
     return str(command.name or typer.main.get_command_name(command.callback.__name__))
 
 
-def _read_paths(command: Any) -> None:
+def _adapt_parameters(command: Any) -> None:
     hints = get_type_hints(command.callback) if command.callback else {}
     for parameter in command.params:
         if _has_path(hints.get(parameter.name)):
             # Not in a callback: by then typer has checked that the file exists, and pathlib has rewritten the word.
             parameter.process_value = partial(_process_paths, parameter.process_value)
+        if parameter.callback and (parameter.multiple or parameter.nargs == -1):
+            parameter.process_value = partial(_process_list, parameter.process_value)
     for each in getattr(command, "commands", {}).values():
-        _read_paths(each)
+        _adapt_parameters(each)
 
 
 def _has_path(hint: Any) -> bool:
@@ -60,6 +62,11 @@ def _process_paths(process: Callable[[Any, Any], Any], context: Any, given: Any)
     if isinstance(given, (list, tuple)):
         return process(context, [path_in(word) for word in given])
     return process(context, path_in(given) if isinstance(given, str) else given)
+
+
+def _process_list(process: Callable[[Any, Any], Any], context: Any, given: Any) -> Any:
+    """An older typer gives a callback None for an empty list, and crashes when the callback returns that."""
+    return process(context, given) or ()
 
 
 def path_in(word: str) -> Path:

@@ -30,6 +30,12 @@ def connections_named(server, name):
     return [line.split()[0] for line in lines if f" name={name} " in line]
 
 
+def own_client(url):
+    """redis-py's client. Its older releases take the class of `retry_on_error` only as an argument."""
+    url, _, name = url.partition("retry_on_error=")
+    return redis.Redis.from_url(url, retry_on_error=[getattr(redis.exceptions, name)] if name else [])
+
+
 async def succeeds(client):
     try:
         return await asyncio.to_thread(client.set, "key", "value")
@@ -50,7 +56,7 @@ async def test_a_request_is_sent_again_only_if_the_url_asks_for_it(server, optio
     async with proxy_to(server.url) as proxy:
         url = f"{proxy.address}?socket_timeout=1&{options}"
         limiter = limiter_on(url, on_store_error="deny")
-        with redis.Redis.from_url(url) as control:
+        with own_client(url) as control:
             assert await asyncio.gather(succeeds(control), limiter.allow("a")) == [True, True]
             proxy.forget()
             assert await asyncio.gather(succeeds(control), limiter.allow("a")) == [survives, survives]
@@ -62,7 +68,7 @@ async def test_a_refusal_is_tried_once_more_if_the_url_names_it(server, named, a
     limiter = limiter_on(url, on_store_error="deny")
     await limiter.allow("a")
     command(server, "REPLICAOF", "127.0.0.1", servers.free_port())
-    with redis.Redis.from_url(url) as control:
+    with own_client(url) as control:
         assert not await succeeds(control)
     assert f"READONLY:count={attempts}\r".encode() in command(server, "INFO", "errorstats")
     limiter._remote._client._probing = True  # a probe would be counted too
