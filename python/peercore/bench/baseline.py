@@ -46,7 +46,9 @@ class Opponent:
 
 class _Alone(Opponent):
     def load(self, component: str) -> ModuleType:
-        return importlib.import_module(f"peercore.services.{component}")
+        copy = ModuleType(component)  # the benchmarks tell the sides apart by their modules
+        vars(copy).update(vars(importlib.import_module(f"peercore.services.{component}")))
+        return copy
 
 
 ALONE = _Alone(Path(peercore.__file__).with_name("services"), "none")

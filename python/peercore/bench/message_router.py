@@ -12,6 +12,7 @@ from time import thread_time_ns
 from types import ModuleType, SimpleNamespace
 from typing import Any
 
+from peercore.bench.baseline import ALONE
 from peercore.bench.harness import Bench, Parts
 from peercore.bench.report import Row, compared
 from peercore.bench.rounds import ResultsDiffer, Side, interleave, own_code
@@ -221,11 +222,12 @@ def registry_rows(bench: RouterBench) -> list[Row]:
     """MULTICAST and ANYCAST by capability, with a large service registry on each side."""
     agents = bench.scale.pick(10_000, 2_000)
     peers = [f"agent-{number}" for number in range(agents)]
-    their_registry = importlib.import_module(bench.opponent.get_registry.__module__)
+    ours = "peercore.services.registry"
+    theirs = ours if bench.services == ALONE else bench.opponent.get_registry.__module__
     with TemporaryDirectory() as folder:
         registries = {
-            bench.native: _filled(importlib.import_module("peercore.services.registry"), f"{folder}/ours", agents),
-            bench.opponent: _filled(their_registry, f"{folder}/theirs", agents),
+            bench.native: _filled(importlib.import_module(ours), f"{folder}/ours", agents),
+            bench.opponent: _filled(importlib.import_module(theirs), f"{folder}/theirs", agents),
         }
 
         def make(module: ModuleType) -> Any:

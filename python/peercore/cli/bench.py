@@ -177,7 +177,9 @@ def _check_writable(option: str, path: Path) -> None:
         raise typer.BadParameter(f"{option}: {path} cannot be written: {error.strerror}") from None
 
 
-def _publish(report: Report, json_file: Path | None, markdown: Path | None, plot: Path | None, short: bool) -> None:
+def _publish(
+    report: Report, json_file: Path | None, markdown: Path | None, plot: Path | None, short: bool = False
+) -> None:
     drawn = None if plot is None or markdown is None else os.path.relpath(plot, markdown.parent)
     texts = {json_file: report.as_json(), markdown: page.as_markdown(report, drawn)}
     for target, text in texts.items():  # files first: they survive a closed standard output

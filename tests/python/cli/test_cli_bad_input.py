@@ -414,7 +414,8 @@ def test_what_a_command_cannot_use_is_said(
     assert call(command, *words) == code
     printed, said = capsys.readouterr()
     assert printed == ""
-    assert text in said.splitlines()[-1]
+    # Whether the name of a missing argument is in capitals depends on the version of typer.
+    assert text in said.splitlines()[-1] or f"Missing argument '{text.upper()}'" in said
     assert "Traceback" not in said
     assert len(said.splitlines()) == 1 or code == 2 or command == "run"  # the usage, or where in the program it is
     assert contents(folder) == before
