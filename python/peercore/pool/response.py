@@ -383,18 +383,16 @@ class _Source:
 
 
 def _read_json(content: bytes, content_type: str) -> Any:
-    charset = charset_of(content_type)
-    if charset.lower() == "utf-8":
-        with suppress(RecursionError):  # reported below
-            return _core.read_json(bytes(content))
-    return _loads(content.decode(charset))
+    is_utf8 = ";" not in content_type or charset_of(content_type).lower() == "utf-8"
+    return _loads(bytes(content) if is_utf8 else content.decode(charset_of(content_type)))
 
 
-def _loads(text: str, loads: Callable[[str], Any] = json.loads) -> Any:
+def _loads(text: str | bytes, loads: Callable[[Any], Any] = json.loads) -> Any:
     try:
         return _core.read_json(text) if loads is json.loads else loads(text)
     except RecursionError:
-        raise json.JSONDecodeError("JSON is nested too deeply", text, 0) from None
+        document = text if isinstance(text, str) else text.decode()
+        raise json.JSONDecodeError("JSON is nested too deeply", document, 0) from None
 
 
 def _named_charset(content_type: str) -> str | None:

@@ -96,12 +96,12 @@ def _load_client_cert(context: ssl_module.SSLContext, tls: dict[str, Any]) -> No
 
 def _restrictions(context: ssl_module.SSLContext) -> Hashable:
     """Return what Python shows of a context's checks: when it changes, earlier connections are not used again."""
-    revocation_lists = 0
-    if context.verify_flags & ssl_module.VERIFY_CRL_CHECK_LEAF:
+    flags, revocation_lists = context.verify_flags, 0
+    if int(flags) & int(ssl_module.VERIFY_CRL_CHECK_LEAF):  # the enum's own operator is slow
         with suppress(NotImplementedError):  # truststore
             revocation_lists = context.cert_store_stats()["crl"]
     versions = (context.minimum_version, context.maximum_version, context.options)
-    return context.verify_mode, context.check_hostname, context.verify_flags, revocation_lists, versions
+    return context.verify_mode, context.check_hostname, flags, revocation_lists, versions
 
 
 def raise_soon(interrupt: BaseException) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import random as random_module
 import time
-from collections import deque
+from collections import OrderedDict, deque
 from collections.abc import Awaitable, Callable, Sequence
 from contextvars import ContextVar
 from datetime import datetime, timezone
@@ -158,7 +158,8 @@ class WebSocketConnectionPool:
         self._reopen: dict[str, Reopen] = {}
         self._unread: dict[str, deque[Link]] = {}
         self._readers: dict[str, asyncio.Task[None]] = {}
-        self._unregistered_ids: dict[str, None] = {}  # those with a state or a queue, least recent first
+        # Those with a state or a queue, least recent first. A dict would search past its deleted keys for the first.
+        self._unregistered_ids: OrderedDict[str, None] = OrderedDict()
         self._links_to_close: list[Link] = []  # their own loop is closed
         self._background_tasks = TaskGroup()
         self.default_reconnect_interval = default_reconnect_interval
@@ -579,8 +580,7 @@ class WebSocketConnectionPool:
         self._unregistered_ids.pop(peer_id, None)
         self._unregistered_ids[peer_id] = None
         if len(self._unregistered_ids) > MAX_UNKNOWN_PEERS:
-            oldest = next(iter(self._unregistered_ids))
-            del self._unregistered_ids[oldest]
+            oldest, _ = self._unregistered_ids.popitem(last=False)
             self._message_queues.forget(oldest)
             if oldest not in self._connections:
                 self._states.pop(oldest, None)
