@@ -38,8 +38,9 @@ def describe(value):
 def _default(parameter):
     if parameter.default is parameter.empty:
         return "required"
-    is_text = type(parameter.default).__repr__ is str.__repr__  # also a text whose class marks it as the default
-    return repr(parameter.default) if is_text or type(parameter.default) in PLAIN else "..."
+    # Also a text or a number whose class marks it as the default.
+    is_plain = type(parameter.default).__repr__ in (str.__repr__, int.__repr__)
+    return repr(parameter.default) if is_plain or type(parameter.default) in PLAIN else "..."
 
 
 def names(module):

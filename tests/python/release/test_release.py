@@ -19,6 +19,10 @@ from tests.python.release import surface
 
 DATA = Path(__file__).parents[2] / "data"
 POSITIONAL = ("POSITIONAL_ONLY", "POSITIONAL_OR_KEYWORD")
+CORRECTED = {
+    # By default a 429 with Retry-After raises, while an explicit False still returns its body.
+    "peercore.services.connection_pool:PooledConnectionManager: the default of raise_for_status was False, is None",
+}
 
 
 def breaks(released, present):
@@ -68,7 +72,7 @@ def lines(request):
 def test_every_name_takes_the_calls_that_it_took(lines):
     names = {name: described for name, described in lines if name != "$"}
     present = {name: surface.describe(pkgutil.resolve_name(name)) for name in names}
-    assert [f"{name}: {what}" for name in names for what in breaks(names[name], present[name])] == []
+    assert {f"{name}: {what}" for name in names for what in breaks(names[name], present[name])} <= CORRECTED
 
 
 def test_every_command_has_its_flags(lines):
