@@ -51,6 +51,8 @@ class _NatsClient(Client):
 
     async def disconnect(self) -> None:
         self._library._pending_data_size = 0  # or it fails to write them, and leaves the rest undone
+        for subscription in self._library._subs.values():  # an older version leaves their tasks after a lost connection
+            subscription._stop_processing()
         await self._library.close()
 
     def is_about_login(self, error: BaseException) -> bool:
