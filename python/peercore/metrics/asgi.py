@@ -6,6 +6,7 @@ import asyncio
 import gzip
 import json
 import os
+import re
 from collections.abc import MutableMapping
 from dataclasses import dataclass, field
 from types import SimpleNamespace
@@ -149,7 +150,9 @@ def _add_metrics(monitor: Monitor, scope: Scope, response: _Response) -> None:
     else:
         encode, content_type = choose_encoder(_header(scope["headers"], b"accept"))
         body = encode(_everything(monitor))
-    compress = gzip_accepted(_header(scope["headers"], b"accept-encoding"))
+    encodings = _header(scope["headers"], b"accept-encoding")
+    is_refused = re.search(r"(?i)\bgzip *; *q=0\.?0* *(,|$)", encodings)  # which an older prometheus-client overlooks
+    compress = gzip_accepted(encodings) and not is_refused
     response.replace(200, gzip.compress(body) if compress else body, content_type)
     vary = f"Accept, Accept-Encoding, {_header(response.headers, b'vary')}".removesuffix(", ").encode("latin-1")
     response.headers = [*(each for each in response.headers if each[0].lower() != b"vary"), (b"vary", vary)]

@@ -36,7 +36,7 @@ if TYPE_CHECKING:
 
 PEER = "peer"
 OK = {"ok": True}
-COOKIES: dict[str, Any] = {"cookies": {"a": "b"}, "max_headers": 99}
+COOKIES: dict[str, Any] = {"cookies": {"a": "b"}, "max_line_size": 8190}
 """Only aiohttp knows the second."""
 
 
@@ -128,7 +128,9 @@ async def test_a_peer_with_pinned_keys_is_not_asked_through_aiohttp(
         url = f"https://localhost:{server.port}"
         register(pool, url, ca_file=str(authority.ca_file), spki_pins=[certificate.spki_sha256])
         for choice in (True, False, ssl.create_default_context()):
-            with pytest.raises(ValueError, match="max_headers needs aiohttp, which cannot check the peer's spki_pins"):
+            with pytest.raises(
+                ValueError, match="max_line_size needs aiohttp, which cannot check the peer's spki_pins"
+            ):
                 await pool.get(PEER, "/", ssl=choice, **COOKIES)
         assert server.connections == []
 

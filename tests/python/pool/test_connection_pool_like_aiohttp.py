@@ -85,7 +85,7 @@ async def client(name: str, base: str) -> AsyncIterator[Send]:
         async with aiohttp.ClientSession() as session:
             yield lambda method, path, **options: session.request(method, base + path, **options)
         return
-    extra = {"max_headers": 128} if name == "pool through aiohttp" else {}
+    extra = {"max_line_size": 8190} if name == "pool through aiohttp" else {}
     async with manager_for(base) as pool:
         yield lambda method, path, **options: pool.request(PEER, method, path, False, **extra, **options)
 

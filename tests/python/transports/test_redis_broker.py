@@ -86,15 +86,16 @@ async def test_a_health_check_finds_a_forgotten_connection_and_needs_no_permissi
 
 @pytest.mark.parametrize(("option", "attempts"), [("retry_on_timeout=no", 1), ("retry_on_timeout=yes", 2)])
 async def test_the_timeout_and_the_retry_of_the_url_apply_while_connecting(server, option, attempts):
+    if redis.VERSION < (7,):  # its own client does not repeat a handshake either
+        attempts = 1
     async with proxy_to(server.url) as proxy:
         proxy.silent, query = True, f"?socket_timeout=0.1&{option}"
+        with redis.Redis.from_url(proxy.address + query) as control, pytest.raises(redis.TimeoutError):
+            await asyncio.to_thread(control.ping)
+        await until(lambda: len(proxy._tasks) == attempts)
         with pytest.raises(ConnectionError, match="Timeout reading"):
             await Node(identity(1), f"{proxy.address}/a{query}").start()
-        await until(lambda: len(proxy._tasks) == attempts)
-        if redis.VERSION >= (8,):  # its own client did not always repeat a handshake
-            with redis.Redis.from_url(proxy.address + query) as control, pytest.raises(redis.TimeoutError):
-                await asyncio.to_thread(control.ping)
-            await until(lambda: len(proxy._tasks) == 2 * attempts)
+        await until(lambda: len(proxy._tasks) == 2 * attempts)
 
 
 async def test_a_unix_socket_and_valkey_reach_the_same_server():
