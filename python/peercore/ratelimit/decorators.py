@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 import weakref
 from collections.abc import Callable, Iterable
 from typing import Any
@@ -18,6 +19,7 @@ from peercore.ratelimit.clients import (
 from peercore.ratelimit.config import RateLimitConfig
 from peercore.ratelimit.endpoint import default_burst
 from peercore.ratelimit.errors import RateLimitExceeded
+from peercore.ratelimit.keys import extended_key
 from peercore.ratelimit.limiter import DEFAULT_STORE_TIMEOUT_S, TokenBucketRateLimiter
 from peercore.ratelimit.refusal import refusal
 from peercore.ratelimit.stores import Kind
@@ -32,6 +34,7 @@ def rate_limit(
     requests_per_minute: int = 60,
     burst_size: int | None = None,
     *,
+    key_func: Callable[[Any], Any] | None = None,
     trusted_proxies: str | Iterable[str] = (),
     ipv6_prefix: int = IPV6_PREFIX,
     integer_retry_after: bool = False,
@@ -65,6 +68,10 @@ def rate_limit(
         The sustained rate for each client.
     burst_size
         How many calls a client may make at once. The default is a sixth of the rate, and at least 1.
+    key_func
+        A plain or async function that takes the ``Request`` or ``WebSocket`` and returns what identifies the client,
+        such as a user's name. The result replaces the client's address in the key, so each function still has its own
+        buckets. It is not called outside a request. Its exceptions propagate.
     trusted_proxies
         The addresses and networks of the proxies whose ``X-Forwarded-For`` header is trusted. ``"*"`` trusts every peer
         and takes the header's first address, as v1.2 does.
@@ -88,6 +95,8 @@ def rate_limit(
         An argument has the wrong type, or is out of range.
     """
     v1_2 = check_compat(compat)
+    if key_func is not None and not callable(key_func):
+        raise TypeError(f"key_func must be callable, got {key_func!r}")
     proxies = TrustedProxies("*" if v1_2 else trusted_proxies)
     prefix = checked_prefix(ipv6_prefix, v1_2)
     if burst_size is None or (v1_2 and not burst_size):
@@ -95,6 +104,11 @@ def rate_limit(
     config = RateLimitConfig(requests_per_minute, burst_size, validate=not v1_2)
     if limiter is not None and (store, name, on_store_error, store_timeout) != _NO_STORE_OPTIONS:
         raise ValueError("store, name, on_store_error and store_timeout do not apply beside limiter=: pass them to it")
+
+    def client_of(connection: Any) -> Any:
+        if connection is None:
+            return UNKNOWN_CLIENT
+        return client_id(proxies.client(connection.scope), prefix) if key_func is None else key_func(connection)
 
     def decorator(func: Callable[..., Any]) -> Callable[..., Any]:
         if not callable(func):
@@ -111,7 +125,7 @@ def rate_limit(
                 on_store_error=on_store_error,
                 store_timeout=store_timeout,
             )
-        wrapper = checked(func, _Limit(name or function_name, own, config, proxies, prefix))
+        wrapper = checked(func, _Limit(name or function_name, own, config, client_of))
         wrapper.rate_limiter = own  # type: ignore[attr-defined]
         return wrapper
 
@@ -141,23 +155,31 @@ class _Limit:
     """The limit of one decorated function."""
 
     def __init__(
-        self, name: str, limiter: TokenBucketRateLimiter, config: RateLimitConfig, proxies: TrustedProxies, prefix: int
+        self, name: str, limiter: TokenBucketRateLimiter, config: RateLimitConfig, client_of: Callable[[Any], Any]
     ) -> None:
-        self._limiter, self._config, self._proxies, self._prefix = limiter, config, proxies, prefix
+        self._limiter, self._config, self._client_of = limiter, config, client_of
         self._name, number = name, 1
         while _limits.setdefault((id(limiter), self._name), self) is not self:
             number += 1
             self._name = f"{name}#{number}"
 
     async def admit(self, connection: Any) -> None:
-        _enforce(connection, *await self._limiter.check_rate_limit(self._key(connection), self._config))
+        client = self._client_of(connection)
+        if type(client) is not str and inspect.isawaitable(client):
+            client = await client
+        _enforce(connection, *await self._limiter.check_rate_limit(self._key(client), self._config))
 
     def admit_now(self, connection: Any) -> None:
-        _enforce(connection, *self._limiter.check_now(self._key(connection), self._config))
+        client = self._client_of(connection)
+        if type(client) is not str and inspect.isawaitable(client):
+            if inspect.iscoroutine(client):
+                client.close()
+            raise TypeError(f"the generator {self._name} cannot wait for an async key_func: await its call first")
+        _enforce(connection, *self._limiter.check_now(self._key(client), self._config))
 
-    def _key(self, connection: Any) -> str:
-        host = UNKNOWN_CLIENT if connection is None else self._proxies.client(connection.scope)
-        return bounded_key(f"{client_id(host, self._prefix)}:{self._name}")
+    def _key(self, client: Any) -> Any:
+        key = extended_key(client, self._name)
+        return bounded_key(key) if type(key) is str else key
 
 
 _limits: weakref.WeakValueDictionary[tuple[int, str], _Limit] = weakref.WeakValueDictionary()

@@ -1,4 +1,4 @@
-"""Keys as every process spells them, for stores that processes share."""
+"""Keys of any type: how they are extended, and how every process spells them for a shared store."""
 
 from __future__ import annotations
 
@@ -6,6 +6,11 @@ import hashlib
 from typing import Any
 
 _MAX_STORED_BYTES = 256
+
+
+def extended_key(key: Any, suffix: str) -> Any:
+    """Return the key of a narrower bucket."""
+    return f"{key}:{suffix}" if isinstance(key, str) else (key, suffix)
 
 
 def describe(key: Any) -> str:

@@ -13,6 +13,7 @@ from peercore.ratelimit import headers as wire
 from peercore.ratelimit.clients import IPV6_PREFIX, MAX_KEY_LENGTH, bounded_key, checked_prefix, client_host, client_id
 from peercore.ratelimit.cors import cors_middleware, is_preflight, send_readable
 from peercore.ratelimit.denial_log import DenialLog, logger
+from peercore.ratelimit.keys import extended_key
 from peercore.ratelimit.paths import is_template, matching_template, request_paths, shape
 from peercore.ratelimit.refusal import http_exception
 from peercore.ratelimit.routes import all_templates, router_of
@@ -172,11 +173,11 @@ class RateLimitMiddleware:
         else:
             key = await self._own_key(scope)
             if rule in target.paths:
-                key = _extended(key.removesuffix(f":{paths[0]}") if isinstance(key, str) else key, path)
+                key = extended_key(key.removesuffix(f":{paths[0]}") if isinstance(key, str) else key, path)
             elif not target.is_default(config):  # from an overridden get_limit
-                key = _extended(key, f"{config.requests_per_minute}/{config.burst_size}")
+                key = extended_key(key, f"{config.requests_per_minute}/{config.burst_size}")
         if preflight:  # it may reach an endpoint, so it is limited, but not at the cost of the request that follows
-            key = _extended(key, "preflight")
+            key = extended_key(key, "preflight")
         if type(key) is str and len(key) > MAX_KEY_LENGTH:
             key = bounded_key(key)
         allowed, info = await target.check(scope, key, config)
@@ -263,10 +264,6 @@ class RateLimitMiddleware:
 
 _DEFAULT_KEY_FUNC = RateLimitMiddleware._default_key_func
 _DISPATCH = RateLimitMiddleware.dispatch
-
-
-def _extended(key: Any, suffix: str) -> Any:
-    return f"{key}:{suffix}" if isinstance(key, str) else (key, suffix)
 
 
 def _warn_of_near_misses(paths: list[str], router: Any) -> None:

@@ -7,6 +7,7 @@ import inspect
 import re
 import sys
 
+import httpx
 import pytest
 from asgi_client import ManualClock, ask, http_scope
 from fastapi import Depends, FastAPI, HTTPException
@@ -347,3 +348,43 @@ def test_dependency_signature():
     assert parameters["limiter"].default.dependency is service.get_rate_limiter
     assert service.check_rate_limit.__module__ == service.__name__
     assert sys.modules[service.__name__].check_rate_limit is service.check_rate_limit
+
+
+def user_of(request):
+    return request.query_params["user"]
+
+
+async def user_number_of(request):
+    return int(user_of(request))
+
+
+@pytest.mark.parametrize("key_func", [user_of, user_number_of])
+async def test_key_func_replaces_only_the_client(key_func, clock):
+    limit, app = rate_limit(60, 1, key_func=key_func, limiter=TokenBucketRateLimiter(clock=clock)), FastAPI()
+
+    @limit
+    def session():
+        yield
+
+    @app.get("/plain")
+    @limit
+    def plain():
+        return {}
+
+    app.get("/generator", dependencies=[Depends(session)])(lambda: None)
+    async with httpx.AsyncClient(transport=httpx.ASGITransport(app), base_url="http://test") as client:
+        for path in ("/plain", "/generator"):
+            assert [(await client.get(f"{path}?user={user}")).status_code for user in "121"] == [200, 200, 429]
+    assert await admitted(plain) == 1, "outside a request, where key_func would raise"
+
+
+def test_a_key_func_that_cannot_be_used_is_named():
+    with pytest.raises(TypeError, match="key_func must be callable"):
+        rate_limit(key_func="user")
+
+    @rate_limit(key_func=user_number_of)
+    def items(request):
+        yield
+
+    with pytest.raises(TypeError, match="cannot wait for an async key_func"):
+        next(items(request_from()))
