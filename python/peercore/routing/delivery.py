@@ -5,13 +5,15 @@ from __future__ import annotations
 import asyncio
 import inspect
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
+from itertools import islice
 from operator import length_hint
 from typing import TYPE_CHECKING, Any
 
 from peercore.registry import moves
 from peercore.routing import addresses
-from peercore.routing.options import FIRST
+from peercore.routing.options import FIRST, ROUND_ROBIN
+from peercore.routing.round_robin import RoundRobin
 from peercore.routing.stack import agents_with
 
 if TYPE_CHECKING:
@@ -25,6 +27,7 @@ Outcome = bool | Exception
 
 _NO_SERVICE = "PeerService not available"
 _MAX_ANYCAST_ATTEMPTS = 3
+_MAX_ROUND_ROBINS = 10_000
 _MAX_BUSY_S = 0.005
 """How long sends that never wait may block the event loop."""
 
@@ -91,7 +94,7 @@ async def multicast(router: MessageRouter, message: Message, capability: str | N
 
 
 async def anycast(router: MessageRouter, message: Message, target: str | None, capability: str | None) -> Delivery:
-    """Send to the target if it is reachable, or else to one agent with the capability, trying the best first."""
+    """Send to the target if it is reachable, or else to one agent with the capability."""
     options, service = router._options, router.peer_service
     peers = getattr(service, "peers", ())
     notes = []
@@ -110,15 +113,31 @@ async def anycast(router: MessageRouter, message: Message, target: str | None, c
         return recipients, failed, errors + notes
     if not service and candidates.keys().isdisjoint(router._agents):
         return [], [next(iter(candidates))], [_NO_SERVICE, *notes]
-    local = router._agents
-    reachable = {peer for peer in candidates if peer in local or peer in peers} if local else peers
+    turns = _round_robin(router, capability) if options.anycast == ROUND_ROBIN else None
+    order: Iterable[str]
+    if turns:
+        order = islice(turns.attempts(list(candidates)), _MAX_ANYCAST_ATTEMPTS)
+    else:
+        local = router._agents
+        reachable = {peer for peer in candidates if peer in local or peer in peers} if local else peers
+        order = router._rank(tuple(candidates), reachable)[:_MAX_ANYCAST_ATTEMPTS]
     outcomes: dict[str, Outcome] = {}
-    for peer in router._rank(tuple(candidates), reachable)[:_MAX_ANYCAST_ATTEMPTS]:
+    for peer in order:
         (outcomes[peer],) = await _send_to_each(router, message, {peer: candidates[peer]})
+        if turns:
+            turns.record(peer, outcomes[peer] is True)
         if outcomes[peer] is True:
             break
     recipients, failed, errors = _summarize(outcomes)
     return recipients, failed, ([] if recipients else ["Send failed"]) + notes + errors
+
+
+def _round_robin(router: MessageRouter, capability: str | None) -> RoundRobin:
+    known = router._round_robins  # the least recently used comes first
+    turns = known[capability] = known.pop(capability, None) or RoundRobin()
+    if len(known) > _MAX_ROUND_ROBINS:
+        del known[next(iter(known))]
+    return turns
 
 
 def _summarize(outcomes: Mapping[str, Outcome]) -> Delivery:

@@ -9,6 +9,7 @@ from peercore.compat import V1_2, check_compat
 
 RANKED = "ranked"
 FIRST = "first"
+ROUND_ROBIN = "round_robin"
 
 
 @dataclass(frozen=True)
@@ -30,7 +31,7 @@ class RouterOptions:
         """Return the options that apply. Raises ValueError naming the option."""
         if check_compat(self.compat):
             return RouterOptions(True, None, 0, True, FIRST, False, True, 1, False, V1_2)
-        check_choice("anycast", self.anycast, (RANKED, FIRST))
+        check_choice("anycast", self.anycast, (RANKED, FIRST, ROUND_ROBIN))
         if self.dedup_ttl is not None and not self.dedup_ttl >= 0:
             raise ValueError(f"dedup_ttl must be None or at least 0, got {self.dedup_ttl!r}")
         for name in ("dedup_max_ids", "multicast_concurrency"):

@@ -17,6 +17,7 @@ from peercore.base.waiting import wait_for
 from peercore.routing import delivery, stack
 from peercore.routing.options import RouterOptions
 from peercore.routing.result import RoutingResult, RoutingStrategy, as_strategy
+from peercore.routing.round_robin import RoundRobin
 
 logger = get_logger("services.message_router")
 
@@ -47,7 +48,8 @@ class MessageRouter(_core.MessageRouter):
         Raise the peer service's exceptions instead of listing them in the result's ``errors``.
     anycast
         With ``"ranked"``, an anycast tries up to three candidates, the best one first. With ``"first"``, it tries only
-        the first candidate in the registry.
+        the first candidate in the registry. With ``"round_robin"``, the candidates of each capability take turns. An
+        anycast then tries up to three too, and the share of a candidate that fails is spread evenly over the others.
     anycast_strict_target
         Let an anycast fail if its target is unreachable, even if it also names a capability.
     multicast_self
@@ -65,7 +67,7 @@ class MessageRouter(_core.MessageRouter):
         An option is out of range.
     """
 
-    __slots__ = ("_message_handlers", "_options", "_registry")
+    __slots__ = ("_message_handlers", "_options", "_registry", "_round_robins")
 
     def __init__(
         self,
@@ -100,6 +102,7 @@ class MessageRouter(_core.MessageRouter):
         self._configure(options.v1_2, options.raise_transport_errors, ttl, max_ids, options.dedup_failed)
         self._options = options
         self._registry: Any = None
+        self._round_robins: dict[str | None, RoundRobin] = {}
         self._message_handlers: dict[str, Any] = {}
         self.peer_service = peer_service
 
