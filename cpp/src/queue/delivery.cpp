@@ -120,7 +120,7 @@ Result<bool> Queue::claim_recipient(const std::string& recipient, bool at_once, 
     if (!at_once && !is_due(message, text)) {
       break;
     }
-    // In order a recipient is sent one message at a time: those behind the first suspect were only waiting.
+    // In order, those behind a suspect are recorded one by one, so a fatal one comes first next time.
     if (!request.in_order || claim.suspects.size() == suspects) {
       if (auto noted = note_suspect(message, now, claim); !noted) {
         return noted.error();

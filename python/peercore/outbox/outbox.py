@@ -39,6 +39,7 @@ class Settings:
     concurrency: int  # this and the next two: see Schedule
     per_recipient: int = 1
     in_order: bool = True
+    overlap: bool = False  # the next send waits neither for a delivery's record nor for its `on_result`
     lease_s: float = math.inf
     poll_s: float | None = None  # between scans for changes that the store does not announce
     cleanup_s: float | None = None
@@ -353,6 +354,8 @@ class Outbox:
                 lease.outcome = Outcome.LOST
             return
         message, delivered = lease.message, result.error is None
+        if delivered and self._settings.overlap and not self._failing and self.schedule.overlap(lease):
+            self._advance()
         operation = "record a delivery" if delivered else "record a failure"
         verdict = await self._retry(operation, lambda: self._store.record(lease.owner, message, result))
         if verdict is None:

@@ -51,6 +51,7 @@ class Lease:
     lost: bool = False
     suspect: bool = False  # a worker died with it, so it is sent alone
     give_up: bool = False  # too many workers have died with it
+    overlapped: bool = False  # it was delivered, and has given up its slot before that was recorded
     outcome: Outcome = Outcome.UNSENT
 
     @property
@@ -79,7 +80,9 @@ class Started(NamedTuple):
 class _Recipient:
     waiting: deque[Lease] = field(default_factory=deque)
     in_flight: int = 0
+    recording: int = 0  # overlapped leases
     releasing: int = 0
+    had_suspect: bool = False
 
 
 class Schedule:
@@ -100,6 +103,7 @@ class Schedule:
         self.per_recipient = per_recipient
         self.in_order = in_order
         self.in_flight = 0
+        self._recording = 0
         self.leases: dict[Lease, None] = {}
         self._recipients: defaultdict[str, _Recipient] = defaultdict(_Recipient)
         self._ready: OrderedDict[str, None] = OrderedDict()  # round robin
@@ -122,8 +126,8 @@ class Schedule:
 
     @property
     def waiting(self) -> int:
-        """Messages that are claimed and not being sent."""
-        return len(self.leases) - self.in_flight
+        """Messages that are claimed and not being sent or recorded."""
+        return len(self.leases) - self.in_flight - self._recording
 
     # -- changes in the store
 
@@ -183,6 +187,7 @@ class Schedule:
             lease = self._latest.get(message_id)
             if lease is not None and lease.phase is Phase.WAITING:
                 lease.suspect, lease.give_up = not give_up, give_up
+                self._recipients[lease.message.recipient_id].had_suspect = True
         if claim.next_due is not None and (self._next_due is None or claim.next_due < self._next_due):
             self._next_due = claim.next_due
         self._last_was_named = bool(request.named)
@@ -292,12 +297,33 @@ class Schedule:
         self._latest[message.message_id] = lease
         lease.message, lease.phase, lease.outcome = message, Phase.SENDING, Outcome.UNSENT
 
+    def overlap(self, lease: Lease) -> bool:
+        """Let the recipient's next message go while this delivery is being recorded. Returns whether it may.
+
+        The recipient's next claim still waits for all records, so a crash repeats one batch at most. Nothing overlaps
+        in a batch that a worker died with: if it kills again, its first unrecorded message must be the fatal one.
+        """
+        recipient = self._recipients[lease.message.recipient_id]
+        if not (self.in_order and recipient.waiting) or recipient.had_suspect or lease.lost:
+            return False
+        lease.overlapped = True
+        recipient.in_flight -= 1
+        self.in_flight -= 1
+        recipient.recording += 1
+        self._recording += 1
+        self._update(lease.message.recipient_id)
+        return True
+
     def finished(self, lease: Lease, outcome: Outcome) -> list[Lease]:
         """End a send, and return the leases to release: its own, or those that it holds back."""
         message_id, recipient_id = lease.message.message_id, lease.message.recipient_id
         recipient = self._recipients[recipient_id]
-        recipient.in_flight -= 1
-        self.in_flight -= 1
+        if lease.overlapped:
+            recipient.recording -= 1
+            self._recording -= 1
+        else:
+            recipient.in_flight -= 1
+            self.in_flight -= 1
         if lease is self._alone:
             self._alone = None
         release: list[Lease] = []
@@ -392,7 +418,7 @@ class Schedule:
             self._ready[recipient_id] = None
         else:
             self._ready.pop(recipient_id, None)
-        if not (recipient.waiting or recipient.in_flight or recipient.releasing):
+        if not (recipient.waiting or recipient.in_flight or recipient.recording or recipient.releasing):
             del self._recipients[recipient_id]
 
 

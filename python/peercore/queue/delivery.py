@@ -37,8 +37,9 @@ class DeliveryWorker:
     Delivery is at least once. A message is sent again if its worker died, or if its result could not be recorded. The
     repeat has the same ``message_id``, by which a recipient can recognise it.
 
-    A message can crash the process that sends it. So after a worker has died, the next worker treats the messages that
-    may have been in progress as suspect. It sends them one at a time, and holds back all other messages for up to 10 s
+    A message can crash the process that sends it. So after a worker has died, the next worker records each of its
+    messages before it sends the recipient's next one, and treats a recipient's first such message as suspect. With
+    ``order="none"``, all are suspect. It sends suspects one at a time, and holds back all other messages for up to 10 s
     during each such send. A death counts as a failed attempt only if it happens during such a send. The fifth such
     death makes the message a dead letter, even if its ``max_retries`` is higher.
 
@@ -61,7 +62,9 @@ class DeliveryWorker:
     concurrency
         How many sends may run at once.
     per_recipient
-        How many messages of one recipient the worker may claim at a time.
+        How many messages of one recipient the worker may claim at a time. The worker sends the next of them while it
+        records a delivery, so a crash can repeat this many. With 1, or with `on_delivered`, each delivery is recorded
+        before the next send, unless `order` is ``"none"``.
     lease_seconds
         How long other workers leave a claimed message alone after this worker has died.
     order
@@ -130,6 +133,7 @@ class DeliveryWorker:
             concurrency=check_int("concurrency", concurrency),
             per_recipient=check_int("per_recipient", per_recipient),
             in_order=check_choice("order", order, ("recipient", "none")) == "recipient",
+            overlap=on_delivered is None,
             lease_s=check_seconds("lease_seconds", lease_seconds),
             poll_s=check_seconds("poll_interval", poll_interval),
             cleanup_s=_optional_seconds("cleanup_interval", cleanup_interval),

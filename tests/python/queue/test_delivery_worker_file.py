@@ -377,6 +377,20 @@ async def test_a_message_that_kills_its_worker_is_given_up_and_no_other(open_que
     assert len(await queue.attempts(poison)) == 2
 
 
+@pytest.mark.integration
+async def test_a_fatal_message_is_found_behind_deliveries_that_were_not_recorded(open_queue, queue_path):
+    queue = open_queue(clock=None)
+    for number in range(12):
+        await put(queue, "a", {"fatal": number == 9}, max_retries=1)
+    code = textwrap.dedent(POISONED.format(exit="os._exit")).replace("sleep(0.02)", "sleep(0)")
+    for start in range(4):  # overlapped, one by one, alone, and not again
+        process = await asyncio.create_subprocess_exec(
+            sys.executable, "-c", code, str(queue_path), "recipient", str(start)
+        )
+        await process.wait()
+    assert [row["status"] for row in rows_of(queue_path)] == ["delivered"] * 9 + ["failed"] + ["delivered"] * 2
+
+
 @pytest.mark.parametrize("everything", [False, True], ids=["one task", "every task"])
 def test_a_cancellation_at_any_turn_leaves_no_lease_in_the_file(tmp_path, everything):
     async def scenario(queue, turn, chance):

@@ -141,7 +141,7 @@ async def _take(
                 if in_order:
                     break
                 continue
-            # In order a recipient is sent one message at a time: those behind the first suspect were only waiting.
+            # In order, those behind a suspect are recorded one by one, so a fatal one comes first next time.
             if row["lease_owner"] is not None and not (in_order and has_suspect):
                 has_suspect, give_up = True, False
                 if row["lease_owner"].endswith(writes.ALONE):
