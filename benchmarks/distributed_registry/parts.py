@@ -8,6 +8,7 @@ from types import ModuleType
 from benchmarks.curves import curve_rounds, scaling
 from benchmarks.distributed_registry.dict_index import DictIndex
 from benchmarks.distributed_registry.reconcile import reconcile_rows
+from benchmarks.distributed_registry.saves import save_rows
 from benchmarks.distributed_registry.signatures import signature_rows
 from benchmarks.memory import memory_row, probed, resident_bytes
 from peercore.bench import distributed_registry as shipped
@@ -102,4 +103,5 @@ PARTS: Parts = {
     "signatures": signature_rows,
     "memory per entry": memory_rows,
     "bytes to reconcile": reconcile_rows,
+    "saves of a ServiceRegistry": save_rows,
 }

@@ -2,11 +2,13 @@
 // and names what is wrong with them.
 #include <algorithm>
 #include <array>
+#include <optional>
 #include <string>
 
 #include "base/datetime.hpp"
 #include "base/dict_items.hpp"
 #include "base/errors.hpp"
+#include "base/gil.hpp"
 #include "base/registration.hpp"
 #include "registry/agent_index.hpp"
 
@@ -101,13 +103,13 @@ PyObject* entry_of_agent(PyObject* /*module*/, PyObject* agent) {
 }
 
 // json.dumps takes its slow encoder as soon as it is asked to indent.
-PyObject* indented_json(PyObject* /*module*/, PyObject* compact) {
-  char* bytes = nullptr;
-  Py_ssize_t size = 0;
-  if (PyBytes_AsStringAndSize(compact, &bytes, &size) < 0) {
-    return nullptr;
+std::string indented(std::string_view text) {
+  // A large save comes here in slices, and lets other threads run meanwhile. A small one would only lose its turn.
+  constexpr std::size_t kLargeBytes = 65'536;
+  std::optional<ReleasedGil> released;
+  if (text.size() >= kLargeBytes) {
+    released.emplace();
   }
-  const std::string_view text(bytes, static_cast<std::size_t>(size));
   std::string out;
   out.reserve(text.size() * 3 / 2);
   std::size_t depth = 0;
@@ -126,6 +128,8 @@ PyObject* indented_json(PyObject* /*module*/, PyObject* compact) {
       depth -= depth > 0 ? 1 : 0;
       new_line();
       out += next;
+    } else if (next == ':') {
+      out += ": ";
     } else {
       out += next;
       depth += next == '[' || next == '{' ? 1 : 0;
@@ -134,6 +138,16 @@ PyObject* indented_json(PyObject* /*module*/, PyObject* compact) {
       }
     }
   }
+  return out;
+}
+
+PyObject* indented_json(PyObject* /*module*/, PyObject* compact) {
+  char* bytes = nullptr;
+  Py_ssize_t size = 0;
+  if (PyBytes_AsStringAndSize(compact, &bytes, &size) < 0) {
+    return nullptr;
+  }
+  const std::string out = indented({bytes, static_cast<std::size_t>(size)});
   return PyBytes_FromStringAndSize(out.data(), std::ssize(out));
 }
 

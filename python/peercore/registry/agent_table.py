@@ -9,10 +9,10 @@ from collections.abc import Callable, Mapping
 from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
-from peercore import _core
 from peercore.base.atomic_file import DISK_FULL
 from peercore.base.logs import get_logger
 from peercore.registry.change import HEARTBEAT, Change
+from peercore.registry.file_content import FileContent
 from peercore.registry.journal import Journal
 from peercore.registry.merge import merge
 from peercore.registry.registry_file import Document, RegistryFile, Stamp
@@ -163,10 +163,11 @@ class AgentTable(SharedAgents):
                 self._take_journal(journal)
                 services, removed = self.snapshot(), dict(self._removed)
                 logged = self._base | {each: record for each, (_, record) in self._announced.items()}
-            records, refused = _entries(services, logged)
-            entries = [*records.values(), *(entry for entry in self._unreadable if not _is_of(entry, records))]
+            content = FileContent(services, logged)
+            records = content.records
+            unreadable = [entry for entry in self._unreadable if not _is_of(entry, records)]
             left_out = [*self._left_out, *({"services": [each]} for each in self._unreadable if _is_of(each, records))]
-            written = self._file.replace(_as_json(entries, self.now()), self._seen, self._damage, left_out)
+            written = self._file.replace(content.as_json(unreadable, self.now()), self._seen, self._damage, left_out)
             if written is not None:
                 break
         else:
@@ -176,14 +177,14 @@ class AgentTable(SharedAgents):
         versions = [self._seen, written] if self.follows and self._is_all_in(logged, records, services) else None
         with self.lock:
             self._confirm(position)
-            self._know(Document(entries=records, unreadable=entries[len(records) :], stamp=written))
+            self._know(Document(entries=records, unreadable=unreadable, stamp=written))
             for entity_id, until in removed.items():
                 if self._removed.get(entity_id) == until:
                     del self._removed[entity_id]
             self._append(Kind.SAVE, "", position, json.dumps(versions).encode(), Guard.NONE)
         journal.discard()
-        if refused:
-            raise ValueError(f"all changes were saved but those of {'; '.join(refused)}")
+        if content.refused:
+            raise ValueError(f"all changes were saved but those of {'; '.join(content.refused)}")
 
     def _is_all_in(
         self, logged: Mapping[str, Record | None], records: Mapping[str, Record], agents: Mapping[str, ServiceInfo]
@@ -191,7 +192,7 @@ class AgentTable(SharedAgents):
         """Whether `records` hold nothing but what the other workers know from the last version and the log."""
         for entity_id, record in records.items():
             known = logged.get(entity_id)
-            if known == record:
+            if known is record:
                 continue
             heard = self.heard.get(entity_id)
             if known is None or heard is None or {**known, "last_heartbeat": record["last_heartbeat"]} != record:
@@ -256,30 +257,6 @@ class AgentTable(SharedAgents):
         return (change.entity_id in self._listed and change.kind != HEARTBEAT) or super()._is_news(change)
 
 
-def _entries(
-    agents: Mapping[str, ServiceInfo], before: Mapping[str, Record | None]
-) -> tuple[dict[str, Record], list[str]]:
-    """Return the entries to write, and the agents that have none. These keep the one that they had."""
-    records, refused = {}, []
-    for entity_id, info in agents.items():
-        try:
-            records[entity_id] = entry_of(info)
-        except (AttributeError, KeyError, TypeError, ValueError) as error:
-            refused.append(f"agent {entity_id!r}: {error}")
-            if record := before.get(entity_id):
-                records[entity_id] = record
-    return records, refused
-
-
 def _is_of(entry: Any, agents: Mapping[str, Record]) -> bool:
     """Whether a damaged entry is that of an agent which is here, sound, by now."""
     return isinstance(entry, dict) and isinstance(entry.get("entity_id"), str) and entry["entity_id"] in agents
-
-
-def _as_json(services: list[Any], now: datetime) -> bytes:
-    document = {"services": services, "saved_at": now.isoformat(), "count": len(services)}
-    try:
-        compact = json.dumps(document, separators=(",", ": "), ensure_ascii=False).encode("utf-8")
-    except UnicodeEncodeError:  # half a surrogate pair, which only an escape can say
-        compact = json.dumps(document, separators=(",", ": ")).encode("ascii")
-    return _core.indented_json(compact)

@@ -28,12 +28,17 @@ HEARTBEAT_SAVE_INTERVAL_S = 1.0
 """Heartbeats cause at most one save in this time."""
 _SAVE_TIMES = 20  # nor more than one in this many times a save's CPU time, for large registries
 _GRACE_INTERVALS = 2  # of the time above, which a worker that still runs gets to save its own records
+_MAX_SMALL_AGENTS = 1000  # a save of more costs too much to make one for each change
+_PAUSE_S = 1.0
+_EXIT_POLL_S = 0.05
 
 
 class Task(Enum):
     """Work for the background thread. In one batch, saves come before reloads."""
 
     SAVE = "save"
+    SAVE_SOON = "save soon"
+    """A save that nobody waits for. In a large registry it keeps a pause after the last save."""
     RELOAD = "reload"
     WAIT = "wait"
     """Only waits for earlier tasks."""
@@ -69,6 +74,8 @@ class BackgroundSaves:
         self._thread: threading.Thread | None = None
         self.heartbeats_unsaved = False
         self._save_cpu_s = 0.0
+        self._pause_ends = 0.0
+        self._pause_gate: threading.Lock | None = None  # released to end the pause early
         self._timer: object | None = None  # stands for the timer's thread
         self._watched, self._watch_ends = 0, 0.0  # a position in the log, and when it must have been saved
 
@@ -150,9 +157,14 @@ class BackgroundSaves:
         """
         with self._table.lock:  # also while the thread is started, so that no signal handler waits for it meanwhile
             self._waiting.append(_Request(task, finish))
+            if task is not Task.SAVE_SOON and (gate := self._pause_gate) is not None:
+                with contextlib.suppress(RuntimeError):  # an earlier request has released it
+                    gate.release()
             if self._thread is not None:
                 return
-            self._thread = threading.Thread(target=self._work, name="peercore registry save", daemon=False)
+            self._thread = threading.Thread(
+                target=self._work, args=(True,), name="peercore registry save", daemon=False
+            )
             try:
                 self._thread.start()
                 return
@@ -176,8 +188,23 @@ class BackgroundSaves:
         self.submit(task, finish)
         return await done
 
-    def _work(self) -> None:
+    def _pause(self) -> None:
+        """Let changes gather until the pause is over, a caller waits, or the interpreter exits."""
+        ends = self._pause_ends
+        gate = threading.Lock()  # a plain one, which a signal handler may release
+        gate.acquire()
+        self._pause_gate = gate
+        with self._table.lock:
+            if {each.task for each in self._waiting} != {Task.SAVE_SOON}:
+                return
+        # The interpreter waits for this thread before it runs the exit hooks, so those cannot wake it.
+        while time.monotonic() < ends and threading.main_thread().is_alive() and not gate.acquire(timeout=_EXIT_POLL_S):
+            pass
+
+    def _work(self, may_pause: bool = False) -> None:
         while True:
+            if may_pause and len(self._table) > _MAX_SMALL_AGENTS:
+                self._pause()
             with self._table.lock:
                 batch, self._waiting = self._waiting, []
                 if not batch:
@@ -194,10 +221,11 @@ class BackgroundSaves:
     def _perform(self, tasks: set[Task]) -> bool:
         """Do what is among `tasks`; whether the file has everything then, whatever others begin afterwards."""
         with self._save_lock:
-            if Task.SAVE in tasks:
+            if tasks & {Task.SAVE, Task.SAVE_SOON}:
                 self.heartbeats_unsaved, began = False, time.thread_time()
                 self._table.save()
                 self._save_cpu_s = time.thread_time() - began
+                self._pause_ends = time.monotonic() + _PAUSE_S
             if Task.RELOAD in tasks:
                 self._table.load()
             if self._waits_for_room():

@@ -33,7 +33,8 @@ class ServiceRegistry:
     A change takes effect in memory at once. With `auto_save`, a method that registers, changes or removes an agent
     returns when the change is in the file. The exception is a plain method that is called on an event loop's thread,
     because it must not block the loop. The file is then written some milliseconds later, and at the latest when the
-    interpreter exits. One such write can cover many changes. The heartbeat methods never wait for the file.
+    interpreter exits. One such write can cover many changes. With more than 1,000 agents, these writes are a second
+    apart. The heartbeat methods never wait for the file.
 
     A failed save is logged as an error, and ``get_stats()["save_error"]`` shows it until a save succeeds. The registry
     tries again at the next change, and when the interpreter exits. On a full disk, a timer retries too.
@@ -318,7 +319,7 @@ class ServiceRegistry:
         if not self.auto_save:
             return
         if on_event_loop():
-            self._saves.submit(Task.SAVE)
+            self._saves.submit(Task.SAVE_SOON)
         else:
             self._saves.save_now()
 

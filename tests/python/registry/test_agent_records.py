@@ -25,7 +25,7 @@ ALTERED_TIMES = st.builds(
 @QUICK
 @given(JSON)
 def test_text_is_indented_as_json_dumps_does_it(value):
-    compact = json.dumps(value, separators=(",", ": "), ensure_ascii=False).encode()
+    compact = json.dumps(value, separators=(",", ":"), ensure_ascii=False).encode()
     assert _core.indented_json(compact).decode() == json.dumps(value, indent=2, ensure_ascii=False)
 
 

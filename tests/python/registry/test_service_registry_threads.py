@@ -1,11 +1,15 @@
-"""What is behind `ServiceRegistry` where threads, Ctrl-C and forks meet at the worst moment."""
+"""What is behind `ServiceRegistry`: its saves, and where threads, Ctrl-C and forks meet at the worst moment."""
 
+import asyncio
+import json
 import signal
+import subprocess
 import sys
 import threading
 
 import pytest
 from stack_process import run_code
+from waiting import until
 
 from peercore.base.marked_lock import MarkedLock
 from peercore.registry.background_saves import others_on
@@ -75,3 +79,76 @@ def test_a_child_forked_while_the_process_s_registry_is_made_makes_its_own(tmp_p
         """,
         cwd=tmp_path,
     )
+
+
+def registry_of(folder, agents):
+    """A registry that has just saved so many agents."""
+    registry = ServiceRegistry(folder, auto_save=False)
+    for number in range(agents):
+        registry.register(str(number), "Zoë: [a, b]" if number == 1500 else "Agent", "http://there", ["chat"])
+    registry.auto_save = True
+    assert registry.force_save_sync()
+    return registry
+
+
+def saved_count(folder):
+    return json.loads((folder / "registry.json").read_bytes())["count"]
+
+
+@pytest.mark.parametrize("agents", [0, 1000, 2001])
+def test_the_slices_of_a_save_make_the_file_of_v1_2(tmp_path, agents):
+    registry = registry_of(tmp_path, agents)
+    for agent in registry.list_all()[::500]:
+        agent.capabilities.append("changed in place")
+    registry.force_save_sync()
+    text = registry.data_file.read_text(encoding="utf-8")
+    entries = [agent.to_dict() for agent in registry.list_all()]
+    document = {"services": entries, "saved_at": json.loads(text)["saved_at"], "count": agents}
+    assert text == json.dumps(document, indent=2, ensure_ascii=False)
+
+
+@pytest.mark.parametrize(
+    "call",
+    [
+        lambda registry: registry.register_async("0", "Agent", None, []),
+        lambda registry: asyncio.to_thread(registry.register, "0", "Agent", None, []),
+        lambda registry: asyncio.to_thread(registry.flush),
+        lambda registry: registry.reload(),
+    ],
+    ids=["awaited", "outside a loop", "flush", "reload"],
+)
+async def test_a_large_registry_pauses_between_saves_unless_a_caller_waits(tmp_path, monkeypatch, call):
+    monkeypatch.setattr("peercore.registry.background_saves._PAUSE_S", 3600)
+    registry = registry_of(tmp_path, 1001)
+    registry.register("new", "Agent", None, [])
+    await asyncio.sleep(0.1)
+    assert saved_count(tmp_path) == 1001
+    assert await asyncio.wait_for(call(registry), 30)
+    assert saved_count(tmp_path) == 1002
+    registry.flush()
+
+
+@pytest.mark.parametrize(("agents", "pause_s"), [(10, 3600), (1001, 0.1)])
+async def test_a_change_that_nobody_waits_for_is_saved(tmp_path, monkeypatch, agents, pause_s):
+    monkeypatch.setattr("peercore.registry.background_saves._PAUSE_S", pause_s)
+    registry = registry_of(tmp_path, agents)
+    registry.register("new", "Agent", None, [])
+    await until(lambda: saved_count(tmp_path) == agents + 1)
+
+
+def test_the_exit_ends_a_pause(tmp_path):
+    code = """
+import asyncio, sys
+from peercore.registry import background_saves
+from peercore.services.registry import ServiceRegistry
+
+async def main():
+    registry = ServiceRegistry(sys.argv[1])
+    await registry.register_async("first", "Agent", None, [])
+    registry.register("second", "Agent", None, [])
+
+background_saves._PAUSE_S, background_saves._MAX_SMALL_AGENTS = 3600, 0
+asyncio.run(main())
+"""
+    subprocess.run([sys.executable, "-c", code, tmp_path], check=True, timeout=60)
+    assert saved_count(tmp_path) == 2

@@ -1,0 +1,58 @@
+"""What a save writes to `registry.json`. It is made in slices, so that no step holds the GIL for long."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from datetime import datetime
+from itertools import islice
+from typing import Any
+
+from peercore import _core
+from peercore.registry.service_info import Record, ServiceInfo, entry_of
+
+_SLICE = 1000  # agents, which take a millisecond or two
+
+
+class FileContent:
+    """The entries of the agents, and their text.
+
+    An unchanged agent keeps its entry in `before`, since thousands of new ones would start a full garbage collection.
+    So does an agent with a value that cannot be written, which `refused` names.
+    """
+
+    def __init__(self, agents: Mapping[str, ServiceInfo], before: Mapping[str, Record | None]) -> None:
+        self.records: dict[str, Record] = {}
+        self.refused: list[str] = []
+        self._texts: list[bytes] = []
+        items = iter(agents.items())
+        for _ in range(0, len(agents), _SLICE):
+            entries = []
+            for entity_id, info in islice(items, _SLICE):
+                record = before.get(entity_id)
+                try:
+                    if (current := entry_of(info)) != record:
+                        record = current
+                except (AttributeError, KeyError, TypeError, ValueError) as error:
+                    self.refused.append(f"agent {entity_id!r}: {error}")
+                if record:
+                    self.records[entity_id] = record
+                    entries.append(record)
+            self._texts += _text_of(entries)
+
+    def as_json(self, unreadable: list[Any], now: datetime) -> bytes:
+        """Return the document as `json.dumps` indents it, with the `unreadable` entries after the agents."""
+        texts = [*self._texts, *_text_of(unreadable)][1:]  # the first entry needs no comma
+        end = f'],\n  "saved_at": "{now.isoformat()}",\n  "count": {len(self.records) + len(unreadable)}\n}}'
+        return b"".join([b'{\n  "services": [', *texts, b"\n  " if texts else b"", end.encode()])
+
+
+def _text_of(entries: list[Any]) -> list[bytes]:
+    """Return a comma and the entries, indented by two levels; or nothing if there are none."""
+    if not entries:
+        return []
+    text = _core.plain_json([entries], True)
+    if text is None or "\\u" in text:  # the native encoder escapes what v1.2 writes as UTF-8
+        text = json.dumps([entries], separators=(",", ":"), ensure_ascii=False)
+    compact = text.encode("utf-8", "backslashreplace")  # half a surrogate pair becomes its JSON escape
+    return [b",", _core.indented_json(compact)[len("[\n  [") : -len("\n  ]\n]")]]
