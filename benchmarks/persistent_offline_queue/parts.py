@@ -7,6 +7,7 @@ from functools import partial
 
 from benchmarks.curves import caller_counts, curve_rounds, latency, latency_calls, scaling
 from benchmarks.google_benchmark import core_rows
+from benchmarks.persistent_offline_queue.backlog import cleanup_rows, drain_rows
 from benchmarks.persistent_offline_queue.commits import commit_rows
 from benchmarks.persistent_offline_queue.group_commit import GROUP_COMMIT, group_commit
 from benchmarks.persistent_offline_queue.load import lag_row, large_rows
@@ -86,6 +87,8 @@ PARTS: Parts = {
     "curves": curves,
     "the loop under full load": lambda bench: [lag_row(bench)],
     "a large file": large_rows,
+    "a daily cleanup": cleanup_rows,
+    "a worker's backlog": drain_rows,
     "PostgreSQL": postgres_rows,
     "C++ core": lambda bench: core_rows("queue_bench", CORE, bench.disk.folder),
 }

@@ -66,6 +66,9 @@ std::string text(const Claim& claim) {
   return text(claim.messages) + text(claim.unreadable) + text(claim.suspects) + text(claim.cursor) +
          text(claim.next_due);
 }
+std::string text(const queue::Deleted& deleted) {
+  return text(deleted.total) + "," + text(deleted.pending) + "," + text(deleted.delivered);
+}
 std::string text(const queue::Attempt& attempt) {
   return text(attempt.attempted_at) + text(attempt.success) + text(attempt.error);
 }
@@ -217,11 +220,11 @@ class Run {
       case 11:
         return leases();
       case 12:
-        return both([now = now_](Queue& q) { return q.cleanup(24h, kAll, now); });
+        return both([now = now_](Queue& q) { return q.cleanup(24h, {kAll}, now); });
       case 13:
         return both([filter = filter(), now = now_](Queue& q) { return q.replay(filter, now + 1h, now); });
       case 14:
-        return both([filter = filter()](Queue& q) { return q.purge(filter, kAll); });
+        return both([filter = filter()](Queue& q) { return q.purge(filter, {kAll}); });
       default:
         return look();
     }

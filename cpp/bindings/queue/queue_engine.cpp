@@ -296,9 +296,11 @@ void define_writes(Class& type) {
         },
         factory);
   });
-  type.def("cleanup", [](Engine& engine, LoopIo& io, std::int64_t max_age_us, std::size_t limit, const MaybeTime& at) {
-    return engine.write(
-        io, [=, now = instant_of(at)](Queue& queue) { return queue.cleanup(microseconds{max_age_us}, limit, now); });
+  type.def("cleanup", [](Engine& engine, LoopIo& io, std::int64_t max_age_us, const MaybeTime& at,
+                         std::int64_t after_row, std::size_t limit) {
+    return engine.write(io, [=, now = instant_of(at)](Queue& queue) {
+      return queue.cleanup(microseconds{max_age_us}, {limit, after_row}, now);
+    });
   });
   type.def("replay",
            [](Engine& engine, LoopIo& io, const py::dict& filter, std::int64_t expires_at_us, const MaybeTime& at) {
@@ -306,8 +308,10 @@ void define_writes(Class& type) {
                return queue.replay(filter, Instant{microseconds{expires_at_us}}, now);
              });
            });
-  type.def("purge", [](Engine& engine, LoopIo& io, const py::dict& filter, std::size_t limit) {
-    return engine.write(io, [filter = filter_of(filter), limit](Queue& queue) { return queue.purge(filter, limit); });
+  type.def("purge", [](Engine& engine, LoopIo& io, const py::dict& filter, std::int64_t after_row, std::size_t limit) {
+    return engine.write(io, [=, filter = filter_of(filter)](Queue& queue) {
+      return queue.purge(filter, {limit, after_row});
+    });
   });
   type.def("sweep_orphans", [](Engine& engine, LoopIo& io, std::size_t limit) {
     return engine.write(io, [limit](Queue& queue) { return queue.sweep_orphans(limit); });

@@ -127,6 +127,10 @@ struct ResponseConverter {
     return dict_of_counts(counts);
   }
 
+  py::object operator()(const queue::Deleted& deleted) const {
+    return py::make_tuple(deleted.total, deleted.pending, deleted.last_row);
+  }
+
   py::object operator()(queue::Failure failure) const {
     if (context.ptr() != Py_True) {
       return py::bool_(failure == queue::Failure::retry);

@@ -400,33 +400,19 @@ Result<std::vector<Message>> Queue::peer_online(const std::string& peer_id, std:
 
 // ---- housekeeping
 
-Result<std::int64_t> Queue::cleanup(std::chrono::microseconds max_age, std::size_t limit, Instant now) {
-  const std::string cutoff = to_text(before(now, max_age));
-  const auto most = static_cast<std::int64_t>(limit);
-  const auto expired = store_.delete_expired(to_text(now), limit);
-  if (!expired) {
-    return expired.error();
+Result<Deleted> Queue::cleanup(std::chrono::microseconds max_age, RowSlice slice, Instant now) {
+  auto deleted = store_.delete_outdated({to_text(now), to_text(before(now, max_age)), config_.keep_failed}, slice);
+  if (!deleted) {
+    return deleted;
   }
-  std::int64_t deleted = expired.value();
-  unsettled_.cleaned_expired += static_cast<std::uint64_t>(expired.value());
-  if (deleted > 0) {
+  const Deleted& rows = deleted.value();
+  unsettled_.cleaned_expired += static_cast<std::uint64_t>(rows.pending);
+  unsettled_.cleaned_delivered += static_cast<std::uint64_t>(rows.delivered);
+  unsettled_.cleaned_failed += static_cast<std::uint64_t>(rows.total - rows.pending - rows.delivered);
+  if (rows.pending > 0) {
     usage_.forget();
   }
-  const auto delivered = store_.delete_delivered(cutoff, static_cast<std::size_t>(most - deleted));
-  if (!delivered) {
-    return delivered.error();
-  }
-  deleted += delivered.value();
-  unsettled_.cleaned_delivered += static_cast<std::uint64_t>(delivered.value());
-  if (!config_.keep_failed) {
-    const auto failed = store_.delete_failed(cutoff, static_cast<std::size_t>(most - deleted));
-    if (!failed) {
-      return failed.error();
-    }
-    deleted += failed.value();
-    unsettled_.cleaned_failed += static_cast<std::uint64_t>(failed.value());
-  }
-  orphans_ = orphans_ || deleted > 0;
+  orphans_ = orphans_ || rows.total > 0;
   return deleted;
 }
 
@@ -448,10 +434,10 @@ Result<std::int64_t> Queue::replay(const Filter& filter, Instant expires_at, Ins
   return store_.revive(filter, to_text(expires_at), to_text(now));
 }
 
-Result<std::int64_t> Queue::purge(const Filter& filter, std::size_t limit) {
+Result<Deleted> Queue::purge(const Filter& filter, RowSlice slice) {
   usage_.forget();
-  auto erased = store_.erase(filter, limit);
-  orphans_ = orphans_ || (erased && erased.value() > 0);
+  auto erased = store_.erase(filter, slice);
+  orphans_ = orphans_ || (erased && erased.value().total > 0);
   return erased;
 }
 

@@ -169,6 +169,9 @@ Result<void> QueueConnection::notice_others() {
   }
   const auto now = std::chrono::steady_clock::now();
   const std::int64_t seen = std::exchange(open_->seen_version, version);
+  if (version != seen) {
+    open_->store.foreign_change();
+  }
   others_wrote_ = others_wrote_ || (seen != kNeverSeen && version != seen);
   counts_are_stale_ = counts_are_stale_ || version != seen;
   if (counts_are_stale_) {

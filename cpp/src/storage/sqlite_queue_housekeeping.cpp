@@ -1,12 +1,14 @@
 // SqliteQueueStore's statements on many rows at once: ageing, raw rows, usage.
 #include <algorithm>
 #include <array>
+#include <limits>
 #include <utility>
 
 #include "peercore/storage/sqlite_queue_store.hpp"
 
 namespace peercore::storage {
 
+using queue::Deleted;
 using queue::Filter;
 using queue::MessageState;
 using queue::Usage;
@@ -17,6 +19,16 @@ namespace {
 constexpr std::array kImported = {"message_id",  "sender_id",     "recipient_id", "message_type",  "payload",
                                   "priority",    "created_at",    "expires_at",   "status",        "retry_count",
                                   "max_retries", "next_retry_at", "delivered_at", "error_message", "failed_at"};
+
+constexpr std::int64_t kFirstRow = std::numeric_limits<std::int64_t>::min();
+
+// Candidates for the next ?6 rows of recipient ?2 after row ?5. The index has them in order only within a status, so
+// this takes so many of each status. Otherwise every page would sort all rows of the recipient.
+constexpr const char* kPageOfRecipient =
+    " WHERE m.id IN (WITH RECURSIVE statuses(word) AS (SELECT min(status) FROM messages WHERE recipient_id = ?2 "
+    "UNION ALL SELECT (SELECT min(status) FROM messages WHERE recipient_id = ?2 AND status > word) FROM statuses "
+    "WHERE word IS NOT NULL) SELECT page.id FROM statuses CROSS JOIN messages page ON page.id IN "
+    "(SELECT id FROM messages WHERE recipient_id = ?2 AND status IS word AND id > ?5 ORDER BY id LIMIT ?6))";
 
 // Parameters: ?1 status, ?2 recipient, ?3 created_before, ?4 message id; each condition only where it is asked for, so
 // that SQLite can use an index for it.
@@ -65,28 +77,43 @@ MessageState dropped_state(const Statement& row) {
 
 }  // namespace
 
+// Deletes the rows of `messages m` that `clauses` select, and adds them to `deleted`.
+template <class... Values>
+Result<void> SqliteQueueStore::delete_rows(Deleted& deleted, const std::string& clauses, const Values&... values) {
+  std::vector<std::int64_t> rows;
+  const auto note = [&](Statement& row) {
+    deleted.last_row = rows.emplace_back(row.integer(0));
+    ++deleted.total;
+    deleted.pending += row.integer(1);
+    deleted.delivered += row.integer(2);
+  };
+  const char* select =
+      "SELECT id, status = 'pending', status <> 'pending' AND delivered_at IS NOT NULL FROM messages m";
+  if (const auto found = statement(select + clauses).for_each(note, values...); !found) {
+    return found.error();
+  }
+  Statement& remove = statement("DELETE FROM messages WHERE id = ?");
+  for (const std::int64_t row : rows) {
+    if (const auto removed = remove.run(row); !removed) {
+      return removed.error();
+    }
+  }
+  return {};
+}
+
 // ---- ageing
 
-Result<std::int64_t> SqliteQueueStore::delete_expired(std::string_view now, std::size_t limit) {
-  return statement(
-             "DELETE FROM messages WHERE id IN (SELECT id FROM messages WHERE expires_at < ?1 AND "
-             "status = 'pending' LIMIT ?2)")
-      .run(now, sql_limit(limit));
-}
-
-Result<std::int64_t> SqliteQueueStore::delete_delivered(std::string_view before, std::size_t limit) {
-  return statement(
-             "DELETE FROM messages WHERE id IN (SELECT id FROM messages WHERE status IN ('delivered', 'failed') "
-             "AND delivered_at < ?1 LIMIT ?2)")
-      .run(before, sql_limit(limit));
-}
-
-Result<std::int64_t> SqliteQueueStore::delete_failed(std::string_view before, std::size_t limit) {
-  const char* age = extras_.failed_at ? "coalesce(failed_at, created_at)" : "created_at";
-  return statement(std::string("DELETE FROM messages WHERE id IN (SELECT id FROM messages WHERE status = 'failed' AND "
-                               "delivered_at IS NULL AND ") +
-                   age + " < ?1 LIMIT ?2)")
-      .run(before, sql_limit(limit));
+// One pass through the table finds all kinds. No index has the time of delivery, so that pass is needed anyway.
+Result<Deleted> SqliteQueueStore::delete_outdated(const queue::Cutoffs& cutoffs, queue::RowSlice slice) {
+  const std::string failed_at = extras_.failed_at ? "failed_at, created_at" : "created_at";
+  const std::string clauses =
+      " WHERE id > ?3 AND CASE status WHEN 'delivered' THEN delivered_at < ?2 WHEN 'pending' THEN expires_at < ?1 "
+      "WHEN 'failed' THEN coalesce(delivered_at, " +
+      (cutoffs.keep_failed ? "NULL" : failed_at) + ") < ?2 END ORDER BY id LIMIT ?4";
+  Deleted deleted;
+  const auto ran = delete_rows(deleted, clauses, cutoffs.expired_before, cutoffs.ended_before, slice.after_row,
+                               sql_limit(slice.limit));
+  return ran ? Result<Deleted>(deleted) : ran.error();
 }
 
 Result<std::int64_t> SqliteQueueStore::delete_orphans(std::int64_t after, std::size_t limit) {
@@ -124,7 +151,9 @@ Result<std::vector<queue::Record>> SqliteQueueStore::records(const Filter& filte
   sql += extras_.failed_at ? "m.failed_at, " : "NULL, ";
   sql += extras_.leases ? "l.owner, l.until FROM messages m LEFT JOIN peercore_leases l ON l.message = m.id"
                         : "NULL, NULL FROM messages m";
-  sql += where(filter) + " AND m.id > ?5 ORDER BY m.id LIMIT ?6";
+  const bool only_recipient =
+      filter.recipient && !filter.status && filter.created_before.empty() && filter.message_ids.empty();
+  sql += (only_recipient ? kPageOfRecipient : where(filter)) + " AND m.id > ?5 ORDER BY m.id LIMIT ?6";
   std::vector<queue::Record> found;
   const auto ran = for_each_id(filter, [&](const std::string& message_id) {
     return done(statement(sql).for_each(append_to(found), filter.status, filter.recipient, filter.created_before,
@@ -198,17 +227,14 @@ Result<std::vector<std::pair<std::string, std::int64_t>>> SqliteQueueStore::coun
   return ran ? Result<std::vector<std::pair<std::string, std::int64_t>>>(std::move(counts)) : ran.error();
 }
 
-Result<std::int64_t> SqliteQueueStore::erase(const Filter& filter, std::size_t limit) {
-  const std::string sql =
-      "DELETE FROM messages WHERE id IN (SELECT m.id FROM messages m" + where(filter) + " LIMIT ?5)";
-  std::int64_t erased = 0;
+Result<Deleted> SqliteQueueStore::erase(const Filter& filter, queue::RowSlice slice) {
+  const std::string clauses = where(filter) + " AND m.id > ?5 ORDER BY m.id LIMIT ?6";
+  Deleted deleted;
   const auto ran = for_each_id(filter, [&](const std::string& message_id) {
-    const auto deleted =
-        statement(sql).run(filter.status, filter.recipient, filter.created_before, message_id, sql_limit(limit));
-    erased += deleted ? deleted.value() : 0;
-    return done(deleted);
+    return delete_rows(deleted, clauses, filter.status, filter.recipient, filter.created_before, message_id,
+                       slice.after_row, sql_limit(slice.limit));
   });
-  return ran ? Result<std::int64_t>(erased) : ran.error();
+  return ran ? Result<Deleted>(deleted) : ran.error();
 }
 
 Result<std::int64_t> SqliteQueueStore::revive(const Filter& filter, std::string_view expires_at,
@@ -219,6 +245,7 @@ Result<std::int64_t> SqliteQueueStore::revive(const Filter& filter, std::string_
       "delivered_at = NULL, error_message = NULL, expires_at = CASE WHEN expires_at < ?5 THEN ?5 ELSE expires_at END "
       "WHERE id IN (SELECT m.id FROM messages m" +
       where(filter) + " AND m.status = 'failed')";
+  first_pending_.reset();
   std::int64_t revived = 0;
   const auto ran = for_each_id(filter, [&](const std::string& message_id) {
     const auto updated =
@@ -264,6 +291,14 @@ Result<Usage> SqliteQueueStore::total_usage(bool with_bytes) {
 }
 
 Result<std::optional<MessageState>> SqliteQueueStore::drop_oldest(std::string_view recipient, std::string_view now) {
+  if (recipient.empty()) {
+    const std::int64_t from = std::exchange(first_pending_, std::nullopt).value_or(kFirstRow);
+    const auto ran = statement("SELECT id FROM messages WHERE id >= ? AND status = 'pending' ORDER BY id LIMIT 1")
+                         .for_each([&](Statement& row) { first_pending_ = row.integer(0); }, from);
+    if (!ran) {
+      return ran.error();
+    }
+  }
   std::string sql =
       "SELECT id, recipient_id, length(CAST(payload AS BLOB)) FROM messages m WHERE status = 'pending' AND ?2 <> ''";
   sql += recipient.empty() ? " AND ?1 = ''" : " AND recipient_id = ?1";
@@ -271,8 +306,9 @@ Result<std::optional<MessageState>> SqliteQueueStore::drop_oldest(std::string_vi
     sql += " AND NOT EXISTS (SELECT 1 FROM peercore_leases l WHERE l.message = m.id AND l.until > ?2)";
   }
   std::optional<MessageState> oldest;
-  const auto found = statement(sql + " ORDER BY id LIMIT 1")
-                         .for_each([&](Statement& row) { oldest = dropped_state(row); }, recipient, now);
+  const auto found = statement(sql + " AND id >= ?3 ORDER BY id LIMIT 1")
+                         .for_each([&](Statement& row) { oldest = dropped_state(row); }, recipient, now,
+                                   first_pending_.value_or(kFirstRow));
   if (!found || !oldest) {
     return found ? Result<std::optional<MessageState>>(std::nullopt) : found.error();
   }

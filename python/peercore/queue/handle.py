@@ -33,6 +33,7 @@ if TYPE_CHECKING:
 
 logger = get_logger("services.persistent_offline_queue")
 
+BEFORE_ALL_ROWS = -(2**63)
 _SLICE = 2000
 """Rows deleted or scanned in one transaction: a few milliseconds of the writer's time."""
 _Self = TypeVar("_Self", bound="QueueHandle")
@@ -105,23 +106,29 @@ class QueueHandle:
         self._initialized = True
         return response
 
-    async def _write_in_slices(self, name: str, what: Any, *rest: Any) -> int:
-        """Repeat a delete in small transactions, so that other writers get the lock. Return the rows deleted."""
+    async def _delete_in_slices(self, name: str, *what: Any, on_pending: Callable[[int], None] | None = None) -> int:
+        """Repeat a delete in small transactions, so that other writers get the lock. Return the rows deleted.
+
+        `on_pending` is told how many messages of each slice were pending.
+        """
         size = _SLICE
 
-        async def write_slice(operation: str, *before: Any, after: tuple[Any, ...] = ()) -> int:
+        async def write_slice(*call: Any) -> Any:
             nonlocal size
             while True:
                 try:
-                    return int(await self._write(operation, *before, size, *after))
+                    return await self._write(*call, size)
                 except sqlite3.Error as error:
                     if size == 1 or not is_write_failure(error):
                         raise
                     size //= 2  # on a full disk the journal has only its reserve
 
-        deleted = count = await write_slice(name, what, after=rest)
+        deleted, count, cursor = 0, size, BEFORE_ALL_ROWS
         while count >= size:
-            deleted += (count := await write_slice(name, what, after=rest))
+            count, pending, cursor = await write_slice(name, *what, cursor)
+            deleted += count
+            if on_pending is not None:
+                on_pending(pending)
         while self._url is None and await write_slice("sweep_orphans"):  # a server has foreign keys
             pass
         return deleted

@@ -10,7 +10,7 @@ from typing import Any
 
 from peercore import _core
 from peercore.queue.codec import US_PER_HOUR, known_id, reason, text
-from peercore.queue.handle import QueueHandle, logger
+from peercore.queue.handle import BEFORE_ALL_ROWS, QueueHandle, logger
 from peercore.queue.messages import QueuedMessage
 from peercore.queue.records import ATTEMPTS, IMPORTED, OFFLINE, Record, attempt, normalized
 
@@ -147,11 +147,11 @@ class QueueInspection(QueueHandle):
         counts: dict[str, int] = await self._read("count", filter_)
         if dry_run:
             return counts
-        return {each: await self._write_in_slices("purge", {**filter_, "status": each}) for each in counts}
+        return {each: await self._delete_in_slices("purge", {**filter_, "status": each}) for each in counts}
 
     async def _delete(self, message_id: str) -> None:
         """Delete one message."""
-        await self._write("purge", _filter(message_ids=[message_id]), 1)
+        await self._write("purge", _filter(message_ids=[message_id]), BEFORE_ALL_ROWS, 1)
 
     async def _give_up(self, message_id: str, error: str) -> None:
         """Make a pending message a dead letter, however many attempts it has left."""

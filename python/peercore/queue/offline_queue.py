@@ -8,6 +8,7 @@ from typing import Any
 
 from peercore.base.monitored import monitored
 from peercore.queue import codec
+from peercore.queue.handle import logger
 from peercore.queue.inspection import QueueInspection
 from peercore.queue.location import DEFAULT_PATH
 from peercore.queue.messages import QueuedMessage, QueueStats
@@ -218,9 +219,16 @@ class PersistentOfflineQueue(QueueInspection):
 
         The call returns the number of deleted messages, and `counters` has the numbers by kind. The age of a failed
         message counts from its failure, if that time is known. A queue with `keep_failed` keeps all failed messages.
-        The call deletes in batches, so the file is never locked for long.
+        The call deletes in batches, so the file is never locked for long. It logs a warning with the number of
+        messages that expired undelivered.
         """
-        return await self._write_in_slices("cleanup", codec.days_us(max_age_days), self._now())
+        max_age = codec.days_us(max_age_days)
+        expired: list[int] = []
+        try:
+            return await self._delete_in_slices("cleanup", max_age, self._now(), on_pending=expired.append)
+        finally:  # the slices before an error are gone too
+            if count := sum(expired):
+                logger.warning("%s: %d undelivered messages have expired and were deleted", self._name, count)
 
     async def get_stats(self) -> QueueStats:
         """Return the numbers of messages by status and by recipient. All numbers describe the same moment."""

@@ -262,23 +262,16 @@ class FakeStore final : public QueueStore, public FakeTable {
   }
 
   // -- housekeeping
-  Result<std::int64_t> delete_expired(std::string_view now, std::size_t limit) override {
-    return erase_if(limit, [&](const Row& row) {
-      return row.status == Status::pending && row.expires_at && *row.expires_at < now;
-    });
-  }
-
-  Result<std::int64_t> delete_delivered(std::string_view before, std::size_t limit) override {
-    return erase_if(limit, [&](const Row& row) {
-      return (row.status == Status::delivered || row.status == Status::failed) && row.delivered_at &&
-             *row.delivered_at < before;
-    });
-  }
-
-  Result<std::int64_t> delete_failed(std::string_view before, std::size_t limit) override {
-    return erase_if(limit, [&](const Row& row) {
+  Result<Deleted> delete_outdated(const Cutoffs& cutoffs, RowSlice slice) override {
+    return erase_if(slice, [&](const Row& row) {
+      if (row.status == Status::pending) {
+        return row.expires_at && *row.expires_at < cutoffs.expired_before;
+      }
+      if (row.delivered_at) {
+        return row.status != Status::other && *row.delivered_at < cutoffs.ended_before;
+      }
       const auto& age = row.failed_at ? row.failed_at : row.created_at;
-      return row.status == Status::failed && !row.delivered_at && age && *age < before;
+      return row.status == Status::failed && !cutoffs.keep_failed && age && *age < cutoffs.ended_before;
     });
   }
 
@@ -349,8 +342,8 @@ class FakeStore final : public QueueStore, public FakeTable {
     return std::vector<std::pair<std::string, std::int64_t>>(counts.begin(), counts.end());
   }
 
-  Result<std::int64_t> erase(const Filter& filter, std::size_t limit) override {
-    return erase_if(limit, [&](const Row& row) { return matches(filter, row); });
+  Result<Deleted> erase(const Filter& filter, RowSlice slice) override {
+    return erase_if(slice, [&](const Row& row) { return matches(filter, row); });
   }
 
   Result<std::int64_t> revive(const Filter& filter, std::string_view expires_at, std::string_view due_at) override {

@@ -116,15 +116,20 @@ class FakeTable {
   }
 
   template <class Condition>
-  Result<std::int64_t> erase_if(std::size_t limit, Condition&& condition) {
+  Result<Deleted> erase_if(RowSlice slice, Condition&& condition) {
     if (fails()) {
       return Errc::store_io;
     }
-    std::int64_t erased = 0;
+    Deleted erased;
     std::erase_if(rows, [&](const Row& row) {
-      const bool gone = static_cast<std::size_t>(erased) < limit && condition(row);
-      erased += gone ? 1 : 0;
-      return gone;
+      if (row.row <= slice.after_row || static_cast<std::size_t>(erased.total) >= slice.limit || !condition(row)) {
+        return false;
+      }
+      ++erased.total;
+      erased.pending += row.status == Status::pending ? 1 : 0;
+      erased.delivered += row.status != Status::pending && row.delivered_at ? 1 : 0;
+      erased.last_row = row.row;
+      return true;
     });
     return erased;
   }

@@ -28,11 +28,11 @@ class Housekeeping : public ::testing::Test {
     ASSERT_EQ(queue_.mark_failed(id, "no answer", "", now, 0.0).value(), Failure::dead);
   }
   std::int64_t clean(Instant now, std::size_t limit = 100) {
-    const auto cleaned = queue_.cleanup(kWeek, limit, now);
+    const auto cleaned = queue_.cleanup(kWeek, {limit}, now);
     EXPECT_TRUE(cleaned);
     EXPECT_FALSE(queue_.sweep_orphans(100).value());
     queue_.committed();
-    return cleaned.value();
+    return cleaned.value().total;
   }
 
   FakeStore store_;
@@ -74,7 +74,7 @@ TEST_F(Housekeeping, KeepFailedKeepsThem) {
   Queue keeping(store_, {.keep_failed = true});
   put("m");
   fail("m");
-  EXPECT_EQ(keeping.cleanup(kWeek, 100, kNow + 10 * kWeek).value(), 0);
+  EXPECT_EQ(keeping.cleanup(kWeek, {100}, kNow + 10 * kWeek).value().total, 0);
 }
 
 TEST_F(Housekeeping, CleanupStopsAtItsLimitAndGoesOnNextTime) {
@@ -116,8 +116,8 @@ TEST_F(Housekeeping, NothingIsSweptWhereNothingWasDeleted) {
 TEST_F(Housekeeping, AnAgeBeyondAllTimesDeletesNothing) {
   put("m");
   deliver("m");
-  EXPECT_EQ(queue_.cleanup(std::chrono::microseconds::max(), 100, kNow).value(), 0);
-  EXPECT_EQ(queue_.cleanup(std::chrono::microseconds::max(), 100, kLatest).value(), 0);
+  EXPECT_EQ(queue_.cleanup(std::chrono::microseconds::max(), {100}, kNow).value().total, 0);
+  EXPECT_EQ(queue_.cleanup(std::chrono::microseconds::max(), {100}, kLatest).value().total, 0);
 }
 
 TEST_F(Housekeeping, ReplayMakesFailedMessagesPendingAgain) {
@@ -148,12 +148,12 @@ TEST_F(Housekeeping, PurgeDeletesWhatIsAskedFor) {
   store_.leases[1] = {"worker", to_text(kLatest)};
   Filter failed;
   failed.status = "failed";
-  EXPECT_EQ(queue_.purge(failed, 100).value(), 1);
+  EXPECT_EQ(queue_.purge(failed, {100}).value().total, 1);
   EXPECT_FALSE(store_.has("a"));
   EXPECT_FALSE(queue_.sweep_orphans(100).value());
   EXPECT_TRUE(store_.tried.empty());
   EXPECT_TRUE(store_.leases.empty());
-  EXPECT_EQ(queue_.purge({}, 100).value(), 1);
+  EXPECT_EQ(queue_.purge({}, {100}).value().total, 1);
 }
 
 // ---- import

@@ -166,7 +166,7 @@ class Workload {
       return [peer, online](queue::Queue& queue) { return answer(queue.set_peer(peer, online, kNow)); };
     }
     model_.clean();
-    return [](queue::Queue& queue) { return answer(queue.cleanup(1h, 1000, kNow + 2h)); };
+    return [](queue::Queue& queue) { return answer(queue.cleanup(1h, {1000}, kNow + 2h)); };
   }
 
   // Now and then one that takes several pages.

@@ -403,7 +403,7 @@ TEST_F(QueueEngineTest, CompactGivesSpaceBack) {
   for (int i = 0; i < 100; ++i) {
     client.write(enqueue(message("m" + std::to_string(i), "bob", "\"" + std::string(5000, 'x') + "\"")));
   }
-  ASSERT_TRUE(client.do_write([](queue::Queue& queue) { return answer(queue.purge({}, 1000)); }));
+  ASSERT_TRUE(client.do_write([](queue::Queue& queue) { return answer(queue.purge({}, {1000})); }));
   const std::size_t before = disk_.image().at(kPath).size();
   const std::uint64_t ticket = 100'000;
   client.engine->compact(client.inbox, ticket);

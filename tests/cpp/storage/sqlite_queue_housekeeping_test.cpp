@@ -58,7 +58,7 @@ TEST_F(QueueHousekeeping, ExpiredIsWhatIsPendingAndPast) {
   put("b", "pending", "expires_at = '2027-01-15 08:00:00+00:00'");
   put("c", "pending", "expires_at = NULL");
   put("d", "failed", "expires_at = '2020-01-15 07:59:59+00:00'");
-  EXPECT_EQ(store_.delete_expired(kNowText, 10).value(), 1);
+  EXPECT_EQ(store_.delete_outdated({kNowText, ""}, {10}).value().total, 1);
   EXPECT_EQ(left(), "bcd");
 }
 
@@ -67,21 +67,30 @@ TEST_F(QueueHousekeeping, AgeCountsFromTheDeliveryOrTheFailure) {
   put("b", "delivered", "delivered_at = '2027-01-15 09:00:00+00:00'");
   put("c", "failed", "created_at = '2027-01-15 07:00:00'");
   put("d", "failed", "created_at = '2027-01-15 09:00:00'");
-  EXPECT_EQ(store_.delete_delivered(kNowText, 10).value(), 1);
-  EXPECT_EQ(store_.delete_failed(kNowText, 10).value(), 1);
+  EXPECT_EQ(store_.delete_outdated({"", kNowText, true}, {10}).value().total, 1);
+  EXPECT_EQ(store_.delete_outdated({"", kNowText}, {10}).value().total, 1);
   EXPECT_EQ(left(), "bd");
   put("e", "pending", "created_at = '2027-01-14 07:00:00'");
   ASSERT_TRUE(store_.set_failed(5, "why", "2027-01-15 09:00:00+00:00"));
-  EXPECT_EQ(store_.delete_failed(kNowText, 10).value(), 0) << "it failed later than it was made";
+  EXPECT_EQ(store_.delete_outdated({"", kNowText}, {10}).value().total, 0) << "it failed later than it was made";
 }
 
 TEST_F(QueueHousekeeping, LimitsHold) {
   for (const char* id : {"a", "b", "c"}) {
     put(id, "pending", "expires_at = '2020-01-01 00:00:00+00:00'");
   }
-  EXPECT_EQ(store_.delete_expired(kNowText, 2).value(), 2);
-  EXPECT_EQ(store_.delete_expired(kNowText, 2).value(), 1);
-  EXPECT_EQ(store_.delete_expired(kNowText, 0).value(), 0);
+  EXPECT_EQ(store_.delete_outdated({kNowText, ""}, {2}).value().total, 2);
+  EXPECT_EQ(store_.delete_outdated({kNowText, ""}, {2}).value().total, 1);
+  EXPECT_EQ(store_.delete_outdated({kNowText, ""}, {0}).value().total, 0);
+}
+
+TEST_F(QueueHousekeeping, ASliceBeginsAfterItsCursor) {
+  for (const char* id : {"a", "b", "c", "d", "e", "f"}) {
+    put(id, "pending", "expires_at = '2020-01-01 00:00:00+00:00'");
+  }
+  EXPECT_EQ(store_.delete_outdated({kNowText, ""}, {.limit = 2, .after_row = 1}).value().last_row, 3);
+  EXPECT_EQ(store_.erase({}, {.limit = 1, .after_row = 4}).value().last_row, 5);
+  EXPECT_EQ(left(), "adf");
 }
 
 TEST_F(QueueHousekeeping, OrphansAreAttemptsAndLeasesWithoutAMessage) {
@@ -96,6 +105,15 @@ TEST_F(QueueHousekeeping, OrphansAreAttemptsAndLeasesWithoutAMessage) {
   EXPECT_EQ(store_.attempts("gone").value().size(), 0U);
   EXPECT_TRUE(store_.lease(1).value());
   EXPECT_FALSE(store_.lease(99).value());
+}
+
+TEST_F(QueueHousekeeping, ASliceBeginsAfterItsCursor) {
+  for (const char* id : {"a", "b", "c", "d", "e", "f"}) {
+    put(id, "pending", "expires_at = '2020-01-01 00:00:00+00:00'");
+  }
+  EXPECT_EQ(store_.delete_outdated({kNowText, ""}, {.limit = 2, .after_row = 1}).value().last_row, 3);
+  EXPECT_EQ(store_.erase({}, {.limit = 1, .after_row = 4}).value().last_row, 5);
+  EXPECT_EQ(left(), "adf");
 }
 
 TEST_F(QueueHousekeeping, OrphansAreLookedForInSlices) {
@@ -137,11 +155,11 @@ TEST_F(QueueHousekeeping, FiltersCombine) {
   filter.recipient = "bob";
   filter.created_before = kNowText;
   EXPECT_THAT(store_.count(filter).value(), ElementsAre(Pair("failed", 1)));
-  EXPECT_EQ(store_.erase(filter, 10).value(), 1);
+  EXPECT_EQ(store_.erase(filter, {10}).value().total, 1);
   EXPECT_EQ(left(), "bcd");
   filter = {};
   filter.message_ids = {"c", "nobody", "d"};
-  EXPECT_EQ(store_.erase(filter, 10).value(), 2);
+  EXPECT_EQ(store_.erase(filter, {10}).value().total, 2);
   EXPECT_EQ(left(), "b");
 }
 
@@ -149,7 +167,7 @@ TEST_F(QueueHousekeeping, EraseKeepsToItsLimit) {
   for (const char* id : {"a", "b", "c"}) {
     put(id, "failed");
   }
-  EXPECT_EQ(store_.erase({}, 2).value(), 2);
+  EXPECT_EQ(store_.erase({}, {2}).value().total, 2);
 }
 
 TEST_F(QueueHousekeeping, RevivedMessagesAreAsNew) {

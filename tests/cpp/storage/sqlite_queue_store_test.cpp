@@ -140,8 +140,8 @@ TEST_F(SqliteQueueStoreTest, ForeignStatesAreInNoListAndCountOnlyInTheTotal) {
   const auto stats = store_.stats().value();
   EXPECT_EQ(stats.total, 3);
   EXPECT_EQ(stats.pending, 1);
-  EXPECT_EQ(store_.delete_failed("9999-12-31 00:00:00+00:00", 10).value(), 0);
-  EXPECT_EQ(store_.delete_expired("9999-12-31 00:00:00+00:00", 10).value(), 1);
+  EXPECT_EQ(store_.delete_outdated({"", "9999-12-31 00:00:00+00:00"}, {10}).value().total, 0);
+  EXPECT_EQ(store_.delete_outdated({"9999-12-31 00:00:00+00:00", ""}, {10}).value().total, 1);
 }
 
 TEST_F(SqliteQueueStoreTest, PayloadsKeepEveryByte) {

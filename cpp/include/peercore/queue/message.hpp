@@ -68,6 +68,14 @@ struct Stats {
   std::map<std::string, std::int64_t> by_recipient;
 };
 
+/// What one slice of a cleanup or a purge has deleted.
+struct Deleted {
+  std::int64_t total = 0;
+  std::int64_t pending = 0;    ///< of the total
+  std::int64_t delivered = 0;  ///< of the others, those with a time of delivery
+  std::int64_t last_row = 0;   ///< the next slice begins after this one
+};
+
 /// A column's value as SQLite stores it, for raw listings.
 struct RawValue {
   enum class Kind : std::uint8_t { null, integer, real, text, blob } kind = Kind::null;

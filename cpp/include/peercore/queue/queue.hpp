@@ -103,10 +103,10 @@ class Queue {
   /// Messages whose retry is due, leased when a lease is given.
   [[nodiscard]] Result<std::vector<Message>> take_due(std::size_t limit, bool include_offline,
                                                       const std::optional<Lease>& lease, Instant now);
-  /// Deletes at most `limit` rows of what is past its time; call again while it returns `limit`.
-  [[nodiscard]] Result<std::int64_t> cleanup(std::chrono::microseconds max_age, std::size_t limit, Instant now);
+  /// Deletes a slice of what is past its time; call again after its last row while the slice is full.
+  [[nodiscard]] Result<Deleted> cleanup(std::chrono::microseconds max_age, RowSlice slice, Instant now);
   [[nodiscard]] Result<std::int64_t> replay(const Filter& filter, Instant expires_at, Instant now);
-  [[nodiscard]] Result<std::int64_t> purge(const Filter& filter, std::size_t limit);
+  [[nodiscard]] Result<Deleted> purge(const Filter& filter, RowSlice slice);
   /// Deletes attempts and leases that the two have left behind, if any, going through `limit` attempts; call again
   /// while it returns true.
   [[nodiscard]] Result<bool> sweep_orphans(std::size_t limit);

@@ -36,6 +36,20 @@ struct Filter {
   std::vector<std::string> message_ids;
 };
 
+/// Which rows a cleanup takes. Times are text.
+struct Cutoffs {
+  std::string expired_before;  ///< for pending messages
+  std::string ended_before;    ///< for delivered and failed ones
+  bool keep_failed = false;
+};
+
+/// The first `limit` matching rows after `after_row`. Without that cursor, each slice of a long deletion would walk
+/// again through all rows that the earlier slices have left.
+struct RowSlice {
+  std::size_t limit = 0;
+  std::int64_t after_row = 0;
+};
+
 struct Lease {
   /// Ends `owner` while the message is the only one that its worker is sending.
   static constexpr std::string_view kAlone = "/alone";
@@ -108,9 +122,7 @@ class QueueStore {
   virtual Result<std::optional<std::string>> next_due(std::string_view now) = 0;
 
   // -- housekeeping
-  virtual Result<std::int64_t> delete_expired(std::string_view now, std::size_t limit) = 0;
-  virtual Result<std::int64_t> delete_delivered(std::string_view before, std::size_t limit) = 0;
-  virtual Result<std::int64_t> delete_failed(std::string_view before, std::size_t limit) = 0;
+  virtual Result<Deleted> delete_outdated(const Cutoffs& cutoffs, RowSlice slice) = 0;
   /// Deletes attempts and leases of messages that are gone. Looks at the next `limit` attempts after row `after`, 0 for
   /// the first; the last row looked at, 0 when there are no more.
   virtual Result<std::int64_t> delete_orphans(std::int64_t after, std::size_t limit) = 0;
@@ -125,7 +137,7 @@ class QueueStore {
   /// False, and no change, when the message id is there already. `columns` name the values.
   virtual Result<bool> insert_record(std::span<const std::string> columns, const Record& record) = 0;
   virtual Result<std::vector<std::pair<std::string, std::int64_t>>> count(const Filter& filter) = 0;
-  virtual Result<std::int64_t> erase(const Filter& filter, std::size_t limit) = 0;
+  virtual Result<Deleted> erase(const Filter& filter, RowSlice slice) = 0;
   /// Failed messages become pending again: no retries behind them, due at `due_at`, expiring at `expires_at` or later.
   virtual Result<std::int64_t> revive(const Filter& filter, std::string_view expires_at, std::string_view due_at) = 0;
 

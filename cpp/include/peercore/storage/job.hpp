@@ -18,7 +18,7 @@ namespace peercore::storage {
 /// The result of a job, before it is converted for the caller.
 using Response =
     std::variant<std::monostate, bool, std::int64_t, std::string, queue::Failure, queue::Stats, queue::Claim,
-                 std::optional<queue::Message>, std::vector<queue::Message>, std::vector<std::int64_t>,
+                 queue::Deleted, std::optional<queue::Message>, std::vector<queue::Message>, std::vector<std::int64_t>,
                  std::vector<std::string>, std::vector<queue::Record>, std::vector<queue::Attempt>,
                  std::vector<std::pair<std::string, std::int64_t>>, std::pair<std::int64_t, std::int64_t>>;
 

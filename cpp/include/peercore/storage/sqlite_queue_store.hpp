@@ -23,7 +23,12 @@ class SqliteQueueStore final : public queue::QueueStore {
   /// Looks again for lazily added parts of the schema if it has changed since the last time.
   [[nodiscard]] Result<void> begin();
   /// What was added in the transaction is gone again.
-  void rolled_back() noexcept { schema_version_ = -1; }
+  void rolled_back() noexcept {
+    schema_version_ = -1;
+    first_pending_.reset();
+  }
+  /// Another connection has written, and may have made old messages pending again.
+  void foreign_change() noexcept { first_pending_.reset(); }
   /// Whether lists had to go through so many rows that an index pays. It is made by `add_index`.
   [[nodiscard]] bool wants_index() const noexcept { return wants_index_ && !extras_.pending_index; }
   [[nodiscard]] Result<void> add_index();
@@ -62,9 +67,7 @@ class SqliteQueueStore final : public queue::QueueStore {
   Result<void> pull_retries(std::string_view latest, std::string_view now) override;
   Result<std::optional<std::string>> next_due(std::string_view now) override;
 
-  Result<std::int64_t> delete_expired(std::string_view now, std::size_t limit) override;
-  Result<std::int64_t> delete_delivered(std::string_view before, std::size_t limit) override;
-  Result<std::int64_t> delete_failed(std::string_view before, std::size_t limit) override;
+  Result<queue::Deleted> delete_outdated(const queue::Cutoffs& cutoffs, queue::RowSlice slice) override;
   Result<std::int64_t> delete_orphans(std::int64_t after, std::size_t limit) override;
   Result<queue::Stats> stats() override;
 
@@ -74,7 +77,7 @@ class SqliteQueueStore final : public queue::QueueStore {
   Result<std::vector<queue::Record>> peer_records() override;
   Result<bool> insert_record(std::span<const std::string> columns, const queue::Record& record) override;
   Result<std::vector<std::pair<std::string, std::int64_t>>> count(const queue::Filter& filter) override;
-  Result<std::int64_t> erase(const queue::Filter& filter, std::size_t limit) override;
+  Result<queue::Deleted> erase(const queue::Filter& filter, queue::RowSlice slice) override;
   Result<std::int64_t> revive(const queue::Filter& filter, std::string_view expires_at,
                               std::string_view due_at) override;
 
@@ -89,6 +92,8 @@ class SqliteQueueStore final : public queue::QueueStore {
   [[nodiscard]] Statement& statement(std::string_view sql);
   [[nodiscard]] std::string selected(const char* from) const;
   [[nodiscard]] Result<std::vector<queue::Message>> list(const std::string& sql, const queue::Selection& selection);
+  template <class... Values>
+  [[nodiscard]] Result<void> delete_rows(queue::Deleted& deleted, const std::string& clauses, const Values&... values);
   void note_unreadable(const queue::Message& message);
   [[nodiscard]] Result<void> need_failed_at();
 
@@ -101,6 +106,7 @@ class SqliteQueueStore final : public queue::QueueStore {
   SchemaExtras extras_;
   std::int64_t schema_version_ = -1;
   std::vector<std::pair<std::int64_t, std::string>> unreadable_;
+  std::optional<std::int64_t> first_pending_;  ///< no earlier row is pending, so `drop_oldest` skips the history
   bool wants_index_ = false;
 };
 

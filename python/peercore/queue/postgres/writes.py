@@ -93,7 +93,8 @@ async def set_peer(db: Session, peer: str, online: bool, at: int | None) -> None
     await db.connection.execute(sql, rows.key(peer), "online" if online else "offline", rows.instant(at))
 
 
-async def cleanup(db: Session, max_age_us: int, limit: int, at: int | None) -> int:
+async def cleanup(db: Session, max_age_us: int, at: int | None, after_row: int, limit: int) -> tuple[int, int, int]:
+    """Needs no cursor, because each kind has an index that leads straight to its rows."""
     now = await db.now(at)
     cutoff, is_old = rows.shifted(now, -max_age_us / 1e6), "coalesce(delivered_at, failed_at, created_at) < $1"
     kinds = [
@@ -104,18 +105,27 @@ async def cleanup(db: Session, max_age_us: int, limit: int, at: int | None) -> i
         kinds.append(("cleaned_failed", f"status = 'failed' AND delivered_at IS NULL AND {is_old}", cutoff))
     async with db.transaction():
         for counter, condition, time in kinds:
-            db.counted[counter] += await _delete(db, condition, [time], limit - db.counted.total())
-    return db.counted.total()
+            db.counted[counter] += (await _delete(db, condition, [time], limit - db.counted.total()))[0]
+    return db.counted.total(), db.counted["cleaned_expired"], after_row
 
 
-async def purge(db: Session, filter_: reads.Filter, limit: int) -> int:
-    return await _delete(db, *reads.where(filter_), limit)
+async def purge(db: Session, filter_: reads.Filter, after_row: int, limit: int) -> tuple[int, int, int]:
+    """The first slice may use any index. The later ones share one walk along the key, to pass no kept row twice."""
+    condition, values = reads.where(filter_)
+    if walks := after_row >= 0:
+        values.append(after_row)
+        condition = f"({condition}) IS TRUE AND id > ${len(values)} ORDER BY id"  # IS TRUE rules out the other indexes
+    count, last_row = await _delete(db, condition, values, limit)
+    return count, count if filter_["status"] == "pending" else 0, last_row if walks else 0
 
 
-async def _delete(db: Session, condition: str, values: list[Any], limit: int) -> int:
-    sql = f"""DELETE FROM peercore_messages WHERE id = ANY(ARRAY(
-        SELECT id FROM peercore_messages WHERE {condition} LIMIT ${len(values) + 1} FOR UPDATE))"""
-    return changed(await db.connection.execute(sql, *values, limit))
+async def _delete(db: Session, condition: str, values: list[Any], limit: int) -> tuple[int, int]:
+    """Return the number of deleted rows, and the highest id among them."""
+    sql = f"""WITH gone AS (DELETE FROM peercore_messages WHERE id = ANY(ARRAY(
+        SELECT id FROM peercore_messages WHERE {condition} LIMIT ${len(values) + 1} FOR UPDATE)) RETURNING id)
+        SELECT count(*), coalesce(max(id), 0) FROM gone"""
+    ((count, last_row),) = await db.connection.fetch(sql, *values, limit)
+    return count, last_row
 
 
 async def replay(db: Session, filter_: reads.Filter, expires_us: int, at: int | None) -> int:
