@@ -37,6 +37,12 @@ async def _longest_stall(registry: ServiceRegistry) -> float:
     return longest
 
 
+async def _longest_stall_after_heartbeats(registry: ServiceRegistry) -> float:
+    for agent in registry.list_all():
+        registry.heartbeat(agent.entity_id)
+    return await _longest_stall(registry)
+
+
 async def _registration(registry: ServiceRegistry, count: int) -> float:
     start = time.process_time_ns()
     for _ in range(count):
@@ -76,5 +82,6 @@ def save_rows(bench: Bench) -> list[Row]:
     pick = bench.scale.pick
     return [
         _row(bench, "longest stall of the loop during a save", pick(50_000, 2_000), _longest_stall),
+        _row(bench, "the same after a heartbeat of each", pick(50_000, 2_000), _longest_stall_after_heartbeats),
         _row(bench, "a registration, at ten a second", pick(10_000, 2_000), partial(_registration, count=pick(30, 2))),
     ]

@@ -174,7 +174,8 @@ class AgentTable(SharedAgents):
             raise OSError(
                 f"{self.path} was replaced by another process during each of {_MAX_ATTEMPTS} attempts to save"
             )
-        versions = [self._seen, written] if self.follows and self._is_all_in(logged, records, services) else None
+        content.mark_written()
+        versions = [self._seen, written] if self.follows and self._is_all_in(logged, content, services) else None
         with self.lock:
             self._confirm(position)
             self._know(Document(entries=records, unreadable=unreadable, stamp=written))
@@ -187,19 +188,15 @@ class AgentTable(SharedAgents):
             raise ValueError(f"all changes were saved but those of {'; '.join(content.refused)}")
 
     def _is_all_in(
-        self, logged: Mapping[str, Record | None], records: Mapping[str, Record], agents: Mapping[str, ServiceInfo]
+        self, logged: Mapping[str, Record | None], content: FileContent, agents: Mapping[str, ServiceInfo]
     ) -> bool:
-        """Whether `records` hold nothing but what the other workers know from the last version and the log."""
-        for entity_id, record in records.items():
-            known = logged.get(entity_id)
-            if known is record:
-                continue
+        """Whether `content` holds nothing but what the other workers know from the last version and the log."""
+        for entity_id, written in content.heartbeats.items():
             heard = self.heard.get(entity_id)
-            if known is None or heard is None or {**known, "last_heartbeat": record["last_heartbeat"]} != record:
+            if heard is None or (agents[entity_id].last_heartbeat is not heard and written > heard.isoformat()):
                 return False
-            if agents[entity_id].last_heartbeat is not heard and record["last_heartbeat"] > heard.isoformat():
-                return False
-        return sum(map(bool, logged.values())) == len(records)
+        kept = all(logged.get(entity_id) is record for entity_id, record in content.records.items())
+        return kept and sum(map(bool, logged.values())) == len(content.records)
 
     def _merge(self, seen: Stamp | None) -> bool:
         """Take in the file, unless another version has been taken in since `seen`, or written; whether it did."""

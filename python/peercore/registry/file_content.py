@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from datetime import datetime
 from itertools import islice
 from typing import Any
@@ -17,28 +17,42 @@ _SLICE = 1000  # agents, which take a millisecond or two
 class FileContent:
     """The entries of the agents, and their text.
 
-    An unchanged agent keeps its entry in `before`, since thousands of new ones would start a full garbage collection.
-    So does an agent with a value that cannot be written, which `refused` names.
+    An agent keeps its record of `before` if at most its heartbeat has changed, since thousands of new records would
+    start a full garbage collection. So does an agent with a value that cannot be written, which `refused` names.
     """
 
     def __init__(self, agents: Mapping[str, ServiceInfo], before: Mapping[str, Record | None]) -> None:
         self.records: dict[str, Record] = {}
+        self.heartbeats: dict[str, str] = {}
+        """Those that the text has and `records` lack until `mark_written`."""
         self.refused: list[str] = []
         self._texts: list[bytes] = []
         items = iter(agents.items())
         for _ in range(0, len(agents), _SLICE):
-            entries = []
-            for entity_id, info in islice(items, _SLICE):
-                record = before.get(entity_id)
-                try:
-                    if (current := entry_of(info)) != record:
+            self._add(islice(items, _SLICE), before)
+
+    def _add(self, agents: Iterable[tuple[str, ServiceInfo]], before: Mapping[str, Record | None]) -> None:
+        entries = []
+        for entity_id, info in agents:
+            entry = record = before.get(entity_id)
+            try:
+                if (current := entry_of(info)) != record:
+                    entry, heard = current, current["last_heartbeat"]
+                    if record and {**record, "last_heartbeat": heard} == current:
+                        self.heartbeats[entity_id] = heard
+                    else:
                         record = current
-                except (AttributeError, KeyError, TypeError, ValueError) as error:
-                    self.refused.append(f"agent {entity_id!r}: {error}")
-                if record:
-                    self.records[entity_id] = record
-                    entries.append(record)
-            self._texts += _text_of(entries)
+            except (AttributeError, KeyError, TypeError, ValueError) as error:
+                self.refused.append(f"agent {entity_id!r}: {error}")
+            if record:
+                self.records[entity_id] = record
+                entries.append(entry)
+        self._texts += _text_of(entries)
+
+    def mark_written(self) -> None:
+        """Bring `records` up to date. Until the file is replaced, a merge needs them as they were."""
+        for entity_id, heard in self.heartbeats.items():
+            self.records[entity_id]["last_heartbeat"] = heard
 
     def as_json(self, unreadable: list[Any], now: datetime) -> bytes:
         """Return the document as `json.dumps` indents it, with the `unreadable` entries after the agents."""
