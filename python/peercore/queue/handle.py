@@ -35,7 +35,10 @@ logger = get_logger("services.persistent_offline_queue")
 
 BEFORE_ALL_ROWS = -(2**63)
 _SLICE = 2000
-"""Rows deleted or scanned in one transaction: a few milliseconds of the writer's time."""
+"""Rows deleted or scanned in one transaction, at first."""
+_MAX_SLICE = 32_000
+_QUICK_SLICE_S = 0.25
+"""A slice that is quicker is followed by a larger one, because each commit rewrites much of the index of random ids."""
 _Self = TypeVar("_Self", bound="QueueHandle")
 _Call = tuple[Any, Any]
 """The future of a call to the engine, and the ticket with which the call is withdrawn."""
@@ -111,24 +114,29 @@ class QueueHandle:
 
         `on_pending` is told how many messages of each slice were pending.
         """
-        size = _SLICE
+        size, max_size = _SLICE, _MAX_SLICE
 
         async def write_slice(*call: Any) -> Any:
-            nonlocal size
+            nonlocal size, max_size
             while True:
                 try:
                     return await self._write(*call, size)
                 except sqlite3.Error as error:
                     if size == 1 or not is_write_failure(error):
                         raise
-                    size //= 2  # on a full disk the journal has only its reserve
+                    size = max_size = size // 2  # on a full disk the journal has only its reserve
 
-        deleted, count, cursor = 0, size, BEFORE_ALL_ROWS
-        while count >= size:
+        deleted, cursor = 0, BEFORE_ALL_ROWS
+        while True:
+            began = time.monotonic()
             count, pending, cursor = await write_slice(name, *what, cursor)
             deleted += count
             if on_pending is not None:
                 on_pending(pending)
+            if count < size:
+                break
+            if time.monotonic() - began < _QUICK_SLICE_S:
+                size = min(4 * size, max_size)
         while self._url is None and await write_slice("sweep_orphans"):  # a server has foreign keys
             pass
         return deleted

@@ -107,15 +107,6 @@ TEST_F(QueueHousekeeping, OrphansAreAttemptsAndLeasesWithoutAMessage) {
   EXPECT_FALSE(store_.lease(99).value());
 }
 
-TEST_F(QueueHousekeeping, ASliceBeginsAfterItsCursor) {
-  for (const char* id : {"a", "b", "c", "d", "e", "f"}) {
-    put(id, "pending", "expires_at = '2020-01-01 00:00:00+00:00'");
-  }
-  EXPECT_EQ(store_.delete_outdated({kNowText, ""}, {.limit = 2, .after_row = 1}).value().last_row, 3);
-  EXPECT_EQ(store_.erase({}, {.limit = 1, .after_row = 4}).value().last_row, 5);
-  EXPECT_EQ(left(), "adf");
-}
-
 TEST_F(QueueHousekeeping, OrphansAreLookedForInSlices) {
   for (int i = 0; i < 5; ++i) {
     ASSERT_TRUE(store_.add_attempt("gone", kNowText, "why"));

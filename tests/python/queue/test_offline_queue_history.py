@@ -74,6 +74,7 @@ def bytes_read():
 @pytest.mark.parametrize("call", ["cleanup_expired", "purge", "enqueue"])
 async def test_the_rows_that_stay_are_not_read_again_and_again(open_queue, queue_path, monkeypatch, call):
     monkeypatch.setattr(handle, "_SLICE", 2)
+    monkeypatch.setattr(handle, "_MAX_SLICE", 2)
     queue = open_queue(max_messages=1, on_full="drop_oldest")
     old = {**KINDS[2], "created_at": LONG_AGO}
     await fill(queue, [KINDS[4]] * 12_000 + [old] * 40, f'"{"x" * 3500}"')  # more than SQLite's cache holds
