@@ -134,7 +134,7 @@ async def anycast(router: MessageRouter, message: Message, target: str | None, c
 
 def _round_robin(router: MessageRouter, capability: str | None) -> RoundRobin:
     known = router._round_robins  # the least recently used comes first
-    turns = known[capability] = known.pop(capability, None) or RoundRobin()
+    turns = known[capability] = known.pop(capability) if capability in known else RoundRobin()
     if len(known) > _MAX_ROUND_ROBINS:
         del known[next(iter(known))]
     return turns
