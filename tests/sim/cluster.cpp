@@ -24,6 +24,32 @@ std::int64_t generation_of(const crdt::Entry& entry) {
   return generation;
 }
 
+// v1.2's `on_gossip`: it sends what is missing or has a higher version, asks for nothing, and merges by its own rule.
+std::vector<Message> receive_as_v1_2(GossipNode& node, const Message& message, std::int64_t now_us) {
+  Registry& registry = node.registry();
+  if (message.kind == Gossip::Effect::Kind::entries) {
+    for (const crdt::Entry& entry : message.entries) {
+      const KeyView id = key_of(entry.entity_id());
+      const Registry::Slot slot = registry.find(id);
+      if (slot == Registry::kNone || crdt::v1_2_winner(registry.entry(slot).view(), entry.view()) == crdt::Winner::theirs) {
+        registry.put(id, entry.view());
+      }
+    }
+    return {};
+  }
+  const std::map<std::string, std::int64_t, std::less<>> versions(message.versions.begin(), message.versions.end());
+  Gossip::Effect response;
+  response.to = message.from;
+  response.kind = Gossip::Effect::Kind::entries;
+  node.each([&](Registry::Slot slot) {
+    const auto theirs = versions.find(registry.entry(slot).entity_id());
+    if (!registry.is_expired(slot, now_us) && (theirs == versions.end() || registry.entry(slot).version() > theirs->second)) {
+      response.slots.push_back(slot);
+    }
+  });
+  return node.messages({response}, now_us);
+}
+
 }  // namespace
 
 Cluster::Cluster(const Conditions& conditions, std::uint64_t seed)
@@ -33,6 +59,7 @@ Cluster::Cluster(const Conditions& conditions, std::uint64_t seed)
     by_name_[numbered("node-", i)] = i;
     peers_[i].skew = static_cast<std::int64_t>(below(skews)) - conditions_.max_skew;
     peers_[i].extended = below(100) >= conditions_.plain_percent;
+    peers_[i].software = conditions_.software;
     start(i);
     schedule(static_cast<std::int64_t>(below(static_cast<std::uint64_t>(conditions_.gossip_interval))), Kind::round, i);
     schedule(static_cast<std::int64_t>(below(static_cast<std::uint64_t>(conditions_.heartbeat_interval))),
@@ -57,6 +84,11 @@ void Cluster::start(std::size_t node) {
   options.node_id = config.node_id;
   options.extended_digest = peer.extended;
   options.batch = kBatch;
+  if (peer.software != Software::defaults) {
+    config.merge_policy = MergePolicy::v1_2;
+    config.restart_safe = options.extended_digest = false;
+    config.keep_own_expired = config.show_tombstones = true;
+  }
   for (std::size_t i = 0; i < kBootstrapNodes; ++i) {
     options.bootstrap.push_back(numbered("node-", i));
   }
@@ -93,7 +125,7 @@ void Cluster::handle(const Event& event) {
     case Kind::heartbeat:
       for (const Entity& entity : entities_) {
         if (heartbeats_ && entity.owner == event.node) {
-          peer.node->registry().heartbeat(key_of(entity.id), clock);
+          heartbeat(entity);
         }
       }
       schedule(conditions_.heartbeat_interval, Kind::heartbeat, event.node);
@@ -105,7 +137,7 @@ void Cluster::handle(const Event& event) {
       break;
     case Kind::deliver:
       if (peers_[by_name_.find(event.message->from)->second].group == peer.group) {
-        send(event.node, peer.node->receive(*event.message, clock));
+        send(event.node, peer.software == Software::v1_2 ? receive_as_v1_2(*peer.node, *event.message, clock) : peer.node->receive(*event.message, clock));
       }
       break;
   }
@@ -117,6 +149,9 @@ void Cluster::send(std::size_t from, std::vector<Message> messages) {
     const auto to = by_name_.find(message.to);
     if (to == by_name_.end()) {
       faults_.push_back("message to an unknown node " + message.to);
+      continue;
+    }
+    if (cut_.contains(from) && cut_.contains(to->second)) {
       continue;
     }
     const auto shared = std::make_shared<const Message>(std::move(message));
@@ -142,6 +177,10 @@ void Cluster::register_entity(std::size_t index) {
   view.entity_id = view.entity_name = entity.id;
   view.endpoint = endpoint;
   view.capabilities = {capabilities, 1};
+  if (conditions_.signs) {
+    view.is_signed = true;
+    view.signature = endpoint;
+  }
   const auto merged = peer.node->registry().register_local(key_of(entity.id), view, clock_of(peer));
   if (merged.refusal != Refusal::none || generation_of(peer.node->registry().entry(merged.slot)) != entity.generation) {
     faults_.push_back("registration lost: " + endpoint);
@@ -159,10 +198,18 @@ void Cluster::unregister_entity(std::size_t index) {
   }
 }
 
+void Cluster::heartbeat(const Entity& entity) {
+  const Peer& peer = peers_[entity.owner];
+  Registry& registry = peer.node->registry();
+  if (registry.heartbeat(key_of(entity.id), clock_of(peer)) && conditions_.signs && peer.software == Software::v1_2) {
+    const Registry::Slot slot = registry.find(key_of(entity.id));
+    registry.set_version(slot, registry.entry(slot).version() + 1);
+  }
+}
+
 void Cluster::heartbeat_all() {
   for (const Entity& entity : entities_) {
-    Peer& peer = peers_[entity.owner];
-    peer.node->registry().heartbeat(key_of(entity.id), clock_of(peer));
+    heartbeat(entity);
   }
 }
 
@@ -179,6 +226,11 @@ void Cluster::restart(std::size_t node) {
       entities_[i].forgotten = true;
     }
   }
+}
+
+void Cluster::switch_to(std::size_t node, Software software) {
+  peers_[node].software = software;
+  restart(node);
 }
 
 void Cluster::partition(std::size_t groups) {
@@ -267,6 +319,12 @@ std::vector<std::string> Cluster::not_latest() {
     }
   }
   return found;
+}
+
+bool Cluster::finds(std::size_t node, std::size_t entity) const {
+  const Registry& registry = peers_[node].node->registry();
+  const Registry::Slot slot = registry.find(key_of(entities_[entity].id));
+  return slot != Registry::kNone && registry.is_visible(slot, clock_of(peers_[node]));
 }
 
 std::size_t Cluster::tombstones() const {

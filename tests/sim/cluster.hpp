@@ -19,6 +19,9 @@ using testing::Message;
 constexpr std::int64_t kMillisecond = 1000;
 constexpr std::int64_t kSecond = 1000 * kMillisecond;
 
+/// What a node runs: our defaults, `compat="v1.2"`, or v1.2 itself.
+enum class Software : std::uint8_t { defaults, compat, v1_2 };
+
 /// What a simulated cluster is like. Times in microseconds.
 struct Conditions {
   std::size_t nodes = 100;
@@ -33,6 +36,10 @@ struct Conditions {
   unsigned doubled_percent = 5;
   /// Nodes that speak only v1.2's messages.
   unsigned plain_percent = 10;
+  /// What all nodes run at first.
+  Software software = Software::defaults;
+  /// Programs sign their entities. Only v1.2 raises the version of such an entry with each heartbeat.
+  bool signs = false;
 };
 
 /// Nodes with registries and gossip, a network that does to messages what networks do, and the programs on the nodes,
@@ -55,6 +62,10 @@ class Cluster {
 
   /// A node forgets everything and starts again under its id; its program registers what it had registered.
   void restart(std::size_t node);
+  /// A restart with other software.
+  void switch_to(std::size_t node, Software software);
+  /// No messages pass between these two from now on.
+  void cut(std::size_t one, std::size_t other) { cut_ = {one, other}; }
   /// Only messages within a group arrive.
   void partition(std::size_t groups);
   void heal() { partition(1); }
@@ -69,6 +80,9 @@ class Cluster {
   [[nodiscard]] std::vector<std::string> disagreements();
   /// Nodes that do not have the owner's latest state of an entity.
   [[nodiscard]] std::vector<std::string> not_latest();
+  /// Whether a query at the node returns the entity.
+  [[nodiscard]] bool finds(std::size_t node, std::size_t entity) const;
+  [[nodiscard]] Software software(std::size_t node) const { return peers_[node].software; }
   [[nodiscard]] std::size_t tombstones() const;
 
  private:
@@ -87,6 +101,7 @@ class Cluster {
     std::unique_ptr<GossipNode> node;
     std::int64_t skew = 0;
     bool extended = true;
+    Software software = Software::defaults;
     std::size_t group = 0;
     std::map<std::string, std::int64_t, std::less<>> deleted;  ///< generation of each tombstone seen in this life
   };
@@ -108,6 +123,7 @@ class Cluster {
   void schedule(std::int64_t delay, Kind kind, std::size_t node, std::shared_ptr<const Message> message = {});
   void handle(const Event& event);
   void send(std::size_t from, std::vector<Message> messages);
+  void heartbeat(const Entity& entity);
   void check_bounds(const Message& message);
   void check_deleted(std::size_t node);
   [[nodiscard]] std::int64_t clock_of(const Peer& peer) const noexcept { return now_ + peer.skew; }
@@ -119,6 +135,7 @@ class Cluster {
   std::int64_t now_;
   std::uint64_t next_order_ = 0;
   bool heartbeats_ = true;
+  std::set<std::size_t> cut_;
   std::vector<Peer> peers_;
   std::vector<Entity> entities_;
   std::map<std::string, std::size_t, std::less<>> by_name_;

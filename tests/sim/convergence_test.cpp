@@ -127,5 +127,78 @@ TEST(Deletion, NothingComesBackUntilTombstonesAreGone) {
   }
 }
 
+// ---- a cluster that is half switched
+
+/// Three nodes with v1.2's intervals. They leave no time to repeat a message, so the network only reorders.
+Conditions three_hosts(bool signs) {
+  Conditions conditions;
+  conditions.nodes = 3;
+  conditions.gossip_interval = 30 * kSecond;
+  conditions.cleanup_interval = 300 * kSecond;
+  conditions.max_delay = 20 * kMillisecond;
+  conditions.max_skew = 0;
+  conditions.lost_percent = conditions.plain_percent = 0;
+  conditions.software = Software::v1_2;
+  conditions.signs = signs;
+  return conditions;
+}
+
+/// Lets time pass. Each second, every node has to find the entity of every owner, unless `excused(node, owner)`.
+template <class Excused>
+::testing::AssertionResult all_are_found(Cluster& cluster, int seconds, const Excused& excused) {
+  for (int second = 0; second < seconds; ++second) {
+    cluster.run(kSecond);
+    for (std::size_t node = 0; node < cluster.size(); ++node) {
+      for (std::size_t owner = 0; owner < cluster.size(); ++owner) {
+        if (!cluster.finds(node, owner) && !excused(node, owner)) {
+          return ::testing::AssertionFailure()
+                 << "node " << node << " (software " << static_cast<int>(cluster.software(node)) << ") misses the entity of "
+                 << owner << " (software " << static_cast<int>(cluster.software(owner)) << ") after " << second << " s";
+        }
+      }
+    }
+  }
+  return ::testing::AssertionSuccess();
+}
+
+class HalfSwitched : public ::testing::TestWithParam<std::uint64_t> {};
+
+TEST_P(HalfSwitched, NoLiveEntityIsMissed) {
+  for (const std::uint64_t seed : seeds_of(GetParam())) {
+    SCOPED_TRACE("PEERCORE_SIM_SEED=" + std::to_string(seed));
+    Cluster cluster(three_hosts(seed % 2 == 1), seed);
+    const auto is_v1_2 = [&](std::size_t node) { return cluster.software(node) == Software::v1_2; };
+    cluster.run(60 * kSecond);
+    for (int step = 0; step < 12; ++step) {
+      const std::size_t host = cluster.below(3);
+      cluster.switch_to(host, static_cast<Software>(cluster.below(3)));
+      // The host is empty until its first round.
+      ASSERT_TRUE(all_are_found(cluster, 31, [&](auto node, auto /*owner*/) { return node == host; }));
+      // Between two v1.2 nodes, the entry of a restarted owner is sent only when the old one has expired.
+      ASSERT_TRUE(all_are_found(cluster, 150, [&](auto node, auto owner) { return owner == host && is_v1_2(owner) && is_v1_2(node); }));
+      ASSERT_TRUE(all_are_found(cluster, 600, [](auto /*node*/, auto /*owner*/) { return false; }));
+    }
+    EXPECT_THAT(cluster.faults(), IsEmpty());
+  }
+}
+
+// The ageing copies of two nodes that cannot reach each other must not displace the fresh ones of the node between.
+TEST_P(HalfSwitched, ACutLinkHarmsNoThirdNode) {
+  for (const std::uint64_t seed : seeds_of(GetParam())) {
+    SCOPED_TRACE("PEERCORE_SIM_SEED=" + std::to_string(seed));
+    Cluster cluster(three_hosts(seed % 2 == 1), seed);
+    for (std::size_t host = 0; host < 3; ++host) {
+      cluster.switch_to(host, static_cast<Software>(cluster.below(3)));
+    }
+    cluster.run(60 * kSecond);
+    cluster.cut(0, 2);
+    // v1.2 does not pass on the heartbeats of our signed entries.
+    const bool relays = seed % 2 == 0 || cluster.software(1) != Software::v1_2;
+    EXPECT_TRUE(all_are_found(cluster, 900, [&](auto node, auto owner) { return !relays && node != 1 && owner == 2 - node; }));
+  }
+}
+
+INSTANTIATE_TEST_SUITE_P(Seeds, HalfSwitched, ::testing::Range(std::uint64_t{0}, kBlocks));
+
 }  // namespace
 }  // namespace peercore::registry::sim

@@ -74,8 +74,13 @@ py::dict stamps_of(const Gossip::Effect& effect) {
 }
 
 py::dict digest_message(EntryTable& table, const Gossip::Effect& effect, std::int64_t now) {
-  py::dict message("type"_a = "gossip_digest", "digest"_a = effect.versions ? digest_of(table, now) : py::dict(),
-                   "round"_a = table.gossip().rounds());
+  const py::dict versions = effect.versions ? digest_of(table, now) : py::dict();
+  for (const EntryTable::Slot slot : effect.unlisted) {
+    if (table.core().occupied(slot)) {  // Python code may have run since; asking for another entry does no harm
+      versions.attr("pop")(py::str(table.core().entry(slot).entity_id()), py::none());
+    }
+  }
+  py::dict message("type"_a = "gossip_digest", "digest"_a = versions, "round"_a = table.gossip().rounds());
   if (effect.stamps) {
     message["stamps"] = stamps_of(effect);
   }

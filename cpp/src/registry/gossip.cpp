@@ -10,6 +10,9 @@ namespace {
 
 using Slot = Registry::Slot;
 
+// With v1.2's intervals: a round every 30 s, and expiry after 120 s.
+constexpr std::int64_t kRoundsPerLifetime = 4;
+
 // All that is in messages, in the order of insertion: what has expired is in none, nor is a tombstone that is over.
 template <class Wanted>
 std::vector<Slot> collect(const Registry& registry, std::int64_t now_us, Wanted&& wanted) {
@@ -48,10 +51,33 @@ std::size_t level_after(const Sketch& ours, const Sketch& theirs) {
   return level;
 }
 
-// Whether heartbeats leave the version as it is. A peer that compares versions would let the entry expire,
-// so it is sent every time, as one that is not signed is after each heartbeat.
-bool has_silent_heartbeats(const crdt::Entry& entry) {
-  return entry.is_signed() && entry.status() == crdt::Status::active;
+// Whether an entry goes to a peer whose digest lists it with `version`. Of two copies with equal stamps, v1.2 keeps the
+// one that arrives last, so an older copy would undo a heartbeat there.
+bool should_send(const Registry& registry, Slot slot, std::string_view peer, std::int64_t version,
+                 std::int64_t now_us) {
+  const crdt::Entry& entry = registry.entry(slot);
+  if (entry.version() > version) {
+    return true;
+  }
+  // The heartbeats of a signed entry keep its version, so the digest does not tell which copy is newer.
+  const bool may_be_newer = entry.is_signed() && entry.status() == crdt::Status::active;
+  if (registry.is_own(slot)) {
+    return may_be_newer || entry.version() != version;
+  }
+  // A copy that expires before the peer's next round cannot keep the agent alive there, but can displace one that does.
+  const std::int64_t next_round_us = saturating_add(now_us, registry.config().expire_after_us / kRoundsPerLifetime);
+  return may_be_newer && entry.view().node_id != peer && !registry.is_expired(slot, next_round_us);
+}
+
+// Whether to ask for the peer's copy although its version is not higher, because versions start again at a restart.
+// Either the peer owns the entry and has restarted, or it may prefer a signed entry from before this node's restart.
+bool may_differ_by_restart(const Registry& registry, Slot slot, std::string_view peer, std::int64_t version,
+                           std::int64_t now_us) {
+  const crdt::Entry& entry = registry.entry(slot);
+  if (registry.is_own(slot)) {
+    return entry.is_signed() && now_us < saturating_add(entry.view().registered_at.us, registry.config().expire_after_us);
+  }
+  return version < entry.version() && entry.view().node_id == peer;
 }
 
 }  // namespace
@@ -259,8 +285,6 @@ void Gossip::on_sketch(Registry& registry, std::string_view from, const Sketch& 
   send(from, everything(registry, now_us), out);
 }
 
-// Versions of different nodes are incomparable, so an entry goes out wherever they differ; the winner rule
-// sorts it out. In the other direction only ids and versions count that v1.2 would send.
 void Gossip::on_versions(Registry& registry, std::string_view from, const Digest& digest, std::int64_t now_us,
                          Effects& out) const {
   // An honest list can be as long as ours and grow; looking at a longer one is work for nothing.
@@ -269,22 +293,28 @@ void Gossip::on_versions(Registry& registry, std::string_view from, const Digest
   if (examined < digest.versions.size()) {
     registry.count_refusal(Refusal::too_many_entries);
   }
-  std::unordered_set<Slot> equal;
+  std::unordered_set<Slot> withheld;
+  Slots unlisted;
   bool lacking = false;
   for (std::size_t i = 0; i < examined; ++i) {
     const Digest::Version& theirs = digest.versions[i];
     const Slot slot = registry.find(theirs.id);
     if (slot == Registry::kNone || registry.is_expired(slot, now_us)) {
       lacking = true;
-    } else if (registry.entry(slot).version() == theirs.version && !has_silent_heartbeats(registry.entry(slot))) {
-      equal.insert(slot);
-    } else {
-      lacking = lacking || theirs.version > registry.entry(slot).version();
+      continue;
+    }
+    lacking = lacking || theirs.version > registry.entry(slot).version();
+    if (!should_send(registry, slot, from, theirs.version, now_us)) {
+      withheld.insert(slot);
+    }
+    if (may_differ_by_restart(registry, slot, from, theirs.version, now_us)) {
+      unlisted.push_back(slot);
     }
   }
-  send(from, collect(registry, now_us, [&](Slot slot) { return !equal.contains(slot); }), out);
-  if (lacking && !digest.reply) {
+  send(from, collect(registry, now_us, [&](Slot slot) { return !withheld.contains(slot); }), out);
+  if ((lacking || !unlisted.empty()) && !digest.reply) {
     Effect response = digest_to(from, true, std::nullopt);
+    response.unlisted = std::move(unlisted);
     response.stamps = false;
     response.reply = true;
     out.push_back(std::move(response));

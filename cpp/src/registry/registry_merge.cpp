@@ -24,6 +24,13 @@ bool same_signature(const crdt::EntryView& a, const crdt::EntryView& b) noexcept
          (!a.is_signed_v2 || a.signature_v2 == b.signature_v2);
 }
 
+// v1.2's rule takes any copy with equal stamps, and relies on versions to keep older ones from being sent. That fails
+// for signed entries, whose heartbeats keep the version: two nodes would hand each other an old copy until it expires.
+bool undoes_signed_heartbeat(const crdt::EntryView& mine, const crdt::EntryView& theirs) noexcept {
+  return mine.is_signed && theirs.last_heartbeat.us < mine.last_heartbeat.us && theirs.hlc == mine.hlc &&
+         theirs.clock == mine.clock && theirs.is_signed && theirs.signature == mine.signature;
+}
+
 }  // namespace
 
 Registry::Merged Registry::merge(Slot slot, const KeyView& id, const crdt::EntryView& entry, std::int64_t now_us) {
@@ -173,7 +180,9 @@ bool Registry::has_room(Slot slot, const crdt::EntryView& entry) const noexcept 
 crdt::Winner Registry::pick_winner(Slot slot, const crdt::EntryView& entry, std::int64_t now_us) const {
   const crdt::Entry& mine = this->entry(slot);
   if (config_.merge_policy == MergePolicy::v1_2) {
-    return crdt::v1_2_winner(mine.view(), entry);
+    const crdt::EntryView stored = mine.view();
+    const bool stale = undoes_signed_heartbeat(stored, entry) && !is_ahead(stored.last_heartbeat.us, now_us);
+    return stale ? crdt::Winner::mine : crdt::v1_2_winner(stored, entry);
   }
   if (mine.hlc() < entry.hlc) {
     return crdt::Winner::theirs;

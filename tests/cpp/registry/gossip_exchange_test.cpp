@@ -125,7 +125,7 @@ TEST(GossipSketch, OneThatIsNoneIsCounted) {
   EXPECT_THAT(self.receive(hostile, kNow), IsEmpty());
   EXPECT_EQ(self.registry().refused(Refusal::invalid_sketch), 1U);
   hostile.versions = {{"agent", 2}};
-  EXPECT_THAT(self.receive(hostile, kNow), SizeIs(2)) << "the list beside it is read";
+  EXPECT_THAT(self.receive(hostile, kNow), SizeIs(1)) << "the list beside it is read";
   EXPECT_EQ(self.registry().refused(Refusal::invalid_sketch), 2U);
 }
 
@@ -198,25 +198,52 @@ TEST(GossipWant, IsNotUnderstoodWithoutTheExtension) {
 
 // ---- v1.2's digest
 
-// Versions of different nodes are incomparable.
-TEST(GossipVersions, AnythingThatDiffersGoesOut) {
+TEST(GossipVersions, OnlyTheOwnerSendsALowerVersion) {
   GossipNode self = node();
-  store(self, values("same", 4));
-  store(self, values("newer", 4));
-  store(self, values("older", 4));
-  store(self, values("missing", 4));
+  for (const char* id : {"same", "newer", "older", "missing"}) {
+    store(self, values(id, 4, "third"));
+  }
+  store(self, values("own same", 4, "self"));
+  store(self, values("own older", 4, "self"));
   Message digest;
   digest.from = "other";
-  digest.versions = {{"same", 4}, {"newer", 3}, {"older", 5}};
+  digest.versions = {{"same", 4}, {"newer", 3}, {"older", 5}, {"own same", 4}, {"own older", 5}};
   const auto answers = self.receive(digest, kNow);
   ASSERT_THAT(answers, SizeIs(2));
-  EXPECT_THAT(ids(answers[0]), ElementsAre("newer", "older", "missing"));
+  EXPECT_THAT(ids(answers[0]), ElementsAre("newer", "missing", "own older"));
+}
+
+TEST(GossipVersions, AnOwnerWhoseVersionFellIsAskedForItsEntry) {
+  GossipNode self = node();
+  store(self, values("restarted", 40));
+  store(self, values("behind", 40, "third"));
+  Message digest;
+  digest.from = "other";
+  digest.versions = {{"restarted", 1}, {"behind", 1}};
+  const auto answers = self.receive(digest, kNow);
+  ASSERT_THAT(answers, SizeIs(2));
+  EXPECT_THAT(answers[1].versions, ElementsAre(::testing::Key("behind")));
+}
+
+TEST(GossipVersions, ANewSignedEntryOfOursIsAskedForDuringOneLifetime) {
+  GossipNode self = node();
+  Values own = values("signed", 1, "self");
+  own.signature = "signature";
+  store(self, own);
+  Message digest;
+  digest.from = "other";
+  digest.versions = {{"signed", 1}};
+  const auto answers = self.receive(digest, kNow);
+  ASSERT_THAT(answers, SizeIs(2));
+  EXPECT_THAT(answers[1].versions, IsEmpty());
+  self.registry().heartbeat(test::key_of("signed"), kNow + 120 * kSecond);
+  EXPECT_THAT(self.receive(digest, kNow + 120 * kSecond), SizeIs(1));
 }
 
 // Heartbeats leave the version of a signed entry alone.
 TEST(GossipVersions, SignedEntriesGoOutThoughTheirVersionsAgree) {
   GossipNode self = node();
-  Values signed_one = values("signed", 4);
+  Values signed_one = values("signed", 4, "third");
   signed_one.signature = "signature";
   store(self, signed_one);
   signed_one.entity_id = "deleted";
@@ -229,6 +256,9 @@ TEST(GossipVersions, SignedEntriesGoOutThoughTheirVersionsAgree) {
   const auto answers = self.receive(digest, kNow);
   ASSERT_THAT(answers, SizeIs(1));
   EXPECT_THAT(ids(answers[0]), ElementsAre("signed"));
+  EXPECT_THAT(self.receive(digest, kNow + 90 * kSecond), IsEmpty()) << "not when it is about to expire";
+  digest.from = "third";
+  EXPECT_THAT(self.receive(digest, kNow), IsEmpty()) << "not back to its owner";
 }
 
 // V1.2 never asked for what it lacked.
@@ -249,7 +279,7 @@ TEST(GossipVersions, WhatIsLackingIsAskedForOnce) {
   EXPECT_THAT(self.receive(digest, kNow), IsEmpty()) << "a reply is not answered by another one";
   digest.reply = false;
   digest.versions = {{"agent", 5}};
-  EXPECT_THAT(self.receive(digest, kNow), SizeIs(2)) << "a larger version may be newer";
+  EXPECT_THAT(self.receive(digest, kNow), SizeIs(1)) << "a larger version may be newer";
 }
 
 TEST(GossipVersions, ExpiredEntriesAreAskedForAndNotSent) {

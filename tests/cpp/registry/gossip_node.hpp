@@ -3,6 +3,7 @@
 #include <cstdint>
 #include <functional>
 #include <optional>
+#include <set>
 #include <string>
 #include <string_view>
 #include <utility>
@@ -90,7 +91,7 @@ class GossipNode {
       message.sketch = effect.sketch;
       message.want = effect.want;
       if (effect.versions) {
-        message.versions = versions(now_us);
+        message.versions = versions(now_us, {effect.unlisted.begin(), effect.unlisted.end()});
       }
       for (const Registry::Slot slot : effect.slots) {
         message.entries.emplace_back(registry_.entry(slot).view());
@@ -111,10 +112,10 @@ class GossipNode {
 
  private:
   // v1.2's `get_digest`.
-  [[nodiscard]] std::vector<std::pair<std::string, std::int64_t>> versions(std::int64_t now_us) const {
+  [[nodiscard]] std::vector<std::pair<std::string, std::int64_t>> versions(std::int64_t now_us, const std::set<Registry::Slot>& unlisted) const {
     std::vector<std::pair<std::string, std::int64_t>> list;
     each([&](Registry::Slot slot) {
-      if (!registry_.is_expired(slot, now_us)) {
+      if (!registry_.is_expired(slot, now_us) && !unlisted.contains(slot)) {
         list.emplace_back(registry_.entry(slot).view().entity_id, registry_.entry(slot).version());
       }
     });

@@ -298,6 +298,18 @@ TEST(RegistryMerge, V12PolicyPicksAsV12DoesAndMovesNoClock) {
   EXPECT_EQ(merge(registry, far).change, Change::none);
 }
 
+TEST(RegistryMerge, V12PolicyKeepsTheLaterHeartbeatOfASignedEntry) {
+  Registry registry(v1_2_config("node-a"));
+  Values earlier = arriving("x");
+  earlier.signature = "signature";
+  Values later = earlier;
+  ++later.last_heartbeat.us;
+  merge(registry, earlier);
+  EXPECT_EQ(merge(registry, later).change, Change::changed);
+  EXPECT_EQ(merge(registry, earlier).change, Change::none);
+  EXPECT_EQ(held(registry, "x"), later);
+}
+
 TEST(RegistryMerge, V12PolicyLetsALocalRegistrationLose) {
   Registry registry(v1_2_config("node-a"));
   Values ahead = arriving("x");

@@ -55,6 +55,7 @@ class Gossip {
     enum class Kind : std::uint8_t { digest, entries } kind = Kind::digest;
     // digest
     bool versions = false;  ///< with v1.2's list of id and version
+    std::vector<Registry::Slot> unlisted;  ///< left out of that list, so that the peer sends its copies
     std::optional<std::string> sketch;
     std::vector<std::uint64_t> want;
     bool all = false;

@@ -53,6 +53,7 @@ class Registry {
   void prefetch(std::uint64_t id_hash) const noexcept { static_cast<void>(table_.prefetch(id_hash, true)); }
   [[nodiscard]] const crdt::Entry& entry(Slot slot) const noexcept { return table_.value(slot).entry; }
   [[nodiscard]] std::uint64_t order(Slot slot) const noexcept { return table_.value(slot).order; }
+  [[nodiscard]] bool is_own(Slot slot) const noexcept { return table_.value(slot).own; }
   [[nodiscard]] std::size_t size() const noexcept { return table_.size(); }
 
   /// In the order of insertion; items with OrderedSlots::kErased among them are to be skipped.
