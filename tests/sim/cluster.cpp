@@ -31,7 +31,8 @@ std::vector<Message> receive_as_v1_2(GossipNode& node, const Message& message, s
     for (const crdt::Entry& entry : message.entries) {
       const KeyView id = key_of(entry.entity_id());
       const Registry::Slot slot = registry.find(id);
-      if (slot == Registry::kNone || crdt::v1_2_winner(registry.entry(slot).view(), entry.view()) == crdt::Winner::theirs) {
+      if (slot == Registry::kNone ||
+          crdt::v1_2_winner(registry.entry(slot).view(), entry.view()) == crdt::Winner::theirs) {
         registry.put(id, entry.view());
       }
     }
@@ -43,7 +44,8 @@ std::vector<Message> receive_as_v1_2(GossipNode& node, const Message& message, s
   response.kind = Gossip::Effect::Kind::entries;
   node.each([&](Registry::Slot slot) {
     const auto theirs = versions.find(registry.entry(slot).entity_id());
-    if (!registry.is_expired(slot, now_us) && (theirs == versions.end() || registry.entry(slot).version() > theirs->second)) {
+    if (!registry.is_expired(slot, now_us) &&
+        (theirs == versions.end() || registry.entry(slot).version() > theirs->second)) {
       response.slots.push_back(slot);
     }
   });
@@ -137,7 +139,8 @@ void Cluster::handle(const Event& event) {
       break;
     case Kind::deliver:
       if (peers_[by_name_.find(event.message->from)->second].group == peer.group) {
-        send(event.node, peer.software == Software::v1_2 ? receive_as_v1_2(*peer.node, *event.message, clock) : peer.node->receive(*event.message, clock));
+        send(event.node, peer.software == Software::v1_2 ? receive_as_v1_2(*peer.node, *event.message, clock)
+                                                         : peer.node->receive(*event.message, clock));
       }
       break;
   }

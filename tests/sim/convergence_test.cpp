@@ -152,8 +152,9 @@ template <class Excused>
       for (std::size_t owner = 0; owner < cluster.size(); ++owner) {
         if (!cluster.finds(node, owner) && !excused(node, owner)) {
           return ::testing::AssertionFailure()
-                 << "node " << node << " (software " << static_cast<int>(cluster.software(node)) << ") misses the entity of "
-                 << owner << " (software " << static_cast<int>(cluster.software(owner)) << ") after " << second << " s";
+                 << "node " << node << " (software " << static_cast<int>(cluster.software(node))
+                 << ") misses the entity of " << owner << " (software " << static_cast<int>(cluster.software(owner))
+                 << ") after " << second << " s";
         }
       }
     }
@@ -175,7 +176,8 @@ TEST_P(HalfSwitched, NoLiveEntityIsMissed) {
       // The host is empty until its first round.
       ASSERT_TRUE(all_are_found(cluster, 31, [&](auto node, auto /*owner*/) { return node == host; }));
       // Between two v1.2 nodes, the entry of a restarted owner is sent only when the old one has expired.
-      ASSERT_TRUE(all_are_found(cluster, 150, [&](auto node, auto owner) { return owner == host && is_v1_2(owner) && is_v1_2(node); }));
+      ASSERT_TRUE(all_are_found(
+          cluster, 150, [&](auto node, auto owner) { return owner == host && is_v1_2(owner) && is_v1_2(node); }));
       ASSERT_TRUE(all_are_found(cluster, 600, [](auto /*node*/, auto /*owner*/) { return false; }));
     }
     EXPECT_THAT(cluster.faults(), IsEmpty());
@@ -194,7 +196,8 @@ TEST_P(HalfSwitched, ACutLinkHarmsNoThirdNode) {
     cluster.cut(0, 2);
     // v1.2 does not pass on the heartbeats of our signed entries.
     const bool relays = seed % 2 == 0 || cluster.software(1) != Software::v1_2;
-    EXPECT_TRUE(all_are_found(cluster, 900, [&](auto node, auto owner) { return !relays && node != 1 && owner == 2 - node; }));
+    EXPECT_TRUE(
+        all_are_found(cluster, 900, [&](auto node, auto owner) { return !relays && node != 1 && owner == 2 - node; }));
   }
 }
 

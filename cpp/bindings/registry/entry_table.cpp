@@ -104,9 +104,7 @@ PyObject* EntryTable::list_of_objects(const std::vector<Found>& found) {
 }
 
 void EntryTable::detach_object(PyObject* object, std::unique_ptr<crdt::Entry> content) noexcept {
-  if (has_parts(*as_entry(object))) {
-    std::erase(loose_, as_entry(object));
-  }
+  forget_loose(*as_entry(object));
   detach(*as_entry(object), std::move(content));
 }
 
@@ -120,21 +118,42 @@ Ref EntryTable::take_object(Slot slot, std::unique_ptr<crdt::Entry> content) {
   return object;
 }
 
-void EntryTable::sync() {
-  if (loose_.empty()) [[likely]] {
-    return;
+void EntryTable::note_loose(EntryObject& entry) {
+  if (!is_loose(entry)) {
+    entry.loose_at = static_cast<std::uint32_t>(loose_.size());
+    loose_.push_back(&entry);
   }
+  lent_[entry.slot] = 1;
+}
+
+void EntryTable::forget_loose(const EntryObject& entry) noexcept {
+  if (is_loose(entry)) {
+    loose_.back()->loose_at = entry.loose_at;
+    loose_[entry.loose_at] = loose_.back();
+    loose_.pop_back();
+  }
+}
+
+void EntryTable::sync_id(PyObject* id) {
+  const Slot slot = loose_.empty() ? Registry::kNone : slot_of(id);
+  if (slot < objects_.size() && objects_[slot] != nullptr) {
+    sync_and_release(*as_entry(objects_[slot]));
+  }
+}
+
+// Returns whether the entry has left `loose_`, because nothing else references its parts.
+bool EntryTable::sync_and_release(EntryObject& entry) {
+  const Ref keep = Ref::share(reinterpret_cast<PyObject*>(&entry));
+  sync(entry);
+  if (is_loose(entry) && drop_unshared_parts(entry)) {
+    forget_loose(entry);
+  }
+  return !is_loose(entry);
+}
+
+void EntryTable::sync() {
   for (std::size_t i = 0; i < loose_.size();) {
-    EntryObject& entry = *loose_[i];
-    const Ref keep = Ref::share(reinterpret_cast<PyObject*>(&entry));
-    sync(entry);
-    const bool still = entry.table == this && i < loose_.size() && loose_[i] == &entry;
-    if (still && drop_unshared_parts(entry)) {
-      loose_[i] = loose_.back();
-      loose_.pop_back();
-    } else {
-      ++i;
-    }
+    i += sync_and_release(*loose_[i]) ? 0U : 1U;
   }
 }
 
@@ -261,7 +280,7 @@ void EntryTable::adopt(EntryObject& entry, Slot slot) {
 }
 
 PyObject* EntryTable::register_local(std::array<PyObject*, kEntryFields> fields, std::int64_t now) {
-  sync();
+  sync_id(fields[field_entity_id]);
   const Ref epoch = Ref::steal(make_datetime({now, 0}));
   if (!epoch) {
     return nullptr;
@@ -345,7 +364,7 @@ std::size_t EntryTable::cleanup(std::int64_t now) {
 }
 
 bool EntryTable::set_field(EntryObject& entry, std::size_t field, PyObject* value) {
-  sync();
+  sync_and_release(entry);
   const Ref id = Ref::steal(text_of(registry_.key(entry.slot).text));
   const std::uint64_t revision = registry_.revision(entry.slot);
   EntryReader reader(options_.naive);

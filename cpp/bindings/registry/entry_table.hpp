@@ -67,16 +67,20 @@ class EntryTable {
   void sync();
   /// The same for one stored entry.
   void sync(EntryObject& entry);
-  void note_loose(EntryObject& entry) {
-    loose_.push_back(&entry);
-    lent_[entry.slot] = 1;
-  }
+  /// The same for the entry with this id, if there is one.
+  void sync_id(PyObject* id);
+  void note_loose(EntryObject& entry);
 
   [[nodiscard]] int traverse(visitproc visit, void* arg) const;
   /// Detaches every object.
   void clear() noexcept;
 
  private:
+  [[nodiscard]] bool is_loose(const EntryObject& entry) const noexcept {
+    return entry.loose_at < loose_.size() && loose_[entry.loose_at] == &entry;
+  }
+  void forget_loose(const EntryObject& entry) noexcept;
+  bool sync_and_release(EntryObject& entry);
   void keep_object(Slot slot, PyObject* object);
   void detach_object(PyObject* object, std::unique_ptr<crdt::Entry> content) noexcept;
   [[nodiscard]] Ref take_object(Slot slot, std::unique_ptr<crdt::Entry> content);

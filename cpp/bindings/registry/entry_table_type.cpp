@@ -185,7 +185,7 @@ void bind_queries(py::class_<EntryTable>& type) {
 template <bool (Registry::*Change)(const KeyView&, std::int64_t)>
 bool change_own(EntryTable& table, py::handle id, double seconds) {
   const std::int64_t now = to_us(seconds);
-  table.sync();
+  table.sync_id(id.ptr());
   KeyView key;
   return key_of_text(id.ptr(), key) && (table.core().*Change)(key, now);
 }

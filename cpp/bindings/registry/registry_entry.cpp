@@ -75,7 +75,6 @@ std::uint64_t revision_of(const EntryObject& entry) noexcept {
 PyObject* held_part(EntryObject& entry, std::size_t field, const crdt::EntryView& view) {
   PyObject*& part = field == field_capabilities ? entry.capabilities : entry.clock;
   if (part == nullptr) {
-    const bool first = !has_parts(entry);
     const std::uint64_t revision = revision_of(entry);
     const crdt::Entry content(view);  // a copy: Python code may change the original
     PyObject* made = value_of(content.view(), field);
@@ -83,7 +82,7 @@ PyObject* held_part(EntryObject& entry, std::size_t field, const crdt::EntryView
       return made;  // Python code ran meanwhile and changed the entry
     }
     part = made;
-    if (first && entry.table != nullptr) {
+    if (entry.table != nullptr) {
       entry.table->note_loose(entry);
     }
   }

@@ -75,7 +75,8 @@ bool may_differ_by_restart(const Registry& registry, Slot slot, std::string_view
                            std::int64_t now_us) {
   const crdt::Entry& entry = registry.entry(slot);
   if (registry.is_own(slot)) {
-    return entry.is_signed() && now_us < saturating_add(entry.view().registered_at.us, registry.config().expire_after_us);
+    return entry.is_signed() &&
+           now_us < saturating_add(entry.view().registered_at.us, registry.config().expire_after_us);
   }
   return version < entry.version() && entry.view().node_id == peer;
 }

@@ -333,8 +333,8 @@ class DistributedRegistry(_core.DistributedRegistry):
         A malformed message raises no exception.
 
         If the registry has a validator and an event loop is running, signatures are checked in a thread. The entries
-        are then merged after this call has returned. At most twice `max_message_entries` entries may wait for that
-        check, and further entries are rejected.
+        are then merged after this call has returned. As many entries as the registry has, plus twice
+        `max_message_entries`, may wait for that check. Further entries are rejected.
         """
         refused = self._table.rejected()
         if self._gate.enabled or _METHODS.overridden(self, "merge_entry", "_request_updates", "get_entries_since"):
@@ -524,7 +524,7 @@ class DistributedRegistry(_core.DistributedRegistry):
         size = max(1, list.__len__(wire))  # a subclass could report any length
         if not self._gate.enabled:
             self._merge_each(self._table.decode(wire))
-        elif self._checks.has_room(size):
+        elif self._checks.has_room(size - self._table.size()):  # or copies of known entries would crowd out the rest
             self._checks.run(self._verify_and_merge(from_node, self._table.decode(wire)), size)
         else:
             self._table.count_rejected("too_many_entries")

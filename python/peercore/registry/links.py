@@ -23,7 +23,8 @@ TYPE = "gossip"
 """Of the messages; the payload is what a registry's callbacks are given."""
 
 _MAX_WAITING = 16
-"""Messages that wait for an unreachable node. Further ones are dropped; a later round makes up for them."""
+"""Messages that wait for a node, beyond one copy of the registry. A later round makes up for dropped ones."""
+_ENTRIES_PER_MESSAGE = 1000
 _MAX_DEPARTED = 16
 """Removed peers that are still probed, one each round, so that a partitioned cluster joins again."""
 
@@ -110,7 +111,7 @@ class LinkGossip:
         self._sending.cancel()
 
     async def _send(self, node_id: str, message: dict[str, Any]) -> None:
-        if self._waiting[node_id] >= _MAX_WAITING:
+        if self._waiting[node_id] >= _MAX_WAITING + self._registry._table.size() // _ENTRIES_PER_MESSAGE:
             return
         task = asyncio.current_task()
         assert task is not None

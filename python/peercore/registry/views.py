@@ -38,6 +38,10 @@ class EntriesView(MutableMapping[str, RegistryEntry]):
     def __len__(self) -> int:
         return self._table.size()
 
+    def clear(self) -> None:
+        for entity_id in self:  # the inherited method lists all ids again for each entry
+            self.pop(entity_id, None)
+
     def copy(self) -> dict[str, RegistryEntry]:
         """Return a dict of the same entries."""
         return dict(self)

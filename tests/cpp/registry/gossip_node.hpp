@@ -112,7 +112,8 @@ class GossipNode {
 
  private:
   // v1.2's `get_digest`.
-  [[nodiscard]] std::vector<std::pair<std::string, std::int64_t>> versions(std::int64_t now_us, const std::set<Registry::Slot>& unlisted) const {
+  [[nodiscard]] std::vector<std::pair<std::string, std::int64_t>> versions(
+      std::int64_t now_us, const std::set<Registry::Slot>& unlisted) const {
     std::vector<std::pair<std::string, std::int64_t>> list;
     each([&](Registry::Slot slot) {
       if (!registry_.is_expired(slot, now_us) && !unlisted.contains(slot)) {

@@ -13,6 +13,7 @@ import weakref
 
 import pytest
 from registry_nodes import NOW, NOW_MS, check, entry, gossip, ids, make, moment, over_the_wire, rejected, state, wire
+from stack_process import run_code
 
 from peercore.services.distributed_registry import DistributedRegistry, EntryStatus, RegistryEntry, VectorClock
 
@@ -24,6 +25,30 @@ def filled(*names):
 
 
 # -- entries beside their registry
+
+
+def test_an_entry_whose_list_was_replaced_can_be_freed():
+    code = """
+        import asyncio
+        from peercore.services.distributed_registry import DistributedRegistry
+
+        registry = DistributedRegistry("here")
+        entry = asyncio.run(registry.register_local("x", "X", "http://x", ["old"]))
+        held, entry.capabilities = entry.capabilities, ["new"]
+        del registry._entries["x"], entry
+        print(registry.find_by_capability("new"))
+    """
+    assert run_code(code, environ={"PYTHONMALLOC": "debug"}) == "[]\n"  # reading freed memory crashes
+
+
+def test_held_lists_stay_live_while_other_entries_go():
+    registry = filled(*"uvwxyz")
+    held = {each.entity_id: each.capabilities for each in registry.get_all_entries()}
+    for name in "uzw":
+        del registry._entries[name]
+    for capabilities in held.values():
+        capabilities.append("new")
+    assert ids(registry.find_by_capability("new")) == list("vxy")
 
 
 def test_entries_outlive_their_registry():

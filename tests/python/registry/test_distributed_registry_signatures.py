@@ -5,10 +5,11 @@ import copy
 import json
 
 import pytest
-from registry_nodes import check, gossip, make, rejected, wire
+from registry_baseline import baseline
+from registry_nodes import check, gossip, make, over_the_wire, rejected, wire
 
 from peercore import Identity
-from peercore.services.distributed_registry import RegistryEntry
+from peercore.services.distributed_registry import DistributedRegistry, RegistryEntry
 from peercore.services.entry_validator import EntrySignatureValidator
 
 
@@ -156,3 +157,17 @@ async def test_decision_signature_scheme_v2_travels_with_the_entry():
     assert [each.entity_name for each in here.get_all_entries()] == ["Agent", "Agent"]
     assert here.get_entry("agent").signature_v2 == sent[0]["signature_v2"]
     assert "signature_v2" not in here.get_entry("agent").to_dict(public_key=False)
+
+
+async def test_v1_2_takes_a_signed_entry_after_every_restart_of_its_owner():
+    """The second life outranks the first by a larger vector clock. The third has the same version as the second."""
+    old, identity = baseline().DistributedRegistry("old"), Identity.create()
+    old.add_gossip_callback(lambda _, message: owner.on_gossip("old", over_the_wire(message)))
+    for life, agents in enumerate(["wx", "x", "x"]):
+        owner = DistributedRegistry("owner", identity=identity)
+        owner.add_gossip_callback(lambda _, message: old.on_gossip("owner", over_the_wire(message)))
+        for agent in agents:
+            await owner.register_local(agent, "Agent", f"http://life-{life}", [])
+        for _ in range(2):
+            await old._do_gossip_round()
+        assert old.get_entry("x").endpoint == f"http://life-{life}"

@@ -54,7 +54,7 @@ class Gossip {
     std::string to;  ///< empty: no node is known, so the callback decides
     enum class Kind : std::uint8_t { digest, entries } kind = Kind::digest;
     // digest
-    bool versions = false;  ///< with v1.2's list of id and version
+    bool versions = false;                 ///< with v1.2's list of id and version
     std::vector<Registry::Slot> unlisted;  ///< left out of that list, so that the peer sends its copies
     std::optional<std::string> sketch;
     std::vector<std::uint64_t> want;
