@@ -257,7 +257,7 @@ DIFFERENCES = (
         _smaller_version,
         "http://x",
         "http://new",
-        "http://new",
+        "http://x",
     ),
     Difference("version after heartbeats", "the new one is asked for", _version_after_heartbeats, 2, 7, 2),
     Difference("pull", "what is missing here is asked for", _pull, [], ["x"], ["x"]),

@@ -203,7 +203,8 @@ def test_every_field_of_the_content_decides(field):
 async def test_newer_data_with_a_smaller_version_arrives(extended):
     one, other = make("one", extended_digest=extended), make("other", extended_digest=extended)
     other.merge_entry(entry(hlc=[1000, 0], node_id="a", version=9))
-    one.merge_entry(entry(hlc=[2000, 0], node_id="b", version=2, endpoint="http://new"))
+    owner = "b" if extended else "one"  # without sketches, only the owner sends a lower version
+    one.merge_entry(entry(hlc=[2000, 0], node_id=owner, version=2, endpoint="http://new"))
     connect(one, other)
     for each in (one,) if extended else (one, other):  # versions alone do not tell which of two copies is newer
         await each._do_gossip_round()
