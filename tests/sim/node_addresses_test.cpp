@@ -92,6 +92,18 @@ TEST_P(NodeAddressesTest, ASilentBestAddressDelaysTheFirstMessageByAFractionOfAS
   EXPECT_TRUE(moves_to(relay, 0.4));
 }
 
+TEST_P(NodeAddressesTest, ARelayThatReturnsIsFoundWhileADialToASilentAddressHangs) {
+  Endpoint relay{"far", 1, {}};
+  relay.url = "relay://far";
+  add({address("tcp", "dead"), relay});
+  network.partition({"dead"});
+  traffic_for(0.1);
+  left.node->dial(relay, right.id, nullptr);  // as the membership does, to learn whether the peer has ended
+  traffic_for(1);
+  right.listen(relay);
+  EXPECT_TRUE(moves_to(relay, 2.5));
+}
+
 TEST_P(NodeAddressesTest, ALostAddressIsLeftAtOnce) {
   const Endpoint direct = address("tcp", "near");
   const Endpoint relay = address("relay", "far");

@@ -132,21 +132,23 @@ void Node::dial(const Endpoint& to, const std::string& peer_id, Linked linked) {
   const auto same = std::find_if(attempts_.begin(), attempts_.end(), [&](const auto& each) {
     return each.second.route.endpoint == to && each.second.peer_id == peer_id;
   });
-  Attempt& attempt = same != attempts_.end() ? same->second : attempts_[++last_number_];
+  const bool is_new = same == attempts_.end();
+  const std::uint64_t number = is_new ? ++last_number_ : same->first;
+  Attempt& attempt = attempts_[number];
   if (linked) {
     attempt.linked.push_back(std::move(linked));
   }
-  if (same != attempts_.end()) {
-    return;
-  }
-  const std::uint64_t number = last_number_;
-  attempt.route = {to.scheme(), to};
-  attempt.peer_id = peer_id;
-  ++counters_.dialled;
-  if (Peer* const peer = find(peer_id)) {
+  // An earlier attempt becomes the peer's dial again, so that the other addresses are probed while it hangs.
+  if (Peer* const peer = find(peer_id); peer != nullptr && (is_new || peer->dial == 0)) {
     peer->dial = number;
     check_soon(*peer, kHeadStart);
   }
+  if (!is_new) {
+    return;
+  }
+  attempt.route = {to.scheme(), to};
+  attempt.peer_id = peer_id;
+  ++counters_.dialled;
   attempt.dial = transport_->dial(to, peer_id, scheduler_.now() + config_.connect_timeout,
                                   [this, number](auto stream) { connected(number, std::move(stream)); });
 }

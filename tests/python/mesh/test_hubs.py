@@ -1,5 +1,6 @@
 """Members that are reached through hubs."""
 
+import asyncio
 import math
 import socket
 from contextlib import ExitStack
@@ -142,6 +143,7 @@ def test_members_behind_two_nats_meet_through_a_hub(namespaces, tmp_path, nat, s
         assert right.run(reaches(bob, alice))
 
         middle.run(hub.stop())
+        right.run(asyncio.sleep(0.5))  # in which the members turn to each other's private addresses, which are silent
         hub = start(middle, "hub", hub=True, listen="tcp://[::]:7400")
         assert middle.run(reaches(hub, bob))
         assert right.run(reaches(bob, alice))
