@@ -85,12 +85,14 @@ async def test_a_job_is_repeated_with_its_inputs_and_its_hook(team):
     with pytest.raises(ValueError, match="has not ended"):
         await job.repeat()
     assert await job.cancel()
-    team.gates["b"].set()
     for count in (1, 2):
+        team.gates["b"].clear()
         await job.repeat()
-        assert job.status == "waiting"
+        await until(lambda: job.status == "running")
+        team.gates["b"].set()
         assert await job.result() == ["b", "worker", 1, ["a", "worker", 1]]
         await until(lambda count=count: team.hooks.count(("b", "success")) == count)
+    team.gates["b"].clear()
     outcomes = await asyncio.gather(job.repeat(), job.repeat(), return_exceptions=True)
     assert [type(each) for each in outcomes] == [type(None), ValueError]
 
