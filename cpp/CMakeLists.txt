@@ -1,7 +1,13 @@
 # One folder, one library, one namespace: the target_link_libraries lines are the dependency graph.
 function(add_component name)
-  file(GLOB_RECURSE sources CONFIGURE_DEPENDS src/${name}/*.cpp)
+  file(GLOB_RECURSE sources RELATIVE "${CMAKE_CURRENT_SOURCE_DIR}" CONFIGURE_DEPENDS src/${name}/*.cpp)
   add_library(peercore_${name} STATIC ${sources})
+  target_include_directories(peercore_${name} PRIVATE src)
+  # A component is compiled as one unit, so its private names must differ. That would hide a forgotten include, which
+  # the build with AddressSanitizer therefore finds by compiling each source alone.
+  if(NOT PEERCORE_SANITIZE STREQUAL "address")
+    unity_group(peercore_${name} ${name} ${sources})
+  endif()
 endfunction()
 
 add_component(base)
@@ -20,7 +26,6 @@ endif()
 require_package(OpenSSL DEBIAN libssl-dev 3.0 COMPONENTS Crypto)
 require_package(sodium DEBIAN libsodium-dev)
 add_component(crypto)
-target_include_directories(peercore_crypto PRIVATE src)
 target_link_libraries(peercore_crypto PUBLIC peercore_base PRIVATE OpenSSL::Crypto sodium peercore_flags)
 
 add_component(crdt)
@@ -47,7 +52,6 @@ target_link_libraries(peercore_routing PUBLIC peercore_base peercore_crypto
 require_package(SQLite3 DEBIAN libsqlite3-dev 3.37)
 require_package(Threads DEBIAN libc6-dev)
 add_component(storage)
-target_include_directories(peercore_storage PRIVATE src)
 target_link_libraries(peercore_storage PUBLIC peercore_queue Threads::Threads PRIVATE SQLite::SQLite3 peercore_flags)
 
 # Sans-I/O codecs of what goes over a connection. zlib and zstd are the shared ones; Python has the former too.
@@ -81,7 +85,6 @@ if(NOT ASIO_INCLUDE_DIR)
   message(FATAL_ERROR "asio was not found. On Debian: apt-get install libasio-dev")
 endif()
 add_component(net)
-target_include_directories(peercore_net PRIVATE src)
 target_include_directories(peercore_net SYSTEM PRIVATE ${ASIO_INCLUDE_DIR})
 target_compile_definitions(peercore_net PRIVATE ASIO_STANDALONE ASIO_NO_DEPRECATED)
 target_link_libraries(peercore_net PUBLIC peercore_base peercore_pool peercore_wire Threads::Threads

@@ -5,41 +5,49 @@ require_package(Python DEBIAN python3-dev 3.10 COMPONENTS Interpreter Developmen
 include(RequirePybind11)
 require_pybind11()
 
+# The sources that use pybind11 are the module's own. Those that use only CPython's API compile quickly, and share many
+# private names, so they are a library with a lighter precompiled header and without groups.
 file(GLOB_RECURSE sources RELATIVE "${CMAKE_CURRENT_SOURCE_DIR}" CONFIGURE_DEPENDS *.cpp)
-pybind11_add_module(_core ${sources})
-target_include_directories(_core PRIVATE .)
-target_link_libraries(_core PRIVATE peercore_ratelimit peercore_storage peercore_crypto peercore_registry
-                      peercore_pool peercore_routing peercore_wire peercore_net peercore_node peercore_onion
-                      peercore_flags)
-target_link_libraries(_core PRIVATE peercore_dht peercore_members peercore_spaces)
+foreach(source IN LISTS sources)
+  file(STRINGS "${source}" uses_pybind11 REGEX "py::|pybind11::" LIMIT_COUNT 1)
+  if(uses_pybind11)
+    list(APPEND pybind11_sources "${source}")
+  else()
+    list(APPEND c_api_sources "${source}")
+  endif()
+endforeach()
+
+add_library(c_api_bindings OBJECT ${c_api_sources})
+target_include_directories(c_api_bindings PUBLIC .)
+target_link_libraries(
+  c_api_bindings PUBLIC peercore_ratelimit peercore_storage peercore_crypto peercore_registry peercore_pool
+                        peercore_routing peercore_wire peercore_net peercore_node peercore_onion peercore_dht
+                        peercore_members peercore_spaces peercore_flags pybind11::module)
+# Here and not in a header: whichever include reaches Python.h first, pybind11's too, has to find it defined.
+target_compile_definitions(c_api_bindings PUBLIC PY_SSIZE_T_CLEAN)
+target_precompile_headers(
+  c_api_bindings PUBLIC <Python.h> <algorithm> <array> <chrono> <deque> <functional> <map> <memory> <mutex> <optional>
+                        <span> <string> <string_view> <unordered_map> <utility> <variant> <vector>)
+
+pybind11_add_module(_core ${pybind11_sources})
+target_link_libraries(_core PRIVATE c_api_bindings)
+target_precompile_headers(_core PRIVATE <pybind11/pybind11.h> <pybind11/stl.h>)
+# pybind11 puts 100 KB of code of its own into every unit, so several folders are compiled as one.
+foreach(folders "pool|wire|crypto" "queue|ratelimit" "registry|routing" "node|onion")
+  set(group ${pybind11_sources})
+  list(FILTER group INCLUDE REGEX "^(${folders})/")
+  list(REMOVE_ITEM pybind11_sources ${group})
+  string(REPLACE "|" "_" name "${folders}")
+  unity_group(_core ${name} ${group})
+endforeach()
+unity_group(_core others ${pybind11_sources})
 # Which function, and why: gil.cpp.
 if(Python_VERSION VERSION_LESS 3.14)
   target_link_options(_core PRIVATE -Wl,--wrap=__gxx_personality_v0)
 endif()
-# What nearly every source here includes is parsed once.
-target_precompile_headers(
-  _core PRIVATE <Python.h> <algorithm> <array> <chrono> <functional> <memory> <optional> <span>
-                <string> <string_view> <utility> <vector>)
-# pybind11 puts 100 KB of code of its own into every source that uses it: those of a folder are compiled as one.
-foreach(component base crypto node onion pool queue ratelimit registry routing wire)
-  set(group "")
-  foreach(source IN LISTS sources)
-    if(source MATCHES "^${component}/")
-      file(STRINGS "${source}" uses_pybind11 REGEX "py::" LIMIT_COUNT 1)
-      if(uses_pybind11)
-        list(APPEND group "${source}")
-      endif()
-    endif()
-  endforeach()
-  if(group)
-    unity_group(_core ${component} ${group})
-  endif()
-endforeach()
 target_compile_definitions(
   _core PRIVATE PEERCORE_VERSION="${PROJECT_VERSION}" PEERCORE_BUILD_TYPE="${CMAKE_BUILD_TYPE}"
                 PEERCORE_SANITIZERS="${PEERCORE_SANITIZE}")
-# Here and not in a header: whichever include reaches Python.h first, pybind11's too, has to find it defined.
-target_compile_definitions(_core PRIVATE PY_SSIZE_T_CLEAN)
 install(TARGETS _core LIBRARY DESTINATION peercore)
 if(PEERCORE_PORTABLE)
   target_link_options(_core PRIVATE -Wl,--exclude-libs,ALL)

@@ -49,6 +49,7 @@ inline ByteView view_of(const pybind11::handle& object) {
   return view;
 }
 
+// These run once. Their definitions are marked cold, which keeps the compiler from inlining pybind11 into them.
 void register_runtime(pybind11::module_& module);
 void register_http_parser(pybind11::module_& module);
 void register_queue_messages(pybind11::module_& module);

@@ -314,7 +314,7 @@ std::shared_ptr<LoopIo> running_io() {
   return found;
 }
 
-void register_loop_io(pybind11::module_& module) {
+[[gnu::cold]] void register_loop_io(pybind11::module_& module) {
   module.def("close_io_threads", &net::IoThread::close_shared, pybind11::call_guard<ReleasedGil>(),
              "Stop the DNS threads. The next lookup starts them again.");
   pybind11::class_<ManualClock, std::shared_ptr<ManualClock>>(module, "ManualClock", "A clock that a simulation sets.")

@@ -44,7 +44,7 @@ pybind11::dict native_paths() {
 
 }  // namespace
 
-void register_runtime(pybind11::module_& module) {
+[[gnu::cold]] void register_runtime(pybind11::module_& module) {
 #ifdef Py_GIL_DISABLED
   // The free lists and caches have no lock but the GIL. CPython enables it for this module, unless it was told not to.
   if (!pybind11::module_::import("sys").attr("_is_gil_enabled")().cast<bool>()) {

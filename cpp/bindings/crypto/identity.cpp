@@ -51,7 +51,7 @@ py::object keep_private(const KeyPair& /*pair*/, const py::object& /*protocol*/)
 
 }  // namespace
 
-void register_identity(py::module_& module) {
+[[gnu::cold]] void register_identity(py::module_& module) {
   py::class_<KeyPair>(module, "SigningKey", "An Ed25519 key pair. Its seed is wiped with it.")
       .def(py::init(&pair_from_seed), py::arg("seed"))
       .def_static("generate", [] { return value_or_raise(KeyPair::generate()); })

@@ -60,7 +60,7 @@ py::object aead_decrypt(const py::object& key, const py::object& associated, con
 
 }  // namespace
 
-void register_sealing(py::module_& module) {
+[[gnu::cold]] void register_sealing(py::module_& module) {
   module.def("seal", &seal_box, py::arg("public_key"), py::arg("data"), "A sealed box for an Ed25519 public key.");
   module.def("unseal", &unseal_box, py::arg("key"), py::arg("sealed"), "The content of a sealed box.");
   module.def("aead_encrypt", &aead_encrypt, py::arg("key"), py::arg("associated"), py::arg("data"),

@@ -218,7 +218,7 @@ py::list entries_of(const py::bytes& value) {
   return entries;
 }
 
-void register_records(py::module_& module) {
+[[gnu::cold]] void register_records(py::module_& module) {
   module.def(
       "dht_record_key", [](std::string_view peer_id) { return bytes_of(crypto::view_of(dht::record_key(peer_id))); },
       py::arg("peer_id"), "The key of a peer's record.");
@@ -251,7 +251,7 @@ void register_records(py::module_& module) {
 
 }  // namespace
 
-void register_dht(py::module_& module) {
+[[gnu::cold]] void register_dht(py::module_& module) {
   py::class_<DhtHost> host(module, "Dht", "The native part of a peercore.dht.Dht.");
   host.def(py::init(&make_host), py::arg("socket"), py::arg("ipv4"), py::arg("ipv6"), py::arg("network_key"))
       .def("fileno", &DhtHost::fileno, "Readable when `take` has something.")

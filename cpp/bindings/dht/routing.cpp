@@ -37,7 +37,7 @@ using Numbered = std::pair<py::bytes, std::uint16_t>;
 dht::Contact contact_from(const Numbered& node) { return {id_from(node.first), {{}, node.second}}; }
 Numbered numbered(const dht::Contact& contact) { return {id_bytes(contact), contact.endpoint.port}; }
 
-void register_table(py::module_& module) {
+[[gnu::cold]] void register_table(py::module_& module) {
   py::class_<RoutingTable>(module, "DhtTable", "The k-buckets of ids, without addresses or a replacement cache.")
       .def(py::init([](const py::bytes& own, std::size_t k) { return RoutingTable(id_from(own), k, 0); }),
            py::arg("own"), py::arg("k"))
@@ -80,7 +80,7 @@ void register_table(py::module_& module) {
           "The farthest bucket first, and in each the oldest id.");
 }
 
-void register_lookup(py::module_& module) {
+[[gnu::cold]] void register_lookup(py::module_& module) {
   py::class_<Lookup> lookup(module, "DhtLookup", "Whom to ask next. A node is (id, the number of its address).");
   lookup.def(py::init([](const py::bytes& target) { return Lookup(id_from(target)); }), py::arg("target"))
       .def(
@@ -110,7 +110,7 @@ void register_lookup(py::module_& module) {
 
 }  // namespace
 
-void register_dht_routing(py::module_& module) {
+[[gnu::cold]] void register_dht_routing(py::module_& module) {
   register_table(module);
   register_lookup(module);
 }

@@ -62,7 +62,7 @@ py::object object_of(const RecordPtr& record) {
   return record ? std::static_pointer_cast<const PythonRecord>(record)->object : py::none();
 }
 
-Membership make(const py::object& own, double now, const py::object& host) {
+Membership make_membership(const py::object& own, double now, const py::object& host) {
   return {{[host](std::string_view bytes) { return record_from(host.attr("open")(py::bytes(bytes))); },
            [host](std::uint64_t rival) { return record_from(host.attr("sign")(rival)); },
            [host](const Id& id) { return host.attr("keeps")(id).cast<bool>(); }},
@@ -101,11 +101,11 @@ py::dict counters(const Membership& self) {
 
 }  // namespace
 
-void register_membership(py::module_& module) {
+[[gnu::cold]] void register_membership(py::module_& module) {
   const py::arg peer("peer_id");
   const py::arg record("record");
   py::class_<Membership>(module, "Membership", "The decider behind peercore.members.Members.")
-      .def(py::init(&make), py::arg("own"), py::arg("now"), py::arg("host"))
+      .def(py::init(&make_membership), py::arg("own"), py::arg("now"), py::arg("host"))
       .def(
           "advance", [](Membership& self, double now) { self.advance(Seconds{now}); }, py::arg("now"))
       .def("poll", &poll)

@@ -33,7 +33,7 @@ py::tuple figures_of(const node::Peer& peer) {
                         1 + std::max(saved, 0.0));
 }
 
-void register_deciders(py::module_& module) {
+[[gnu::cold]] void register_deciders(py::module_& module) {
   using bandwidth::Pacer;
   py::class_<Pacer>(module, "Pacer", "Spaces sends so that they average a rate. Times are seconds of one clock.")
       .def(py::init<>())
@@ -61,7 +61,7 @@ void register_deciders(py::module_& module) {
 
 }  // namespace
 
-void register_bandwidth(py::module_& module) {
+[[gnu::cold]] void register_bandwidth(py::module_& module) {
   register_deciders(module);
   py::reinterpret_borrow<py::class_<NodeHost>>(module.attr("Node"))
       .def(

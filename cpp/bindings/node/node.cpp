@@ -230,7 +230,7 @@ void register_node_connector(py::module_& module);
 void register_node_protocol(py::module_& module);
 void register_bandwidth(py::module_& module);
 
-void register_node(py::module_& module) {
+[[gnu::cold]] void register_node(py::module_& module) {
   register_relay(module);
   const py::class_<ReceiveHook, std::shared_ptr<ReceiveHook>> hook_class(
       module, "ReceiveHook", "Native code that may handle a node's messages before they are decoded.");

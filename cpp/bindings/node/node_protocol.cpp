@@ -44,7 +44,7 @@ bool release_link(NodeHost& host, const std::string& peer_id) {
 
 }  // namespace
 
-void register_node_protocol(py::module_& module) {
+[[gnu::cold]] void register_node_protocol(py::module_& module) {
   py::class_<NodeHost>(module.attr("Node"))
       .def("knock", &knock, py::arg("address"), py::arg("peer_id"), py::arg("request"),
            "Return a future of the response, and the knock's number.")

@@ -148,7 +148,7 @@ std::vector<node::Endpoint> endpoints_of(const py::list& addresses) {
   return endpoints;
 }
 
-void register_stream_buffers(py::module_& module) {
+[[gnu::cold]] void register_stream_buffers(py::module_& module) {
   py::class_<StreamBuffers, std::shared_ptr<StreamBuffers>>(module, "StreamBuffers",
                                                             "The native part of a peercore.transports.Stream.")
       .def(py::init<>())
@@ -206,7 +206,7 @@ void PythonTransport::finish_dial(std::uint64_t number, Result<std::unique_ptr<n
   }
 }
 
-void register_node_connector(py::module_& module) {
+[[gnu::cold]] void register_node_connector(py::module_& module) {
   using Role = net::LocalStream::Role;
   register_stream_buffers(module);
   py::reinterpret_borrow<py::class_<NodeHost>>(py::type::of<NodeHost>())

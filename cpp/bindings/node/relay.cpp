@@ -130,7 +130,7 @@ std::unique_ptr<RelayHost> make_relay(std::size_t max_passages, double max_idle_
 
 }  // namespace
 
-void register_relay(py::module_& module) {
+[[gnu::cold]] void register_relay(py::module_& module) {
   py::class_<RelayHost>(module, "Relay", "The native part of a peercore.Relay.")
       .def(py::init(&make_relay), py::arg("max_passages"), py::arg("max_idle_time"), py::arg("request_timeout"),
            py::arg("max_passages_per_peer"), py::arg("max_passage_rate"), py::arg("max_bytes_per_second"))

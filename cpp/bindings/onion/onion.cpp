@@ -272,7 +272,7 @@ py::object read_cell(CircuitStream& stream, std::string_view cell) {
 
 }  // namespace
 
-void register_onion(py::module_& module) {
+[[gnu::cold]] void register_onion(py::module_& module) {
   module.attr("CELL_BYTES") = kCellBytes;
   module.attr("CELL_TYPE") = kCellType;
   const py::class_<CircuitKeys> circuit_keys(module, "CircuitKeys", "The keys of one node of a circuit.");

@@ -138,7 +138,7 @@ PyObject* new_admission(PyObject* breaker, pool::Permit permit) {
   }
 }
 
-void register_breaker_state(py::module_& module) {
+[[gnu::cold]] void register_breaker_state(py::module_& module) {
   using Self = const BreakerState&;
   py::class_<BreakerState>(module, "BreakerState", "The values behind a CircuitBreaker's attributes.")
       .def(py::init<py::object>(), py::arg("breaker"))

@@ -211,7 +211,7 @@ std::size_t open_connections(const PeerHandle& self) {
 
 const std::shared_ptr<HttpPeer>& peer_of(PyObject* object) { return py::handle(object).cast<PeerHandle&>().peer; }
 
-void register_http_peer(py::module_& module) {
+[[gnu::cold]] void register_http_peer(py::module_& module) {
   using Self = const PeerHandle&;
   py::class_<net::HttpLease>(module, "HttpLease", "One connection for several requests, one after the other.")
       .def(py::init<>())

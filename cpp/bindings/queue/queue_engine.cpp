@@ -260,7 +260,7 @@ py::dict counters_of(const storage::EngineCounters& own, const queue::Counters& 
 
 using Class = py::class_<Engine>;
 
-void define_writes(Class& type) {
+[[gnu::cold]] void define_writes(Class& type) {
   type.def("enqueue", enqueue);
   type.def("open", [](Engine& engine, LoopIo& io) {
     return engine.write(io, [](Queue& /*queue*/) { return Result<void>(); });
@@ -320,7 +320,7 @@ void define_writes(Class& type) {
   type.def("compact", &Engine::compact);
 }
 
-void define_delivery(Class& type) {
+[[gnu::cold]] void define_delivery(Class& type) {
   type.def("claim", [](Engine& engine, LoopIo& io, const py::object& factory, const std::string& owner, double lease_s,
                        std::size_t recipients, std::size_t per_recipient, std::string after,
                        const std::map<std::string, bool>& named, bool in_order, const MaybeTime& at) {
@@ -340,7 +340,7 @@ void define_delivery(Class& type) {
   });
 }
 
-void define_reads(Class& type) {
+[[gnu::cold]] void define_reads(Class& type) {
   type.def("pending", [](Engine& engine, LoopIo& io, const py::object& factory, const std::string& recipient,
                          std::size_t limit, const MaybeTime& at) {
     return engine.read(
@@ -413,7 +413,7 @@ void define_reads(Class& type) {
 
 }  // namespace
 
-void register_queue_engine(py::module_& module) {
+[[gnu::cold]] void register_queue_engine(py::module_& module) {
   Class type(module, "QueueEngine",
              "The offline queue's engine on one file. Calls that give it work return (future, ticket).");
   type.def(py::init([](const std::string& path, const py::dict& options) {

@@ -234,7 +234,7 @@ queue::RawValue raw_value_of(py::handle value) {
   return raw;
 }
 
-void register_queue_messages(py::module_& module) {
+[[gnu::cold]] void register_queue_messages(py::module_& module) {
   if (!prepare_datetime()) {
     throw py::error_already_set();
   }

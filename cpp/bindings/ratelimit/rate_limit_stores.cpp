@@ -170,7 +170,7 @@ PyObject* give_back_shared(RateLimiterObject* self, PyObject* key, double cost) 
   return done ? Py_NewRef(Py_None) : nullptr;
 }
 
-void add_store_methods(PyObject* type) {
+[[gnu::cold]] void add_store_methods(PyObject* type) {
   const auto def = [owner = py::handle(type)](const char* name, auto function, const char* doc) {
     owner.attr(name) = py::cpp_function(function, py::name(name), py::is_method(owner), doc);
   };

@@ -245,7 +245,7 @@ std::optional<std::uint32_t> sweep(py::handle object, std::uint32_t from, std::u
   return next;
 }
 
-void add_cold_methods(py::handle type) {
+[[gnu::cold]] void add_cold_methods(py::handle type) {
   const auto def = [type](const char* name, auto function, const char* doc) {
     type.attr(name) = py::cpp_function(function, py::name(name), py::is_method(type), doc);
   };

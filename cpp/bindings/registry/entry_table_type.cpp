@@ -154,7 +154,7 @@ py::dict refusal_counts(EntryTable& table) {
   return counts;
 }
 
-void bind_queries(py::class_<EntryTable>& type) {
+[[gnu::cold]] void bind_queries(py::class_<EntryTable>& type) {
   type.def("get", get_visible)
       .def("stored", get_stored<&EntryTable::object_of>, "The entry in any state. Raises KeyError.")
       .def("live", get_stored<&EntryTable::live_object_of>, "The same, but never a copy.")
@@ -200,7 +200,7 @@ void count_rejected(EntryTable& table, const std::string& reason) {
   throw py::value_error("unknown reason for a rejection: " + reason);
 }
 
-void bind_changes(py::class_<EntryTable>& type) {
+[[gnu::cold]] void bind_changes(py::class_<EntryTable>& type) {
   type.def("merge",
            [](EntryTable& table, py::handle entry, double now) { return table.merge(entry.ptr(), to_us(now)); })
       .def("put",
@@ -235,7 +235,7 @@ py::list gossip_round(EntryTable& table, double now, std::uint64_t seed) {
   return messages_of(table, (table.gossip().*Method)(table.core(), to_us(now), random), to_us(now));
 }
 
-void bind_gossip(py::class_<EntryTable>& type) {
+[[gnu::cold]] void bind_gossip(py::class_<EntryTable>& type) {
   type.def("on_gossip", [](EntryTable& table, py::handle from, py::handle message,
                            double now) { return on_gossip(table, from, message, to_us(now)); })
       .def("round", gossip_round<&registry::Gossip::round>)
@@ -279,7 +279,7 @@ void set_vector_clock(EntryTable& table, py::handle clocks) {
   table.core().set_vector_clock(reader.view().clock.bytes());
 }
 
-void bind_clocks(py::class_<EntryTable>& type) {
+[[gnu::cold]] void bind_clocks(py::class_<EntryTable>& type) {
   type.def("hlc", [](EntryTable& table) { return pair_of(table.core().clock().last()); })
       .def("set_hlc",
            [](EntryTable& table, std::int64_t ms, std::int64_t counter) {
@@ -301,7 +301,7 @@ void bind_clocks(py::class_<EntryTable>& type) {
       .def("set_vector_clock", set_vector_clock);
 }
 
-void bind_entry_functions(py::module_& module) {
+[[gnu::cold]] void bind_entry_functions(py::module_& module) {
   module.def("_bind_registry", [](py::type entry, py::object vector_clock, py::object active, py::object tombstone) {
     registry_types() = {reinterpret_cast<PyTypeObject*>(entry.release().ptr()), vector_clock.release().ptr(),
                         active.release().ptr(), tombstone.release().ptr()};
@@ -331,7 +331,7 @@ EntryTable* table_of(PyObject* object) {
   return py::isinstance<EntryTable>(object) ? py::handle(object).cast<EntryTable*>() : nullptr;
 }
 
-void register_entry_table(py::module_& module) {
+[[gnu::cold]] void register_entry_table(py::module_& module) {
   py::class_<EntryTable> type(module, "EntryTable", py::custom_type_setup(support_gc), py::is_final());
   type.def(py::init(&make_table));
   bind_queries(type);

@@ -170,7 +170,7 @@ class EntryVerifier {
 
 }  // namespace
 
-void register_entry_verifier(py::module_& module) {
+[[gnu::cold]] void register_entry_verifier(py::module_& module) {
   py::class_<EntryVerifier>(module, "EntryVerifier", py::is_final())
       .def(py::init<bool, std::size_t, std::size_t, double>())
       .def("message", &EntryVerifier::message, "The bytes that are signed.")

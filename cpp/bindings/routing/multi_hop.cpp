@@ -172,7 +172,7 @@ py::tuple take(HopForwarding& self, std::string_view hop, std::size_t max_count,
   return py::make_tuple(ids, texts);
 }
 
-void settle(HopForwarding& self, std::string_view hop, const py::list& ids, const py::list& responses) {
+void record_responses(HopForwarding& self, std::string_view hop, const py::list& ids, const py::list& responses) {
   const Moment now = self.now();
   for (std::size_t i = 0; i < std::min(ids.size(), responses.size()); ++i) {
     self.core().settle(hop, utf8_of(ids[i].ptr()), response_of(utf8_of(responses[i].ptr())), now);
@@ -343,7 +343,7 @@ HopForwarding* forwarding_of(PyObject* object) {
   return py::isinstance<HopForwarding>(object) ? py::handle(object).cast<HopForwarding*>() : nullptr;
 }
 
-void register_multi_hop(py::module_& module) {
+[[gnu::cold]] void register_multi_hop(py::module_& module) {
   intern_hop_fields();
   module.def(
       "read_hop_message",
@@ -446,7 +446,7 @@ void register_multi_hop(py::module_& module) {
            timed([](Forwarding& self, std::string_view hop, Moment now) { return self.first_waiting(hop, now); }),
            "Return the id of the message that `take` would begin with. None releases the hop.")
       .def("take_one", &take_one, "Return (next hop, JSON text in bytes) of one message, out of order, or None.")
-      .def("settle", &settle,
+      .def("settle", &record_responses,
            R"(Record a hop's response to each message: "accepted", "accepted_ex" (by a native node), "declined" )"
            R"((for now), "refused", "unreachable", or "unsent" if it was cancelled, which is not an attempt.)")
       .def("release", timed([](Forwarding& self, std::string_view hop, Moment now) { self.release(hop, now); }),

@@ -98,7 +98,7 @@ class RouteLearner {
 
 }  // namespace
 
-void register_route_learning(py::module_& module) {
+[[gnu::cold]] void register_route_learning(py::module_& module) {
   py::class_<RouteLearner>(module, "RouteLearner",
                            "Routes that neighbours advertise, added to a HopForwarding's table.")
       .def(py::init<HopForwarding&, double>(), py::arg("forwarding"), py::arg("hold"), py::keep_alive<1, 2>(),

@@ -37,7 +37,7 @@ py::list writes_of(const Batch& batch) {
   return writes;
 }
 
-std::unique_ptr<DotStore> make(const std::string& space, const std::string& writer, const py::function& sign) {
+std::unique_ptr<DotStore> make_store(const std::string& space, const std::string& writer, const py::function& sign) {
   return std::make_unique<DotStore>(
       space, writer, [sign](std::string_view message) { return sign(py::bytes(message)).cast<std::string>(); });
 }
@@ -85,7 +85,7 @@ py::dict take_rows(DotStore& self) {
   return rows;
 }
 
-void register_values(py::module_& module) {
+[[gnu::cold]] void register_values(py::module_& module) {
   py::class_<Batch, BatchPtr>(module, "StateBatch", "Writes to a space under one signature.")
       .def(py::init(&parse), py::arg("writer"), py::arg("record"))
       .def_property_readonly("writer", [](const Batch& self) { return py::bytes(self.writer()); })
@@ -108,12 +108,12 @@ void register_values(py::module_& module) {
 
 }  // namespace
 
-void register_dot_store(py::module_& module) {
+[[gnu::cold]] void register_dot_store(py::module_& module) {
   register_values(module);
   const py::arg collection("collection");
   const py::arg now("now_ms");
   py::class_<DotStore>(module, "DotStore", "The CRDT behind the maps, sets and counters of a space.")
-      .def(py::init(&make), py::arg("space"), py::arg("writer"), py::arg("sign"))
+      .def(py::init(&make_store), py::arg("space"), py::arg("writer"), py::arg("sign"))
       .def("get", &get, collection, py::arg("key"))
       .def("size", &DotStore::size, collection)
       .def("keys", &DotStore::keys, collection, py::arg("limit"))

@@ -70,7 +70,7 @@ class Handshake {
 
 }  // namespace
 
-void register_websocket_handshake(py::module_& module) {
+[[gnu::cold]] void register_websocket_handshake(py::module_& module) {
   py::class_<Handshake>(module, "WebSocketHandshake", "The opening handshake of one outgoing connection.")
       .def(py::init([](const std::string& url, const py::bytes& nonce) {
              return std::make_unique<Handshake>(url, static_cast<std::string>(nonce));

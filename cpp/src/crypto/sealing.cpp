@@ -8,9 +8,9 @@
 namespace peercore::crypto {
 namespace {
 
-constexpr std::size_t kNonceBytes = crypto_aead_xchacha20poly1305_ietf_NPUBBYTES;
+constexpr std::size_t kSealingNonceBytes = crypto_aead_xchacha20poly1305_ietf_NPUBBYTES;
 static_assert(kSealOverhead == crypto_box_SEALBYTES);
-static_assert(kAeadOverhead == kNonceBytes + crypto_aead_xchacha20poly1305_ietf_ABYTES);
+static_assert(kAeadOverhead == kSealingNonceBytes + crypto_aead_xchacha20poly1305_ietf_ABYTES);
 static_assert(sizeof(Secret) == crypto_aead_xchacha20poly1305_ietf_KEYBYTES);
 
 }  // namespace
@@ -36,9 +36,9 @@ bool unseal(const KeyPair& recipient, std::string_view box, std::span<std::uint8
 bool encrypt(const AeadContext& context, std::string_view plaintext, std::span<std::uint8_t> out) {
   prepare_sodium();
   return context.key.size() == sizeof(Secret) && out.size() == plaintext.size() + kAeadOverhead &&
-         draw_random(out.first(kNonceBytes)) &&
+         draw_random(out.first(kSealingNonceBytes)) &&
          crypto_aead_xchacha20poly1305_ietf_encrypt(
-             out.subspan(kNonceBytes).data(), nullptr, data_of(plaintext), plaintext.size(),
+             out.subspan(kSealingNonceBytes).data(), nullptr, data_of(plaintext), plaintext.size(),
              data_of(context.associated), context.associated.size(), nullptr, out.data(), data_of(context.key)) == 0;
 }
 
@@ -46,7 +46,7 @@ bool decrypt(const AeadContext& context, std::string_view message, std::span<std
   prepare_sodium();
   return context.key.size() == sizeof(Secret) && message.size() == out.size() + kAeadOverhead &&
          crypto_aead_xchacha20poly1305_ietf_decrypt(
-             out.data(), nullptr, nullptr, data_of(message) + kNonceBytes, message.size() - kNonceBytes,
+             out.data(), nullptr, nullptr, data_of(message) + kSealingNonceBytes, message.size() - kSealingNonceBytes,
              data_of(context.associated), context.associated.size(), data_of(message), data_of(context.key)) == 0;
 }
 

@@ -10,16 +10,17 @@
 #include <utility>
 
 namespace peercore::dht {
-namespace {
-
-constexpr std::size_t kBatch = 16;
-// Above the longest message, 8,213 bytes and a seal. The rest of a longer datagram would be ignored anyway.
-constexpr std::size_t kDatagramBytes = 8448;
 
 union SocketAddress {
   sockaddr_in6 v6;
   sockaddr_in v4;
 };
+
+namespace {
+
+constexpr std::size_t kBatch = 16;
+// Above the longest message, 8,213 bytes and a seal. The rest of a longer datagram would be ignored anyway.
+constexpr std::size_t kDatagramBytes = 8448;
 
 Endpoint endpoint_of(const SocketAddress& address, bool ipv6) {
   if (!ipv6) {

@@ -23,7 +23,7 @@ std::string file_of(const Address& at) {
   return text.starts_with('@') ? std::string() : text;
 }
 
-Error failed(const Address& at) {
+Error listen_error(const Address& at) {
   return {Errc::connect_failed, "cannot listen on " + at.text() + ": " + describe_errno(errno)};
 }
 
@@ -82,19 +82,19 @@ Result<void> Listener::begin(const Address& at) {
   SystemCalls& calls = loop_.calls();
   socket_.reset(calls.socket(at.family(), SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0));
   if (!socket_.is_open()) {
-    return failed(at);
+    return listen_error(at);
   }
   const bool tcp = at.family() != AF_UNIX;
   // SO_REUSEADDR lets a restarted node bind its port while old connections are in TIME_WAIT.
   if ((tcp && calls.setsockopt(socket_.get(), SOL_SOCKET, SO_REUSEADDR, 1) != 0) || !bind(at)) {
-    return failed(at);
+    return listen_error(at);
   }
   path_ = file_of(at);
   file_ = path_.empty() ? FileIdentity{} : identify(path_);
   socklen_t size = sizeof address_.storage;
   if (calls.listen(socket_.get(), kBacklog) != 0 ||
       calls.getsockname(socket_.get(), reinterpret_cast<sockaddr*>(&address_.storage), &size) != 0) {
-    return failed(at);
+    return listen_error(at);
   }
   address_.size = size;
   return loop_.poller().add(socket_.get(), EPOLLIN, *this);

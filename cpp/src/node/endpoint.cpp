@@ -7,17 +7,17 @@
 namespace peercore::node {
 namespace {
 
-constexpr std::string_view kTcp = "tcp://";
-constexpr std::string_view kTls = "tls://";
-constexpr std::string_view kUnix = "unix://";
-constexpr std::string_view kRelay = "relay://";
+constexpr std::string_view kTcpPrefix = "tcp://";
+constexpr std::string_view kTlsPrefix = "tls://";
+constexpr std::string_view kUnixPrefix = "unix://";
+constexpr std::string_view kRelayPrefix = "relay://";
 
 Error refuse(std::string_view text, std::string_view reason) {
   return {Errc::invalid_argument, "\"" + std::string(text) + "\" is not a node address: " + std::string(reason)};
 }
 
 bool is_native(std::string_view prefix) noexcept {
-  return prefix == kTcp || prefix == kTls || prefix == kUnix || prefix == kRelay;
+  return prefix == kTcpPrefix || prefix == kTlsPrefix || prefix == kUnixPrefix || prefix == kRelayPrefix;
 }
 
 }  // namespace
@@ -28,8 +28,8 @@ Result<Endpoint> Endpoint::parse(std::string_view text) {
     return refuse(text, "expected the scheme tcp://, tls://, unix:// or relay://");
   }
   const std::string_view rest = text.substr(scheme.size());
-  const bool relay = scheme == kRelay;
-  if (scheme == kUnix || (relay && rest.starts_with('/'))) {
+  const bool relay = scheme == kRelayPrefix;
+  if (scheme == kUnixPrefix || (relay && rest.starts_with('/'))) {
     if (!rest.starts_with('/')) {
       return refuse(text, "the path of a Unix socket must be absolute (unix:///run/node.sock)");
     }
@@ -40,7 +40,7 @@ Result<Endpoint> Endpoint::parse(std::string_view text) {
   if (!url || !url.value().has_port || !url.value().userinfo.empty() || !path.empty()) {
     return refuse(text, "expected only a host (an IPv6 address in brackets) and a port from 0 to 65535");
   }
-  return Endpoint{url.value().host, url.value().port, {}, scheme == kTls, relay};
+  return Endpoint{url.value().host, url.value().port, {}, scheme == kTlsPrefix, relay};
 }
 
 Result<Endpoint> Endpoint::parse_any(std::string_view text) {
@@ -71,9 +71,10 @@ std::string Endpoint::text() const {
     return url;
   }
   if (!path.empty()) {
-    return std::string(relay ? kRelay : kUnix) + path;
+    return std::string(relay ? kRelayPrefix : kUnixPrefix) + path;
   }
-  return std::string(relay ? kRelay : (tls ? kTls : kTcp)) + wire::http::host_text(host) + ":" + std::to_string(port);
+  return std::string(relay ? kRelayPrefix : (tls ? kTlsPrefix : kTcpPrefix)) + wire::http::host_text(host) + ":" +
+         std::to_string(port);
 }
 
 Result<net::Address> Endpoint::address() const {

@@ -41,9 +41,8 @@ void Probe::on_ready(bool /*hung_up*/) {
 }
 
 bool Probe::exchange() {
-  using Kind = net::ByteStream::Io::Kind;
   const net::ByteStream::Io written = unsent_.empty() ? stream_->flush() : stream_->write(unsent_);
-  if (written.kind == Kind::failed) {
+  if (written.kind == net::ByteStream::Io::Kind::failed) {
     return false;
   }
   unsent_.erase(0, written.bytes);
@@ -51,10 +50,10 @@ bool Probe::exchange() {
   std::string last_message;  // never sent: the peer would move the session to this stream
   while (!handshake_.finished()) {
     const net::ByteStream::Io io = stream_->read(buffer.data(), buffer.size());
-    if (io.kind == Kind::would_block) {
+    if (io.kind == net::ByteStream::Io::Kind::would_block) {
       return static_cast<bool>(stream_->watch(*this, true, !unsent_.empty() || stream_->has_unsent()));
     }
-    if (io.kind != Kind::done || !handshake_.receive({buffer.data(), io.bytes}, last_message)) {
+    if (io.kind != net::ByteStream::Io::Kind::done || !handshake_.receive({buffer.data(), io.bytes}, last_message)) {
       return false;
     }
   }

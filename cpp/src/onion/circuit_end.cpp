@@ -11,7 +11,7 @@ namespace {
 
 constexpr std::size_t kPlainBytes = kCellSizeBytes + kCellRoom;
 
-void mix(std::vector<crypto::AesCtr>& layers, char* body) {
+void apply_layers(std::vector<crypto::AesCtr>& layers, char* body) {
   for (crypto::AesCtr& layer : layers) {
     layer.apply(body, kCellBodyBytes);
   }
@@ -62,14 +62,14 @@ Result<void> CircuitEnd::write(CircuitId id, std::string_view text, char* cell) 
   std::fill(std::copy(text.begin(), text.end(), at), body + kPlainBytes, '\0');
   Result<void> sealed = sender_.seal({body, kPlainBytes}, body);
   if (sealed) {
-    mix(there_, body);
+    apply_layers(there_, body);
   }
   return sealed;
 }
 
 Result<std::string_view> CircuitEnd::read(char* cell) {
   char* const body = cell + kCellIdBytes;
-  mix(back_, body);
+  apply_layers(back_, body);
   const Result<std::size_t> opened = receiver_.open({body, kCellBodyBytes}, body);
   if (!opened) {
     return opened.error();

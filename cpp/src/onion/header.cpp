@@ -21,7 +21,7 @@ using Layers = std::array<Layer, kMaxHops>;
 
 Error wrong(std::string what) { return {Errc::invalid_argument, std::move(what)}; }
 
-Result<void> check(std::span<const Hop> path) {
+Result<void> check_path(std::span<const Hop> path) {
   if (path.empty() || path.size() > kMaxHops) {
     return wrong("a path must have 1 to " + std::to_string(kMaxHops) + " nodes, got " + std::to_string(path.size()));
   }
@@ -90,7 +90,7 @@ Result<Randomness> Randomness::draw() {
 }
 
 Result<Header> make_header(LayerCipher& cipher, std::span<const Hop> path, Instruction last, const Randomness& random) {
-  if (Result<void> sound = check(path); !sound) {
+  if (Result<void> sound = check_path(path); !sound) {
     return sound.error();
   }
   const auto pairs = crypto::DhKeyPair::of_each(std::span(random.keys).first(path.size()));

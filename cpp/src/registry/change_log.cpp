@@ -16,7 +16,7 @@ namespace {
 constexpr std::uint32_t kMagic = 0x47524350;  // "PCRG"
 constexpr std::uint32_t kVersion = 1;
 constexpr std::size_t kReserveBytes = 16U << 10U;
-constexpr std::uint64_t kMaxNumber = std::uint64_t{1} << 62U;  // a save's record holds one as a signed number
+constexpr std::uint64_t kMaxChangeNumber = std::uint64_t{1} << 62U;  // a save's record holds one as a signed number
 constexpr std::uint64_t kNeverRead = std::numeric_limits<std::uint64_t>::max();
 
 // What precedes the id and the body of a record.
@@ -30,7 +30,7 @@ struct Prefix {
 
 // The state is the number of compactions and the bytes in use, so that one store commits an append or a compaction.
 std::uint64_t generation_of(std::uint64_t state) noexcept { return state >> 32U; }
-std::uint32_t bytes_of(std::uint64_t state) noexcept { return static_cast<std::uint32_t>(state); }
+std::uint32_t byte_count_in(std::uint64_t state) noexcept { return static_cast<std::uint32_t>(state); }
 
 std::size_t size_of(const ChangeLog::Record& record) noexcept {
   return sizeof(Prefix) + record.id.size() + record.body.size();
@@ -127,7 +127,7 @@ Result<ChangeLog> ChangeLog::open(int fd, bool alone, std::int64_t owner, const 
   }
   // Only a caller that is alone can compare them without the lock.
   if (alone && (header.dropped > header.saved || header.saved > header.last || header.last_change > header.last ||
-                header.last > kMaxNumber)) {
+                header.last > kMaxChangeNumber)) {
     return foreign;
   }
   log.seek(log.saved());
@@ -190,7 +190,7 @@ ChangeLog::Appended ChangeLog::append(const Record& record, Guard guard) {
     header_->last_change.store(numbered.number, std::memory_order_release);
   }
   const std::uint64_t before = header_->state;
-  write(numbered, area(before).data() + bytes_of(before));
+  write(numbered, area(before).data() + byte_count_in(before));
   const std::uint64_t after = before + size_of(record);
   header_->state.store(after, std::memory_order_release);
   if (had_read_all && record.kind == Kind::heartbeat) {
@@ -207,13 +207,14 @@ std::span<std::byte> ChangeLog::area(std::uint64_t state) const noexcept {
 
 std::string_view ChangeLog::used() const noexcept {
   const std::span<std::byte> bytes = area(header_->state);
-  return {reinterpret_cast<const char*>(bytes.data()), std::min<std::size_t>(bytes_of(header_->state), bytes.size())};
+  return {reinterpret_cast<const char*>(bytes.data()),
+          std::min<std::size_t>(byte_count_in(header_->state), bytes.size())};
 }
 
 std::string_view ChangeLog::unread() const noexcept {
   const std::string_view all = used();
   const bool was_compacted = generation_of(header_->state) != generation_of(state_read_);
-  return was_compacted ? all : all.substr(std::min<std::size_t>(bytes_of(state_read_), all.size()));
+  return was_compacted ? all : all.substr(std::min<std::size_t>(byte_count_in(state_read_), all.size()));
 }
 
 bool ChangeLog::conflicts(std::string_view id, Guard guard) const noexcept {
@@ -233,12 +234,12 @@ bool ChangeLog::conflicts(std::string_view id, Guard guard) const noexcept {
 
 bool ChangeLog::make_room(std::size_t bytes) {
   // Compacting only when the log has doubled keeps the cost for each record constant.
-  const std::size_t needed = bytes_of(header_->state) + bytes;
+  const std::size_t needed = byte_count_in(header_->state) + bytes;
   const bool has_doubled = needed > std::max<std::size_t>(compact_at_, 2 * header_->compacted);
   if (has_doubled || (needed > area(0).size() && header_->saved > header_->dropped)) {
     compact();
   }
-  return reserve(header_->state, bytes_of(header_->state) + bytes);
+  return reserve(header_->state, byte_count_in(header_->state) + bytes);
 }
 
 bool ChangeLog::reserve(std::uint64_t state, std::size_t bytes) noexcept {

@@ -64,8 +64,6 @@ Result<void> for_each_id(const Filter& filter, Run&& run) {
   return {};
 }
 
-Result<void> done(const Result<std::int64_t>& ran) { return ran ? Result<void>() : ran.error(); }
-
 // Of columns id, recipient_id, bytes of the payload: what is to be known of a message that makes room.
 MessageState dropped_state(const Statement& row) {
   MessageState state;

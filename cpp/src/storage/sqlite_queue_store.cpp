@@ -55,8 +55,6 @@ Message message_of(const Statement& row) {
   return message;
 }
 
-Result<void> done(const Result<std::int64_t>& ran) { return ran ? Result<void>() : ran.error(); }
-
 }  // namespace
 
 // ---- the schema's parts

@@ -148,4 +148,7 @@ class Statement {
   int status_ = 0;
 };
 
+/// The outcome of a statement, without its number of rows.
+[[nodiscard]] inline Result<void> done(const Result<std::int64_t>& ran) { return ran ? Result<void>() : ran.error(); }
+
 }  // namespace peercore::storage

@@ -4,12 +4,10 @@
 
 #include "peercore/wire/http/field.hpp"
 
+#include "wire/http/characters.hpp"
+
 namespace peercore::wire::http {
-namespace {
-
-constexpr int kHexadecimal = 16;
-
-}  // namespace
+namespace {}  // namespace
 
 std::optional<ChunkLine> parse_chunk_line(std::string_view line) noexcept {
   ChunkLine read;

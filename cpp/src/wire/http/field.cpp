@@ -5,6 +5,8 @@
 #include <cstdint>
 #include <cstring>
 
+#include "wire/http/characters.hpp"
+
 namespace peercore::wire::http {
 namespace {
 
@@ -33,7 +35,6 @@ constexpr bool is_value_byte(char c) noexcept {
   return (byte >= 0x20U && byte != 0x7FU) || byte == '\t';
 }
 
-constexpr char lower(char c) noexcept { return c >= 'A' && c <= 'Z' ? static_cast<char>(c | 0x20) : c; }
 constexpr bool is_space(char c) noexcept { return c == ' ' || c == '\t'; }
 
 }  // namespace

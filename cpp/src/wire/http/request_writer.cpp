@@ -4,10 +4,11 @@
 #include <array>
 #include <charconv>
 
+#include "wire/http/characters.hpp"
+
 namespace peercore::wire::http {
 namespace {
 
-constexpr std::string_view kLineEnd = "\r\n";
 constexpr std::size_t kMaxDigits = 20;  // of a 64-bit number
 
 Error refused(std::string text) { return {Errc::request_refused, std::move(text)}; }
@@ -143,7 +144,6 @@ Result<void> append_request_head(std::string& out, std::string_view method, std:
 }
 
 void append_chunk_line(std::string& out, std::uint64_t size) {
-  constexpr int kHexadecimal = 16;
   std::array<char, kMaxDigits> digits;  // NOLINT(cppcoreguidelines-pro-type-member-init): to_chars fills it
   const auto end = std::to_chars(digits.data(), digits.data() + digits.size(), size, kHexadecimal).ptr;
   out.append(digits.data(), static_cast<std::size_t>(end - digits.data())).append(kLineEnd);

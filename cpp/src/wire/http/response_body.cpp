@@ -4,10 +4,10 @@
 #include "peercore/wire/http/chunk_line.hpp"
 #include "peercore/wire/http/response_parser.hpp"
 
+#include "wire/http/characters.hpp"
+
 namespace peercore::wire::http {
 namespace {
-
-constexpr std::string_view kLineEnd = "\r\n";
 
 // Trailers are dropped. They are checked only so that the next response is not taken for one.
 bool is_trailer(std::string_view line, bool first) noexcept {

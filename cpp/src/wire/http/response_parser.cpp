@@ -6,6 +6,8 @@
 #include <limits>
 #include <utility>
 
+#include "wire/http/characters.hpp"
+
 namespace peercore::wire::http {
 namespace {
 
@@ -15,7 +17,6 @@ constexpr int kEarlyHints = 103;
 constexpr int kOk = 200;
 constexpr int kNoContent = 204;
 constexpr int kNotModified = 304;
-constexpr std::string_view kLineEnd = "\r\n";
 constexpr std::string_view kProtocol = "HTTP/";
 // Offsets in "HTTP/1.1 200 OK".
 constexpr std::size_t kStatusAt = 9;
@@ -23,8 +24,6 @@ constexpr std::size_t kReasonAt = 13;
 // Heads are addressed by 32 bits.
 constexpr std::size_t kMaxHeadBytes = std::numeric_limits<std::uint32_t>::max();
 constexpr std::size_t kUsualFields = 16;
-
-constexpr bool is_digit(char c) noexcept { return c >= '0' && c <= '9'; }
 
 // Other control characters than these two are let through, as RFC 9110 §5.5 allows.
 bool is_readable_value(std::string_view text) noexcept {

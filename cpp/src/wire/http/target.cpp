@@ -6,6 +6,8 @@
 #include <optional>
 #include <vector>
 
+#include "wire/http/characters.hpp"
+
 namespace peercore::wire::http {
 namespace {
 
@@ -37,7 +39,6 @@ constexpr Quoting kQuery{characters(kAlways, "?/:@=+&;"), characters("=+&;"), tr
 constexpr Quoting kQueryText{characters(kAlways, "?/:@=+&;"), {}, true, false};
 constexpr Quoting kQueryPart{characters(kAlways, "?/:@"), {}, true, false};
 
-constexpr unsigned kHexadecimal = 16;
 constexpr std::string_view kDigits = "0123456789ABCDEF";
 
 void append_escape(std::string& out, char c) {

@@ -8,6 +8,8 @@
 
 #include "peercore/wire/http/field.hpp"
 
+#include "wire/http/characters.hpp"
+
 namespace peercore::wire::http {
 namespace {
 
@@ -16,10 +18,8 @@ constexpr std::uint16_t kHttpsPort = 443;
 constexpr std::size_t kMaxHostBytes = 255;  // of a name in the DNS
 constexpr std::string_view kUnixScheme = "http+unix";
 
-Error refused(std::string text) { return {Errc::request_refused, std::move(text)}; }
+Error invalid_url(std::string text) { return {Errc::request_refused, std::move(text)}; }
 
-constexpr char lower(char c) noexcept { return c >= 'A' && c <= 'Z' ? static_cast<char>(c | 0x20) : c; }
-constexpr bool is_digit(char c) noexcept { return c >= '0' && c <= '9'; }
 constexpr bool is_name_character(char c) noexcept {
   return is_digit(c) || (lower(c) >= 'a' && lower(c) <= 'z') || c == '-' || c == '.' || c == '_';
 }
@@ -86,7 +86,7 @@ Result<void> read_port(std::string_view text, Url& url) {
   const char* const last = text.data() + text.size();
   const auto [end, error] = std::from_chars(text.data() + 1, last, port);
   if (text.front() != ':' || error != std::errc() || end != last || port > 0xFFFFU) {
-    return refused("the port of the URL is not a number from 1 to 65535");
+    return invalid_url("the port of the URL is not a number from 1 to 65535");
   }
   url.port = static_cast<std::uint16_t>(port);
   url.has_port = true;
@@ -103,7 +103,7 @@ Result<void> read_address(std::string_view host, Url& url) {
   in6_addr address{};
   if (!host.ends_with(']') || ::inet_pton(AF_INET6, url.host.c_str(), &address) != 1 ||
       !std::all_of(zone.begin(), zone.end(), is_name_character) || (has_zone && zone.empty())) {
-    return refused("the host of the URL is not a valid IPv6 address in brackets");
+    return invalid_url("the host of the URL is not a valid IPv6 address in brackets");
   }
   if (has_zone) {
     url.host.append("%").append(zone);
@@ -113,10 +113,10 @@ Result<void> read_address(std::string_view host, Url& url) {
 
 Result<void> read_name(std::string_view name, Url& url) {
   if (server_name_of(name).empty() || name.size() > kMaxHostBytes) {
-    return refused(name.size() > kMaxHostBytes ? "the host of the URL is too long" : "the URL names no host");
+    return invalid_url(name.size() > kMaxHostBytes ? "the host of the URL is too long" : "the URL names no host");
   }
   if (!std::all_of(name.begin(), name.end(), is_name_character)) {
-    return refused("the host of the URL has characters other than ASCII letters, digits, '-', '.' and '_'");
+    return invalid_url("the host of the URL has characters other than ASCII letters, digits, '-', '.' and '_'");
   }
   url.host = lower_case(name.substr(0, server_name_of(name).size() + 1));  // one trailing dot at most
   return {};
@@ -125,7 +125,7 @@ Result<void> read_name(std::string_view name, Url& url) {
 Result<void> read_socket_path(std::string_view authority, Url& url) {
   const std::optional<std::string> path = unquoted(authority);
   if (!path || path->empty()) {
-    return refused("the URL names no socket: http+unix://%2Fpath%2Fof.sock/");
+    return invalid_url("the URL names no socket: http+unix://%2Fpath%2Fof.sock/");
   }
   url.unix_path = *path;
   url.host = "localhost";
@@ -189,12 +189,12 @@ Result<Url> parse_any_url(std::string_view text, std::string_view& rest) {
   Url url;
   url.scheme = scheme_of(text);
   if (url.scheme.empty()) {
-    return refused("a URL begins with a scheme, such as http://");
+    return invalid_url("a URL begins with a scheme, such as http://");
   }
   const std::string_view authority = authority_in(text);
   // Browsers end the host at a backslash, so two readers of "http://a\@b" would go to different hosts.
   if (!is_free_of_space(authority) || authority.find('\\') != std::string_view::npos) {
-    return refused("the host or user of the URL holds a space, a backslash or a control character");
+    return invalid_url("the host or user of the URL holds a space, a backslash or a control character");
   }
   rest = {authority.end(), text.end()};
   if (authority.empty() && rest.starts_with('/') && default_port(url) == 0 && url.scheme != kUnixScheme) {
@@ -204,7 +204,7 @@ Result<Url> parse_any_url(std::string_view text, std::string_view& rest) {
     return read.error();
   }
   if (url.port == 0 && default_port(url) != 0) {
-    return refused("the port of the URL is not a number from 1 to 65535");
+    return invalid_url("the port of the URL is not a number from 1 to 65535");
   }
   return url;
 }
@@ -212,14 +212,14 @@ Result<Url> parse_any_url(std::string_view text, std::string_view& rest) {
 Result<Url> parse_origin(std::string_view text, std::string_view& rest) {
   const std::string scheme = scheme_of(text);
   if (scheme != "http" && scheme != "https" && scheme != kUnixScheme) {
-    return refused("a URL begins with http://, https:// or http+unix://");
+    return invalid_url("a URL begins with http://, https:// or http+unix://");
   }
   return parse_any_url(text, rest);
 }
 
 Result<Url> parse_url(std::string_view text) {
   if (!is_free_of_space(text)) {
-    return refused("the URL holds a space, a line break or another control character");
+    return invalid_url("the URL holds a space, a line break or another control character");
   }
   std::string_view path;
   Result<Url> url = parse_origin(text, path);
@@ -227,7 +227,7 @@ Result<Url> parse_url(std::string_view text) {
     return url;
   }
   if (path.find_first_of("?#") != std::string_view::npos) {
-    return refused("a base URL has no query and no fragment");
+    return invalid_url("a base URL has no query and no fragment");
   }
   while (path.ends_with('/')) {
     path.remove_suffix(1);
