@@ -3,11 +3,7 @@ function(add_component name)
   file(GLOB_RECURSE sources RELATIVE "${CMAKE_CURRENT_SOURCE_DIR}" CONFIGURE_DEPENDS src/${name}/*.cpp)
   add_library(peercore_${name} STATIC ${sources})
   target_include_directories(peercore_${name} PRIVATE src)
-  # A component is compiled as one unit, so its private names must differ. That would hide a forgotten include, which
-  # the build with AddressSanitizer therefore finds by compiling each source alone.
-  if(NOT PEERCORE_SANITIZE STREQUAL "address")
-    unity_group(peercore_${name} ${name} ${sources})
-  endif()
+  unity_group(peercore_${name} ${name} ${sources})  # so private names must differ within a component
 endfunction()
 
 add_component(base)

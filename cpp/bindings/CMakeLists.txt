@@ -32,6 +32,9 @@ target_precompile_headers(
 pybind11_add_module(_core ${pybind11_sources})
 target_link_libraries(_core PRIVATE c_api_bindings)
 target_precompile_headers(_core PRIVATE <pybind11/pybind11.h> <pybind11/stl.h>)
+if(CMAKE_INTERPROCEDURAL_OPTIMIZATION)
+  target_compile_options(_core PRIVATE -O2)  # at -O3, the link would spend most of its time on copies of pybind11
+endif()
 # pybind11 puts 100 KB of code of its own into every unit, so several folders are compiled as one.
 foreach(folders "pool|wire|crypto" "queue|ratelimit" "registry|routing" "node|onion")
   set(group ${pybind11_sources})

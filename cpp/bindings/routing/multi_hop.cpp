@@ -223,7 +223,7 @@ py::tuple fields_of(const HopMessage& message, const std::string& own_id) {
                         message.max_retries);
 }
 
-py::list messages_of(HopForwarding& self) {
+py::list stored_messages(HopForwarding& self) {
   py::list found;
   for (const HopMessage* message : self.core().messages()) {
     found.append(fields_of(*message, self.core().own_id()));
@@ -464,7 +464,7 @@ HopForwarding* forwarding_of(PyObject* object) {
       .def("route", &route, "Return the best route to a destination as the fields of v1.2's RoutingEntry, or None.")
       .def("routes", &routes_of, "Return the best route to each destination, as `route` does.")
       // State.
-      .def("messages", &messages_of,
+      .def("messages", &stored_messages,
            "Return the fields of v1.2's QueuedMessage for each message, the oldest first. The payload is a JSON text, "
            "times are microseconds since the epoch.")
       .def("message_ids", &message_ids, "Return the ids of all messages, the oldest first.")
