@@ -19,10 +19,8 @@ DEMO_ACTS ?= switch team
 export SANITIZED ?= $(addprefix tests/python/,bandwidth base crypto dht http_dht members metrics nat node onion outbox \
   pool queue ratelimit registry routing spaces/state transports wire)
 
-RELEASES := 0.5.9 0.6.0 0.7.0
-COMMIT_0.5.9 := 95972f4
-COMMIT_0.6.0 := c3596e98
-COMMIT_0.7.0 := 9c0c0a4b
+RELEASES := $(shell cut -d ' ' -f 1 .ci/releases)
+LAST_RELEASE := build/released/$(lastword $(RELEASES))
 
 export DEBIAN_BUILD := g++ cmake ninja-build ccache python3-dev python3-venv libsqlite3-dev libssl-dev libasio-dev \
   libzstd-dev zlib1g-dev libwslay-dev libsodium-dev libgtest-dev libgmock-dev
@@ -61,26 +59,33 @@ step = @printf '\n==> %s\n' '$(1)'
 keep = mkdir -p $(@D); cat >$@.$$$$; if cmp -s $@.$$$$ $@; then rm $@.$$$$; else mv $@.$$$$ $@; fi
 configure = @cmake -S . -B $(1) -G Ninja --log-level=WARNING -DPEERCORE_PYTHON=OFF $(2)
 with_sanitizer = -DCMAKE_CXX_COMPILER=clang++-$(CLANG) -DCMAKE_BUILD_TYPE=RelWithDebInfo -DPEERCORE_SANITIZE=$(1)
+build = @bash -c 'source .ci/common.sh && watched "$$@"' - $(subst /,-,$(1:build/%=%)) cmake --build $(1) $(2)
 CTEST = ctest --no-tests=error --output-on-failure -j $(JOBS) --test-dir
 # Of each simulation only the first block of seeds is quick, and of the crash images those of the default journal mode.
 SLOW_CTESTS := '^sim\..*/[1-9][0-9]*$$|QueueCrash.*/Wal$$'
+INTEGRATION_CTESTS := '^(sim|fuzz)\.|QueueCrash|_NOT_BUILT'
 # A worker more than cores, because tests wait for a quarter of their time. Files go in the order of their names: by the
 # number of their tests, the slowest would come last. A worker that was restarted would hang in the same test again.
-WORKERS = -n $$(($(JOBS) + 1)) --dist loadfile --no-loadscope-reorder --max-worker-restart 0 -p slowest_files
+WORKERS = -n $$(($(JOBS) + 1)) --dist loadfile --no-loadscope-reorder --max-worker-restart 0
 SIM_ARGS = $(SEED) $(SIM_S:%=--seconds %) --jobs $(JOBS)
 # The files that have tests with a marker. Collecting the others takes longer than some of these run.
 marked = $(shell grep -rl --include='test_*.py' 'mark\.$(1)' tests | sort)
+# The files that have no quick test, which `make test` does not even import.
+NOT_QUICK = $(shell grep -rlE --include='test_*.py' '^pytestmark = .*mark\.(integration|slow|released|outside)' tests)
+ON_EVERY_CHANGE := not (released or outside or soak)
+HELP = grep -hE '^[a-z-]+:.*\#\#' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*\#\# */\1\t/' | expand -t 18
 
 .PHONY: FORCE $(shell grep -oE '^[a-z][a-z-]*:' Makefile | tr -d :)
 
 help:  ## this list
-	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## */\1\t/' | expand -t 15
+	@$(HELP)
 
-demo: package  ## a stack switched over, then a mesh that outlives a kill -9; with DEMO_ACTS= every act
+demo:  ## a stack switched over, then a mesh that outlives a kill -9; with DEMO_ACTS= every act
+	@$(MAKE) -s -j 2 package $(STAMPS)/extra-demo,mcp
 	$(call step,Demo)
 	$(VENV_PYTHON) -m peercore demo $(DEMO_ACTS) $(DEMO_ARGS)
 
-docs: package $(STAMPS)/extra-docs  ## the manual as a site in build/docs/; checks links and docstrings
+docs: test-package $(STAMPS)/extra-docs  ## the manual as a site in build/docs/; checks links and docstrings
 	$(call step,Manual)
 	$(VENV_PYTHON) docs/site/build.py build/docs
 
@@ -90,53 +95,63 @@ clean:  ## remove what was built
 # --- testing ----------------------------------------------------------------------------------------------------------
 
 # pip has work for one core only: it installs what pytest needs while the C++ tests run.
-test:  ## every component: test-cpp, then test-python
-	@$(MAKE) -j $(JOBS) $(STAMPS)/extra-test test-cpp
+test:  ## the quick tests of every component, which need no server and no root
+	@$(MAKE) -s -j 3 test-package test-cpp
 	@$(MAKE) test-python
+	$(call step,All quick tests have passed. Other targets run what they leave out)
+	@$(HELP) | grep -E '^(test-(integration|releases|lowest|outside|long)|sanitize) '
 
-test-changed: package deps  ## the tests of what differs from origin/main, and of its users
+test-changed: test-package deps  ## the tests of what differs from origin/main, and of its users
 	@$(VENV_PYTHON) .ci/changed_tests.py $(BASE) -- $(WORKERS) $(PYTEST_ARGS)
 
-test-cpp: cpp-tests  ## C++ unit tests, simulations and fuzz regressions
-	$(call step,C++ unit tests and fuzz regressions)
-	$(CTEST) build/unit -E $(SLOW_CTESTS)
+test-cpp: unit-tests  ## the C++ half of test
+	$(call step,C++ unit tests)
+	@$(CTEST) build/unit --progress -E $(INTEGRATION_CTESTS)
 
-test-python: package deps  ## pytest over tests/
+test-python: test-package  ## the Python half of test
 	$(call step,Python tests)
-	$(VENV_PYTHON) -m pytest $(WORKERS) $(PYTEST_ARGS)
+	@$(VENV_PYTHON) -m pytest $(WORKERS) $(NOT_QUICK:%=--ignore=%) \
+	  -m "not (integration or slow) and $(ON_EVERY_CHANGE)" $(PYTEST_ARGS)
 
-test-slow:  ## what test leaves out: released nodes, the queue on PostgreSQL and more
-	@$(MAKE) test-slow-cpp
-	@$(MAKE) test-slow-python
+test-integration:  ## the tests that need servers, namespaces, many processes or real seconds
+	@$(MAKE) test-integration-cpp
+	@$(MAKE) test-integration-python
 
-test-slow-cpp: cpp-tests
-	$(call step,Slow C++ tests)
-	$(CTEST) build/unit -R $(SLOW_CTESTS)
+test-integration-cpp: cpp-tests
+	$(call step,C++ simulations and fuzz regressions)
+	$(CTEST) build/unit --progress -R $(INTEGRATION_CTESTS)
 
-test-slow-python: package deps released build/mcp-proxy/bin/mcp-proxy
-	$(call step,Slow Python tests)
-	$(VENV_PYTHON) -m pytest $(WORKERS) -m "slow and not soak" $(PYTEST_ARGS)
+test-integration-python: test-package deps build/mcp-proxy/bin/mcp-proxy
+	$(call step,Python integration tests)
+	$(VENV_PYTHON) -m pytest $(WORKERS) -p slowest_files -m "(integration or slow) and $(ON_EVERY_CHANGE)" $(PYTEST_ARGS)
 
-test-outside: package deps build/outside/installed $(STAMPS)/libp2p-venv  ## with Node's programs, Chromium, ntfy, libp2p
+test-releases: test-package deps released  ## the tests beside earlier releases, which it builds
+	$(call step,Tests beside earlier releases)
+	$(VENV_PYTHON) -m pytest $(WORKERS) $(call marked,released) -m released $(PYTEST_ARGS)
+
+test-lowest: test-package deps $(STAMPS)/extra-lowest  ## the tests of the extras, on the oldest versions that they allow
+	@.ci/lowest $(WORKERS) $(PYTEST_ARGS)
+
+test-outside: test-package deps build/outside/installed $(STAMPS)/libp2p-venv  ## with Node, Chromium, ntfy, libp2p
 	@.ci/install-debian chromium
 	$(call step,Tests with programs of others)
 	$(VENV_PYTHON) -m pytest $(call marked,outside) -m "outside and not libp2p" $(PYTEST_ARGS)
 	$(call step,Tests of the plug-in for libp2p)
 	build/libp2p/venv/bin/python -m pytest $(call marked,libp2p) -m libp2p $(PYTEST_ARGS)
 
-test-all:  ## test, test-slow, test-outside, then the Python tests under sanitizers
-	@for target in test test-slow test-outside sanitize-python; do $(MAKE) $$target; done
+test-all:  ## test, test-integration, test-releases, test-outside, then the Python tests under sanitizers
+	@for target in test test-integration test-releases test-outside sanitize-python; do $(MAKE) $$target; done
 
-sim: package  ## whole meshes in virtual time, under faults
+sim: test-package  ## whole meshes in virtual time, under faults
 	$(VENV_PYTHON) -m tests.sim.mesh $(SIM_ARGS)
 
-sim-breaks: package  ## that the simulator notices deliberate breaks
+sim-breaks: test-package  ## that the simulator notices deliberate breaks
 	$(VENV_PYTHON) -m tests.sim.mesh.breaks
 
-sim-flat: package  ## that nothing grows over 100,000 simulated operations
+sim-flat: test-package  ## that nothing grows over 100,000 simulated operations
 	$(VENV_PYTHON) -m tests.sim.mesh.flat
 
-sim-lines: package $(STAMPS)/extra-coverage  ## the lines of the protocols that the simulator does not reach
+sim-lines: test-package $(STAMPS)/extra-coverage  ## the lines of the protocols that the simulator does not reach
 	@.ci/sim-lines $(SIM_ARGS)
 
 # ctest knows only the two rings of members that it has listed during the build.
@@ -144,20 +159,20 @@ sim-cpp: cpp-tests  ## the C++ tests with thousands of seeds and crash images; t
 	PEERCORE_SOAK=1 $(CTEST) build/unit -E '^sim\.Rings/'
 	PEERCORE_SOAK=1 build/unit/tests/sim/members_sim --gtest_filter='Rings/*' --gtest_brief=1
 
-test-long: package deps released  ## the long versions of Python tests
+test-long: test-package deps released  ## the long versions of Python tests
 	$(call step,Long Python tests)
 	$(VENV_PYTHON) -m pytest -n $$(($(JOBS) + 1)) --dist worksteal -o faulthandler_timeout=1800 $(call marked,soak) \
 	  -m soak $(PYTEST_ARGS)
 
-soak: package deps released  ## the services and a whole mesh under load and faults, for SOAK_S seconds
+soak: test-package deps released  ## the services and a whole mesh under load and faults, for SOAK_S seconds
 	$(call step,The services and a whole mesh under load and faults for $(SOAK_S) s)
 	@$(MAKE) -j 2 --keep-going soak-services soak-mesh
 
 # These two work at a fixed pace. Together they need less than two cores.
-soak-services: package deps
+soak-services: test-package deps
 	$(VENV_PYTHON) -m tests.soak.run --seconds $(SOAK_S) --report build/soak/report.json
 
-soak-mesh: package deps released
+soak-mesh: test-package deps released
 	$(VENV_PYTHON) -m tests.soak.mesh.run --seconds $(SOAK_S) --report build/soak/mesh/report.json
 
 release-check:  ## all of CI with nothing skipped, and the checks that are too long for every change
@@ -165,7 +180,7 @@ release-check:  ## all of CI with nothing skipped, and the checks that are too l
 
 # --- checking ---------------------------------------------------------------------------------------------------------
 
-lint: package $(STAMPS)/extra-lint $(STAMPS)/extra-docs | deps-check  ## formats, linters, types, shape of the tree
+lint: test-package $(STAMPS)/extra-lint $(STAMPS)/extra-docs | deps-check  ## formats, linters, types, shape of the tree
 	$(call step,clang-format)
 	@clang-format-$(CLANG) --dry-run -Werror $(CXX_SOURCES) $(CXX_HEADERS)
 	$(call step,ruff)
@@ -187,7 +202,7 @@ sanitize: sanitize-address sanitize-thread sanitize-python  ## C++ tests under A
 sanitize-address: | deps-check
 	$(call step,C++ tests under ASAN and UBSAN)
 	$(call configure,build/asan/cpp,$(call with_sanitizer,address))
-	@cmake --build build/asan/cpp
+	$(call build,build/asan/cpp)
 	$(CTEST) build/asan/cpp -E $(SLOW_CTESTS)
 
 # Only these components know threads. tests/python/project/test_shape.py keeps the others free of them.
@@ -195,10 +210,10 @@ THREADED := base|crypto|dht|net|storage
 sanitize-thread: | deps-check
 	$(call step,C++ tests under TSAN)
 	$(call configure,build/tsan,$(call with_sanitizer,thread))
-	@cmake --build build/tsan --target $(addsuffix _tests,$(subst |, ,$(THREADED)))
+	$(call build,build/tsan,--target $(addsuffix _tests,$(subst |, ,$(THREADED))))
 	$(CTEST) build/tsan -R '^($(THREADED))\.'
 
-sanitize-python: package | deps-check
+sanitize-python: test-package | deps-check
 	$(call step,Building the package with ASAN and UBSAN)
 	@.ci/venv-on-top build/asan/venv
 	@.ci/install-package build/asan/venv build/asan/wheel install.strip=false cmake.build-type=RelWithDebInfo \
@@ -208,13 +223,13 @@ sanitize-python: package | deps-check
 fuzz: | deps-check  ## every fuzzer for FUZZ_S seconds (60); the corpus stays in build/fuzz/corpus
 	$(call step,Building the fuzzers)
 	$(call configure,build/fuzz/cpp,$(call with_sanitizer,address) -DPEERCORE_FUZZ=ON -DPEERCORE_TESTS=OFF)
-	@cmake --build build/fuzz/cpp
+	$(call build,build/fuzz/cpp)
 	@$(MAKE) -j $(JOBS) --output-sync=target $(FUZZERS:%=fuzz-%)
 
 fuzz-%: FORCE
 	@.ci/fuzz $* $(FUZZ_S)
 
-coverage: package $(STAMPS)/extra-coverage  ## lines that no test runs, in build/coverage/
+coverage: test-package $(STAMPS)/extra-coverage  ## lines that no test runs, in build/coverage/
 	$(call step,Building the package so that it counts which lines run)
 	@.ci/venv-on-top build/coverage/venv
 	@.ci/install-package build/coverage/venv build/coverage/wheel install.strip=false cmake.define.PEERCORE_COVERAGE=ON
@@ -222,10 +237,10 @@ coverage: package $(STAMPS)/extra-coverage  ## lines that no test runs, in build
 
 # --- measuring --------------------------------------------------------------------------------------------------------
 
-prepare-bench: deps-bench released package $(STAMPS)/bench-venv build/mcp-proxy/bin/mcp-proxy
+prepare-bench: deps-bench released test-package $(STAMPS)/bench-venv build/mcp-proxy/bin/mcp-proxy
 	$(call step,Building the C++ benchmarks)
 	$(call configure,build/bench,-DPEERCORE_TESTS=OFF -DPEERCORE_BENCHMARKS=ON)
-	@cmake --build build/bench
+	$(call build,build/bench)
 
 bench: prepare-bench  ## reports in build/bench/
 	$(call step,Benchmark)
@@ -236,9 +251,9 @@ figures: prepare-bench  ## the main rows, written into the README and the manual
 	$(call step,Recording the figures)
 	build/bench/venv/bin/python -m benchmarks.figures record
 
-bench-guard: deps released package  ## the main rows beside the last release; fails below 0.8 of its speed
+bench-guard: deps $(LAST_RELEASE)/peercore test-package  ## the main rows beside the last release; fails below 0.8 of it
 	$(call step,Speed beside release $(lastword $(RELEASES)))
-	$(VENV_PYTHON) -m benchmarks.guard build/released/$(lastword $(RELEASES))
+	$(VENV_PYTHON) -m benchmarks.guard $(LAST_RELEASE)
 
 # --- distributing -----------------------------------------------------------------------------------------------------
 
@@ -283,9 +298,8 @@ deps-check: deps  ## those of bench, lint, sanitize and fuzz as well
 
 # What the stages of CI share. pip mostly waits or uses one core, so it works beside the compiler.
 prepare-ci: deps-check
-	@$(MAKE) -j 3 $(STAMPS)/extra-test,lint,docs,dist cpp-tests build/mcp-proxy/bin/mcp-proxy
-	@touch $(addprefix $(STAMPS)/extra-,test lint docs dist)
-	@$(MAKE) package
+	@$(MAKE) -j 3 $(STAMPS)/extra-test,lint,docs,dist package unit-tests build/mcp-proxy/bin/mcp-proxy
+	@touch $(addprefix $(STAMPS)/extra-,test lint docs dist demo,mcp)
 
 $(STAMPS)/tools: FORCE
 	@$(PYTHON) -c 'import sys; print(sys.base_prefix, sys.version, sys.argv[1:])' $(BUILD_TOOLS) | { $(keep); }
@@ -295,7 +309,7 @@ $(STAMPS)/venv: $(STAMPS)/tools | deps-build
 	$(call step,Virtual environment $(VENV))
 	@rm -rf $(VENV) build/*/venv build/released
 	$(PYTHON) -m venv $(VENV)
-	$(VENV_PYTHON) -m pip install "pip>=26.2" $(BUILD_TOOLS)
+	$(VENV_PYTHON) -m pip install -q "pip>=26.2" $(BUILD_TOOLS)
 	@touch $@
 
 # With build isolation: some packages come as source and need setuptools, which an environment lacks from Python 3.12 on.
@@ -308,10 +322,10 @@ $(STAMPS)/extra-%: pyproject.toml $(STAMPS)/venv
 $(STAMPS)/native-files: FORCE
 	@printf '%s\n' $(sort $(NATIVE_SOURCES)) | { $(keep); }
 
-$(STAMPS)/package: $(if $(wildcard python/peercore/_core.*.so),,FORCE) | $(STAMPS)/extra-test
+$(STAMPS)/package: $(if $(wildcard python/peercore/_core.*.so),,FORCE)
 # The stamp has the time of the beginning, so that a source which is edited meanwhile counts as newer.
 $(STAMPS)/package: $(NATIVE_SOURCES) .ci/install-package .ci/use-sources $(STAMPS)/native-files $(STAMPS)/venv
-	$(call step,Building the extension (the first time several minutes))
+	$(call step,Building the extension (a few minutes the first time))
 	@touch $@.begun
 	@.ci/install-package $(VENV) build/wheel
 	@.ci/use-sources
@@ -320,28 +334,34 @@ $(STAMPS)/package: $(NATIVE_SOURCES) .ci/install-package .ci/use-sources $(STAMP
 package: $(STAMPS)/package
 	@$(VENV_PYTHON) -m compileall -q python/peercore
 
-cpp-tests: | deps-build
-	$(call step,Building the C++ tests)
-	$(call configure,build/unit)
-	@cmake --build build/unit
+test-package: package $(STAMPS)/extra-test
+
+unit-tests: | deps-build
+	$(call step,Building the C++ unit tests)
+	$(call configure,build/unit,-DCMAKE_CXX_FLAGS_RELEASE=-O1)
+	$(call build,build/unit,--target $(addsuffix _tests,$(notdir $(wildcard tests/cpp/*))))
+
+cpp-tests: unit-tests
+	$(call step,Building the C++ simulations and fuzz regressions)
+	$(call build,build/unit)
 
 released: $(RELEASES:%=build/released/%/peercore)
-build/released/%/peercore: Makefile $(STAMPS)/venv
-	@.ci/build-release $* $(COMMIT_$*)
+build/released/%/peercore: .ci/releases $(STAMPS)/venv
+	@.ci/build-release $*
 
 build/outside/installed: tests/outside/package.json
 	@.ci/install-outside
 	@touch $@
 
 # py-libp2p pins other versions than the tests have.
-$(STAMPS)/libp2p-venv: docs/examples/libp2p/pyproject.toml $(STAMPS)/venv | package
+$(STAMPS)/libp2p-venv: docs/examples/libp2p/pyproject.toml $(STAMPS)/venv | test-package
 	$(call step,The plug-in for libp2p)
 	@.ci/venv-on-top build/libp2p/venv
 	build/libp2p/venv/bin/python -m pip install -q --no-warn-conflicts -e $(<D)
 	@touch $@
 
 # The versions of what peercore is compared with must decide nothing about those of the tests.
-$(STAMPS)/bench-venv: pyproject.toml $(STAMPS)/venv | package
+$(STAMPS)/bench-venv: pyproject.toml $(STAMPS)/venv | test-package
 	$(call step,Python packages for bench)
 	@.ci/venv-on-top build/bench/venv
 	build/bench/venv/bin/python -m pip install --only-deps ".[bench]"

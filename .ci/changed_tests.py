@@ -1,7 +1,7 @@
-"""`changed_tests.py [BASE] -- PYTEST_ARGUMENT…` runs the quick tests of what differs from BASE, and of its users.
+"""`changed_tests.py [BASE] -- PYTEST_ARGUMENT…` runs the tests of what differs from BASE, and of its users.
 
 BASE is `origin/main` by default, or `main` in a clone without a remote. The choice is a guess that saves time: it
-follows imports for one step, where following them to the end would choose nearly every test. `make test` runs all.
+follows imports for one step, where following them to the end would choose nearly every test. CI runs all.
 """
 
 from __future__ import annotations

@@ -9,12 +9,32 @@ RECORDS=${PEERCORE_CI_RECORDS:-$CACHE/passed}
 
 step() { printf '\n==> %s\n' "$*"; }
 
-# watched NAME COMMAND…: runs a long build. Shows its compiler lines and problems, and everything when it fails.
+# same_as_released PATHSPEC…: whether these files are as in the last release, which has passed every check. The parent
+# commit would prove nothing, since it may never have been checked.
+same_as_released() {
+  [ -z "${PEERCORE_CI_ALL:-}" ] && git diff --quiet "$(tail -n 1 .ci/releases | cut -d ' ' -f 2)" -- "$@" 2>/dev/null \
+    && [ -z "$(git ls-files --others --exclude-standard -- "$@")" ]
+}
+
+# Turns ninja's steps into one line: a counter on a terminal, and dots in a log.
+progress() {
+  local line
+  while IFS= read -r line; do
+    if [[ $line =~ ^\ *\[([0-9]+)/([0-9]+)\] ]]; then
+      if [ -t 1 ]; then printf '\r%s of %s steps' "${BASH_REMATCH[@]:1}"; else printf .; fi
+    elif [[ $line =~ ([Ee]rror|[Ww]arning): ]]; then
+      printf '\n%s\n' "$line"
+    fi
+  done
+  echo
+}
+
+# watched NAME COMMAND…: runs a long build. Shows its progress and problems, and the end of its output when it fails.
 watched() {
-  local log=build/log/$1.log shown='^ *\[[0-9]+/[0-9]+\]|[Ee]rror|[Ww]arning:|^Successfully'
+  local log=build/log/$1.log
   shift
   mkdir -p build/log
-  "$@" 2>&1 | tee "$log" | (grep --line-buffered -E "$shown" || true) && return
+  "$@" 2>&1 | tee "$log" | progress && return
   tail -n 100 "$log"
   echo "failed; the whole output: $log"
   return 1

@@ -7,10 +7,11 @@ import gc
 import importlib
 import os
 import signal
+import subprocess
 import tempfile
 from collections.abc import Generator, Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import pytest
 from hypothesis import HealthCheck, settings
@@ -26,6 +27,13 @@ settings.load_profile("seeded")
 # Links, and the HTTP clients of tests and their programs, would send to a proxy that the developer's shell names.
 for _name in [each for each in os.environ if each.lower().endswith("_proxy")]:
     del os.environ[_name]
+
+_NOT_QUICK = {"integration", "slow", "released", "outside", "soak"}
+_INTEGRATION_FIXTURES = {"namespaces", "nginx_server", "postgres_server"}
+_INTEGRATION_PROGRAMS = {
+    *("initdb", "miniupnpd", "mosquitto", "nats-server", "nginx", "pgbouncer", "rabbitmq-server", "redis-server"),
+    *("ip", "mount", "nft", "nsenter", "turnserver", "unshare"),
+}
 
 if TYPE_CHECKING:
     from peercore.bench.certificates import Authority
@@ -62,6 +70,28 @@ def pytest_collection() -> Generator[None, object, object]:
         gc.collect()
         gc.freeze()
         gc.enable()
+
+
+def pytest_itemcollected(item: pytest.Function) -> None:
+    if not _INTEGRATION_FIXTURES.isdisjoint(item.fixturenames):
+        item.add_marker("integration")
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object]:
+    """Fail a test of `make test` that needs a server or root, also on a machine that has both."""
+    start = subprocess.Popen.__init__
+
+    def checked(self: subprocess.Popen[Any], args: Any, *more: Any, **options: Any) -> None:
+        words = args if isinstance(args, list | tuple) else [args]
+        if needed := _INTEGRATION_PROGRAMS.intersection(os.path.basename(str(word)) for word in words):
+            pytest.fail(f"a test that runs {min(needed)} needs the marker `integration`")
+        start(self, args, *more, **options)
+
+    with pytest.MonkeyPatch.context() as patch:
+        if _NOT_QUICK.isdisjoint(marker.name for marker in item.iter_markers()):
+            patch.setattr(subprocess.Popen, "__init__", checked)
+        return (yield)
 
 
 @pytest.fixture(scope="module", autouse=True)

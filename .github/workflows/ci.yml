@@ -40,12 +40,12 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        what: [lint, docs, test-slow, demo DEMO_ACTS=, fuzz, sanitize-address, sanitize-thread, sanitize-python,
-          dist-arm]
+        what: [lint, docs, test-integration, demo DEMO_ACTS=, fuzz, sanitize-address, sanitize-thread,
+          sanitize-python, dist-arm]
     steps:
       - uses: actions/checkout@v4
         with:
-          fetch-depth: 0 # test-slow builds the released commits
+          fetch-depth: 0 # lint compares with the last release
       - run: git config --global --add safe.directory "$PWD"
       - uses: actions/cache@v4
         with:

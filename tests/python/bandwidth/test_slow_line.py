@@ -30,7 +30,7 @@ def test_the_background_yields_to_plain_tcp() -> None:
         assert 0 < play(line, "beside_tcp", seconds=5, priority="background") < RATE / 4
 
 
-@pytest.mark.slow
+@pytest.mark.released
 async def test_a_released_node_gets_all_that_is_new_in_the_old_form() -> None:
     assert RELEASED.is_dir(), "`make released` builds it"
     with serving(None, RELEASED) as introduction:

@@ -18,7 +18,7 @@ def test_each_row_is_judged_by_its_own_floor() -> None:
     assert verdict(rows) == "below the floor: peercore mesh call, the whole command (1.35, not 1.4)"
 
 
-@pytest.mark.slow
+@pytest.mark.released
 def test_a_quick_run_prints_every_row(capsys: pytest.CaptureFixture[str]) -> None:
     assert main([str(RELEASED), "--quick"]) is None
     assert [line.split(" | ")[0] for line in capsys.readouterr().out.splitlines()[2:5]] == [f"| {x}" for x in FLOORS]

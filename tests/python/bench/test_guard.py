@@ -10,7 +10,7 @@ from benchmarks.guard import ROWS, measure, verdict
 from peercore.bench.report import compared
 from peercore.bench.scale import QUICK
 
-RELEASED = Path(__file__).parents[3] / "build/released/0.7.0"
+RELEASED = Path(__file__).parents[3] / "build/released/0.8.0"
 
 
 def test_only_a_row_below_the_floor_fails() -> None:
@@ -19,12 +19,12 @@ def test_only_a_row_below_the_floor_fails() -> None:
     assert verdict(rows) == "below 0.8 of the release's speed: 104.0 ns (0.77)"
 
 
-@pytest.mark.slow
+@pytest.mark.released
 def test_every_row_runs_on_the_release() -> None:
     assert [row.name for row in measure(RELEASED, QUICK) if row.ratio] == list(ROWS)
 
 
-@pytest.mark.slow
+@pytest.mark.released
 def test_a_folder_without_the_package_is_not_compared_with_ourselves(tmp_path: Path) -> None:
     with pytest.raises(ValueError, match="expected peercore from"):
         measure(tmp_path, QUICK)

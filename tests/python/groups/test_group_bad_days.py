@@ -388,7 +388,7 @@ asyncio.run(main(*sys.argv[1:]))
 """
 
 
-@pytest.mark.slow
+@pytest.mark.released
 async def test_a_member_of_release_0_6_0_is_named_with_both_versions(start, caplog):
     ann, release = await start(1), ROOT / "build" / "released" / "0.6.0"
     assert release.is_dir(), "`make released` builds it"

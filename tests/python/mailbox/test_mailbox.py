@@ -374,7 +374,7 @@ asyncio.run(main(*sys.argv[1:]))
 """
 
 
-@pytest.mark.slow
+@pytest.mark.released
 @pytest.mark.parametrize("role", ["mailbox", "client"])
 async def test_it_works_with_a_peer_of_release_0_6_0(post, tmp_path, role, monkeypatch, caplog):
     monkeypatch.setattr(client_module, "_OLD_RETRY_DELAYS_S", (0.01, 0.01))

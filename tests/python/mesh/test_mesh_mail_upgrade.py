@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from waiting import until
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.released
 
 RELEASE = Path(__file__).parents[3] / "build/released/0.7.0"
 PROGRAM = """

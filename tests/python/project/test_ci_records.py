@@ -1,4 +1,4 @@
-"""CI skips a check or a link only if exactly the same inputs have been through it before."""
+"""CI skips a check or a link only if exactly the same inputs have been through it before, or were released."""
 
 import os
 import select
@@ -42,6 +42,13 @@ class Clone:
 
     def check(self, script=CHECK):
         return self.run(".ci/unless-passed", "sh", "-c", script)
+
+    def commit(self):
+        self.run("sh", "-c", "git add . && git -c user.name=a -c user.email=a@example.org commit -qm change")
+
+    def release(self):
+        self.commit()
+        self.write(".ci/releases", f"1.0.0 {self.run('git', 'rev-parse', 'HEAD').stdout}")
 
     def runs(self):
         return len((self.folder / "runs").read_text().split())
@@ -89,6 +96,27 @@ def test_each_kind_of_change_runs_a_check_again(clone, change):
     clone.check()
     CHANGES[change](clone)
     assert (clone.check().returncode, clone.runs()) == (0, 2)
+
+
+def test_without_a_record_only_the_release_check_repeats_what_was_released(clone):
+    clone.release()
+    for name in ("python/peercore/node.py", "pyproject.toml", "tests/data/release_1_0_0/surface.lines"):
+        clone.write(name, "changed")
+    assert clone.check().stdout.endswith("has the sources of the last release\n")
+    clone.environment["PEERCORE_CI_ALL"] = "1"
+    assert (clone.check().returncode, clone.runs()) == (0, 1)
+
+
+@pytest.mark.parametrize("is_committed", [False, True])
+@pytest.mark.parametrize("change", ["header", "new data", "deleted source", "Makefile"])
+def test_a_change_since_the_release_is_checked_whatever_the_last_commit_changed(clone, change, is_committed):
+    clone.release()
+    CHANGES[change](clone)
+    if is_committed:
+        clone.commit()
+        clone.write("python/peercore/node.py", "changed")
+        clone.commit()
+    assert (clone.check().returncode, clone.runs()) == (0, 1)
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-"""Members of 0.7.0 and of this release, each in a process of its own. `make released` builds 0.7.0."""
+"""Members of earlier releases and of this one, each in a process of its own. `make released` builds the former."""
 
 import asyncio
 import json
@@ -13,10 +13,11 @@ from waiting import SAFETY_S, until
 
 import peercore
 
-OLD, NEW = "0.7.0", peercore.__version__
-RELEASE = Path(__file__).parents[3] / "build/released" / OLD
+OLD, LAST, NEW = "0.7.0", "0.8.0", peercore.__version__
+MIXED = [(NEW, OLD), (OLD, NEW), (NEW, LAST), (LAST, NEW)]
+_BUILT = Path(__file__).parents[3] / "build/released"
 _PROGRAM = Path(__file__).with_name("team_member.py")
-_ENVIRONMENTS = {OLD: {**os.environ, "PYTHONPATH": str(RELEASE)}, NEW: None}
+_ENVIRONMENTS = {each: {**os.environ, "PYTHONPATH": str(_BUILT / each)} for each in (OLD, LAST)} | {NEW: None}
 _NOT_UNDERSTOOD = re.compile("invalid|unknown|malformed|damaged|no handler|version|Traceback", re.IGNORECASE)
 
 

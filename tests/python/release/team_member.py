@@ -31,7 +31,7 @@ class Load:
     def __init__(self, mesh, journal):
         self.mesh, self.journal, self.loops, self.is_ending = mesh, journal, [], False
         # The numbers of the later release are higher, so that one order covers both runs.
-        self.first = 0 if peercore.__version__ == "0.7.0" else 1_000_000
+        self.first = 1_000_000 * int("{}{:0>2}".format(*peercore.__version__.split(".")))
         mesh.register_agent("echo", lambda method, params: params)
         mesh.on("number", lambda message: self.note("got", "mail", message.sender, message.payload))
         mesh.groups.on_message(lambda message: self.note("got", "group", *message.payload))

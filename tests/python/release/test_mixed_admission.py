@@ -1,12 +1,12 @@
-"""Tickets and removals in a mesh that has members of 0.7.0 and of this release."""
+"""Tickets and removals in a mesh that has members of an earlier release and of this one."""
 
 import asyncio
 
 import pytest
 
-from tests.python.release.team import NEW, OLD
+from tests.python.release.team import MIXED, NEW, OLD
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.released
 
 
 async def is_out(name, removed, *witnesses):
@@ -15,7 +15,7 @@ async def is_out(name, removed, *witnesses):
         await each.until(f"{name!r} not in mesh.members")
 
 
-@pytest.mark.parametrize(("one", "other"), [(NEW, OLD), (OLD, NEW)])
+@pytest.mark.parametrize(("one", "other"), MIXED)
 async def test_one_release_invites_and_removes_and_the_other_follows(team, one, other):
     founder = await team.start(one, "founder", create=True)
     hub, admin, named = await asyncio.gather(

@@ -6,12 +6,12 @@ from functools import partial
 
 import pytest
 
-from tests.python.release.team import NEW, OLD
+from tests.python.release.team import MIXED
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.released
 
 
-@pytest.mark.parametrize(("commands", "member"), [(NEW, OLD), (OLD, NEW)])
+@pytest.mark.parametrize(("commands", "member"), MIXED)
 async def test_the_member_follows_them_and_starts_again(team, commands, member):
     founder, run = await team.start(member, "founder", create=True), partial(team.command, commands, "founder")
     named, revoked = await asyncio.gather(run("invite", "boss"), run("invite", "nobody"))

@@ -1,10 +1,10 @@
-"""Jobs between 0.7.0 and this release: on the wire, in a shared database, and in a folder."""
+"""Jobs between an earlier release and this one: on the wire, in a shared database, and in a folder."""
 
 import pytest
 
-from tests.python.release.team import NEW, OLD
+from tests.python.release.team import MIXED, NEW, OLD
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.released
 
 OTHER_BODY = "{'__module__': 'other', '__annotations__': {'n': int}, 'process': lambda self: 0}"
 OTHER_CLASS = f"type('Double', (peercore.tasks.Task,), {OTHER_BODY})"
@@ -26,7 +26,7 @@ async def test_a_new_worker_leaves_a_job_of_the_old_release_that_its_class_canno
     assert await old.ask(RESULT.format("a")) == 8
 
 
-@pytest.mark.parametrize(("first", "second"), [(OLD, NEW), (NEW, OLD), (NEW, NEW)])
+@pytest.mark.parametrize(("first", "second"), [*MIXED, (NEW, NEW)])
 async def test_either_release_takes_over_the_jobs_of_the_other(team, queue_url, first, second):
     heir = await team.start(second, "heir", create=True, tasks_url=queue_url)
     author = await team.join(first, "author", heir, tasks_url=queue_url)

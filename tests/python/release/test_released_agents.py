@@ -10,7 +10,7 @@ from waiting import until
 from peercore import Identity
 from peercore.agents import P2PNode
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.released
 
 RELEASE = Path(__file__).parents[3] / "build/released/0.6.0"
 BOTH = "speaks version 1 of the agents protocol, and its peer version 2"

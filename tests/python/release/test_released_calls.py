@@ -11,7 +11,7 @@ from waiting import until
 from peercore import Identity
 from peercore.agents import P2PNode, RpcError
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.released
 
 RELEASE = Path(__file__).parents[3] / "build/released/0.7.0"
 PARAMS = {"text": 'a "long" line of €\n' * 1000}

@@ -1,4 +1,4 @@
-"""A member of the last release works in one mesh with ours. `make released` builds it."""
+"""A member of release 0.7.0 works in one mesh with ours. `make released` builds it."""
 
 import asyncio
 import os
@@ -12,7 +12,7 @@ from waiting import SAFETY_S, until
 
 from peercore.tasks import Task
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.released
 
 RELEASE = Path(__file__).parents[3] / "build/released/0.7.0"
 MEMBER = """
@@ -48,7 +48,7 @@ class Double(Task):
 
 @asynccontextmanager
 async def released(program, *arguments):
-    """Run a program of the last release, and yield its first line."""
+    """Run a program of release 0.7.0, and yield its first line."""
     words = [sys.executable, "-c", program, *arguments]
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
     old = await asyncio.create_subprocess_exec(*words, env={**os.environ, "PYTHONPATH": str(RELEASE)}, **pipes)

@@ -27,7 +27,7 @@ asyncio.run(main())
 """
 
 
-@pytest.mark.slow
+@pytest.mark.released
 @pytest.mark.parametrize("meeting", ["we dial", "it dials", "linked long before"])
 async def test_both_versions_are_named(meeting, caplog):
     assert (RELEASE / "peercore").is_dir()

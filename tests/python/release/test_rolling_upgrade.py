@@ -1,4 +1,4 @@
-"""A team that runs 0.7.0 is upgraded one member at a time, on the same folders, while it works."""
+"""A team that runs an earlier release is upgraded one member at a time, on the same folders, while it works."""
 
 import asyncio
 import time
@@ -8,9 +8,9 @@ from itertools import pairwise, permutations
 import pytest
 from waiting import SAFETY_S
 
-from tests.python.release.team import NEW, OLD
+from tests.python.release.team import LAST, NEW, OLD
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.released, pytest.mark.parametrize("old", [OLD, LAST])]
 
 NAMES = ("worker", "hub", "founder", "admin")  # in this order, a hub of each release keeps mail during the upgrade
 
@@ -33,10 +33,10 @@ async def traffic(team, running):
         entries = [each for each in entries if added[each] < 3]
 
 
-async def test_nothing_is_lost_or_reordered_and_nobody_is_renamed(team):
-    running = {"founder": await team.start(OLD, "founder", create=True)}
+async def test_nothing_is_lost_or_reordered_and_nobody_is_renamed(team, old):
+    running = {"founder": await team.start(old, "founder", create=True)}
     for name in ("hub", "admin", "worker"):
-        running[name] = await team.join(OLD, name, running["founder"], admin=name == "admin", hub=name == "hub")
+        running[name] = await team.join(old, name, running["founder"], admin=name == "admin", hub=name == "hub")
     for member in running.values():
         await member.sees(*NAMES)
     await running["founder"].ask("mesh.groups.create('all', members=['hub', 'admin', 'worker'])")
@@ -46,7 +46,7 @@ async def test_nothing_is_lost_or_reordered_and_nobody_is_renamed(team):
         await member.ask("load.begin()")
     await traffic(team, running)
 
-    versions = dict.fromkeys(NAMES)
+    versions = dict.fromkeys(NAMES, None if old == OLD else old)  # 0.7.0 states no version
     for name in NAMES:
         await running.pop(name).stop()
         await traffic(team, running)
@@ -76,10 +76,10 @@ async def test_nothing_is_lost_or_reordered_and_nobody_is_renamed(team):
         assert sum(later != earlier + 1 for earlier, later in pairwise(published)) <= 2
 
 
-async def test_mail_that_only_the_hub_can_deliver_outlasts_its_upgrade(team):
-    hub = await team.start(OLD, "hub", create=True, hub=True)
-    await (await team.join(OLD, "receiver", hub)).stop()
-    sending = await team.join(OLD, "sender", hub)
+async def test_mail_that_only_the_hub_can_deliver_outlasts_its_upgrade(team, old):
+    hub = await team.start(old, "hub", create=True, hub=True)
+    await (await team.join(old, "receiver", hub)).stop()
+    sending = await team.join(old, "sender", hub)
     for number in range(3):
         await sending.ask(f"mesh.send('receiver', 'number', {number})")
     await sending.stop()

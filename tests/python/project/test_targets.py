@@ -1,0 +1,66 @@
+"""Every test belongs to a target that CI or the release check runs."""
+
+import itertools
+import os
+import re
+import shlex
+import subprocess
+from pathlib import Path
+
+import pytest
+
+ROOT = Path(__file__).parents[3]
+TESTS = [path for path in (ROOT / "tests").rglob("*.py") if not path.is_relative_to(ROOT / "tests/data")]
+
+
+@pytest.fixture(scope="module")
+def commands():
+    """The commands behind the test targets of `.ci/run`, each as a list of words."""
+    targets = re.findall(r"\bstage [^#&\n]* make (test[a-z-]*)", (ROOT / ".ci/run").read_text())
+    printed = subprocess.check_output(["make", "-n", *targets], cwd=ROOT, env={"PATH": os.environ["PATH"]}, text=True)
+    return [shlex.split(line) for line in printed.replace("\\\n", "").splitlines() if re.search(r"(py|c)test ", line)]
+
+
+def last_value(words, option):
+    return [value for name, value in itertools.pairwise(words) if name == option][-1]
+
+
+def is_chosen(words, file, markers):
+    files = [word for word in words if word.startswith("tests/")]
+    if f"--ignore={file}" in words or (files and file not in files):
+        return False
+    expression = last_value(words, "-m")
+    return eval(expression, {name: name in markers for name in re.findall(r"\w+", expression)})
+
+
+def test_a_python_test_runs_with_any_markers_that_its_file_uses(commands, pytestconfig):
+    known = {line.partition(":")[0] for line in pytestconfig.getini("markers")}
+    runs = [words for words in commands if "pytest" in words]
+    for path in (each for each in TESTS if each.name.startswith("test_")):
+        text, file = path.read_text(encoding="utf-8"), str(path.relative_to(ROOT))
+        of_all = set(re.findall(r"mark\.(\w+)", "".join(re.findall(r"^pytestmark = .*", text, re.MULTILINE)[-1:])))
+        of_some = known.intersection(re.findall(r"mark\.(\w+)", text)) | {"integration"}
+        for count in range(len(of_some) + 1):
+            for markers in itertools.combinations(of_some, count):
+                assert any(is_chosen(words, file, {*of_all, *markers}) for words in runs), (file, markers)
+
+
+def test_no_test_or_marker_is_in_a_file_that_the_targets_do_not_search():
+    hidden = re.compile(r"^(async )?def test_|mark\.(released|outside|libp2p|soak)", re.MULTILINE)
+    helpers = [path for path in TESTS if not path.name.startswith("test_")]
+    assert [path for path in helpers if hidden.search(path.read_text(encoding="utf-8"))] == []
+
+
+def test_the_integration_target_runs_the_cpp_tests_that_the_quick_one_leaves_out(commands):
+    quick, integration = (words for words in commands if "ctest" in words)
+    assert last_value(quick, "-E") == last_value(integration, "-R")
+
+
+def test_every_simulation_and_fuzzer_is_built():
+    for path in [*ROOT.glob("tests/sim/*_test.cpp"), *ROOT.glob("tests/fuzz/*_fuzz.cpp")]:
+        assert path.name.removesuffix("_fuzz.cpp") in re.split(r"[\s()]", path.with_name("CMakeLists.txt").read_text())
+
+
+def test_a_quick_test_cannot_start_a_server():
+    with pytest.raises(pytest.fail.Exception, match="needs the marker"):
+        subprocess.run(["redis-server", "--version"], check=False)
