@@ -16,6 +16,8 @@ from baseline_modules import FOLDER as BASELINE_FOLDER
 from service_catalog import SERVICES
 from service_forms import Service
 
+pytestmark = pytest.mark.integration
+
 TIMEOUT_S = 120  # a safety net
 
 WATCH = """

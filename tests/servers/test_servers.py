@@ -27,6 +27,8 @@ from peercore.bench.nginx import Nginx
 from tests.servers import asgi
 from tests.servers.asgi import AsgiServer
 
+pytestmark = pytest.mark.integration
+
 
 @pytest.fixture
 def short_folder() -> Iterator[Path]:

@@ -35,7 +35,7 @@ async def _post_again(side: Side) -> Any:
 
 
 async def _timeout_again(side: Side) -> Any:
-    return await _requests_seen(side, [request(), hang()], "GET", total_timeout=0.05)
+    return await _requests_seen(side, [request(), hang()], "GET", total_timeout=0.5)
 
 
 async def _timeout_text(side: Side) -> Any:

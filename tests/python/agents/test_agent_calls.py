@@ -180,6 +180,7 @@ async def test_a_call_ends_with_its_node_and_goes_to_no_other(start_node, probe)
     assert all(["result" in await near.call_capability("any", "m") for _ in range(4)])
 
 
+@pytest.mark.integration
 async def test_the_work_of_a_killed_caller_is_cancelled(start_node, probe):
     far = await start_node(agents={"a": probe}, give_up_after=0.2)
     async with process(*node_command(seeds=[far.address], calls=[[f"{far.node_id}:a", "wait"]])):
@@ -296,6 +297,7 @@ async def test_a_call_ends_if_its_agent_awaits_something_cancelled(start_node):
         assert "cancelled" in response["error"]["message"]
 
 
+@pytest.mark.integration
 async def test_no_call_starts_while_the_results_for_a_frozen_caller_wait(start_node):
     async def agent(method, params):
         runs.append(caller())

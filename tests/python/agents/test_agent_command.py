@@ -12,6 +12,8 @@ from peercore import Identity
 from peercore.cli.agent import app
 from peercore.cli.commands import command_of
 
+pytestmark = pytest.mark.integration
+
 AGENT = [sys.executable, "-m", "peercore", "agent"]
 SEED = "--bootstrap tcp://127.0.0.1:1"
 

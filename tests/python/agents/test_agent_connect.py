@@ -18,7 +18,11 @@ from peercore import Identity
 from peercore.agents import rpc
 from peercore.agents.bridge import Bridge
 
+pytestmark = pytest.mark.integration
+
 CONNECT = [sys.executable, "-m", "peercore", "agent", "connect"]
+# On a busy machine, a stdio server can take longer to start than the command lets a request wait.
+PATIENT = "from peercore import cli; from peercore.agents import host_session as s; s.MAX_WAIT_S = 120; cli.main()"
 
 
 def line(request_id, method):
@@ -58,7 +62,7 @@ async def test_a_restart_fails_only_the_running_call(start_node, mode, is_stdio)
     key, begun = Identity.create(), asyncio.Event()
     address = (far := await start("tcp://127.0.0.1:0")).address
     host = mcp.StdioServerParameters(
-        command=CONNECT[0], args=[*CONNECT[1:], f"{key.peer_id}:a", "--bootstrap", address]
+        command=CONNECT[0], args=["-c", PATIENT, *CONNECT[3:], f"{key.peer_id}:a", "--bootstrap", address]
     )
     async with mcp.Client(host, mode=mode, elicitation_callback=elicit) as client:
         running = asyncio.create_task(client.call_tool("wait", {}, progress_callback=on_progress))

@@ -4,6 +4,7 @@ import asyncio
 from contextlib import suppress
 from pathlib import Path
 
+import pytest
 from agent_mesh import Probe, providers
 from hypothesis import given
 from hypothesis import strategies as st
@@ -14,6 +15,8 @@ from peercore import Identity, Node, Relay, cbor
 from peercore.agents import P2PNode, Peer
 from peercore.agents.records import read_section
 from peercore.discovery import Discovery, Record
+
+pytestmark = pytest.mark.integration
 
 SAMPLE = Path(__file__).parents[2] / "data/agents/section_2.hex"
 ONE = Identity.from_seed(bytes(32))

@@ -11,6 +11,7 @@ from peercore import Identity
 from peercore.agents.stream import StreamClosed
 
 
+@pytest.mark.integration
 async def test_the_work_with_a_killed_node_ends_at_once(start_node):
     near = await start_node(agents={"b": (probe := Probe())}, give_up_after=600)
     async with process(*node_command(seeds=[near.address], calls=[[f"{near.node_id}:b", "wait"]])) as child:

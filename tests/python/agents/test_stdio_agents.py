@@ -16,6 +16,8 @@ from waiting import until
 from peercore.agents import rpc
 from peercore.agents.stream import StreamClosed
 
+pytestmark = pytest.mark.integration
+
 UNRULY = [sys.executable, "-S", str(Path(__file__).parents[2] / "support/unruly_server.py")]
 LAUNCHERS = {
     "none": [],

@@ -13,6 +13,8 @@ from node_pairs import identity
 from benchmarks.bandwidth.line import DEVICE, RATE, play, serving, slow_line
 from peercore import Node
 
+pytestmark = pytest.mark.integration
+
 RELEASED = Path(__file__).parents[3] / "build" / "released" / "0.5.9"
 
 

@@ -84,6 +84,7 @@ def stack(tmp_path):
     return root
 
 
+@pytest.mark.integration
 def test_run_gives_the_program_and_its_children_the_old_side(stack):
     assert "AssertionError" in python("-m", "peercore", "run", "calls.py", cwd=stack).stderr
     child = "import subprocess, sys; sys.exit(subprocess.call([sys.executable, 'calls.py']))"

@@ -57,6 +57,7 @@ async def test_neither_cancelling_nor_closing_loses_a_write(database):
     assert await database.read("SELECT value FROM numbers") == [(1,)]
 
 
+@pytest.mark.integration
 async def test_files_are_private_and_shrink(database, tmp_path):
     await insert(database, bytes(4 << 20))
     await database.read("DELETE FROM numbers")

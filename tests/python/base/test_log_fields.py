@@ -18,6 +18,8 @@ import peercore
 from peercore.services.distributed_registry import DistributedRegistry
 from peercore.services.multi_hop_router import MultiHopRouter
 
+pytestmark = pytest.mark.integration
+
 DOCUMENT = (Path(__file__).parents[3] / "docs/how-to/monitoring.md").read_text()
 LEVELS = {"debug", "info", "warning", "error", "exception", "log"}
 

@@ -83,6 +83,7 @@ async def test_a_mark_that_has_failed_is_made_after_a_later_commit(tmp_path):
             assert mark.stat().st_size
 
 
+@pytest.mark.integration
 async def test_a_long_run_keeps_a_mark_that_applies(tmp_path, monkeypatch):
     monkeypatch.setattr(log_mark, "_MAX_RESTARTS", 10)
     await run(tmp_path / "live", 1)

@@ -16,6 +16,8 @@ from peercore.services.connection_pool import PooledConnectionManager, WebSocket
 from peercore.services.persistent_offline_queue import PersistentOfflineQueue
 from peercore.services.rate_limiter import RateLimitConfig, TokenBucketRateLimiter
 
+pytestmark = pytest.mark.integration
+
 
 def blocking(work):
     return asyncio.run(asyncio.wait_for(work, 20))

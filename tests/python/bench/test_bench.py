@@ -164,6 +164,7 @@ def test_by_default_every_component_with_another_side_is_measured(tmp_path: Path
     assert chosen([], baseline.find()) == list(COMPONENTS)
 
 
+@pytest.mark.integration
 def test_gate_passes_where_results_are_equal(capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit) as ended:
         main(["bench", "cbor", "--quick", "--gate", "--json", "-"])

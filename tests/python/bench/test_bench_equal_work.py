@@ -228,6 +228,7 @@ def test_a_node_that_loses_messages_and_garbles_responses(make: Make) -> None:
             bench.requests({"lossy": client})
 
 
+@pytest.mark.integration
 def test_without_namespaces_the_rows_over_tcp_say_why(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PATH", "")
     rows = tcp.tcp_rows(make(node.NodeBench))

@@ -46,6 +46,7 @@ def work_on(file: Path, begun: Callable[[], object]) -> None:
         file.unlink()
 
 
+@pytest.mark.integration
 def test_callbacks_run_here_and_each_work_in_another_process() -> None:
     heard: list[str] = []
     processes = {fresh_process.call(report, heard.append, lambda: heard.append("done")) for _ in range(2)}

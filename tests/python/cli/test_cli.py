@@ -100,6 +100,7 @@ def test_doctor_suggests_peer_messaging_to_a_stack_with_a_peer_service(capsys, s
     assert doctor_report(capsys, str(stack))[1]["suggestions"] == []
 
 
+@pytest.mark.integration
 def test_doctor_finds_the_stack_from_its_working_directory_without_importing_it(stack):
     (stack / "services" / "__init__.py").write_text("raise SystemExit('imported')\n")
     done = python("-m", "peercore", "doctor", "--json", cwd=stack)

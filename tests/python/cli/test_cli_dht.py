@@ -13,6 +13,8 @@ from typer.testing import CliRunner
 
 from peercore.cli.dht import app
 
+pytestmark = pytest.mark.integration
+
 DHT = [sys.executable, "-m", "peercore", "dht"]
 
 

@@ -11,7 +11,10 @@ from pathlib import Path
 import pytest
 from waiting import SAFETY_S
 
-pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="it needs the right to make a namespace")
+pytestmark = [
+    pytest.mark.integration,
+    pytest.mark.skipif(os.geteuid() != 0, reason="it needs the right to make a namespace"),
+]
 
 ORPHANS = """
 import os, subprocess, time

@@ -15,6 +15,8 @@ import pytest
 from peercore import Mesh
 from peercore.cli import main
 
+pytestmark = pytest.mark.integration
+
 # pydantic is missing here, since recent releases of typer import it for every parameter.
 LIBRARIES = r"aiohttp|httpx|starlette|uvicorn|mcp|a2a|redis|asyncpg|zeroconf|rich\.console|statistics"
 PARTS = r"metrics|topics|mailbox|queue|bench|tasks|cli\.run|pool\.manager|groups\.group|agents\.(node|stdio|bridge)"

@@ -15,6 +15,8 @@ from waiting import SAFETY_S, until
 from peercore import Mesh
 from peercore.tasks import Task
 
+pytestmark = pytest.mark.integration
+
 HERE = "--listen tcp://127.0.0.1:0"
 PEER = "0" * 64
 HUB = f"mesh up --create --hub --ephemeral {HERE}"

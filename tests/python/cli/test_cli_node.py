@@ -19,6 +19,8 @@ from stack_process import python
 
 from peercore import Identity, Node
 
+pytestmark = pytest.mark.integration
+
 COMMAND = [sys.executable, "-m", "peercore", "node"]
 
 

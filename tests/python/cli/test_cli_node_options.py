@@ -11,6 +11,8 @@ import pytest
 from peercore import Identity, Node, Relay
 from peercore.node.errors import HandshakeError
 
+pytestmark = pytest.mark.integration
+
 KEY = bytes(range(32))
 PRIVATE = "--network-key mesh.key"
 

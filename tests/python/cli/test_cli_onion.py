@@ -12,6 +12,8 @@ from typing import Any
 
 import pytest
 
+pytestmark = pytest.mark.integration
+
 COMMAND = [sys.executable, "-m", "peercore", "onion"]
 
 

@@ -143,6 +143,7 @@ def writer(tmp_path):
         process.communicate()
 
 
+@pytest.mark.integration
 def test_commands_run_beside_a_service_and_disturb_nothing(capsys, tmp_path, writer):
     path, finish = writer
     copy = tmp_path / "copy.db"

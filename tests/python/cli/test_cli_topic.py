@@ -13,6 +13,8 @@ from waiting import until
 from peercore import Node
 from peercore.mailbox import MailboxClient
 
+pytestmark = pytest.mark.integration
+
 PROGRAM = [sys.executable, "-m", "peercore"]
 
 

@@ -95,6 +95,7 @@ def test_warnings_about_test_files_are_summed_up(stack: Path, file: str) -> None
     assert report["verdict"] == before["verdict"]
 
 
+@pytest.mark.integration
 def test_what_the_stack_needs_may_be_missing_here(stack: Path) -> None:
     code = "import sys; sys.modules['fastapi'] = None; from peercore import cli; "
     code += "sys.exit(cli.main(['doctor', '.', '--verbose']))"
@@ -115,6 +116,7 @@ def test_what_is_replaced_on_request_is_no_failure(stack: Path) -> None:
     assert warning.endswith("does not fit: the native module has no _retry_loop (more.py:4)")
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(
     ("text", "missing"),
     [
@@ -142,6 +144,7 @@ def test_what_is_missing_is_named_with_its_place(stack: Path, text: str, missing
     assert report["verdict"] == "FAILED: rate_limiter does not fit."
 
 
+@pytest.mark.integration
 def test_a_name_that_the_stacks_own_module_lacks_too_is_a_warning(stack: Path) -> None:
     (stack / "services/chunked_transfer.py").write_text("class ChunkManager:\n  def f(self):\n    ChunkStore = 1\n")
     (stack / "more.py").write_text("from services.chunked_transfer import ChunkManager, ChunkStore\n")
@@ -186,6 +189,7 @@ def module_of(name, package="services"):
 """
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(
     "text",
     [
@@ -240,6 +244,7 @@ def test_what_cannot_be_resolved_is_a_warning_with_its_place(stack: Path, text: 
     assert told.startswith(warning)
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(
     "text",
     [
@@ -296,6 +301,7 @@ def test_relative_imports_count_inside_the_package_only(stack: Path) -> None:
     assert [use.file for use in fits(stack)["rate_limiter"].missing] == ["services/near.py"]
 
 
+@pytest.mark.integration
 def test_a_path_with_a_step_back_names_the_same_stack(stack: Path) -> None:
     extend_limiter(stack)
     (stack / "services/near.py").write_text("from .rate_limiter import Nothing\n")

@@ -19,6 +19,8 @@ from peercore.demo import switch
 from peercore.demo.stage import Stage
 from peercore.demo.switch import NATIVE, PLAIN, WORK
 
+pytestmark = pytest.mark.integration
+
 MODULES = {PLAIN: dict.fromkeys(WORK, "services.x"), NATIVE: dict.fromkeys(WORK, "peercore.x")}
 
 

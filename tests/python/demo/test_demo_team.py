@@ -15,6 +15,8 @@ import pytest
 from peercore.demo import team
 from peercore.demo.stage import Stage
 
+pytestmark = pytest.mark.integration
+
 MISSED = [f"ann: {text}" for text in team.MISSED]
 HEARD = {
     "ann": ["ben: ready", "cleo: ready too"],

@@ -11,6 +11,8 @@ from stack_process import run_code
 
 from benchmarks.servers import temporary_folder
 
+pytestmark = pytest.mark.integration
+
 needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root can change its user")
 
 START = """

@@ -18,6 +18,8 @@ from waiting import SAFETY_S, until
 from benchmarks import servers
 from peercore.services.persistent_offline_queue import PersistentOfflineQueue
 
+pytestmark = pytest.mark.integration
+
 NAMES = [f"job{number}" for number in range(24)]
 BURST = 10
 SERVICE_USER = "nobody"

@@ -1,8 +1,11 @@
 """The stores that run an event loop in a thread of their own, where gevent has made that thread a greenlet."""
 
+import pytest
 from stack_process import run_code
 
 from benchmarks import servers
+
+pytestmark = pytest.mark.integration
 
 
 def test_a_limiter_goes_back_to_redis_after_an_outage():

@@ -115,6 +115,7 @@ async def test_a_large_response_waits_until_the_asker_has_answered() -> None:
         assert node.get_stats()["contacts"] == 1
 
 
+@pytest.mark.integration
 async def test_a_flood_is_held_to_16_mb_and_junk_is_counted() -> None:
     async with network() as net:
         node = await net.ours()
@@ -131,6 +132,7 @@ async def test_a_flood_is_held_to_16_mb_and_junk_is_counted() -> None:
         assert await node.get("honest") == 1
 
 
+@pytest.mark.integration
 async def test_dead_seeds_do_no_harm(monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> None:
     over, real = threading.Event(), socket.getaddrinfo
 
@@ -213,6 +215,7 @@ async def test_a_node_that_has_ended_is_dropped_without_waiting(host: str, key: 
         assert node.get_stats()["contacts"] == 1  # silence would take longer than the call
 
 
+@pytest.mark.integration
 async def test_a_thousand_calls_at_once_and_cancelled_ones() -> None:
     async with network() as net:
         nodes = [await net.ours() for _ in range(4)]

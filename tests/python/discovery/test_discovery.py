@@ -127,6 +127,7 @@ async def test_providers_that_share_a_page_on_a_plain_node_keep_each_others_entr
         assert await ids(await net.add_agent(), "ocr") == sorted(owner.peer_id for owner in owners)
 
 
+@pytest.mark.integration
 async def test_a_capability_has_hundreds_of_providers() -> None:
     async with network() as net:
         await net.plain()

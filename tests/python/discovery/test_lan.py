@@ -8,6 +8,8 @@ import pytest
 
 from benchmarks.namespaces import FAR, NEAR, connect, hosts, pair
 
+pytestmark = pytest.mark.integration
+
 AGENT = """
 import asyncio, json, sys
 from peercore import Identity, Node

@@ -22,6 +22,8 @@ from peercore.agents.roots import CLIENT_CAPABILITIES
 from peercore.mesh.gateway import catalog_session, upstream
 from peercore.mesh.gateway.catalog import Catalog
 
+pytestmark = pytest.mark.integration
+
 both_versions = pytest.mark.parametrize("mode", ["legacy", "auto"])
 
 ONE_VERSION = """

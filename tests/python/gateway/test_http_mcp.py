@@ -14,6 +14,8 @@ from peercore.agents import RpcError
 from peercore.agents.stream import Stream
 from peercore.mesh.gateway import mcp_channel, mcp_http, responses
 
+pytestmark = pytest.mark.integration
+
 types, mcp_example = pytest.importorskip("mcp_types"), pytest.importorskip("mcp_example")
 
 PATH, MODERN = "/mcp/far/example", "2026-07-28"

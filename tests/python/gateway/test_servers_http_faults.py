@@ -24,6 +24,8 @@ from waiting import until
 from peercore.agents import RpcError
 from peercore.mesh.servers import http_a2a, http_mcp, http_rules
 
+pytestmark = pytest.mark.integration
+
 FAULTS = [429, 503, "cut", "cut later"]
 CALL = mcp_types.CallToolRequest(params=ADD)
 

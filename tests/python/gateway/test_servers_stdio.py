@@ -13,6 +13,8 @@ from waiting import until
 
 from peercore.agents import RpcError, rpc
 
+pytestmark = pytest.mark.integration
+
 PLAIN = {"command": sys.executable, "args": ["-S", plain_server.__file__]}
 BROKEN = {"command": "sh", "args": ["-c", 'printf "bad key $KEY" >&2; exit 3'], "env": {"KEY": "hunter2"}}
 TALKATIVE = """

@@ -319,6 +319,7 @@ def mutated(value, chance):
     return chance.choice([None, True, 0, 1, -1, 2**63 - 1, 2**64, 1.5, "", "owner", b"", bytes(32), [], [[]], {}])
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("seed", range(3))
 def test_every_decoder_refuses_damage_that_has_a_good_signature(seed):
     chance, (ann, ben, cat) = random.Random(seed), group_of(3)

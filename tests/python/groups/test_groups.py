@@ -232,6 +232,7 @@ async def process(*arguments):
     await reader
 
 
+@pytest.mark.integration
 async def test_a_sender_that_is_killed_loses_and_repeats_nothing(start, tmp_path):
     ann, acknowledged = await start(1), []
     team = await ann.groups.create("team", [identity(2).peer_id])
@@ -246,6 +247,7 @@ async def test_a_sender_that_is_killed_loses_and_repeats_nothing(start, tmp_path
     assert len(team.members) == 2
 
 
+@pytest.mark.integration
 async def test_a_receiver_that_is_killed_gets_only_the_last_message_again(start, tmp_path):
     ann, got = await start(1), []
     team = await ann.groups.create("team", [identity(2).peer_id])

@@ -48,6 +48,7 @@ async def test_a_small_network_stores_on_every_node(network, size):
     assert [node.get_local_value(b"k") for node in nodes] == [b"v"] * size
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("size", [24, pytest.param(150, marks=pytest.mark.slow)])
 async def test_values_go_to_the_closest_nodes_and_are_found_from_anywhere(network, size):
     nodes = await network.nodes(size)
@@ -84,6 +85,7 @@ async def test_a_store_replaces_far_copies_too(network):
     assert await far.find_value(KEY) == b"new"
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("first", ["old", "node"])
 async def test_a_network_mixed_with_v1_2s_nodes(network, first):
     await getattr(network, first)()

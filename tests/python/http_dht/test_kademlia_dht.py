@@ -19,6 +19,7 @@ def ids(peers):
     return sorted(peer.peer_id for peer in peers)
 
 
+@pytest.mark.integration
 async def test_peers_are_found_by_id_and_capability(network):
     names = ["a", "b", "c", "d", "e"]
     registries, seen = [await network.registry(name) for name in names], []

@@ -89,7 +89,7 @@ def quick(monkeypatch):
     monkeypatch.setattr(server_module, "_MAINTAIN_S", 0.01)
 
 
-@pytest.fixture(params=["file", "postgresql"])
+@pytest.fixture(params=["file", pytest.param("postgresql", marks=pytest.mark.integration)])
 def any_post(request, post):
     with contextlib.ExitStack() as stack:
         if request.param == "postgresql":
@@ -247,6 +247,7 @@ async def test_steps_of_the_mailboxs_clock_change_no_order_and_lose_nothing(post
     assert post.payloads == [600, 0, 1e7, -600]
 
 
+@pytest.mark.integration
 async def test_on_a_full_disk_it_refuses_new_mail_and_delivering_makes_room(post, disk):
     async with post.mailbox(), post.client(ALICE) as alice:
         await post.register(BOB)
@@ -263,6 +264,7 @@ async def test_on_a_full_disk_it_refuses_new_mail_and_delivering_makes_room(post
     assert post.payloads == [*stored, bytes(300_000)]
 
 
+@pytest.mark.integration
 async def test_mailbox_and_client_start_on_a_full_disk_and_catch_up_when_there_is_room(post, disk, quick):
     async with post.mailbox(), post.client(ALICE) as alice:
         await post.register(BOB)
@@ -303,6 +305,7 @@ async def test_a_message_that_was_stored_though_the_queue_raised_is_not_delivere
     assert [each.exc_info for each in caplog.records if "went away" in each.getMessage()] == [None]
 
 
+@pytest.mark.integration
 async def test_a_full_disk_of_postgresql_is_a_full_mailbox(post):
     with servers.postgres() as server:
         post.location = server.url

@@ -69,7 +69,7 @@ def shared(queue_url, local):
     return local
 
 
-@pytest.fixture(params=["local", "shared"])
+@pytest.fixture(params=["local", pytest.param("shared", marks=pytest.mark.integration)])
 def stores(request, local):
     return request.getfixturevalue(request.param)
 

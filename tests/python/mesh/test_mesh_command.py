@@ -15,6 +15,8 @@ from peercore import Mesh, __version__, cli
 from peercore.mesh.errors import InvalidTicket
 from peercore.mesh.ticket import Ticket
 
+pytestmark = pytest.mark.integration
+
 UP = "up --listen tcp://127.0.0.1:0"
 TIME = shlex.join([sys.executable, "-m", "mcp_server_time", "--local-timezone", "UTC"])
 TOKYO = {"name": "get_current_time", "arguments": {"timezone": "Asia/Tokyo"}}

@@ -167,6 +167,7 @@ async def test_what_root_makes_in_a_users_folder_belongs_to_that_user(meshes):
     assert owners == dict.fromkeys(owners, (61001, 61002))
 
 
+@pytest.mark.integration
 @needs_root
 @pytest.mark.parametrize("mode", [0o400, 0o444])
 @pytest.mark.parametrize("is_linked", [False, True])
@@ -187,6 +188,7 @@ async def test_a_new_folder_takes_a_key_that_is_mounted_read_only(meshes, mode, 
     assert ("Other users can read the key" in caplog.text) == (is_linked and mode == 0o444)
 
 
+@pytest.mark.integration
 async def test_a_backup_over_a_crash_is_refused_with_all_that_is_to_be_deleted(meshes):
     await use_every_part(meshes, server := await meshes.found())
     await server.stop()

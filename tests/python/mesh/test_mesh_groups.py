@@ -40,6 +40,7 @@ async def test_a_group_and_its_messages_outlive_a_restart_of_all(meshes):
     assert [stat.S_IMODE(path.stat().st_mode) for path in (folder, *folder.iterdir())] == [0o700, *[0o600] * 4]
 
 
+@pytest.mark.integration
 async def test_who_is_removed_from_the_mesh_neither_reads_nor_speaks_in_its_groups(meshes):
     server, ann, ben, team = await team_of_three(meshes)
     inboxes, removed = [inbox_of(each) for each in (server, ann, ben)], ben.node.peer_id
@@ -62,6 +63,7 @@ async def test_a_token_has_the_advertised_address(meshes):
     assert read_token((await server.groups.create("team")).invite()).addresses == server.addresses
 
 
+@pytest.mark.integration
 async def test_members_are_given_by_name_or_by_peer_id(meshes):
     server = await meshes.found()
     ann, ben = await meshes.join(server, "ann"), await meshes.join(server, "ben")

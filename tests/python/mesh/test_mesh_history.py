@@ -12,6 +12,8 @@ from peercore import Identity
 from peercore.members import Members
 from peercore.mesh.roster import bucket_of
 
+pytestmark = pytest.mark.integration
+
 GONE = 80
 
 

@@ -10,6 +10,8 @@ from peercore.errors import InvalidTicket, NotPermitted, RpcError, UnknownPeer
 from peercore.mesh.delegated import DelegatedMesh
 from peercore.node.protocol import Protocol
 
+pytestmark = pytest.mark.integration
+
 
 async def echo(method, params):
     return params

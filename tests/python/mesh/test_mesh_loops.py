@@ -9,6 +9,8 @@ import pytest
 from peercore import Mesh
 from peercore.tasks import Task
 
+pytestmark = pytest.mark.integration
+
 OF_PROTOCOLS = {
     "start",
     "begin_stop",

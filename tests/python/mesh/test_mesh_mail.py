@@ -12,6 +12,8 @@ from peercore.errors import MailboxFull
 from peercore.mesh.mail import route
 from peercore.mesh.mail.letter import REQUEST_TYPE
 
+pytestmark = pytest.mark.integration
+
 
 def collect(mesh, message_type="note"):
     got = []

@@ -25,6 +25,8 @@ from peercore.mesh.mail.box import Box
 from peercore.mesh.mail.letter import Serial
 from peercore.mesh.mail.store import Store, is_full
 
+pytestmark = pytest.mark.integration
+
 OLD_QUEUE = Path(__file__).parents[2] / "data/mesh_mail/letters.db"
 QUOTA = 10_000, 1 << 30
 YEAR_2100 = 4_102_444_800.0

@@ -28,6 +28,7 @@ async def team(meshes):
     return ann, ben, cat
 
 
+@pytest.mark.integration
 async def test_presence_is_read_heard_and_routed_by(team):
     (ann, ben, _), heard = team, []
     ann.on_member(lambda member: heard.append(member.presence))
@@ -52,6 +53,7 @@ async def test_refused_presence_changes_nothing(meshes):
     assert ann.members["ann"].presence.keys() == {"a", "d"}
 
 
+@pytest.mark.integration
 async def test_successes_count_at_both_ends_and_choose_the_provider(team):
     ann, ben, _ = team
     await ann.call("ben:who", "name")

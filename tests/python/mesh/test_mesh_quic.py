@@ -39,6 +39,7 @@ async def test_a_member_joins_and_calls_where_only_udp_gets_through(meshes, monk
     assert laptop.node.transports == {server.node.peer_id: "quic"}
 
 
+@pytest.mark.integration
 async def test_a_taken_port_causes_a_warning(meshes, caplog):
     server = await meshes.found()
     tcp, quic = server.addresses

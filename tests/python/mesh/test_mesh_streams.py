@@ -254,6 +254,7 @@ async def test_the_gateway_names_stream(meshes):
     assert not agent.yielded
 
 
+@pytest.mark.integration
 async def test_the_command_writes_each_item_at_once_and_ends_with_its_reader(meshes):
     server = await meshes.found()
     server.register_agent("mixed", yielding("é", b"b", {"k": b"\1"}, None, RpcError(7, "no more")))

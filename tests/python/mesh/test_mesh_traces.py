@@ -127,6 +127,7 @@ async def test_a_tool_gets_the_context_in_its_meta(meshes, spans, monkeypatch):
     assert passed_on["seen"] == {"traceparent": PARENT}
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("is_understood", [True, False])
 async def test_a_header_passes_through_the_gateway(meshes, spans, monkeypatch, is_understood):
     server = await meshes.found()

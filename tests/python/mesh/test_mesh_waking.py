@@ -16,6 +16,8 @@ from peercore.mesh.mail import mail, route
 from peercore.mesh.wake import pace, push
 from peercore.mesh.wake.subscription import REQUEST_TYPE, Subscription
 
+pytestmark = pytest.mark.integration
+
 PAUSE_S = 0.3
 
 

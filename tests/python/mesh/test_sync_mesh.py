@@ -21,6 +21,8 @@ from peercore.mesh.sync_parts import SyncSpace, SyncTopics
 from peercore.tasks import Task
 from peercore.topics import Topics
 
+pytestmark = pytest.mark.integration
+
 LOCAL = "tcp://127.0.0.1:0"
 
 

@@ -13,6 +13,8 @@ from peercore.cli.mesh_jobs import _as_text
 from peercore.errors import TaskCancelled, TaskFailed
 from peercore.tasks import Task
 
+pytestmark = pytest.mark.integration
+
 MODULE = """
 import asyncio
 from elsewhere import Imported

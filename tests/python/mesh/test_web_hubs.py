@@ -42,6 +42,7 @@ def free_address():
     return f"ws://127.0.0.1:{free_port()}"
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("listen", [WS, "wss://127.0.0.1:0"])
 async def test_members_that_only_dial_call_invite_and_return_after_a_restart(meshes, listen):
     hub = await meshes.found(hub=True, listen=listen)
@@ -119,6 +120,7 @@ async def test_with_both_ways_tcp_is_preferred_and_the_web_still_leads_to_the_me
     assert await one.node.dial(by_web, other.node.peer_id) == other.node.peer_id
 
 
+@pytest.mark.integration
 async def test_a_burst_of_callers_from_one_address_is_only_slowed(meshes):
     hub = await meshes.found(hub=True, listen=WS)
     one, other = [await hidden(meshes, hub, name) for name in ("one", "other")]

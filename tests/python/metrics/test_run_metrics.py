@@ -20,6 +20,8 @@ import peercore
 from benchmarks.servers import free_port
 from peercore.metrics.components import COMPONENTS
 
+pytestmark = pytest.mark.integration
+
 APPLICATION = """
 import os
 from services.persistent_offline_queue import PersistentOfflineQueue

@@ -29,6 +29,8 @@ from benchmarks.node.nat import (
 )
 from peercore.node.nat import check, hole_punch
 
+pytestmark = pytest.mark.integration
+
 
 @pytest.fixture
 def net(namespaces: None) -> Iterator[Internet]:

@@ -31,6 +31,8 @@ pytest.importorskip("aioice", reason="it needs Python 3.11")
 
 from peercore.node.nat import stun, turn
 
+pytestmark = pytest.mark.integration
+
 QUIC, PASSWORD = "quic://127.0.0.1:0", "hunter2"
 
 

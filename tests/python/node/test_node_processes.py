@@ -15,6 +15,8 @@ from waiting import until
 from peercore import Node
 from peercore.node import errors
 
+pytestmark = pytest.mark.integration
+
 
 async def test_two_processes_ask_each_other():
     with NodeProcess(2) as other:

@@ -45,6 +45,7 @@ async def test_messages_for_a_peer_that_is_away_arrive_later_in_order(tmp_path):
     await queue.close()
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("where", ["queue_path", "queue_url"])
 async def test_what_waits_on_disk_outlives_the_node(request, where):
     path = str(request.getfixturevalue(where))

@@ -16,6 +16,8 @@ from simulated_nodes import Network, SimulatedNode, changed
 from peercore.node.errors import Unconfirmed
 from peercore.onion.cards import Card
 
+pytestmark = pytest.mark.integration
+
 NODES, HOSTILE, MESSAGES = 50, 8, 150
 
 

@@ -19,6 +19,8 @@ from peercore.cli import usage
 from peercore.cli.differences import RETRY_AFTER
 from peercore.overlay import catalog
 
+pytestmark = pytest.mark.integration
+
 HERE = Path(__file__).parent
 SWITCH = ("-m", "peercore", "run", "--module", "all", "--module", "message_queue")
 USED_SERVICES = (

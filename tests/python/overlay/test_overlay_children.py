@@ -20,6 +20,8 @@ from stack_process import TIMEOUT_S, copy_stack, python
 from benchmarks.servers import free_port
 from peercore.overlay import children
 
+pytestmark = pytest.mark.integration
+
 
 @pytest.fixture
 def stack(tmp_path):

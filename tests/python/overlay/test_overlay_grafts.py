@@ -7,6 +7,8 @@ from stack_process import copy_stack, python, run_code
 
 from peercore.overlay import catalog
 
+pytestmark = pytest.mark.integration
+
 NAMES = catalog.GRAFTS["message_queue"].names
 CHECK = f"""
         from peercore.services import message_queue as native

@@ -5,6 +5,8 @@ from stack_process import copy_stack, run_code
 
 import peercore
 
+pytestmark = pytest.mark.integration
+
 
 @pytest.fixture
 def stack(tmp_path):

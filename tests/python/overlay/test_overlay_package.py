@@ -86,6 +86,7 @@ def test_run_replaces_them(stack):
     assert (done.stdout, done.stderr) == ("<class 'peercore.http_dht.types.NodeID'> 20\n", "")
 
 
+@pytest.mark.integration
 def test_doctor_looks_into_submodules(stack):
     user = stack / "user.py"
     user.write_text("from services.dht.node import NodeID\nfrom dht import router, KademliaDHT\nrouter.DHTValue\n")

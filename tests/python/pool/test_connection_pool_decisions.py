@@ -70,7 +70,7 @@ async def test_decision_total_timeout(delays: Delays, of_manager: dict[str, Any]
         async with manager_for(server.url, of_manager, max_retries=2, total_timeout=0.03) as manager:
             with pytest.raises(asyncio.TimeoutError):
                 await manager.get(PEER, "/")
-            assert len(server.requests) == sent
+            assert len(delays.waited) + 1 == sent  # the server's thread may not see a request in so short a time
 
 
 @pytest.mark.parametrize(

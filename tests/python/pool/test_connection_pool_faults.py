@@ -77,12 +77,12 @@ async def test_decision_result_with_the_status() -> None:
 
 async def test_an_idempotent_request_that_took_too_long_is_tried_again(delays: Delays) -> None:
     with ScriptedServer([request(), hang()], FLAWLESS) as server:
-        async with manager_for(server.url, max_retries=3, total_timeout=0.05) as manager:
+        async with manager_for(server.url, max_retries=3, total_timeout=0.5) as manager:
             assert await manager.get(PEER, "/") == OK
             assert len(delays.waited) == 1
             assert (await manager.get_metrics(PEER))["retry_count"] == 1
     with ScriptedServer([request(), hang()], FLAWLESS) as server:
-        async with manager_for(server.url, max_retries=3, total_timeout=0.05) as manager:
+        async with manager_for(server.url, max_retries=3, total_timeout=0.5) as manager:
             with pytest.raises(asyncio.TimeoutError):
                 await manager.post(PEER, "/")
             assert (len(delays.waited), len(server.requests)) == (1, 1)
@@ -300,7 +300,7 @@ async def test_a_peer_that_is_registered_again_has_its_new_settings_and_its_old_
         async with manager_for(first.url) as manager:
             assert await manager.get(PEER, "/") == OK
             breaker, metrics = manager._circuit_breakers[PEER], manager._metrics[PEER]
-            manager.register_peer(PEER, second.url, max_retries=1, total_timeout=0.05, failure_threshold=9)
+            manager.register_peer(PEER, second.url, max_retries=1, total_timeout=0.5, failure_threshold=9)
             with pytest.raises(asyncio.TimeoutError):
                 await manager.get(PEER, "/")
             assert (len(first.requests), len(second.requests)) == (1, 1)

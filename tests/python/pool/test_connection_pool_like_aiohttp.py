@@ -63,7 +63,7 @@ class Handler(BaseHTTPRequestHandler):
         """Say nothing."""
 
 
-@pytest.fixture(scope="module", params=["uvicorn", "nginx", "http.server"])
+@pytest.fixture(scope="module", params=["uvicorn", pytest.param("nginx", marks=pytest.mark.integration), "http.server"])
 def url(request: pytest.FixtureRequest, asgi_server: AsgiServer) -> Iterator[str]:
     """A server by its name, since cookies from an IP address are not kept."""
     if request.param == "uvicorn":

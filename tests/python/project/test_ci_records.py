@@ -8,6 +8,8 @@ from pathlib import Path
 
 import pytest
 
+pytestmark = pytest.mark.integration
+
 SCRIPTS = Path(__file__).parents[3] / ".ci"
 CHECK = "echo ran >>../runs"
 

@@ -8,6 +8,8 @@ from pathlib import Path
 
 import pytest
 
+pytestmark = pytest.mark.integration
+
 FOLDER = Path(__file__).parents[3] / "docs/examples"
 PROGRAMS = sorted(path.name for path in FOLDER.glob("*.py"))
 OUTPUTS = dict(re.findall(r"```console\n\$ python (\w+\.py)\n(.*?)```", (FOLDER / "README.md").read_text(), re.S))

@@ -26,6 +26,8 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from peercore import Node, cli, metrics
 
+pytestmark = pytest.mark.integration
+
 COMMAND = [sys.executable, "-m", "peercore"]
 PIPE_SIZE = 65536
 

@@ -15,6 +15,8 @@ import peercore
 from peercore import _core
 from peercore.overlay.catalog import SERVICES
 
+pytestmark = pytest.mark.integration
+
 ROOT = Path(__file__).resolve().parents[3]
 PACKAGE = Path(peercore.__file__).parent
 VERSION = re.search(r'^version = "(.+)"$', (ROOT / "pyproject.toml").read_text(encoding="utf-8"), re.MULTILINE)[1]

@@ -39,6 +39,7 @@ def test_the_pages_have_python_examples() -> None:
     assert len(PYTHON_BLOCKS) >= 8
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(
     "block", [each for each in PYTHON_BLOCKS if each not in TWO_PROCESSES], ids=lambda block: block.split("\n")[0]
 )
@@ -62,6 +63,7 @@ def test_the_example_with_two_processes_prints_what_its_comment_says() -> None:
     assert result.stdout == "3.0\n"
 
 
+@pytest.mark.integration
 def test_mypy_accepts_the_python_examples(tmp_path: Path) -> None:
     for number, block in enumerate(PYTHON_BLOCKS):
         (tmp_path / f"example_{number}.py").write_text(block)
@@ -111,6 +113,7 @@ def stack(tmp_path: Path) -> Path:
     return stack
 
 
+@pytest.mark.integration
 def test_the_commands_run_one_after_the_other(stack: Path) -> None:
     ports = {"7400": free_port(), "7500": free_port()}
     assert len(COMMANDS) >= 4

@@ -5,7 +5,10 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
 from waiting import SAFETY_S
+
+pytestmark = pytest.mark.integration
 
 PAGE = Path(__file__).parents[3] / "docs/how-to/testing.md"
 

@@ -272,9 +272,9 @@ async def test_leases_are_in_the_file_while_sending_and_gone_after_stop(queue, q
     assert [await queue.attempts(key) for key in keys] == [[], [], []]
 
 
-async def test_a_long_send_keeps_its_lease_from_other_workers(open_queue, queue_path):
+async def test_a_long_send_keeps_its_lease_from_other_workers(open_queue, queue_path, wall_clock):
     gate, others = Gate(), []
-    mine, theirs = open_queue(clock=None), open_queue(clock=None)
+    mine, theirs = open_queue(), open_queue()
     key = await put(mine)
     async with DeliveryWorker(mine, gate.send, lease_seconds=0.15) as worker:
         await until(lambda: gate.inside)
@@ -284,7 +284,11 @@ async def test_a_long_send_keeps_its_lease_from_other_workers(open_queue, queue_
             return True
 
         async with DeliveryWorker(theirs, note, poll_interval=0.01):
-            await asyncio.sleep(0.5)
+            for _ in range(5):
+                before = await mine.records()
+                wall_clock.advance(0.1)
+                while await mine.records() == before:  # until the lease is renewed
+                    await asyncio.sleep(0.01)
             assert others == []
             gate.open()
             await worker.idle()
@@ -357,6 +361,7 @@ POISONED = """
 """
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(("order", "exit_"), [("recipient", "os._exit"), ("none", "os._exit"), ("none", "sys.exit")])
 async def test_a_message_that_kills_its_worker_is_given_up_and_no_other(open_queue, queue_path, order, exit_):
     queue = open_queue(clock=None)
@@ -391,6 +396,7 @@ async def test_a_fatal_message_is_found_behind_deliveries_that_were_not_recorded
     assert [row["status"] for row in rows_of(queue_path)] == ["delivered"] * 9 + ["failed"] + ["delivered"] * 2
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("everything", [False, True], ids=["one task", "every task"])
 def test_a_cancellation_at_any_turn_leaves_no_lease_in_the_file(tmp_path, everything):
     async def scenario(queue, turn, chance):

@@ -47,28 +47,28 @@ def steal(queue, *keys, owner="thief"):
 # -- kept
 
 
-async def test_leases_are_kept_for_as_long_as_a_send_takes(timed_queue):
-    gate = Gate()
-    keys = [timed_queue.put("a") for _ in range(3)]
-    async with DeliveryWorker(timed_queue, gate.send, lease_seconds=0.06) as worker:
+async def test_leases_are_kept_for_as_long_as_a_send_takes(wall_clock):
+    gate, queue = Gate(), FakeDeliveryQueue(clock=wall_clock)
+    keys = [queue.put("a") for _ in range(3)]
+    async with DeliveryWorker(queue, gate.send, lease_seconds=0.06) as worker:
         await until(lambda: gate.inside)
-        until_then = timed_queue.rows[keys[0]].until + 0.06
-        await until(lambda: timed_queue._clock() > until_then)
-        assert timed_queue.leases() == keys, "all that was claimed"
-        assert timed_queue.calls.count("renew") >= 2
+        for _ in range(3):
+            wall_clock.advance(0.04)
+            await until(lambda: queue.rows[keys[0]].until > wall_clock() + 0.05)
+        assert queue.leases() == keys, "all that was claimed"
         gate.open()
         await worker.idle()
     assert worker.stats()["lost_leases"] == 0
 
 
-async def test_one_change_renews_all(timed_queue):
+async def test_one_change_renews_all(queue):
     gate = Gate()
     for number in range(30):
-        timed_queue.put(f"peer{number % 10}")
-    async with DeliveryWorker(timed_queue, gate.send, lease_seconds=0.06) as worker:
-        await until(lambda: "renew" in timed_queue.calls)
-        assert timed_queue.calls.count("renew") == 1
-        assert len(timed_queue.leases()) == 30
+        queue.put(f"peer{number % 10}")
+    async with DeliveryWorker(queue, gate.send, lease_seconds=0.06) as worker:
+        await until(lambda: "renew" in queue.calls)
+        assert queue.calls.count("renew") == 1
+        assert len(queue.leases()) == 30
         gate.open()
         await worker.idle()
 

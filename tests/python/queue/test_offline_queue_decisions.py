@@ -335,6 +335,7 @@ async def test_decision_busy_wait_of_another_length(open_queue, queue_path):
 # -- back-off
 
 
+@pytest.mark.integration
 async def test_decision_backoff_has_up_to_a_tenth_more(queue, queue_path):
     sent = [await put(queue) for _ in range(50)]
     for _ in range(3):

@@ -17,6 +17,7 @@ def processes(queue_path):
         yield lambda *sides: [stack.enter_context(QueueProcess(side, queue_path)) for side in sides]
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("sides", PAIRS)
 def test_messages_go_both_ways_while_both_are_alive(processes, queue_path, sides):
     first, second = processes(*sides)
@@ -72,6 +73,7 @@ def test_failures_counted_in_two_processes_are_all_counted(processes, queue_path
     assert execute(queue_path, "SELECT COUNT(*) FROM delivery_attempts") == [(100,)]
 
 
+@pytest.mark.integration
 def test_four_writers_at_once(processes, queue_path):
     writers = processes(NATIVE, BASELINE, NATIVE, NATIVE)
     for number, writer in enumerate(writers):

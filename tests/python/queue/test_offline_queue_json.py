@@ -76,6 +76,7 @@ def queue_reads(texts):
     return [found.get(message_id) for message_id in ids], corrupt
 
 
+@pytest.mark.integration
 @settings(max_examples=25)
 @given(TEXTS)
 @example(['"\\ud800"', '"\\udc00\\ud800"', '"\\ud83d\\ude00"', "[1e400, -1e400, 1e-400]", "-0", "-0.0", "1E+2"])
@@ -130,6 +131,7 @@ def test_values_too_deep_to_be_read_from_everywhere_are_corrupt(text):
     assert queue_reads([text, "1"]) == ([None, "1"], 1)
 
 
+@pytest.mark.integration
 @settings(max_examples=25)
 @given(st.lists(VALUES, min_size=1, max_size=20))
 def test_writes_what_python_writes(values):

@@ -13,6 +13,8 @@ from stack_process import run_code
 
 from peercore.services.persistent_offline_queue import PersistentOfflineQueue
 
+pytestmark = pytest.mark.integration
+
 
 @pytest.fixture
 def shared(queue_path):

@@ -10,6 +10,8 @@ import pytest
 from queue_files import execute, rows_of
 from stack_process import TIMEOUT_S, python, run_code
 
+pytestmark = pytest.mark.integration
+
 SETUP = """
 import asyncio, contextlib, os, sqlite3, sys, warnings
 warnings.filterwarnings("ignore", "This process", DeprecationWarning)  # CPython 3.12 on fork beside threads: on purpose

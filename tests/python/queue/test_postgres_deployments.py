@@ -20,6 +20,8 @@ from benchmarks.servers import postgres
 from peercore.queue.delivery import DeliveryWorker
 from peercore.queue.postgres import session
 
+pytestmark = pytest.mark.integration
+
 SAMPLE = Path(__file__).parents[2] / "data/queue/postgres_v1.sql"
 
 

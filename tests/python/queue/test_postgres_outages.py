@@ -17,6 +17,8 @@ from benchmarks.servers import postgres
 from peercore.metrics import Monitor
 from peercore.services.persistent_offline_queue import DeliveryWorker
 
+pytestmark = pytest.mark.integration
+
 HOST = Path(__file__).with_name("postgres_host.py")
 
 

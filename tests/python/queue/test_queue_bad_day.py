@@ -16,6 +16,8 @@ from peercore.outbox.sender import Undeliverable
 from peercore.queue.delivery import DeliveryWorker
 from peercore.queue.offline_queue import PersistentOfflineQueue
 
+pytestmark = pytest.mark.integration
+
 
 @pytest.fixture
 def disk(tmp_path):

@@ -9,6 +9,8 @@ import textwrap
 import pytest
 from stack_process import TIMEOUT_S, python, run_code
 
+pytestmark = pytest.mark.integration
+
 
 def test_fork_gives_each_process_buckets_of_its_own():
     printed = run_code("""

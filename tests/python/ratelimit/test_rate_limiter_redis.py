@@ -22,6 +22,8 @@ from peercore.metrics import Monitor
 from peercore.ratelimit.redis_pipeline import Connections, Pipeline, pack, parse
 from peercore.services.rate_limiter import RateLimitConfig
 
+pytestmark = pytest.mark.integration
+
 
 @pytest.fixture
 def server():

@@ -13,6 +13,8 @@ from waiting import until
 from benchmarks import servers
 from peercore.ratelimit.redis_client import GIVE_BACK
 
+pytestmark = pytest.mark.integration
+
 
 @pytest.fixture
 def server():

@@ -90,6 +90,7 @@ def test_a_file_that_others_can_write_is_refused(store):
         limiter_on(store, name="a")
 
 
+@pytest.mark.integration
 @pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
 def test_killed_workers_leave_no_lock_held_and_lose_no_bucket(store):
     burst, workers, kills = 10**9, 3, 60

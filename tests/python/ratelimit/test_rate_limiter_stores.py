@@ -31,7 +31,8 @@ from peercore.services.rate_limiter import (
     rate_limit,
 )
 
-SHARED = ["shm", "redis", "cluster"]
+REDIS, CLUSTER = (pytest.param(each, marks=pytest.mark.integration) for each in ("redis", "cluster"))
+SHARED = ["shm", REDIS, CLUSTER]
 KEYS = ["", "a", "A", "a\0", "\0a", "*", "?", "[a]", "{a}", "\r\n", "é", "\ud800", "😀", "ab", "\u6261", "1", "=1"]
 KEYS += ["x" * 100_000, "x" * 100_000 + "y", 1, None, b"1", ("a", 1), ("a", "1"), "('a',1)"]
 
@@ -67,8 +68,9 @@ def store(request):
 shared = pytest.mark.parametrize("store", SHARED, indirect=True)
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("options", [{}, {"enforce_window": True}, {"integer_retry_after": True}], ids=str)
-@pytest.mark.parametrize("store", ["shm", "redis"], indirect=True)
+@pytest.mark.parametrize("store", ["shm", REDIS], indirect=True)
 async def test_a_random_trace_gives_what_the_embedded_store_gives(store, options, server, monkeypatch):
     # The script reads its time from a key, and its keys outlive the test.
     script = redis_client.SCRIPT.replace(b"redis.call('TIME')", b"{redis.call('GET', 'now'), 0}")
@@ -198,7 +200,7 @@ async def test_a_key_that_other_processes_cannot_spell_is_refused(store):
     assert await limiter.check_many([uuid.UUID(int=1), uuid.UUID(int=1)]) == [True, False]
 
 
-@pytest.mark.parametrize("store", ["memory", "shm", "redis"], indirect=True)
+@pytest.mark.parametrize("store", ["memory", "shm", REDIS], indirect=True)
 def test_threads_with_loops_that_come_and_go_admit_exactly_the_limit(store):
     limiter = limiter_on(store, 150)
     with ThreadPoolExecutor(4) as threads:
@@ -261,7 +263,7 @@ def decorator(): pass
     ["uvicorn --no-access-log --port {}", "gunicorn --preload -k uvicorn.workers.UvicornWorker -b 127.0.0.1:{}"],
     ids=["uvicorn", "gunicorn"],
 )
-@pytest.mark.parametrize("store", ["shm", "redis"], indirect=True)
+@pytest.mark.parametrize("store", ["shm", REDIS], indirect=True)
 def test_four_workers_of_an_unchanged_stack_admit_exactly_the_limit(store, program, tmp_path):
     (tmp_path / "services").mkdir()
     for name, text in {"app.py": APP, "services/__init__.py": "", "services/rate_limiter.py": ""}.items():

@@ -71,6 +71,7 @@ def test_rss_is_flat_through_refusals(registry):
     assert slope(work) < 1 << 20
 
 
+@pytest.mark.integration
 @pytest.mark.rss
 def test_rss_is_flat_through_rounds_and_answers(registry):
     other = make("other", registry._clock)

@@ -5,6 +5,8 @@ import textwrap
 import pytest
 from stack_process import python, run_code
 
+pytestmark = pytest.mark.integration
+
 SETUP = """
 import asyncio, gc, json, os, sys, threading, warnings
 warnings.filterwarnings("ignore", "This process", DeprecationWarning)  # CPython 3.12 on fork beside threads: on purpose

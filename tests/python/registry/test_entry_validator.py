@@ -134,6 +134,7 @@ def test_errors_of_attributes_are_the_entrys_fault_but_not_ctrl_c() -> None:
 ANYTHING = st.recursive(st.none() | st.integers() | st.text() | st.binary(), st.lists)
 
 
+@pytest.mark.integration
 @given(thing=ANYTHING, name=st.sampled_from("abcdefgh"))
 def test_arbitrary_values_in_fields_raise_nothing(thing: Any, name: str) -> None:
     names = ("entity_id", "endpoint", "capabilities", "version", "registered_at", "node_id", "signature", "public_key")

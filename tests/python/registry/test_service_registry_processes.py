@@ -22,6 +22,8 @@ from peercore.registry.merge import Changes, merge
 from peercore.registry.registry_file import Document
 from peercore.services.registry import ServiceInfo
 
+pytestmark = pytest.mark.integration
+
 TIMEOUT_S = 120  # a safety net
 
 

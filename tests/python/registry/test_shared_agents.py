@@ -437,6 +437,7 @@ def work(folder, number, rounds, to_next, from_previous):
     asyncio.run(main())
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("rounds", [200, pytest.param(3000, marks=pytest.mark.slow)])
 def test_workers_that_all_change_and_save_lose_nothing(tmp_path, rounds, monkeypatch, capfd):
     monkeypatch.syspath_prepend(Path(__file__).parent)

@@ -12,6 +12,8 @@ import pytest
 from peercore.bench.baseline import find
 from peercore.bench.hop_line import HopNode, connect, introduce, running
 
+pytestmark = pytest.mark.integration
+
 NAMES = "abcdefgh"
 V1_2 = "cf"
 LINKS = {

@@ -324,6 +324,7 @@ async def test_nothing_is_skipped_that_another_partner_has(copies, ann, ben):
 # -- random schedules
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(
     "seed", [59, 64, 190, 207, *(pytest.param(n, marks=pytest.mark.soak) for n in range(300, 500))]
 )

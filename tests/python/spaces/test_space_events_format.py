@@ -80,6 +80,7 @@ async def test_a_source_cannot_claim_to_have_pruned_the_future(copies):
         await ben.pull(Source(ann, lambda request, rows: [[9, rows[0][1]]] if request[0] == "holes" else rows))
 
 
+@pytest.mark.integration
 async def test_fuzzed_requests_and_responses_do_no_harm(copies):
     rng, ann, requests = random.Random(1), await copies.start("ann"), []
     await ann.write(1)

@@ -82,6 +82,7 @@ async def test_a_frozen_member_delays_nobody_and_catches_up(meshes):
         assert child.returncode == 0
 
 
+@pytest.mark.integration
 async def test_a_member_catches_up_once_its_disk_has_room(meshes):
     ann = await meshes.found("ann")
     with small_disk(meshes.root / "ben") as disk:

@@ -120,6 +120,7 @@ async def test_a_cancelled_thread_keeps_its_place(team):
     assert await second.result() == "boss"
 
 
+@pytest.mark.integration
 async def test_whatever_a_task_does_ends_its_job(team):
     async def cancel_itself():
         asyncio.current_task().cancel()
@@ -147,6 +148,7 @@ async def test_whatever_a_task_does_ends_its_job(team):
             await (await team.tasks.submit(Odd(act))).result()
 
 
+@pytest.mark.integration
 async def test_large_results_feed_a_step_up_to_the_limit(team):
     class Large(Task):
         async def process(self):

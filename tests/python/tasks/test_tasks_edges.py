@@ -144,6 +144,7 @@ async def test_an_exit_in_a_subtask_fails_only_its_own_job(team, loop, start, en
             await bad.result()
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("loop", ["asyncio", "uvloop"])
 @pytest.mark.parametrize("handler", [None, signal.default_int_handler, lambda *_: sys.exit()])
 def test_an_interrupt_fails_a_job_unless_a_signal_has_raised_it(tmp_path, loop, handler):

@@ -17,6 +17,8 @@ from waiting import SAFETY_S, until
 from peercore.errors import TaskFailed
 from peercore.tasks import Task
 
+pytestmark = pytest.mark.integration
+
 SCRIPT = """
 import asyncio, multiprocessing, os
 from peercore import Mesh

@@ -117,6 +117,7 @@ async def test_two_nodes_with_topics_meet_among_members_without(caplog):
         assert caplog.text == ""
 
 
+@pytest.mark.integration
 async def test_nothing_is_missed_while_two_overlays_merge_and_members_come_and_go():
     async with contextlib.AsyncExitStack() as stack:
         nodes = [await stack.enter_async_context(member()) for _ in range(2)]
@@ -142,6 +143,7 @@ async def test_messages_of_all_sizes_and_concurrent_calls_keep_their_order():
         assert [len(each) for each in payloads(got)] == sizes
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("qos", [0, pytest.param(1, marks=pytest.mark.slow)])
 async def test_stuck_subscribers_lose_messages_and_hold_up_nobody(qos):
     count, healthy = 1000, []

@@ -13,6 +13,8 @@ from waiting import until
 from benchmarks import servers
 from peercore.topics.names import check_filter, check_name
 
+pytestmark = pytest.mark.integration
+
 
 def paths(*levels):
     return [path for depth in (1, 2, 3) for each in itertools.product(levels, repeat=depth) if (path := "/".join(each))]

@@ -448,6 +448,7 @@ def test_damaged_bytes_on_a_link_are_refused_or_harmless(data):
     assert {message[1] for each in member.overlay.deliveries for message in each.messages} <= {"live", "kept", "will"}
 
 
+@pytest.mark.integration
 @settings(max_examples=200)
 @given(_VALUES)
 def test_whatever_a_publisher_signs_is_delivered_or_counted(message):

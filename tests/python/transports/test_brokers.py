@@ -25,6 +25,8 @@ from peercore.node import Protocol
 from peercore.transports.brokers import connection
 from peercore.transports.brokers.address import Broker, Login, parse
 
+pytestmark = pytest.mark.integration
+
 PASSWORD = "s3cr/t@:%x"
 LOGIN = f"agent:{quote(PASSWORD, safe='')}@"
 AMQP = pytest.param("amqp", marks=pytest.mark.slow)

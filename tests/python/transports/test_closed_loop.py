@@ -11,6 +11,8 @@ import pytest
 
 from benchmarks import servers
 
+pytestmark = pytest.mark.integration
+
 PROGRAM = """
 import asyncio, gc, sys
 from peercore import Identity, Node, Relay

@@ -194,6 +194,7 @@ async def way(
 
 
 MARKS = {
+    **{each: [pytest.mark.integration] for each in ("redis", "rediss", "nats", "turn")},
     "amqp": [pytest.mark.slow],
     "amqps": [pytest.mark.outside],
     "libp2p": [pytest.mark.outside, pytest.mark.libp2p],

@@ -359,12 +359,13 @@ async def test_a_peer_that_does_not_pause_is_cut_off(right: Node, monkeypatch: p
         assert counts["quic_overruns"] == 1
 
 
+@pytest.mark.integration
 async def test_slow_handlers_get_everything_over_one_connection(left: Node) -> None:
     gate, arrived = asyncio.Event(), []
 
     async def slow(message: Any) -> None:
+        arrived.append(message.payload[0])  # handlers begin in order, but may end in any
         await gate.wait()
-        arrived.append(message.payload[0])
 
     async with Node(identity(2), ANY, max_handlers=1) as right:
         right.on("slow", slow)

@@ -19,6 +19,8 @@ from peercore import Node
 from peercore.pool.errors import PeerConnectError
 from peercore.transports.quic import connection
 
+pytestmark = pytest.mark.integration
+
 
 @dataclass
 class Side:

@@ -18,6 +18,8 @@ from peercore.node import Protocol
 from peercore.transports.brokers import connection
 from peercore.transports.brokers.address import parse
 
+pytestmark = pytest.mark.integration
+
 
 @pytest.fixture
 def server():

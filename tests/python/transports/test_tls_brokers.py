@@ -13,6 +13,8 @@ from waiting import until
 from peercore import Node
 from peercore.transports.brokers.address import parse
 
+pytestmark = pytest.mark.integration
+
 
 @pytest.fixture(scope="module", params=["rediss", pytest.param("amqps", marks=pytest.mark.slow)])
 def broker(request, tmp_path_factory):

@@ -41,6 +41,7 @@ def test_the_frame_that_v1_2_wrote():
     assert CBORCodec().decode(frame + b"more") == message
 
 
+@pytest.mark.integration
 @settings(max_examples=150)
 @given(VALUES, TIMES | st.datetimes())
 def test_writes_and_reads_what_cbor2_does(value, time):

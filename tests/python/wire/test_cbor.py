@@ -71,6 +71,7 @@ def test_examples_of_the_standard(example: dict[str, Any]) -> None:
         assert encode(value) == data
 
 
+@pytest.mark.integration
 @given(VALUES)
 def test_what_is_written_is_read(value: Any) -> None:
     data = encode(value)
@@ -146,6 +147,7 @@ def test_functions_are_public_ones(function: Any) -> None:
     assert "Raises" in function.__doc__
 
 
+@pytest.mark.integration
 @given(VALUES)
 def test_keeping_the_order_changes_neither_value_nor_size(value: Any) -> None:
     in_order = encode_cbor_in_order(value)

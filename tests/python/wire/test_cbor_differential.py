@@ -29,6 +29,7 @@ VALUES = st.recursive(
 )
 
 
+@pytest.mark.integration
 @given(VALUES)
 def test_same_bytes_and_same_values(value: Any) -> None:
     data = encode(value)
@@ -36,6 +37,7 @@ def test_same_bytes_and_same_values(value: Any) -> None:
     assert same(decode(data), cbor2.loads(data))
 
 
+@pytest.mark.integration
 @given(st.dictionaries(KEYS, VALUES) | VALUES)
 def test_what_cbor2_writes_in_its_own_order_is_read(value: Any) -> None:
     assert same(decode(cbor2.dumps(value)), value)

@@ -105,6 +105,7 @@ def mutated(draw: st.DrawFn) -> bytes:
     return data
 
 
+@pytest.mark.integration
 @settings(max_examples=200)
 @given(data=mutated(), head=st.booleans())
 def test_mutated_answers_are_not_read_otherwise(readers: dict[str, Reader], data: bytes, head: bool) -> None:

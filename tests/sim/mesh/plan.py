@@ -20,7 +20,7 @@ KINDS = (
 
 
 FIXED_SEEDS = 6, 11, 8, 13, 277, 34, 72
-"""Those of `make test`."""
+"""Those of the tests, and of `make sim`."""
 
 
 @dataclass(frozen=True)

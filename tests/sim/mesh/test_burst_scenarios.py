@@ -12,6 +12,8 @@ from peercore.agents import RpcError, rpc
 from peercore.tasks import Task
 from tests.sim.mesh.scenario import simulated, until
 
+pytestmark = pytest.mark.integration
+
 LINE = 125_000
 BURST_BYTES = 3_000_000
 MAX_DELAY_S = 5.0

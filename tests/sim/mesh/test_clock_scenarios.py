@@ -12,6 +12,8 @@ from peercore.mesh.mail import route
 from peercore.mesh.tasks.store import store, table
 from tests.sim.mesh.scenario import simulated, until
 
+pytestmark = pytest.mark.integration
+
 KEEP, MARGIN, YEAR = 240, 40, 365 * 86_400
 # Each story takes half of `KEEP` in true time. A number steps the clock.
 STORIES = {

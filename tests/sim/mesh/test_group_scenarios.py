@@ -12,6 +12,8 @@ from tests.python.groups.members import Member, delivered
 from tests.sim.mesh.removals import assert_refused, box_on_a_stale_ticket, make_void, tell_of_removal
 from tests.sim.mesh.scenario import Event, simulated, until
 
+pytestmark = pytest.mark.integration
+
 
 async def start(team, number, *, keeps=False, **options):
     """Start the member that has this number's key. Unless it is told an address, each start has another."""

@@ -17,6 +17,8 @@ from peercore.topics import Topics
 from tests.sim.mesh.removals import box_on_a_stale_ticket, make_void, tell_of_removal
 from tests.sim.mesh.scenario import simulated, until
 
+pytestmark = pytest.mark.integration
+
 
 def sleeper(name, outcomes=None):
     async def sleep(method, params):

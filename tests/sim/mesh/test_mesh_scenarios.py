@@ -13,6 +13,8 @@ from peercore.mesh import knocking
 from peercore.signed import Format, id_of
 from tests.sim.mesh.scenario import simulated, until
 
+pytestmark = pytest.mark.integration
+
 
 def names_at(member):
     return {each.peer_id: name for name in member.members if (each := member.members[name])}

@@ -22,11 +22,14 @@ def digests(*seeds, cwd=ROOT, **variables):
     return re.findall(r"Digest (\w+)", done.stdout)
 
 
-@pytest.mark.parametrize("seed", FIXED_SEEDS[2:])
+@pytest.mark.parametrize(
+    "seed", [*FIXED_SEEDS[2:5], *(pytest.param(each, marks=pytest.mark.integration) for each in FIXED_SEEDS[5:])]
+)
 def test_a_seed_passes(seed):
     assert len(digests(seed)) == 1
 
 
+@pytest.mark.integration
 def test_a_seed_replays_in_another_folder_whatever_has_run_before(tmp_path):
     first, second = digests(*FIXED_SEEDS[:2])
     (tmp_path / "tests").symlink_to(ROOT / "tests")

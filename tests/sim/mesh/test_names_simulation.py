@@ -12,6 +12,8 @@ from peercore.errors import InvalidTicket
 from peercore.mesh.names import with_peer_id
 from tests.sim.mesh.scenario import simulated, until
 
+pytestmark = pytest.mark.integration
+
 ADMINS = "boss", "ops1", "ops2"
 SEEDS = range(int(os.environ.get("PEERCORE_NAME_SEEDS", "5")))
 

@@ -9,6 +9,8 @@ from peercore.mesh.ticket import Ticket
 from tests.sim.mesh.removals import assert_refused, box_on_a_stale_ticket, make_void, tell_of_removal
 from tests.sim.mesh.scenario import simulated, until
 
+pytestmark = pytest.mark.integration
+
 
 async def write(space, text):
     space.map("notes")[text] = True

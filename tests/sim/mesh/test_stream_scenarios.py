@@ -9,6 +9,8 @@ import pytest
 from peercore.errors import RpcError
 from tests.sim.mesh.scenario import simulated, until
 
+pytestmark = pytest.mark.integration
+
 
 class Counter:
     """Yields numbers, with a pause after each."""

@@ -16,6 +16,8 @@ from peercore.tasks import Task
 from tests.sim.mesh.scenario import Event, simulated, until
 from tests.sim.mesh.test_task_scenarios import steps_of
 
+pytestmark = pytest.mark.integration
+
 
 def deaths_of(mesh, job_id):
     return len(mesh.tasks._submitter.jobs[job_id].deaths)

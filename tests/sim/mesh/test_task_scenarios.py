@@ -11,6 +11,8 @@ from peercore.errors import NotPermitted, TaskFailed
 from peercore.mesh.tasks import dispatcher, hooks, recovery
 from tests.sim.mesh.scenario import Event, simulated, until
 
+pytestmark = pytest.mark.integration
+
 
 async def steps_of(team):
     steps = Step.team = Team(team, await team.start("boss", create=True))

@@ -9,6 +9,8 @@ from peercore.topics import backlog
 from tests.sim.mesh.removals import assert_refused, box_on_a_stale_ticket, make_void, tell_of_removal
 from tests.sim.mesh.scenario import Event, simulated, until
 
+pytestmark = pytest.mark.integration
+
 
 @simulated
 async def test_nobody_waits_for_a_slow_handler_whose_queue_has_room(team):

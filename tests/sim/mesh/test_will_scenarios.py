@@ -8,6 +8,8 @@ from peercore import Identity
 from tests.sim.mesh.scenario import simulated, until
 from tests.sim.mesh.test_life_scenarios import WithWill
 
+pytestmark = pytest.mark.integration
+
 
 @pytest.mark.parametrize(
     ("fault", "away_s", "end"),
