@@ -34,8 +34,11 @@ def retry_delay(retries: int, jitter: float, retry_after: str | None) -> float |
 
 
 def _seconds_asked(field: str) -> float:
-    """Read whole seconds or an HTTP date (RFC 9110, section 10.2.3). Anything else, and the past, is 0."""
-    if field.isascii() and field.isdigit():
+    """Read seconds or an HTTP date (RFC 9110, section 10.2.3). Anything else, and the past, is 0.
+
+    HTTP allows no fraction, but a stack that copies our limiter's ``retry_after`` into the field sends one.
+    """
+    if field.isascii() and field.replace(".", "", 1).isdigit():
         return float(field)
     from email.utils import parsedate_to_datetime  # slow to import
 
