@@ -12,6 +12,7 @@ from typing import Any
 
 from peercore import _core
 from peercore.base import life_cycle, loop_io, tracing
+from peercore.base.eager_task import start_eagerly
 from peercore.base.fork import reset_after_fork
 from peercore.base.monitored import monitored
 from peercore.base.native import native
@@ -379,10 +380,11 @@ class PooledConnectionManager(_core.HttpPool):
         """Start a request at once, and return a future for the result or the error of `request`.
 
         For many concurrent requests, this is cheaper than a task for each. Cancelling the future abandons the request.
-        The call needs a running event loop.
+        The call needs a running event loop. Do not change the arguments until the future is done, because a retry or a
+        redirect may read them again.
         """
         loop = asyncio.get_running_loop()
-        return loop.create_task(self.request(peer_id, method, path, **kwargs))
+        return start_eagerly(self.request(peer_id, method, path, **kwargs), loop)
 
     def _finish_in_task(self, rest: Coroutine[Any, Any, Any], outcome: asyncio.Future[Any]) -> asyncio.Task[Any]:
         """Have a Task run the rest of a submitted request, and `outcome` its result."""
