@@ -65,6 +65,12 @@ def without_credentials(text: str) -> str:
     return re.sub(r"(?s)^(\s*[\w+.-]+://(?!/)|(?!\s*[\w+.-]+://)).*@", r"\1", text)
 
 
+def url_for_log(url: object) -> str:
+    """Return a web URL without its credentials and its query, where a token can have any name."""
+    text = re.sub(r"(?s)^([^/]*//[^/]*/[^?#]*)[?#].*", r"\1", str(url))  # first, because a query may hold an "@"
+    return without_credentials(text).partition("?")[0]
+
+
 def with_escaped_options(text: str) -> str:
     """Return a database's URL with ``%40`` for an ``@`` in an option such as ``?user=``, where it ends no password."""
     options = r"(?<=[?&])(?:user|\w*username|\w*password|\w+_name|options|host|ssl\w+)=[^&]*"

@@ -7,6 +7,7 @@ import ssl as ssl_module
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any
 
+from peercore.base.url import url_for_log
 from peercore.base.waiting import wait_for
 from peercore.pool.error_import import import_errors
 from peercore.wire.errors import HandshakeError
@@ -58,7 +59,7 @@ async def open_websocket(
         await wait_for(connect(connection, url, headers=fields, subprotocols=subprotocols, ssl=ssl), timeout)
     except BaseException as error:
         connection.abort()
-        named = _client_error(error, url)
+        named = _client_error(error, url_for_log(url))
         if named is error:
             raise
         raise named from error

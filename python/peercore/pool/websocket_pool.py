@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import random as random_module
 import time
 from collections import OrderedDict, deque
@@ -19,7 +20,7 @@ from peercore.base.eager_task import start_eagerly
 from peercore.base.logs import get_logger
 from peercore.base.monitored import monitored
 from peercore.base.task_group import TaskGroup
-from peercore.base.url import scheme_of
+from peercore.base.url import scheme_of, url_for_log
 from peercore.base.waiting import wait_for
 from peercore.pool import websocket_flush
 from peercore.pool.breaker import CircuitBreaker, states_of
@@ -261,7 +262,10 @@ class WebSocketConnectionPool:
         self._unregistered_ids.pop(peer_id, None)
         if message_handler is not None:
             self._message_handlers[peer_id] = message_handler
-        logger.info("Registered WebSocket peer %s at %s", peer_id, endpoint_url, extra={"peer_id": peer_id})
+        if logger.isEnabledFor(logging.INFO):
+            logger.info(
+                "Registered WebSocket peer %s at %s", peer_id, url_for_log(endpoint_url), extra={"peer_id": peer_id}
+            )
         return config
 
     def unregister_peer(self, peer_id: str) -> None:

@@ -19,7 +19,7 @@ from peercore.base import life_cycle
 from peercore.base.log_throttle import LogThrottle
 from peercore.base.logs import get_logger
 from peercore.base.task_group import TaskGroup
-from peercore.base.url import without_credentials
+from peercore.base.url import url_for_log
 from peercore.base.waiting import wait_for
 from peercore.wire import websocket_client
 from peercore.wire.errors import WebSocketError
@@ -133,7 +133,7 @@ class WebSocketClient:
         self._tasks = TaskGroup()
 
     def __repr__(self) -> str:
-        return f"<{type(self).__name__} {self.entity_id!r} to {without_credentials(self.uri)}: {self.state.value}>"
+        return f"<{type(self).__name__} {self.entity_id!r} to {url_for_log(self.uri)}: {self.state.value}>"
 
     @property
     def is_connected(self) -> bool:
@@ -180,7 +180,7 @@ class WebSocketClient:
             connection.abort()
             if not isinstance(error, Exception):
                 raise
-            logger.warning("Cannot connect to %s: %r", without_credentials(str(self.uri)), error)
+            logger.warning("Cannot connect to %s: %r", url_for_log(self.uri), error)
             if self.state is WSConnectionState.CONNECTING:
                 self.state = WSConnectionState.ERROR
             return False
@@ -205,13 +205,13 @@ class WebSocketClient:
             await self._reconnect(connection)
 
     async def _reconnect(self, lost: WebSocketConnection) -> None:
-        logger.info("Lost the connection to %s: %s", without_credentials(self.uri), lost.error)
+        logger.info("Lost the connection to %s: %s", url_for_log(self.uri), lost.error)
         self.state = WSConnectionState.RECONNECTING
         for _ in range(self.config.max_reconnect_attempts):
             await asyncio.sleep(self.config.reconnect_interval)
             if self._connection is not lost or await self.connect():
                 return
-        logger.error("Gave up reconnecting to %s", without_credentials(self.uri))
+        logger.error("Gave up reconnecting to %s", url_for_log(self.uri))
         self.state = WSConnectionState.ERROR
 
 

@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import Any
 
 from peercore import _core
-from peercore.base.url import Url, ascii_url, parse_url
+from peercore.base.url import Url, ascii_url, parse_url, url_for_log
 from peercore.wire import happy_eyeballs
 from peercore.wire.errors import HandshakeError
 from peercore.wire.websocket_connection import WebSocketConnection
@@ -63,7 +63,7 @@ async def connect(
         url, handshake = _redirected(url, before)
         if (before.secure, before.host, before.port) != (handshake.secure, handshake.host, handshake.port):
             headers = [(name, value) for name, value in headers if name.lower() not in _ORIGIN_BOUND_HEADERS]
-    raise HandshakeError(f"the WebSocket handshake was redirected {MAX_HANDSHAKES} times, last to {url}")
+    raise HandshakeError(f"the WebSocket handshake was redirected {MAX_HANDSHAKES} times, last to {url_for_log(url)}")
 
 
 def split_user(url: str) -> tuple[str, list[tuple[str, str]]]:
@@ -88,9 +88,9 @@ def _redirected(url: str, refused: _core.WebSocketHandshake) -> tuple[str, _core
         url = urljoin(url, re.sub("(?i)^http(?=s?:)", "ws", location))
         handshake = _core.WebSocketHandshake(ascii_url(url), os.urandom(16))
     except ValueError as error:
-        raise HandshakeError(f"cannot follow the redirect to {location}: {error}") from None
+        raise HandshakeError(f"cannot follow the redirect to {url_for_log(location)}: {error}") from None
     if refused.secure and not handshake.secure:
-        raise HandshakeError(f"refused the redirect from wss to {location}, which is not encrypted")
+        raise HandshakeError(f"refused the redirect from wss to {url_for_log(location)}, which is not encrypted")
     return url, handshake
 
 

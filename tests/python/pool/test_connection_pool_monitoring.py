@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import socket
 from typing import Any
 from unittest.mock import AsyncMock
 
@@ -13,6 +14,7 @@ from pool_managers import OK, PEER, Delays, busy, manager_for, outcome
 from peercore.base.log_throttle import LogThrottle
 from peercore.pool import failure_log
 from peercore.services.connection_pool import CircuitBreaker, WebSocketConnectionPool
+from peercore.services.websocket_transport import WebSocketClient
 from tests.servers.misbehaviour import FLAWLESS
 from tests.servers.scripted import ScriptedServer, answer, forever, respond
 
@@ -74,6 +76,27 @@ async def test_a_websockets_breaker_names_its_peer(caplog: pytest.LogCaptureFixt
     assert caplog.messages == ["Circuit breaker is now OPEN for peer bob"]
 
 
+@pytest.mark.parametrize("rest", ["?token=hunter2", "/ws?token=hunter2", "/ws?user=a@b.example&key=hunter2"])
+@pytest.mark.parametrize("location", [None, "/again?key=hunter2", "ftp://127.0.0.1/?key=hunter2"])
+async def test_a_websockets_token_is_in_no_log_line_and_no_error(
+    caplog: pytest.LogCaptureFixture, rest: str, location: str | None
+) -> None:
+    caplog.set_level(logging.INFO)
+    redirect = answer(status=307, headers={"Location": location or ""})
+    with ScriptedServer([forever(respond(lambda _: redirect))]) as server, socket.socket() as refusing:
+        refusing.bind(("127.0.0.1", 0))
+        origin = server.url.replace("http", "ws") if location else f"ws://127.0.0.1:{refusing.getsockname()[1]}"
+        async with WebSocketConnectionPool() as pool:
+            pool.register_peer("bob", origin + rest)
+            with pytest.raises(aiohttp.ClientError) as raised:
+                await pool.connect("bob")
+        client = WebSocketClient(origin.replace("//", "//me:hunter2@") + rest, "alice")
+        assert not await client.connect()
+    assert f"peer bob at {origin}" in caplog.text
+    assert f"Cannot connect to {origin}" in caplog.text
+    assert "hunter2" not in f"{caplog.text} {raised.value} {client}"
+
+
 @pytest.fixture
 def spans(monkeypatch: pytest.MonkeyPatch) -> list[Any]:
     """The spans that have ended, under a provider that lasts for one test."""
@@ -106,6 +129,16 @@ async def test_a_request_continues_the_callers_trace(spans: list[Any], options: 
         assert dict(span.attributes) == {"http.request.method": "POST", "peer.service": PEER}
     assert (own.headers["traceparent"], own.head.lower().count(b"traceparent")) == (PARENT, 1)
     assert headers == {"X-Own": "1"}
+
+
+async def test_a_traced_submit_still_starts_at_once(spans: list[Any]) -> None:
+    with ScriptedServer(FLAWLESS) as server:
+        async with manager_for(server.url) as manager:
+            batch = [1]
+            sent = manager.submit(PEER, "POST", "/", json=batch)
+            batch.clear()
+            await sent
+    assert ([request.body for request in server.requests], len(spans)) == ([b"[1]"], 1)
 
 
 async def test_a_failed_requests_span_has_its_status(spans: list[Any]) -> None:
