@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Dict, List, Optional  # noqa: UP035  # v1
 
 from peercore import _core
 from peercore.base import life_cycle
+from peercore.base.log_throttle import LogThrottle
 from peercore.base.logs import get_logger
 from peercore.base.monitored import monitored
 from peercore.base.native import native
@@ -145,6 +146,7 @@ class MultiHopRouter(_core.HopRouter):
         self._max_queue_size, self._disk_full = self._forwarding.max_queue_size, False
         self._message_handlers: dict[Any, Handler] = {}
         self._confirmations: dict[str, DeliveryConfirmation] = {}
+        self._refusal_throttle = LogThrottle(10, 60.0)
         self._trace = HopTrace(chosen.trace, chosen.clock)
         self._signatures = Signatures(chosen.signer, chosen.verifier)
         self._backlog = Backlog(chosen.queue, self._forwarding) if chosen.queue is not None else None
@@ -641,9 +643,10 @@ class MultiHopRouter(_core.HopRouter):
 
     def _warn_refused(self, destination: str, reason: str) -> None:
         """Log that an outgoing message was refused. Also called by the native methods."""
-        logger.warning(
-            "Message to %s not taken: %s", destination, reason, extra={"peer_id": destination, "reason": reason}
-        )
+        if (suppressed := self._refusal_throttle.admit()) is not None:
+            suffix = f" ({suppressed} similar lines were left out)" if suppressed else ""
+            extra = {"peer_id": destination, "reason": reason}
+            logger.warning("Message to %s not taken: %s%s", destination, reason, suffix, extra=extra)
 
     def _wake(self) -> None:
         """Start sending what is due. Also called by the native methods."""

@@ -54,6 +54,20 @@ def test_what_is_not_taken_is_logged(caplog: pytest.LogCaptureFixture) -> None:
     assert [record.getMessage() for record in caplog.records] == ["Message to nowhere not taken: no_route"] * 2
 
 
+def test_the_log_of_refusals_is_throttled(caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def scenario(nodes: Nodes) -> None:
+        a, _ = await nodes.line("a", "b")
+        a.max_queue_size = 0
+        for now in [0.0] * 100 + [60.0]:
+            monkeypatch.setattr("peercore.base.clock.monotonic", lambda now=now: now)
+            assert await a.send_message("b", {}) is None
+        assert a.get_stats()["messages_refused"] == 101
+
+    in_virtual_time(scenario)
+    line = "Message to b not taken: queue_full"
+    assert caplog.messages == [line] * 10 + [f"{line} (90 similar lines were left out)"]
+
+
 def test_messages_wait_for_a_hop_that_is_away_and_arrive_in_order() -> None:
     async def scenario(nodes: Nodes) -> None:
         a, b, c = await nodes.line("a", "b", "c", max_retries=100)
