@@ -30,6 +30,7 @@ _SAVE_TIMES = 20  # nor more than one in this many times a save's CPU time, for 
 _GRACE_INTERVALS = 2  # of the time above, which a worker that still runs gets to save its own records
 _MAX_SMALL_AGENTS = 1000  # a save of more costs too much to make one for each change
 _PAUSE_S = 1.0
+_FULL_PAUSE_AGENTS = 10_000  # fewer get a shorter pause, because an exit by a signal leaves its changes unsaved
 _EXIT_POLL_S = 0.05
 
 
@@ -225,7 +226,7 @@ class BackgroundSaves:
                 self.heartbeats_unsaved, began = False, time.thread_time()
                 self._table.save()
                 self._save_cpu_s = time.thread_time() - began
-                self._pause_ends = time.monotonic() + _PAUSE_S
+                self._pause_ends = time.monotonic() + _PAUSE_S * min(1.0, len(self._table) / _FULL_PAUSE_AGENTS)
             if Task.RELOAD in tasks:
                 self._table.load()
             if self._waits_for_room():

@@ -33,8 +33,8 @@ class ServiceRegistry:
     A change takes effect in memory at once. With `auto_save`, a method that registers, changes or removes an agent
     returns when the change is in the file. The exception is a plain method that is called on an event loop's thread,
     because it must not block the loop. The file is then written some milliseconds later, and at the latest when the
-    interpreter exits. One such write can cover many changes. With more than 1,000 agents, these writes are a second
-    apart. The heartbeat methods never wait for the file.
+    interpreter exits. One such write can cover many changes. With more than 1,000 agents, these writes are up to a
+    second apart. The heartbeat methods never wait for the file.
 
     A failed save is logged as an error, and ``get_stats()["save_error"]`` shows it until a save succeeds. The registry
     tries again at the next change, and when the interpreter exits. On a full disk, a timer retries too.

@@ -136,6 +136,14 @@ async def test_a_change_that_nobody_waits_for_is_saved(tmp_path, monkeypatch, ag
     await until(lambda: saved_count(tmp_path) == agents + 1)
 
 
+async def test_the_pause_is_in_proportion_to_the_agents(tmp_path, monkeypatch):
+    monkeypatch.setattr("peercore.registry.background_saves._PAUSE_S", 3600)
+    monkeypatch.setattr("peercore.registry.background_saves._FULL_PAUSE_AGENTS", 36_000_000)
+    registry = registry_of(tmp_path, 1001)
+    registry.register("new", "Agent", None, [])
+    await until(lambda: saved_count(tmp_path) == 1002)
+
+
 def test_the_exit_ends_a_pause(tmp_path):
     code = """
 import asyncio, sys
