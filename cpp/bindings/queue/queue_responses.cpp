@@ -128,7 +128,8 @@ struct ResponseConverter {
   }
 
   py::object operator()(const queue::Deleted& deleted) const {
-    return py::make_tuple(deleted.total, deleted.pending, deleted.last_row);
+    const py::object cursor = deleted.more ? py::cast(deleted.last_row) : py::object(py::none());
+    return py::make_tuple(deleted.total, deleted.pending, cursor);
   }
 
   py::object operator()(queue::Failure failure) const {

@@ -216,6 +216,8 @@ bool Statement::step() {
   return status_ == SQLITE_ROW;
 }
 
+void Statement::stop() noexcept { status_ = SQLITE_DONE; }
+
 Result<std::int64_t> Statement::finish() {
   const bool ok = status_ == SQLITE_DONE;
   Result<std::int64_t> result =

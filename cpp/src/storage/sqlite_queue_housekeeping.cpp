@@ -22,6 +22,9 @@ constexpr std::array kImported = {"message_id",  "sender_id",     "recipient_id"
 
 constexpr std::int64_t kFirstRow = std::numeric_limits<std::int64_t>::min();
 
+// SQLite may copy deleted payloads to the journal and overwrite them, all while it holds the lock.
+constexpr std::int64_t kMaxSliceBytes = 32 << 20U;
+
 // Candidates for the next ?6 rows of recipient ?2 after row ?5. The index has them in order only within a status, so
 // this takes so many of each status. Otherwise every page would sort all rows of the recipient.
 constexpr const char* kPageOfRecipient =
@@ -76,18 +79,28 @@ MessageState dropped_state(const Statement& row) {
 }  // namespace
 
 // Deletes the rows of `messages m` that `clauses` select, and adds them to `deleted`.
+// The last two parameters of `clauses` are the cursor and the limit of `slice`.
 template <class... Values>
-Result<void> SqliteQueueStore::delete_rows(Deleted& deleted, const std::string& clauses, const Values&... values) {
+Result<void> SqliteQueueStore::delete_rows(Deleted& deleted, queue::RowSlice slice, const std::string& clauses,
+                                           const Values&... values) {
   std::vector<std::int64_t> rows;
+  std::int64_t bytes = 0;
   const auto note = [&](Statement& row) {
     deleted.last_row = rows.emplace_back(row.integer(0));
     ++deleted.total;
     deleted.pending += row.integer(1);
     deleted.delivered += row.integer(2);
+    bytes += row.integer(3);
+    if (rows.size() == slice.limit || bytes >= kMaxSliceBytes) {
+      deleted.more = true;
+      row.stop();
+    }
   };
   const char* select =
-      "SELECT id, status = 'pending', status <> 'pending' AND delivered_at IS NOT NULL FROM messages m";
-  if (const auto found = statement(select + clauses).for_each(note, values...); !found) {
+      "SELECT id, status = 'pending', status <> 'pending' AND delivered_at IS NOT NULL, "
+      "length(CAST(payload AS BLOB)) FROM messages m";
+  const auto found = statement(select + clauses).for_each(note, values..., slice.after_row, sql_limit(slice.limit));
+  if (!found) {
     return found.error();
   }
   Statement& remove = statement("DELETE FROM messages WHERE id = ?");
@@ -109,8 +122,7 @@ Result<Deleted> SqliteQueueStore::delete_outdated(const queue::Cutoffs& cutoffs,
       "WHEN 'failed' THEN coalesce(delivered_at, " +
       (cutoffs.keep_failed ? "NULL" : failed_at) + ") < ?2 END ORDER BY id LIMIT ?4";
   Deleted deleted;
-  const auto ran = delete_rows(deleted, clauses, cutoffs.expired_before, cutoffs.ended_before, slice.after_row,
-                               sql_limit(slice.limit));
+  const auto ran = delete_rows(deleted, slice, clauses, cutoffs.expired_before, cutoffs.ended_before);
   return ran ? Result<Deleted>(deleted) : ran.error();
 }
 
@@ -229,8 +241,7 @@ Result<Deleted> SqliteQueueStore::erase(const Filter& filter, queue::RowSlice sl
   const std::string clauses = where(filter) + " AND m.id > ?5 ORDER BY m.id LIMIT ?6";
   Deleted deleted;
   const auto ran = for_each_id(filter, [&](const std::string& message_id) {
-    return delete_rows(deleted, clauses, filter.status, filter.recipient, filter.created_before, message_id,
-                       slice.after_row, sql_limit(slice.limit));
+    return delete_rows(deleted, slice, clauses, filter.status, filter.recipient, filter.created_before, message_id);
   });
   return ran ? Result<Deleted>(deleted) : ran.error();
 }

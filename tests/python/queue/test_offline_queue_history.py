@@ -1,6 +1,7 @@
 """Calls that go through a queue's history in slices or pages, and must neither miss a row nor read it again."""
 
 import re
+import time
 from datetime import datetime, timezone
 from pathlib import Path
 
@@ -64,6 +65,29 @@ async def test_a_replayed_message_is_the_oldest_to_drop(open_queue, by_another):
     await (open_queue() if by_another else queue).replay()
     await put(queue, "a")
     assert [await queue.find(key) is not None for key in "012"] == [False, False, True]
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize("call", ["cleanup_expired", "purge"])
+async def test_large_messages_are_not_deleted_in_one_transaction(open_queue, queue_path, call):
+    def commits():
+        return int.from_bytes(queue_path.read_bytes()[24:28], "big")  # the change counter in SQLite's header
+
+    queue = open_queue()
+    await fill(queue, [KINDS[2]] * 80, f'"{"x" * 500_000}"')
+    before = commits()
+    await getattr(queue, call)()
+    assert await queue.records() == []
+    assert commits() - before == 2
+
+
+async def test_the_file_is_free_for_a_whole_poll_after_a_slow_slice(queue, monkeypatch):
+    monkeypatch.setattr(handle, "_SLICE", 2)
+    monkeypatch.setattr(handle, "_QUICK_SLICE_S", 0)
+    await fill(queue, [KINDS[2]] * 7)
+    began = time.monotonic()
+    assert await queue.cleanup_expired() == 7
+    assert time.monotonic() - began >= 3 * 0.1
 
 
 def bytes_read():

@@ -19,6 +19,7 @@ USES_THE_FILE = re.compile(
 )
 ABOUT_THE_FILE = {
     "test_records_are_the_rows",
+    "test_the_file_is_free_for_a_whole_poll_after_a_slow_slice",
     "test_repr_shows_the_file_and_no_content",
     "test_full_disk_is_an_error_and_nothing_more",
     "test_a_queue_that_has_filled_the_disk_is_emptied",

@@ -74,6 +74,7 @@ struct Deleted {
   std::int64_t pending = 0;    ///< of the total
   std::int64_t delivered = 0;  ///< of the others, those with a time of delivery
   std::int64_t last_row = 0;   ///< the next slice begins after this one
+  bool more = false;           ///< whether the slice has reached its limit of rows or of bytes
 };
 
 /// A column's value as SQLite stores it, for raw listings.

@@ -111,6 +111,9 @@ class Statement {
   /// The same with a row of values as they were read.
   [[nodiscard]] Result<std::int64_t> run_record(const queue::Record& values);
 
+  /// Makes the current row the last one of `for_each`.
+  void stop() noexcept;
+
   // -- the current row; columns count from 0
   [[nodiscard]] bool is_null(int column) const noexcept;
   [[nodiscard]] bool is_text(int column) const noexcept;

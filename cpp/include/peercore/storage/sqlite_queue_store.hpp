@@ -93,7 +93,8 @@ class SqliteQueueStore final : public queue::QueueStore {
   [[nodiscard]] std::string selected(const char* from) const;
   [[nodiscard]] Result<std::vector<queue::Message>> list(const std::string& sql, const queue::Selection& selection);
   template <class... Values>
-  [[nodiscard]] Result<void> delete_rows(queue::Deleted& deleted, const std::string& clauses, const Values&... values);
+  [[nodiscard]] Result<void> delete_rows(queue::Deleted& deleted, queue::RowSlice slice, const std::string& clauses,
+                                         const Values&... values);
   void note_unreadable(const queue::Message& message);
   [[nodiscard]] Result<void> need_failed_at();
 

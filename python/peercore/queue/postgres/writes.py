@@ -10,6 +10,9 @@ from peercore.queue.errors import MessageIdConflict
 from peercore.queue.postgres import reads, rows
 from peercore.queue.postgres.session import Session
 
+Deleted = tuple[int, int, int | None]
+"""A slice's number of rows, how many of them were pending, and the next slice's cursor, or None at the end."""
+
 ALONE = "/alone"
 """Ends the owner of a lease while the message is the only one that its worker is sending."""
 MAX_DELAY_S = 300.0
@@ -93,7 +96,7 @@ async def set_peer(db: Session, peer: str, online: bool, at: int | None) -> None
     await db.connection.execute(sql, rows.key(peer), "online" if online else "offline", rows.instant(at))
 
 
-async def cleanup(db: Session, max_age_us: int, at: int | None, after_row: int, limit: int) -> tuple[int, int, int]:
+async def cleanup(db: Session, max_age_us: int, at: int | None, after_row: int, limit: int) -> Deleted:
     """Needs no cursor, because each kind has an index that leads straight to its rows."""
     now = await db.now(at)
     cutoff, is_old = rows.shifted(now, -max_age_us / 1e6), "coalesce(delivered_at, failed_at, created_at) < $1"
@@ -106,17 +109,19 @@ async def cleanup(db: Session, max_age_us: int, at: int | None, after_row: int, 
     async with db.transaction():
         for counter, condition, time in kinds:
             db.counted[counter] += (await _delete(db, condition, [time], limit - db.counted.total()))[0]
-    return db.counted.total(), db.counted["cleaned_expired"], after_row
+    count = db.counted.total()
+    return count, db.counted["cleaned_expired"], None if count < limit else after_row
 
 
-async def purge(db: Session, filter_: reads.Filter, after_row: int, limit: int) -> tuple[int, int, int]:
+async def purge(db: Session, filter_: reads.Filter, after_row: int, limit: int) -> Deleted:
     """The first slice may use any index. The later ones share one walk along the key, to pass no kept row twice."""
     condition, values = reads.where(filter_)
     if walks := after_row >= 0:
         values.append(after_row)
         condition = f"({condition}) IS TRUE AND id > ${len(values)} ORDER BY id"  # IS TRUE rules out the other indexes
     count, last_row = await _delete(db, condition, values, limit)
-    return count, count if filter_["status"] == "pending" else 0, last_row if walks else 0
+    cursor = last_row if walks else 0
+    return count, count if filter_["status"] == "pending" else 0, None if count < limit else cursor
 
 
 async def _delete(db: Session, condition: str, values: list[Any], limit: int) -> tuple[int, int]:
