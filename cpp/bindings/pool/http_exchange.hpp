@@ -19,7 +19,7 @@ struct PoolCall {
   Ref manager;
   Ref entry;                     ///< the peer's in `HttpPool._natives`
   pool::Permit permit;           ///< the circuit breaker's
-  std::array<Ref, 6> arguments;  ///< method, path, json, headers, params, timeout: Python may have to continue
+  std::array<Ref, 5> arguments;  ///< method, path, headers, params, timeout: Python may have to continue
 };
 
 /// One request as a Python awaitable that waits for the response.

@@ -155,6 +155,18 @@ bool has_tracer_provider() {
   return provider != nullptr && provider != Py_None;
 }
 
+// The caller of `submit` may change its headers or parameters before a retry reads them. Throws std::bad_alloc.
+Ref copy_of_pairs(PyObject* given) {
+  if (given == nullptr || (!PyDict_CheckExact(given) && !PyList_CheckExact(given))) {
+    return Ref::share(given);
+  }
+  Ref copy = Ref::steal(PyDict_CheckExact(given) ? PyDict_Copy(given) : PySequence_List(given));
+  if (!copy) {
+    throw std::bad_alloc();
+  }
+  return copy;
+}
+
 Step begin(PyObject* pool, const Call& call, PyObject** result) {
   Ref entry = Ref::share(PyDict_GetItemWithError(as_pool(pool)->natives, call.peer_id));
   if (!entry && PyErr_Occurred() == nullptr) [[unlikely]] {  // perhaps the peer's first request
@@ -187,6 +199,7 @@ Step begin(PyObject* pool, const Call& call, PyObject** result) {
     case Built::failed:
       return Step::raised;
   }
+  Ref headers = copy_of_pairs(call.headers), params = copy_of_pairs(call.params);
   std::optional<pool::Permit> permit = breaker->admit({});  // a closed breaker needs no time
   if (!permit) {
     return Step::delegate;
@@ -195,8 +208,8 @@ Step begin(PyObject* pool, const Call& call, PyObject** result) {
   state->permit = std::move(*permit);
   state->manager = Ref::share(pool);
   state->entry = std::move(entry);
-  state->arguments = {Ref::share(call.method),  Ref::share(call.path),   Ref::share(call.json),
-                      Ref::share(call.headers), Ref::share(call.params), Ref::share(call.timeout)};
+  state->arguments = {Ref::share(call.method), Ref::share(call.path), std::move(headers), std::move(params),
+                      Ref::share(call.timeout)};
   *result = new_exchange(peer, std::move(request), std::move(target), connect_s, total_s);
   if (*result == nullptr) {
     settle(*state, pool::Outcome::neutral);
@@ -384,19 +397,26 @@ Step finish_call(Exchange& exchange, PyObject** result) {
 
 PyObject* continue_call(PyObject* exchange) {
   PoolCall& call = *exchange_of(exchange).call;
-  const auto& [method, path, json, headers, params, timeout] = call.arguments;
+  const auto& [method, path, headers, params, timeout] = call.arguments;
   const Ref options = Ref::steal(PyDict_New());
-  for (const auto& [name, value] : {std::pair("json", json.get()), std::pair("headers", headers.get()),
-                                    std::pair("params", params.get()), std::pair("timeout", timeout.get())}) {
+  for (const auto& [name, value] :
+       {std::pair("headers", headers.get()), std::pair("params", params.get()), std::pair("timeout", timeout.get())}) {
     if (!options || (value != nullptr && PyDict_SetItemString(options.get(), name, value) < 0)) {
       return nullptr;
     }
   }
+  constexpr std::string_view kEndOfHead = "\r\n\r\n";
+  std::string_view sent = exchange_of(exchange).http().request.bytes;
+  sent.remove_prefix(sent.find(kEndOfHead) + kEndOfHead.size());
+  const Ref json = Ref::steal(PyBytes_FromStringAndSize(sent.data(), std::ssize(sent)));
+  if (!json) {
+    return nullptr;
+  }
   const Ref admission = Ref::steal(new_admission(field_of(call.entry.get(), Field::breaker), std::move(call.permit)));
-  return admission
-             ? PyObject_CallMethodObjArgs(call.manager.get(), continue_, field_of(call.entry.get(), Field::owner),
-                                          method.get(), path.get(), options.get(), admission.get(), exchange, nullptr)
-             : nullptr;
+  return admission ? PyObject_CallMethodObjArgs(call.manager.get(), continue_, field_of(call.entry.get(), Field::owner),
+                                                method.get(), path.get(), options.get(), json.get(), admission.get(),
+                                                exchange, nullptr)
+                   : nullptr;
 }
 
 bool register_http_pool(PyObject* module) {

@@ -51,9 +51,11 @@ def body_of(data: Any, json_value: Any) -> Body:
         if data is not None:
             raise ValueError("data and json parameters can not be used at the same time")
         text = _core.plain_json(json_value, False) or json_text(json_value)
-        return _whole(text.encode(), "application/json")
+        return json_body(text.encode())
     if data is None:
         return EMPTY
+    if isinstance(data, Body):
+        return data
     if isinstance(data, (bytes, bytearray, memoryview)):
         return _whole(bytes(data), "application/octet-stream")
     if isinstance(data, str):
@@ -76,6 +78,11 @@ def body_of(data: Any, json_value: Any) -> Body:
     if isinstance(data, Iterable):
         return Body(pieces=_each(data), length=None, content_type="application/octet-stream")
     raise TypeError(f"data must be bytes, str, a form, a file or an iterable of bytes, not {type(data).__name__}")
+
+
+def json_body(encoded: bytes) -> Body:
+    """Return the body for JSON that is encoded already."""
+    return _whole(encoded, "application/json")
 
 
 def _whole(data: bytes, content_type: str) -> Body:

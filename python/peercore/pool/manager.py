@@ -19,6 +19,7 @@ from peercore.base.native import native
 from peercore.base.task_group import TaskGroup
 from peercore.compat import V1_2
 from peercore.pool.attempts import perform, perform_traced
+from peercore.pool.body import json_body
 from peercore.pool.breaker import CircuitBreaker, apply_settings, states_of
 from peercore.pool.call import Call, read_call
 from peercore.pool.config import CircuitState, ConnectionMetrics, PeerConnectionPool
@@ -380,8 +381,7 @@ class PooledConnectionManager(_core.HttpPool):
         """Start a request at once, and return a future for the result or the error of `request`.
 
         For many concurrent requests, this is cheaper than a task for each. Cancelling the future abandons the request.
-        The call needs a running event loop. Do not change the arguments until the future is done, because a retry or a
-        redirect may read them again.
+        The call needs a running event loop.
         """
         loop = asyncio.get_running_loop()
         return start_eagerly(self.request(peer_id, method, path, **kwargs), loop)
@@ -448,10 +448,13 @@ class PooledConnectionManager(_core.HttpPool):
         method: str,
         path: str,
         options: dict[str, Any],
+        sent_json: bytes,
         admission: _core.Admission,
         exchange: _core.HttpExchange,
     ) -> Any:
         """Continue a request whose first attempt the fast path made but cannot finish."""
+        if sent_json:  # the caller's object may have changed since
+            options["data"] = json_body(sent_json)
         return await perform(peer, self._read(peer, method, path, True, options), admission, exchange)
 
     def _peer(self, peer_id: str) -> Peer:

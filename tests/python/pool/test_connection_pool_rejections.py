@@ -38,6 +38,19 @@ async def test_every_method_is_retried_after_the_wait(delays: Delays, method: st
             assert delays.waited == [7, 7]
 
 
+@pytest.mark.parametrize("options", [{}, {"deadline": 600}], ids=["fast path", "Python"])
+async def test_a_retry_sends_what_was_submitted(delays: Delays, options: dict[str, Any]) -> None:
+    with responding(rejection(), json_answer()) as server:
+        async with manager_for(server.url, max_retries=2) as manager:
+            batch, headers, params = [1], {"X-Batch": "1"}, [("n", "1")]
+            future = manager.submit(PEER, "POST", "/", json=batch, headers=headers, params=params, **options)
+            for each in (batch, headers, params):
+                each.clear()
+            assert await future == OK
+            first, second = server.requests
+            assert (second.head, second.body) == (first.head, b"[1]")
+
+
 async def test_submit_and_a_reserved_connection_retry_too(delays: Delays) -> None:
     with responding(*[rejection(), json_answer()] * 2) as server:
         async with manager_for(server.url, max_retries=2) as manager:
