@@ -171,7 +171,7 @@ class WalQueueMachine(QueueMachine):
     journal_mode = "wal"
 
 
-@pytest.fixture(params=["delete", "wal", "postgres"])
+@pytest.fixture(params=["delete", "wal", pytest.param("postgres", marks=pytest.mark.integration)])
 def machine(request):
     if request.param != "postgres":
         return WalQueueMachine if request.param == "wal" else QueueMachine
