@@ -37,10 +37,10 @@ BEFORE_ALL_ROWS = -(2**63)
 _SLICE = 2000
 """Rows deleted or scanned in one transaction, at first."""
 _MAX_SLICE = 32_000
-_QUICK_SLICE_S = 0.25
+_QUICK_SLICE_S = 0.5
 """A slice that is quicker is followed by a larger one, because each commit rewrites much of the index of random ids."""
 _LOCK_POLL_S = 0.105
-"""The pause after a slower slice. Other processes poll the lock every 100 ms, and v1.2 gives up after 5 s."""
+"""The pause after a slice of this length or more. Others poll the lock every 100 ms, and v1.2 gives up after 5 s."""
 _Self = TypeVar("_Self", bound="QueueHandle")
 _Call = tuple[Any, Any]
 """The future of a call to the engine, and the ticket with which the call is withdrawn."""
@@ -137,9 +137,9 @@ class QueueHandle:
                 on_pending(pending)
             if cursor is None or not count:
                 break
-            if time.monotonic() - began < _QUICK_SLICE_S:
+            if (taken := time.monotonic() - began) < _QUICK_SLICE_S:
                 size = min(4 * size, max_size)
-            elif self._url is None:
+            if taken >= _LOCK_POLL_S and self._url is None:
                 await asyncio.sleep(_LOCK_POLL_S)
         while self._url is None and await write_slice("sweep_orphans"):  # a server has foreign keys
             pass

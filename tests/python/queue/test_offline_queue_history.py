@@ -1,9 +1,11 @@
 """Calls that go through a queue's history in slices or pages, and must neither miss a row nor read it again."""
 
+import itertools
 import re
 import time
 from datetime import datetime, timezone
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from queue_files import put
@@ -83,8 +85,8 @@ async def test_large_messages_are_not_deleted_in_one_transaction(open_queue, que
 
 async def test_the_file_is_free_for_a_whole_poll_after_a_slow_slice(queue, monkeypatch):
     monkeypatch.setattr(handle, "_SLICE", 2)
-    monkeypatch.setattr(handle, "_QUICK_SLICE_S", 0)
     await fill(queue, [KINDS[2]] * 7)
+    monkeypatch.setattr(handle, "time", SimpleNamespace(monotonic=itertools.count().__next__))  # a second for each
     began = time.monotonic()
     assert await queue.cleanup_expired() == 7
     assert time.monotonic() - began >= 3 * 0.1
