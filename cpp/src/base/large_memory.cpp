@@ -10,7 +10,7 @@ namespace peercore {
 namespace {
 
 // Below, aligning wastes too much.
-constexpr std::size_t kLarge = 2 * kLargePage;
+constexpr std::size_t kMinLargeBytes = 2 * kLargePage;
 
 constexpr std::uintptr_t round_up(std::uintptr_t value, std::size_t page = kLargePage) noexcept {
   return (value + page - 1) / page * page;
@@ -43,7 +43,7 @@ void join_pages(void* memory, std::size_t size) noexcept {
 }
 
 Memory allocate_memory(std::size_t size) {
-  if (size >= kLarge) {
+  if (size >= kMinLargeBytes) {
     Memory memory = allocate_memory(size, kLargePage);
     prefer_large_pages(memory.get(), round_up(size));
     return memory;

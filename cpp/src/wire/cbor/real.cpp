@@ -23,8 +23,8 @@ struct Format {
     return mantissa_bits + static_cast<int>(std::bit_width(unsigned(bias))) + 2;
   }
 };
-constexpr Format kHalf{10, 15};
-constexpr Format kSingle{23, 127};
+constexpr Format kHalfPrecision{10, 15};
+constexpr Format kSinglePrecision{23, 127};
 
 constexpr bool ends_in_zeros(std::uint64_t number, int bits) noexcept {
   return (number & ((std::uint64_t{1} << bits) - 1)) == 0;
@@ -72,13 +72,13 @@ char* put_real(char* at, double value) noexcept {
   }
   std::uint64_t narrow = 0;
   // What is below the least exponent of a double is below that of all others.
-  if (exponent != 0 && fits(kSingle, exponent - kBias, mantissa, narrow)) {
+  if (exponent != 0 && fits(kSinglePrecision, exponent - kBias, mantissa, narrow)) {
     const std::uint64_t single = narrow;
-    if (fits(kHalf, exponent - kBias, mantissa, narrow)) {
-      return put_half(at, sign << (kHalf.width() - 1) | narrow);
+    if (fits(kHalfPrecision, exponent - kBias, mantissa, narrow)) {
+      return put_half(at, sign << (kHalfPrecision.width() - 1) | narrow);
     }
     *at = first_byte(Major::simple, kFourBytesFollow);
-    return put_number<4>(at + 1, sign << (kSingle.width() - 1) | single);
+    return put_number<4>(at + 1, sign << (kSinglePrecision.width() - 1) | single);
   }
   *at = first_byte(Major::simple, kEightBytesFollow);
   return put_number<8>(at + 1, bits);
@@ -86,15 +86,16 @@ char* put_real(char* at, double value) noexcept {
 
 double half_value(std::uint16_t bits) noexcept {
   constexpr int kExponentMask = 0x1F;
-  const int exponent = bits >> kHalf.mantissa_bits & kExponentMask;
-  const int mantissa = bits & ((1 << kHalf.mantissa_bits) - 1);
+  const int exponent = bits >> kHalfPrecision.mantissa_bits & kExponentMask;
+  const int mantissa = bits & ((1 << kHalfPrecision.mantissa_bits) - 1);
   double value = 0;
   if (exponent == kExponentMask) {
     value = mantissa != 0 ? std::numeric_limits<double>::quiet_NaN() : std::numeric_limits<double>::infinity();
   } else if (exponent == 0) {
-    value = std::ldexp(mantissa, 1 - kHalf.bias - kHalf.mantissa_bits);
+    value = std::ldexp(mantissa, 1 - kHalfPrecision.bias - kHalfPrecision.mantissa_bits);
   } else {
-    value = std::ldexp(mantissa | 1 << kHalf.mantissa_bits, exponent - kHalf.bias - kHalf.mantissa_bits);
+    value = std::ldexp(mantissa | 1 << kHalfPrecision.mantissa_bits,
+                       exponent - kHalfPrecision.bias - kHalfPrecision.mantissa_bits);
   }
   return bits >> 15U != 0 ? -value : value;
 }
