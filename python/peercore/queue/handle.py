@@ -132,7 +132,7 @@ class QueueHandle:
         while True:
             began = time.monotonic()
             count, pending, cursor = await write_slice(name, *what, cursor)
-            deleted += count
+            deleted += int(count)
             if on_pending is not None:
                 on_pending(pending)
             if cursor is None or not count:

@@ -54,6 +54,10 @@ async def listening(app, port=0):
         try:
             yield listener.getsockname()[1]
         finally:
+            # asyncio leaks a connection that it has accepted, if the server closes before that has its transport.
+            asyncio.get_running_loop().remove_reader(listener)
+            for _ in range(3):
+                await asyncio.sleep(0)
             server.servers[0].close()
             for connection in list(server.server_state.connections):
                 connection.transport.abort()
