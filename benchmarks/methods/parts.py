@@ -18,16 +18,39 @@ from tempfile import TemporaryDirectory
 from types import ModuleType
 from typing import Any
 
-from aiohttp import web
+from aiohttp import ClientSession, web
 
 from benchmarks.methods.calls import CALLS, SAME, SUBJECTS, Call, Subject
-from benchmarks.methods.subjects import PAYLOAD, Setting, SocketStub, deliver, large_registry, post_all
+from benchmarks.methods.subjects import PAYLOAD, Setting, SocketStub, deliver, large_registry
 from peercore.bench import nginx
 from peercore.bench.harness import PEERCORE, Bench, Parts
 from peercore.bench.report import Row, compared
 from peercore.bench.rounds import ResultsDiffer, Side, interleave, middle
 from peercore.bench.serving import tcp_listener
 from peercore.services.persistent_offline_queue import create_offline_queue
+
+
+async def post_all(queue: Any, url: str) -> int:
+    """Run the processor with a send function that posts through aiohttp, until all is sent. Return how many were."""
+    left, finished = queue.get_queue_size(), asyncio.Event()
+
+    async def post(target_id: str, message_type: str, payload: Any) -> bool:
+        nonlocal left
+        try:
+            async with session.post(f"{url}/sink", json=payload, raise_for_status=True) as response:
+                await response.read()
+        finally:  # a failure shows in the result
+            left -= 1
+            if not left:
+                finished.set()
+        return True
+
+    async with ClientSession() as session:
+        await queue.start_retry_processor(post)
+        await finished.wait()  # polling would slow down the side that waits more often
+        await queue.stop_retry_processor()
+    return int(queue.get_stats()["sent"])
+
 
 NAMES = {
     "asyncio": asyncio,

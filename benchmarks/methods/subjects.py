@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
 import shutil
 from collections.abc import AsyncIterator, Sequence
@@ -11,8 +10,6 @@ from datetime import datetime, timezone
 from pathlib import Path
 from types import ModuleType
 from typing import Any, NamedTuple
-
-import aiohttp
 
 from peercore.bench.message_router import PeerStub
 from peercore.bench.queue_disk import execute
@@ -48,28 +45,6 @@ class SocketStub:
 async def deliver(*_: object) -> bool:
     """Be a handler or a send function that succeeds at once."""
     return True
-
-
-async def post_all(queue: Any, url: str) -> int:
-    """Run the processor with a send function that posts through aiohttp, until all is sent. Return how many were."""
-    left, finished = queue.get_queue_size(), asyncio.Event()
-
-    async def post(target_id: str, message_type: str, payload: Any) -> bool:
-        nonlocal left
-        try:
-            async with session.post(f"{url}/sink", json=payload, raise_for_status=True) as response:
-                await response.read()
-        finally:  # a failure shows in the result
-            left -= 1
-            if not left:
-                finished.set()
-        return True
-
-    async with aiohttp.ClientSession() as session:
-        await queue.start_retry_processor(post)
-        await finished.wait()  # polling would slow down the side that waits more often
-        await queue.stop_retry_processor()
-    return int(queue.get_stats()["sent"])
 
 
 def large_registry(module: ModuleType, folder: Path, count: int) -> Any:

@@ -251,6 +251,15 @@ def test_short_shows_the_rows_of_the_plot_on_one_screen(tmp_path: Path) -> None:
     assert "10 of 10" in done.stderr
 
 
+@pytest.mark.integration
+def test_after_the_readme_s_install_short_skips_only_the_web_server(tmp_path: Path) -> None:
+    lacking = without(tmp_path, "fastapi", "starlette", "aiohttp", "uvicorn", "redis", "asyncpg", "cryptography")
+    done = bench("--short", "--json", "-", PYTHONPATH=lacking)
+    assert done.returncode == 0, done.stderr
+    (skipped,) = [row for row in json.loads(done.stdout)["rows"] if not row["ours"]]
+    assert "server" in skipped["name"]
+
+
 @pytest.mark.slow
 @pytest.mark.rss
 @pytest.mark.parametrize("component", COMPONENTS)
