@@ -7,6 +7,7 @@ import gc
 import importlib
 import os
 import signal
+import socket
 import subprocess
 import tempfile
 from collections.abc import Generator, Iterator
@@ -120,6 +121,15 @@ def namespaces() -> None:
             pass
     except NoNamespaces as error:
         pytest.skip(f"no network namespaces can be made here: {error}")
+
+
+@pytest.fixture(scope="session")
+def ipv6() -> None:
+    """Skip a test that needs the address ::1, which many containers lack."""
+    try:
+        socket.create_server(("::1", 0), family=socket.AF_INET6).close()
+    except OSError:
+        pytest.skip("the host has no IPv6")
 
 
 @pytest.fixture(scope="session")

@@ -27,7 +27,14 @@ from peercore.dht.addresses import read_address
 VALUES = [0, -1, -(2**63), 2**64 - 1, 1.0, float("inf"), True, False, "", "grün 🌍", "x" * 8137, b"", b"\xff" * 8137]
 
 
-@pytest.mark.parametrize("host", ["127.0.0.1", "::1"])
+@pytest.fixture
+def host(request):
+    if ":" in request.param:
+        request.getfixturevalue("ipv6")
+    return request.param
+
+
+@pytest.mark.parametrize("host", ["127.0.0.1", "::1"], indirect=True)
 @pytest.mark.parametrize("seed", ["ours", "plain"])
 async def test_values_keep_their_type_both_ways_whoever_seeds(host: str, seed: str) -> None:
     async with network() as net:
@@ -205,7 +212,7 @@ async def test_a_clock_that_is_far_off_is_logged(
         await until(lambda: re.search(r"udp://127.0.0.1:\d+ is about 864\d\d s behind", caplog.text))
 
 
-@pytest.mark.parametrize(("host", "key"), [("127.0.0.1", None), ("[::1]", b"k" * 32)])
+@pytest.mark.parametrize(("host", "key"), [("127.0.0.1", None), ("[::1]", b"k" * 32)], indirect=["host"])
 async def test_a_node_that_has_ended_is_dropped_without_waiting(host: str, key: bytes | None) -> None:
     new = partial(Dht, f"udp://{host}:0", network_key=key)
     async with new() as seed, new(seed.address) as node:

@@ -11,13 +11,7 @@ from peercore.mesh import mesh as mesh_module
 from peercore.transports import addresses
 from peercore.transports.interfaces import Interface
 
-
-@pytest.fixture(autouse=True)
-def needs_ipv6():
-    try:
-        socket.create_server(("::1", 0), family=socket.AF_INET6).close()
-    except OSError:
-        pytest.skip("the host has no IPv6")
+pytestmark = pytest.mark.usefixtures("ipv6")
 
 
 def port_of(mesh):
