@@ -96,13 +96,17 @@ clean:  ## remove what was built
 
 # pip has work for one core only: it installs what pytest needs while the C++ tests run.
 test:  ## the quick tests of every component, which need no server and no root
-	@$(MAKE) -s -j 3 test-package test-cpp
+	@$(MAKE) -s -j 2 package $(STAMPS)/extra-test test-cpp
 	@$(MAKE) test-python
 	$(call step,All quick tests have passed. Other targets run what they leave out)
 	@$(HELP) | grep -E '^(test-(integration|releases|lowest|outside|long)|sanitize) '
 
 test-changed: test-package deps  ## the tests of what differs from origin/main, and of its users
 	@$(VENV_PYTHON) .ci/changed_tests.py $(BASE) -- $(WORKERS) $(PYTEST_ARGS)
+
+test-changed-cpp: cpp-tests
+	$(call step,C++ tests without the slow ones)
+	@$(CTEST) build/unit --progress -E $(SLOW_CTESTS)
 
 test-cpp: unit-tests  ## the C++ half of test
 	$(call step,C++ unit tests)
@@ -313,9 +317,10 @@ $(STAMPS)/venv: $(STAMPS)/tools | deps-build
 	@touch $@
 
 # With build isolation: some packages come as source and need setuptools, which an environment lacks from Python 3.12 on.
+# pip takes no lock of its own, and under `make -j` two extras would write the packages that they share at once.
 $(STAMPS)/extra-%: pyproject.toml $(STAMPS)/venv
 	$(call step,Python packages for $*)
-	$(VENV_PYTHON) -m pip install -q --only-deps ".[$*]"
+	flock $(VENV) $(VENV_PYTHON) -m pip install -q --only-deps ".[$*]"
 	@touch $@
 
 # The list as well as the files, because deleting a source changes the build too.
@@ -336,7 +341,8 @@ package: $(STAMPS)/package
 
 test-package: package $(STAMPS)/extra-test
 
-unit-tests: | deps-build
+# After the extension, if both are asked for: each build fills all cores, and two at once need twice the memory.
+unit-tests: | deps-build $(filter package,$(MAKECMDGOALS))
 	$(call step,Building the C++ unit tests)
 	$(call configure,build/unit,-DCMAKE_CXX_FLAGS_RELEASE=-O1)
 	$(call build,build/unit,--target $(addsuffix _tests,$(notdir $(wildcard tests/cpp/*))))

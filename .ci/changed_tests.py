@@ -186,7 +186,7 @@ def main(arguments: list[str]) -> int:
     changed = changed_files(arguments[0] if dashes else None)
     choice = choose(changed)
     print(f"{len(changed)} files differ. {len(choice.files)} of {len(_tests())} files of Python tests concern them.")
-    if choice.cpp and (code := subprocess.call(["make", "test-cpp"], cwd=ROOT)):
+    if choice.cpp and (code := subprocess.call(["make", "test-changed-cpp"], cwd=ROOT)):
         return code
     if not choice.files:
         print("No Python test has run. To test commits that are on the base already, name an earlier one as BASE.")

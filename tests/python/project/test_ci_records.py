@@ -130,6 +130,11 @@ def test_nothing_is_skipped_where_git_lists_no_sources(clone, spoil):
     assert clone.runs() == 2
 
 
+def test_a_clone_without_a_release_s_commit_is_told_how_to_get_it(clone):
+    done = clone.run(".ci/build-release", "0.8.0")
+    assert (done.returncode, "git fetch --unshallow" in done.stdout) == (1, True)
+
+
 def test_a_cache_that_cannot_be_written_fails_nothing(clone):
     (clone.folder / "cache").touch()
     done = clone.check()
