@@ -32,6 +32,7 @@ jobs:
           key: test-${{ runner.arch }}-${{ matrix.python }}-${{ github.sha }}
           restore-keys: test-${{ runner.arch }}-${{ matrix.python }}-
       - run: make test
+      - run: make test-integration-python PYTEST_ARGS="-m 'integration and not (slow or released or outside or soak)'"
 
   check:
     name: ${{ matrix.what }}

@@ -12,6 +12,9 @@ from waiting import until
 from peercore import Node
 from peercore.base.url import parse_url
 
+OUTAGE_S = 150
+"""How long a ledger's traffic waits. On a busy machine, RabbitMQ can take two minutes to start again."""
+
 
 class Proxy:
     """Forwards TCP or Unix connections. While `silent` it drops all bytes; while `refusing` it hangs up."""
@@ -107,7 +110,7 @@ class Ledger:
             await asyncio.gather(
                 left.post(right.peer_id, "entry", *numbers),
                 right.post(left.peer_id, "entry", *numbers),
-                *(left.request(right.peer_id, "charge", number) for number in numbers),
+                *(left.request(right.peer_id, "charge", number, timeout=OUTAGE_S) for number in numbers),
             )
             self.sent += 10
             await asyncio.sleep(0.001)

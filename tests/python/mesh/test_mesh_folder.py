@@ -155,6 +155,7 @@ async def use_every_part(meshes, mesh):
     await guest.stop()
 
 
+@pytest.mark.integration
 @needs_root
 async def test_what_root_makes_in_a_users_folder_belongs_to_that_user(meshes):
     (home := meshes.root / "home").mkdir()

@@ -16,7 +16,7 @@ from urllib.parse import quote
 
 import pytest
 from node_pairs import identity
-from stream_proxy import Ledger, proxy_to
+from stream_proxy import OUTAGE_S, Ledger, proxy_to
 from waiting import until
 
 from benchmarks import servers
@@ -88,15 +88,15 @@ def at(url: str, name: str = "right", login: str = LOGIN) -> str:
 
 
 @contextlib.asynccontextmanager
-async def echoing(number: int, address: str) -> AsyncIterator[Node]:
-    async with Node(identity(number), address) as node:
+async def echoing(number: int, address: str, **options: float) -> AsyncIterator[Node]:
+    async with Node(identity(number), address, **options) as node:
         node.on("echo", lambda message: message.payload)
         yield node
 
 
 @contextlib.asynccontextmanager
-async def pair(address: str) -> AsyncIterator[tuple[Node, Node]]:
-    async with echoing(2, address) as right, Node(identity(1), None) as left:
+async def pair(address: str, **options: float) -> AsyncIterator[tuple[Node, Node]]:
+    async with echoing(2, address, **options) as right, Node(identity(1), None, **options) as left:
         left.add_peer(right.peer_id, address)
         yield left, right
 
@@ -237,7 +237,7 @@ async def test_a_login_serves_all_links_on_its_broker_and_no_other_host(broker: 
 
 @every_broker
 async def test_nothing_is_lost_when_the_broker_restarts_or_freezes(broker: servers.Server) -> None:
-    async with pair(at(broker.url)) as (left, right), Ledger(left, right) as ledger:
+    async with pair(at(broker.url), give_up_after=OUTAGE_S) as (left, right), Ledger(left, right) as ledger:
         broker.kill()
         await until(lambda: right.get_stats()["broker_disconnects"])
         await asyncio.to_thread(broker.start)
