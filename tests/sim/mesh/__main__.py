@@ -8,10 +8,12 @@ import os
 import random
 import sys
 import time
+from collections import Counter
 from collections.abc import Iterator
-from dataclasses import replace
 
-from tests.sim.mesh.plan import FIXED_SEEDS, KINDS, STEADY, Plan
+from tests.sim.mesh import surface
+from tests.sim.mesh.plan import FAULTS, FIXED_SEEDS, WORK, Plan
+from tests.sim.mesh.program.subjects import SUBJECTS
 from tests.sim.mesh.runs import fix_hashes, run_all, show
 
 
@@ -28,23 +30,29 @@ def main() -> int:
     parser.add_argument("seeds", nargs="*", type=int, metavar="SEED", help="by default those of the tests")
     parser.add_argument("--seconds", type=float, default=0, help="then begin runs with fresh seeds for so long")
     parser.add_argument("--jobs", type=int, default=os.cpu_count(), help="runs at a time")
-    parser.add_argument("--events", type=int, default=40, help="how many of a failure's last events to show")
-    parser.add_argument("--without", nargs="+", choices=KINDS, default=(), metavar="KIND", help=", ".join(KINDS))
-    parser.add_argument("--every-fault", action="store_true", help="in place of the half that a seed chooses")
-    parser.add_argument("--speed", action="store_true", help="only run five members at an operation a second each")
+    parser.add_argument("--events", type=int, default=0, help="how many of a failure's last events to show")
+    for flag, kinds, meaning in (
+        ("--only", [*SUBJECTS, *FAULTS], "subjects or faults in place of those that a seed draws"),
+        ("--without", [*WORK, *FAULTS, "absence"], "kinds of work or faults to leave out"),
+    ):
+        parser.add_argument(flag, nargs="+", choices=kinds, default=(), metavar="KIND", help=f"{meaning}: %(choices)s")
+    parser.add_argument(
+        "--counts", action="store_true", help="show the cases of each rule, and the uses of each method"
+    )
+    parser.add_argument("--fail-fast", action="store_true", help="end after the first run that fails")
     options = parser.parse_args()
 
-    def plan_of(seed: int) -> Plan:
-        plan = Plan.draw(seed, options.every_fault)
-        return replace(plan, intervals={kind: s for kind, s in plan.intervals.items() if kind not in options.without})
-
-    seeds = options.seeds or (() if options.seconds else FIXED_SEEDS)
-    plans = [STEADY] if options.speed else map(plan_of, itertools.chain(seeds, fresh_seeds(options.seconds)))
-    failed, runs, seconds, faults = [], 0, 0.0, 0
-    for outcome in run_all(plans, options.jobs):
+    seeds = itertools.chain(options.seeds or (() if options.seconds else FIXED_SEEDS), fresh_seeds(options.seconds))
+    failed, runs, seconds, faults, counts = [], 0, 0.0, 0, Counter(dict.fromkeys(surface.names(), 0))
+    for outcome in run_all((Plan.draw(seed, options.only, options.without) for seed in seeds), options.jobs):
         show(outcome, options.events)
         failed += [outcome.plan.seed] if outcome.problems else []
-        runs, seconds, faults = runs + 1, seconds + outcome.seconds, faults + outcome.faults
+        runs, seconds, faults = runs + 1, seconds + outcome.seconds, faults + len(outcome.faults)
+        counts.update(outcome.judged + outcome.used)
+        if failed and options.fail_fast:
+            break
+    if options.counts:
+        print(*(f"{count:8} {name}" for name, count in sorted(counts.items())), sep="\n")
     if options.seconds:
         print(f"{runs} runs with {faults} faults in {seconds / 3600:.1f} simulated hours.")
     if failed:

@@ -117,9 +117,9 @@ class _Thread:
             return self._disk.world.at(self._disk.world.now + 0.1, self._commit)
         news: list[tuple[Any, ...]] = []
         self._loop.call_soon_threadsafe = lambda *call: news.append(call)
-        asyncio._set_running_loop(self._loop)
+        self._disk.world.enter(self._loop)
         self.result()
-        asyncio._set_running_loop(None)
+        self._disk.world.enter(None)
         del self._loop.call_soon_threadsafe
         self._later(lambda: self._tell(news))
 

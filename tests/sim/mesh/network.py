@@ -7,7 +7,7 @@ import errno
 import itertools
 from collections import Counter, deque
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
@@ -92,11 +92,9 @@ class Network:
         finally:
             self._dropped -= ways
 
-    @contextmanager
-    def cut(self, host: str) -> Iterator[None]:
-        """Drop all packets from and to a host."""
-        with self.dropping([host], list(self.lines)), self.dropping(list(self.lines), [host]):
-            yield
+    def cut(self, host: str) -> AbstractContextManager[None]:
+        """Drop all packets from and to a host, also those of hosts that come later."""
+        return self.dropping([host], ["*"])
 
     @contextmanager
     def refusing(self, host: str) -> Iterator[None]:
@@ -117,7 +115,8 @@ class Network:
 
     def passes(self, sender: str, receiver: str) -> bool:
         """Return whether a packet would arrive now."""
-        return (sender, receiver) not in self._dropped and receiver in self.ports
+        ways = (sender, receiver), (sender, "*"), (receiver, "*")
+        return self._dropped.keys().isdisjoint(ways) and receiver in self.ports
 
     def is_slow(self, *hosts: str) -> bool:
         """Return whether one of the hosts has less than the usual bandwidth."""

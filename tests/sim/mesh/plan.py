@@ -1,55 +1,66 @@
-"""What a seed decides before a run begins: who takes part, and which faults come how often."""
+"""What a seed decides before a run begins: who takes part, what they do, and which faults come."""
 
 from __future__ import annotations
 
 import random
+from collections.abc import Collection
 from dataclasses import dataclass
 
-from tests.soak.faults import CUT, FREEZE, FULL_DISK, KILL, STEP
-from tests.soak.mesh.seats import FOUNDER, GATEWAY, SEATS
-from tests.soak.mesh.team import REPLACE, RESTART
+from tests.sim.mesh.program.subjects import SUBJECTS
+from tests.sim.mesh.seats import Seat, draw_seats
+from tests.sim.mesh.trouble import Trouble
 
-POWER, MOVE, ROLL = "power", "move", "restart-all"
-PARTITION, ONE_WAY, RESET, REFUSE, SLOW_LINE, LOSSY_LINE = "partition", "one-way", "reset", "refuse", "slow", "lossy"
-SLOW_DISK, RESTORE = "slow-disk", "restore"
-KINDS = (
-    *(KILL, POWER, RESTART, ROLL, MOVE, FREEZE, REPLACE),
-    *(CUT, PARTITION, ONE_WAY, RESET, REFUSE, SLOW_LINE, LOSSY_LINE),
-    *(FULL_DISK, SLOW_DISK, RESTORE, STEP),
-)
+WORK = {name: kind for subject in SUBJECTS.values() for name, kind in subject.kinds_of_work().items()}
+FAULTS = [*Trouble.KINDS, *(name for subject in SUBJECTS.values() for name in subject.kinds_of_faults())]
 
-
-FIXED_SEEDS = 6, 11, 8, 13, 277, 34, 72
+FIXED_SEEDS = 1, 2, 3, 4, 5, 6, 7
 """Those of the tests, and of `make sim`."""
 
 
 @dataclass(frozen=True)
 class Plan:
-    """pace: operations a second of each member. intervals: by kind of fault, the mean seconds between two of them."""
+    """work, faults: the weight of each kind. pace: pieces of work a second, of all members together.
+
+    fault_every_s: the mean time between two faults. absences: how often a sender is kept away after each round.
+    """
 
     seed: int
-    seats: tuple[str, ...]
-    pace: float
-    rounds: int
-    round_s: float
-    intervals: dict[str, float]
+    seats: tuple[Seat, ...]
+    work: dict[str, float]
+    faults: dict[str, float]
+    pace: float = 3.0
+    fault_every_s: float = 10.0
+    rounds: int = 1
+    round_s: float = 70.0
+    absences: int = 0
 
     @classmethod
-    def draw(cls, seed: int, every_fault: bool = False) -> Plan:
-        """By default leave half of the kinds out, since one kind of fault often hides what another would show."""
+    def draw(cls, seed: int, only: Collection[str] = (), without: Collection[str] = ()) -> Plan:
+        """Leave many kinds out, since one kind of work or fault often hides what another would show.
+
+        only: subjects and faults that take the place of the drawn ones. without: kinds of work or faults.
+        """
+
+        def weight(kind: str, chance: float) -> float:
+            own = random.Random(f"{seed} {kind}")  # so that a new kind changes only the seeds that draw it
+            return round(3 ** own.uniform(-1, 1), 2) if own.random() < chance and kind not in without else 0
+
         dice = random.Random(f"{seed} plan")
-        others = [name for name in SEATS if name not in (FOUNDER, GATEWAY)]
-        chosen = dice.sample(others, 2 + int(10 * dice.random() ** 2))
-        seats = tuple(name for name in SEATS if name in (FOUNDER, *chosen))
-        # Each kind has its own generator, so that a new kind changes only the seeds that draw it.
-        draws = {kind: random.Random(f"{seed} {kind}").uniform(-1, 1) for kind in KINDS}
-        intervals = {kind: round(10 * 12 ** abs(draw)) for kind, draw in draws.items() if draw > 0 or every_fault}
-        return cls(seed, seats, round(0.3 * 6 ** dice.random(), 1), dice.choice((1, 1, 2)), 90.0, intervals)
+        drawn = {dice.choice([*SUBJECTS]), *(name for name in SUBJECTS if weight(name, 0.35))}
+        subjects = SUBJECTS.keys() & only or drawn
+        work = {name: kind.weight * weight(name, kind.chance) for name, kind in WORK.items()}
+        work = {name: each for name, each in work.items() if each and name.partition(".")[0] in subjects}
+        chance = dice.choice((0, 0.2, 0.2, 0.4, 0.4, 0.4, 0.7))
+        possible = [name for name in FAULTS if "." not in name or name.partition(".")[0] in {*subjects, "members"}]
+        faults = {name: each for name in possible if (each := weight(name, chance))}
+        faults = {name: 1.0 for name in possible if name in only} or faults
+        pace, every_s = round(2 * 2.5 ** dice.random(), 1), round(4 * 4 ** dice.random())
+        absences = 0 if "absence" in without or not faults else 2
+        return cls(seed, draw_seats(random.Random(f"{seed} seats")), work, faults, pace, every_s, absences=absences)
 
     def __str__(self) -> str:
-        faults = ", ".join(f"{kind} {seconds:g}" for kind, seconds in self.intervals.items()) or "none"
-        return f"{' '.join(self.seats)}; pace {self.pace:g}; {self.rounds} × {self.round_s:g} s; faults: {faults}"
-
-
-STEADY = Plan(0, (FOUNDER, "hub1", "bea", "cal", "dot"), 1.0, 1, 300.0, {})
-"""For measuring the simulator's speed."""
+        return (
+            f"{', '.join(map(str, self.seats))}\n"
+            f"Work, {self.pace:g} a second: {' '.join(self.work)}\n"
+            f"Faults, every {self.fault_every_s:g} s: {' '.join(self.faults) or 'none'}"
+        )

@@ -1,14 +1,12 @@
-"""The lives of a simulated process, and a member of the soak as such a process."""
+"""The lives of a simulated process."""
 
 from __future__ import annotations
 
 import asyncio
-import inspect
 import shutil
-import signal
 from abc import ABC, abstractmethod
-from collections.abc import Awaitable, Callable
-from dataclasses import dataclass, replace
+from collections.abc import Callable, Coroutine
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
@@ -16,11 +14,8 @@ from peercore.base import loop_io
 from tests.sim.mesh.disk import WRITEBACK_S, Disk
 from tests.sim.mesh.network import Network, Port
 from tests.sim.mesh.world import Loop, Stuck, running_loop
-from tests.soak.mesh.member import Member, Part
 
-_ANSWER_S = 600.0
-"""A start can wait for other faults to end."""
-_STOP_S = 40.0
+_STOP_S = 120.0
 
 
 @dataclass
@@ -30,11 +25,11 @@ class Life:
     network: Network
     port: Port
     disk: Disk
-    part: Part | None = None
     is_over: bool = False
+    finishing: asyncio.Task[None] | None = None
 
 
-class BaseProcess(ABC):
+class Process(ABC):
     """The process of one host, over all of its lives. clock_error: by how many seconds its wall clock is ahead."""
 
     loop: Loop
@@ -70,105 +65,53 @@ class BaseProcess(ABC):
         """Stop what runs in this life. It is called on that life's loop."""
 
     async def stop(self) -> None:
-        """End this life in good order."""
+        """End this life in good order, unless a kill comes first."""
         if self.is_running:
-            await self._finish()
-            self._network.unplug(self.loop.life.port, silently=False)
-            self.is_running = False
-            self.ended_lives += 1
+            await self._finish(loop := self.loop)
+            if not loop.life.is_over:
+                self._network.unplug(loop.life.port, silently=False)
+                self.is_running = False
+                self.ended_lives += 1
 
-    async def kill(self, *, loses_power: bool = False) -> None:
-        """End this life as a crash would.
+    def kill(self, *, loses_power: bool = False) -> Coroutine[Any, Any, None]:
+        """End this life at once, as a crash would, and return the coroutine that clears its remains away.
 
         The next life gets a copy of the folder as it is now. The old objects are cut off and then stopped, since
         merely dropping them would run their clean-up at some later time, in another member's turn.
         """
-        life, folder = self.loop.life, self.folder
-        life.is_over, self.is_running = True, False
-        self._network.unplug(life.port, silently=loses_power)
+
+        async def clear_away() -> None:
+            await self._finish(loop)
+            if folder:
+                shutil.rmtree(folder)
+
+        loop, folder = self.loop, self.folder
+        loop.life.is_over, self.is_running = True, False
+        self._network.unplug(loop.life.port, silently=loses_power)
         self.ended_lives += 1
         if folder:
             self.folder = f"{self._first_folder}.{self.ended_lives}"
             self.disk.copy(Path(folder), Path(self.folder), only_synced=loses_power)
-        life.disk = Disk(self._network.world, self.name)
-        await self._finish()
-        if folder:
-            shutil.rmtree(folder)
+        loop.life.disk = Disk(self._network.world, self.name)
+        return clear_away()
 
-    async def _finish(self) -> None:
+    async def _finish(self, loop: Loop) -> None:
         async def finish() -> None:
             await self._wind_up()
             await asyncio.sleep(0)
             for left in asyncio.all_tasks() - {asyncio.current_task()}:
                 self._wrong(f"{self.name}: a task is left: {left!r}")
 
-        self.loop.thaw()
-        await self._within(_STOP_S, "stop", finish)
-        self.loop.close()
+        loop.thaw()
+        task = loop.life.finishing = loop.life.finishing or loop.create_task(finish())
+        if not task.done():
+            task.add_done_callback((done := running_loop().create_future()).set_result)
+            await asyncio.wait([done], timeout=_STOP_S)
+        if not task.done():
+            raise Stuck(f"{self.name} has not stopped in {_STOP_S:g} s\n{waits_of(loop)}")
+        task.result()
+        loop.close()
         loop_io.sweep()
-
-    async def _within(self, seconds: float, what: str, work: Callable[[], Awaitable[Any]]) -> Any:
-        """Run something on the member's loop, and wait for it on the caller's."""
-        done, task = running_loop().create_future(), self.loop.create_task(_call(work))
-        task.add_done_callback(done.set_result)
-        await asyncio.wait([done], timeout=seconds)
-        if not done.done():
-            raise Stuck(f"{self.name} has not finished '{what}' in {seconds:g} s\n{waits_of(self.loop)}")
-        return task.result()
-
-
-class Process(BaseProcess):
-    """A member of the soak, with the methods of the soak's `Process`."""
-
-    def __init__(self, host: str, task: Part, network: Network, wrong: Callable[[str], None]) -> None:
-        super().__init__(host, task.name, task.folder, network, wrong)
-        self._first_task = task
-
-    @property
-    def task(self) -> Part:
-        """The part of the present life, or else of the next."""
-        return replace(self._first_task, life=self._first_task.life + self.ended_lives, folder=self.folder)
-
-    async def start(self) -> None:
-        """Begin a life, and return when the member runs."""
-        self.begin()
-        loop = self.loop
-        part = loop.life.part = replace(self.task, listen=self.listen)
-        self._started, self._stopping = loop.create_future(), loop.create_future()
-        self._main = loop.create_task(self._live(part, self._started, self._stopping))
-        await self._within(_ANSWER_S, "start", lambda: _first_of(self._started, self._main))
-
-    async def _live(self, part: Part, started: asyncio.Future[Member], stopping: asyncio.Future[None]) -> None:
-        member = Member(part)
-        async with member.running():
-            started.set_result(member)
-            await stopping
-
-    async def _wind_up(self) -> None:
-        self._stopping.set_result(None)
-        await self._main
-
-    async def ask(self, name: str, *arguments: Any) -> Any:
-        """Give an order, and return the answer."""
-
-        async def obey() -> Any:
-            result = getattr(await self._started, f"do_{name}")(*arguments)
-            return await result if inspect.isawaitable(result) else result
-
-        return await self._within(_ANSWER_S, name, obey)
-
-    def signal(self, number: signal.Signals) -> None:
-        """Freeze or thaw it."""
-        (self.loop.freeze if number == signal.SIGSTOP else self.loop.thaw)()
-
-
-async def _call(work: Callable[[], Awaitable[Any]]) -> Any:
-    return await work()
-
-
-async def _first_of(*futures: asyncio.Future[Any]) -> None:
-    for each in (await asyncio.wait(futures, return_when=asyncio.FIRST_COMPLETED))[0]:
-        each.result()
 
 
 def waits_of(loop: Loop) -> str:

@@ -13,7 +13,7 @@ from multiprocessing.connection import Connection, wait
 from tests.sim.mesh.plan import Plan
 from tests.sim.mesh.simulation import Outcome, Simulation
 
-_PROBLEMS_SHOWN = 10
+_PROBLEMS_SHOWN = 4
 
 
 def fix_hashes() -> None:
@@ -51,16 +51,17 @@ def _run(plan: Plan, sender: Connection) -> None:
 
 def show(outcome: Outcome, events: int) -> None:
     """Print a line, and for a failure its problems and last events."""
-    seed, speed = outcome.plan.seed, outcome.seconds / max(outcome.cpu_seconds, 1e-3)
+    seed = outcome.plan.seed
     if outcome.problems:
-        print(*outcome.events[len(outcome.events) - events :], f"Seed {seed}: {outcome.plan}", sep="\n")
+        print(*outcome.events[max(len(outcome.events) - events, 0) :], f"Seed {seed}: {outcome.plan}", sep="\n")
+        print(*(f"  fault: {text}" for text in outcome.faults), sep="\n")
         print(*(f"  {text}" for text in outcome.problems[:_PROBLEMS_SHOWN]), sep="\n")
         is_usual = outcome.plan == Plan.draw(seed)
         replay = f"make sim SEED={seed}" if is_usual else f"python -m tests.sim.mesh {seed}, with the same options"
         print(f"{len(outcome.problems)} problems. To replay the run: {replay}")
     print(
         f"Seed {seed} {'FAILED' if outcome.problems else 'passed'}: {len(outcome.plan.seats)} members, "
-        f"{outcome.operations} operations and {outcome.faults} faults in {outcome.seconds:.0f} s, "
-        f"at {speed:.0f} times real speed. Digest {outcome.digest[:32]}",
+        f"{outcome.operations} operations and {len(outcome.faults)} faults in {outcome.seconds:.0f} s, "
+        f"for {outcome.cpu_seconds:.1f} s of CPU. Digest {outcome.digest[:32]}",
         flush=True,
     )

@@ -14,7 +14,7 @@ import tempfile
 import traceback
 import warnings
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial, wraps
 from pathlib import Path
@@ -26,8 +26,8 @@ from peercore import Mesh
 from peercore.base import clock
 from tests.sim.mesh import disk
 from tests.sim.mesh.network import Line, Network
-from tests.sim.mesh.process import BaseProcess, waits_of
-from tests.sim.mesh.world import ORIGIN, Loop, World, running_loop
+from tests.sim.mesh.process import Process, waits_of
+from tests.sim.mesh.world import ORIGIN, Event, Loop, World, running_loop
 
 _LINE = Line(delay_s=0.001)
 _POLL_S = 0.01
@@ -92,12 +92,6 @@ async def until(condition: Callable[[], Any], within: float = 60.0) -> float:
     return clock.monotonic() - begun
 
 
-class Event(asyncio.Event):
-    """An event for which the scenario and several members can wait. That of asyncio serves only one loop."""
-
-    _get_loop = staticmethod(running_loop)
-
-
 class Team:
     """The hosts of a scenario, with one member on each. `who` is a member or its host's name.
 
@@ -106,7 +100,7 @@ class Team:
     """
 
     def __init__(self, world: World, root: Path) -> None:
-        self.network, self.errors = _GrowingNetwork(world), []
+        self.network, self.errors = Network(world), []
         self._world, self._root, self._numbers = world, root, itertools.count()
         self._processes: dict[str, _Process] = {}
         self._records: list[tuple[str, logging.LogRecord]] = []
@@ -164,6 +158,16 @@ class Team:
         (loop := self._process(who).loop).freeze()
         try:
             yield
+        finally:
+            loop.thaw()
+
+    @contextmanager
+    def suspended(self, who: Any) -> Iterator[None]:
+        """Let a host sleep, as a closed laptop does. Its monotonic clock stands still, and no packet reaches it."""
+        (loop := self._process(who).loop).freeze(suspends=True)
+        try:
+            with self.network.cut(_host_of(who)):
+                yield
         finally:
             loop.thaw()
 
@@ -262,18 +266,7 @@ def _describe(error: BaseException) -> str:
     return "".join(described.format())
 
 
-class _GrowingNetwork(Network):
-    """A scenario adds hosts as it goes, and a cut must hold for those that come later too."""
-
-    def cut(self, host: str) -> AbstractContextManager[None]:
-        return self.dropping([host], ["*"])
-
-    def passes(self, sender: str, receiver: str) -> bool:
-        is_cut = (sender, "*") in self._dropped or (receiver, "*") in self._dropped
-        return not is_cut and super().passes(sender, receiver)
-
-
-class _Process(BaseProcess):
+class _Process(Process):
     """Runs the objects that a scenario makes. recipe: the options of the last one."""
 
     recipe: dict[str, Any]
@@ -282,7 +275,7 @@ class _Process(BaseProcess):
         if not self.is_running:
             self.begin()
             self._made, self.loop.calls = [], set()
-        with _inside(self.loop):
+        with self.loop.entered():
             self._made.append(build())
         return _Proxy(self._made[-1], self.loop)
 
@@ -302,18 +295,6 @@ class _Process(BaseProcess):
 
 
 # -- calls from one loop into another
-
-
-@contextmanager
-def _inside(loop: Loop) -> Iterator[None]:
-    """Let code find a member's loop, and through it that member's clock, disk and host."""
-    outer = asyncio._get_running_loop()
-    asyncio._set_running_loop(loop)
-    try:
-        yield
-    finally:
-        asyncio._set_running_loop(outer)
-        loop.call_soon(bool)  # the core may have got work, which only a turn of the loop notices
 
 
 async def _await_on(loop: Loop, awaitable: Awaitable[Any]) -> Any:
@@ -359,7 +340,7 @@ def _unwrap(value: Any) -> Any:
 def _forward(operation: Callable[..., Any]) -> Callable[..., Any]:
     def method(proxy: _Proxy, /, *arguments: Any, **options: Any) -> Any:
         loop, options = proxy._proxy_loop, {name: _unwrap(value) for name, value in options.items()}
-        with _inside(loop):
+        with loop.entered():
             result = operation(proxy._proxy_target, *map(_unwrap, arguments), **options)
         is_pending = isinstance(result, Coroutine) or (asyncio.isfuture(result) and operation is not getattr)
         return _await_on(loop, result) if is_pending else _wrap(result, loop)

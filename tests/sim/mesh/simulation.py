@@ -1,37 +1,45 @@
-"""One run of a plan, judged by the soak's ledger."""
+"""One run of a plan: rounds of work and faults, with a rest after each, and the judge's verdict."""
 
 from __future__ import annotations
 
 import asyncio
 import gc
 import logging
+import os
 import re
 import sys
 import tempfile
 import time
 import traceback
 from collections import Counter
-from dataclasses import dataclass
+from collections.abc import Iterator
+from dataclasses import dataclass, field
 from pathlib import Path
 from types import SimpleNamespace
 
 from peercore.mesh.tasks import wire as task_wire
-from tests.sim.mesh import disk
-from tests.sim.mesh.network import Network
-from tests.sim.mesh.plan import Plan
-from tests.sim.mesh.trouble import SimulatedTeam
+from tests.sim.mesh import disk, surface
+from tests.sim.mesh.judge.faults import APART, DOWN, recovered_at
+from tests.sim.mesh.judge.judge import Finding, Judge
+from tests.sim.mesh.judge.records import Provoked, now
+from tests.sim.mesh.plan import WORK, Plan
+from tests.sim.mesh.program.program import Program
+from tests.sim.mesh.trouble import Trouble
 from tests.sim.mesh.world import ORIGIN, World
-from tests.soak import journal
-from tests.soak.mesh.ledger import MeshLedger
-from tests.soak.mesh.member import Part, Tracebacks
-from tests.soak.mesh.seats import FOUNDER
 
-_COLLECT_EVERY_S = 60.0
+_COLLECT_EVERY_S = 120.0
+_CALM_S = 10.0
+"""Of work without faults, before and after those of each round."""
+_REST_S = 150.0
+"""Within it, the mesh must have come to rest."""
 
 
 @dataclass
 class Outcome:
-    """What is known after a run. seconds: simulated ones. events: the last of them."""
+    """What is known after a run. seconds: simulated ones. events: the last of them.
+
+    judged: the number of cases of each rule. used: how often the program has used each public method and option.
+    """
 
     plan: Plan
     problems: list[str]
@@ -39,92 +47,122 @@ class Outcome:
     seconds: float = 0.0
     cpu_seconds: float = 0.0
     operations: int = 0
-    faults: int = 0
+    faults: tuple[str, ...] = ()
     events: tuple[str, ...] = ()
+    judged: Counter[str] = field(default_factory=Counter)
+    used: Counter[str] = field(default_factory=Counter)
 
 
 class Simulation(logging.Handler):
     """It replaces the clock, the randomness and the disk of the whole process, which can do nothing else afterwards."""
 
+    program: Program
+
     def __init__(self, plan: Plan) -> None:
         super().__init__()
-        self._plan, self.world, self.ledger = plan, World(plan.seed), MeshLedger()
-        self._problems: list[str] = []
-        self.operations, self._faults = 0, Counter[str]()
+        self._plan, self.world = plan, World(plan.seed)
+        self._judge, self._used = Judge(self.world), surface.watch()
         disk.install()
-        journal.write = self._on_line
-        task_wire.traceback = SimpleNamespace(format_exception=_format_without_folders)
-        logging.getLogger().handlers = [self, Tracebacks(logging.ERROR)]
+        task_wire.traceback = SimpleNamespace(format_exception=_format_without_places)
+        logging.getLogger().handlers = [self]
         logging.getLogger("peercore").setLevel(logging.INFO)
-        sys.unraisablehook = lambda what: self._wrong(f"unraisable: {what.exc_value!r} in {what.object!r}")
+        sys.unraisablehook = lambda what: self._judge.wrong(f"unraisable: {what.exc_value!r} in {what.object!r}")
         gc.disable()  # when it runs would depend on what the process has done before
 
     def run(self) -> Outcome:
         """Run the plan, until something is wrong."""
-        world, begun = self.world, time.process_time()
+        world, judge, begun, home = self.world, self._judge, time.process_time(), Path.cwd()
         # In memory, since the simulated disk decides what a sync takes.
-        with tempfile.TemporaryDirectory(
-            prefix="sim-", dir="/dev/shm" if Path("/dev/shm").is_dir() else None
-        ) as folder:
+        with tempfile.TemporaryDirectory(prefix="sim-", dir="/dev/shm" if Path("/dev/shm").is_dir() else None) as root:
+            os.chdir(root)  # errors name files and travel, so the folder needs a path that is the same in each run
             try:
-                world.run(self._direct(Path(folder)))
+                world.run(self._direct(Path("/proc/self/cwd")))
             except Exception:
-                self._wrong(f"the run has ended early: {traceback.format_exc(limit=-8)}")
-        figures = world.now - ORIGIN, time.process_time() - begun, self.operations, self._faults.total()
-        return Outcome(self._plan, self._problems, world.digest(), *figures, tuple(world.events))
+                judge.wrong(f"the run has ended early: {traceback.format_exc(limit=-8)}")
+            os.chdir(home)
+        figures = world.now - ORIGIN, time.process_time() - begun, len(self.program.operations)
+        story = tuple(map(str, self.program.faults)), tuple(world.events)
+        return Outcome(self._plan, judge.problems, world.digest(), *figures, *story, judge.judged, self._used)
 
-    async def _direct(self, folder: Path) -> None:
-        plan, world = self._plan, self.world
-        first = Part(FOUNDER, 0, plan.seed, str(folder / FOUNDER), None, plan.pace, plan.seats)
-        team = SimulatedTeam(Network(world), self.ledger, first, self._wrong)
-        self._faults = team.counts
-        collecting = asyncio.create_task(_collect_garbage())
-        await team.start()
-        for number in range(plan.rounds):
-            await team.ask_all("stir")
-            await team.trouble(f"{plan.seed} {number}", plan.intervals, world.now + plan.round_s)
-            world.note("the mesh comes to rest")
-            calm_since = world.now
-            _, disputes = await team.settle()
-            self._problems += [f"at rest, {text}" for text in disputes + await team.compare_histories()]
-            if not self._problems:
-                await team.call_in_calm(calm_since)
-            self._problems += self.ledger.faults()
-            if self._problems:
-                return
-            self.at_rest(team)
-        await team.stop()
-        collecting.cancel()
-        gc.collect()
+    async def _direct(self, root: Path) -> None:
+        plan = self._plan
+        program = self.program = Program(plan, self.world, self._judge, root)
+        trouble = Trouble(program)
+        program.spawn(_collect_garbage())
+        await program.members.found()
+        await self._recover()
+        for subject in program.subjects.values():
+            await subject.prepare()
+        for _ in range(plan.rounds):
+            working = program.spawn(program.keep_working())
+            await asyncio.sleep(_CALM_S)
+            await trouble.bring(plan.round_s)
+            working.cancel()
+            await self._rest()
+            for _ in range(plan.absences if any(WORK[kind].lasts for kind in plan.work) else 0):
+                await trouble.keep_a_sender_away(self._rest)
+                await self._rest()
+            working = program.spawn(program.keep_working())
+            await asyncio.sleep(_CALM_S)
+            working.cancel()
+            await self._rest()
+            self.after_round()
+        for host in program.hosts:
+            host.retire()
+        await program.until(lambda: not any(host.is_running for host in program.hosts), "all have stopped")
+        for subject in program.subjects.values():
+            self._judge.take(subject.rules.in_hindsight())
+        gc.collect()  # which reports the exceptions that nobody has retrieved
 
-    def at_rest(self, team: SimulatedTeam) -> None:
-        """Called after each round that has passed."""
+    def after_round(self) -> None:
+        """Called at the last rest of each round."""
 
-    def _wrong(self, text: str) -> None:
-        self.world.is_over = True
-        text = text.replace(" | ", "\n    ")  # the journal has a traceback on one line
-        self._problems.append(f"at {self.world.now - ORIGIN:.3f}, {text}")
+    async def _recover(self) -> None:
+        """Wait until no fault that has ended excuses anything any more."""
+        program = self.program
+        await program.until(self._is_up, "all members have started")
+        ends = [recovered_at(fault) for fault in program.faults if fault.kind in DOWN + APART and fault.ended < now()]
+        await asyncio.sleep(max(ends) - now())
 
-    def _on_line(self, line: str) -> None:
-        life = getattr(asyncio._get_running_loop(), "life", None)
-        mark, _, rest = line.partition(" ")
-        if mark == journal.WRONG:
-            self._wrong(f"{life and life.part.name}: {rest}")
-        elif not life.is_over:
-            self.operations += mark == journal.SENDING
-            self.world.trace(line.encode())
-            self.world.note(f"{life.part.name} {line}")
-            self.ledger.note(life.part.name, life.part.life, mark, *rest.split(" "))
+    def _is_up(self) -> bool:
+        """A member without a folder has to join again, and the one that could admit it may be kept down."""
+        team = self.program.team()
+        is_whole = not any(host.is_kept_down for host in team)
+        return all(host.app.is_running for host in team if not host.is_kept_down and (host.folder or is_whole))
+
+    async def _rest(self) -> None:
+        self.world.note("the mesh comes to rest")
+        await self._recover()
+        for subject in self.program.subjects.values():
+            await subject.before_rest()
+        begun = now()
+        while now() < begun + _REST_S and not all(holds for _, holds, *_ in self._findings_at_rest()):
+            await asyncio.sleep(1 + (now() - begun) / 10)
+        self._judge.take(self._findings_at_rest())
+        await asyncio.sleep(0)  # a problem ends the run here
+
+    def _findings_at_rest(self) -> Iterator[Finding]:
+        yield "all-start", self._is_up(), "a member does not stay up"
+        for app in (host.app for host in self.program.hosts):
+            yield "waits-end", not app.under_way, *list(app.under_way)[:5]
+        for subject in self.program.subjects.values():
+            yield from subject.rules.at_rest()
 
     def emit(self, record: logging.LogRecord) -> None:
-        life = getattr(asyncio._get_running_loop(), "life", None)
-        if life and not life.is_over:
-            self.world.note(f"{life.part.name} logs: {record.getMessage()}")
+        app = getattr(asyncio._get_running_loop(), "app", None)
+        if app and app.is_killed:
+            return
+        error = record.exc_info and record.exc_info[1]
+        if app:
+            app.log.append((now(), record.levelno, text := record.getMessage() + (f": {error!r}" if error else "")))
+            self.world.note(f"{app} logs: {text}")
+        if error and record.levelno >= logging.ERROR and not isinstance(error, Provoked):
+            self._judge.wrong(f"{app} logs: {self.format(record)}")
 
 
-def _format_without_folders(error: BaseException) -> list[str]:
-    """A failed task's traceback is sent, so the length of the checkout's path would change the times of a run."""
-    return [re.sub(r'File ".*/', 'File "', text) for text in traceback.format_exception(error)]
+def _format_without_places(error: BaseException) -> list[str]:
+    """A failed task's traceback is sent, so the checkout's path and Python's version would change a run."""
+    return [re.sub(r'(?s)File ".*, in (\S+).*', r"in \1\n", text) for text in traceback.format_exception(error)]
 
 
 async def _collect_garbage() -> None:

@@ -1,192 +1,207 @@
-"""The faults that only a simulator can bring, beside those of the soak."""
+"""Brings the faults of a plan: at random, at the moments that the promises speak of, and as a sender's absence."""
 
 from __future__ import annotations
 
 import asyncio
-import random
-from collections.abc import AsyncIterator, Callable
-from contextlib import AsyncExitStack, asynccontextmanager, nullcontext
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import AbstractContextManager, ExitStack, contextmanager
 from dataclasses import replace
-from functools import partial
 from pathlib import Path
-from typing import Any
 
-from peercore.base import clock
-from tests.sim.mesh import plan
-from tests.sim.mesh.network import Line, Network
-from tests.sim.mesh.process import Process
-from tests.soak.faults import CUT, FREEZE, FULL_DISK, KILL, STEP, recur
-from tests.soak.mesh.ledger import RECOVERY_S, MeshLedger
-from tests.soak.mesh.member import Part
-from tests.soak.mesh.seats import FOUNDER, REPLACEABLE, STEADY, VISITOR
-from tests.soak.mesh.team import REPLACE, RESTART, Team, last, together
+from tests.sim.mesh.judge import faults as kinds
+from tests.sim.mesh.judge.faults import CUT, KILL, POWER, STOP, hits
+from tests.sim.mesh.judge.records import now
+from tests.sim.mesh.program.app import App, Step
+from tests.sim.mesh.program.host import Host
+from tests.sim.mesh.program.program import Program
 
+_ROLL = "restart-all"
+_LONGEST_S = 45.0
+"""Long enough to be taken for dead, and to be forgotten if the member has no folder."""
 _LARGEST_STEP_S = 6 * 3600.0
 """Less than the life of a ticket."""
-_CALM_CALLS = 12
-"""Of each member in each round, which is enough to reach all others."""
+_PIECES_BEFORE_AN_ABSENCE = 8
 
 
-class SimulatedTeam(Team):
-    """Faults of one process come one at a time. Those of the network, the disks and the clocks overlap them."""
+class Trouble:
+    """Faults overlap freely, except that a host has one of each kind at a time."""
 
-    def __init__(self, network: Network, ledger: MeshLedger, first: Part, wrong: Callable[[str], None]) -> None:
-        super().__init__(network, ledger, first, lambda seat, part: Process(seat, part, network, wrong), wrong)
-        self._world, self._dice = network.world, network.world.dice("faults")
-        self._lines = {seat: Line(0.0001 * 400 ** self._dice.random()) for seat in first.seats}
-        network.lines.update(self._lines)
+    _AIMED = STOP, KILL, POWER, CUT, kinds.FREEZE, kinds.SUSPEND, kinds.RESET, kinds.FULL_DISK
+    KINDS = (
+        *(*_AIMED, _ROLL, kinds.MOVE, kinds.RESTORE, kinds.SLOW_DISK, kinds.STEP),
+        *(kinds.PARTITION, kinds.ONE_WAY, kinds.REFUSE, kinds.SLOW_LINE, kinds.LOSSY_LINE),
+    )
 
-    async def trouble(self, seed: str, intervals: dict[str, float], until: float) -> None:
-        """Bring each kind of fault at its interval until that time. None outlasts the call."""
-        everybody = list(self._seats)
-        mortals = [name for name, seat in self._seats.items() if seat.fate != STEADY]
-        with_disk = [name for name in everybody if name != VISITOR]
-        faults: dict[str, tuple[Any, list[str] | None]] = {
-            KILL: (partial(self._interrupt, KILL), mortals),
-            RESTART: (partial(self._interrupt, RESTART), mortals),
-            plan.POWER: (self._lose_power, mortals),
-            plan.MOVE: (self._move, mortals),
-            plan.ROLL: (partial(self._restart_all, mortals), None),
-            FREEZE: (self._freeze, everybody),
-            CUT: (self._cut, everybody),
-            plan.PARTITION: (partial(self._partition, plan.PARTITION), None),
-            plan.ONE_WAY: (partial(self._partition, plan.ONE_WAY), None),
-            plan.RESET: (self._reset, everybody),
-            plan.REFUSE: (self._refuse, everybody),
-            plan.SLOW_LINE: (partial(self._spoil_line, plan.SLOW_LINE), everybody),
-            plan.LOSSY_LINE: (partial(self._spoil_line, plan.LOSSY_LINE), everybody),
-            FULL_DISK: (self._fill_disk, with_disk),
-            plan.SLOW_DISK: (self._slow_disk, with_disk),
-            plan.RESTORE: (self._restore, mortals),
-            STEP: (self._step_clock, everybody),
-        }
-        if any(seat.fate == REPLACEABLE for seat in self._seats.values()):
-            faults[REPLACE] = self._replace, None
+    def __init__(self, program: Program) -> None:
+        self._program, self._network, self._faults = program, program.network, program.faults
+        self._dice = program.world.dice("faults")
+        self._moments = [name for subject in program.subjects.values() for name in subject.moments]
+        self._lasting: list[asyncio.Task[None]] = []
 
-        async def bring(kind: str, dice: random.Random, share: float) -> None:
-            fault, seats = faults[kind]
-            victim = [dice.choice(seats)] if seats else []
-            self._world.note(f"fault: {kind} {' '.join(victim)} {share:.2f}")
-            await fault(*victim, share)
-            self._world.note(f"fault over: {kind} {' '.join(victim)}")
+    async def bring(self, seconds: float) -> None:
+        """Begin faults for so long, and return when all have ended."""
+        plan, dice, end = self._program.plan, self._dice, now() + seconds
+        # The promises speak most of the ends of processes and of cuts.
+        weights = [weight * (3 if kind in (STOP, KILL, CUT) else 1) for kind, weight in plan.faults.items()]
+        while plan.faults and now() + (pause := dice.expovariate(1 / plan.fault_every_s)) < end:
+            await asyncio.sleep(pause)
+            (kind,) = dice.choices([*plan.faults], weights)
+            if kind in self._AIMED and self._moments and dice.random() < 0.7:
+                self._aim(kind)
+            else:
+                self._strike(kind, dice.choice(self._program.team()))
+        await asyncio.sleep(end - now())
+        self._program.aims.clear()
+        await asyncio.gather(*self._lasting)
+        self._lasting.clear()
 
-        plans = []
-        for kind in filter(faults.__contains__, intervals):
-            dice = random.Random(f"{seed} {kind}")
-            plans.append(recur({kind: partial(bring, kind, dice)}, dice, intervals[kind], until, self.counts))
-        await together(*plans, asyncio.sleep(until - clock.monotonic()))
+    def _aim(self, kind: str) -> None:
+        aims = self._program.aims
+        free = [name for name in self._moments if name not in aims]  # a moment may never come in this run
+        aims[self._dice.choice(free or self._moments)] = lambda host: self._strike(kind, host)
 
-    async def call_in_calm(self, since: float) -> None:
-        """Let all members call each other once the faults, which ended at that time, excuse no failure any more."""
-        await asyncio.sleep(since + RECOVERY_S + 1 - clock.monotonic())
-        await self.ask_all("call_around", _CALM_CALLS)
-
-    @asynccontextmanager
-    async def _disturbing(self, seats: list[str]) -> AsyncIterator[None]:
-        """Enter a fault's time in the ledger, without waiting for the other faults of these seats."""
-        begun, names = clock.monotonic(), [self.members[seat].name for seat in seats]
-        yield
-        for name in dict.fromkeys(names + [self.members[seat].name for seat in seats]):
-            self._ledger.disturb(name, begun, clock.monotonic())
-
-    # -- processes
-
-    async def _lose_power(self, seat: str, share: float) -> None:
-        async with self._fault(plan.POWER, seat):
-            await self.members[seat].kill(loses_power=True)
-            self._ledger.lose_power(self.members[seat].name, self.members[seat].task.life - 1)
-            await last(share)
-            await self._return(seat)
-
-    async def _restore(self, seat: str, share: float) -> None:
-        """Back a running member's folder up, and later replace the whole folder with that backup."""
-        if seat == VISITOR:
+    def _strike(self, kind: str, host: Host) -> None:
+        """Begin a fault at this instant, which may be in the middle of that host's code."""
+        seconds = _LONGEST_S * self._dice.random() ** 3
+        stories = {_ROLL: self._restart_all, kinds.MOVE: self._move, kinds.RESTORE: self._restore}
+        if "." in kind:
+            rest = self._program.method_of(kind)(seconds)
+        elif kind not in kinds.DOWN and hits(host, [kind], now(), now()):
             return
-        async with self._busy[seat]:
-            member = self.members[seat]
-            backup = Path(f"{member.task.folder}.backup-{self.counts[plan.RESTORE]}")
-            member.disk.copy(Path(member.task.folder), backup)
-            self._ledger.back_up(member.name, member.task.life)
-            await last(share)
-        async with self._fault(plan.RESTORE, seat):
-            # The founder may be alone in knowing of a removal, which a restore would undo.
-            if member is self.members[seat] and not (seat == FOUNDER and self._ledger.has_pending_removal()):
-                await member.kill()
-                self._ledger.restore(member.name, member.task.life - 1)
-                member.disk.restore(Path(member.task.folder), backup)
-                await self._return(seat)
+        elif kind in stories:
+            rest = stories[kind](host, seconds)
+        else:
+            (stack := ExitStack()).enter_context(self._state(kind, host))
+            rest = _close_after(seconds, stack)
+        self._lasting.append(self._program.spawn(rest))
 
-    async def _move(self, seat: str, share: float) -> None:
-        """Restart a member at another address. The founder stays, since the open tickets name it."""
-        if seat != FOUNDER:
-            async with self._fault(plan.MOVE, seat):
-                await self.members[seat].stop()
-                self._network.addresses[seat] = f"{seat}-{next(self._network.numbers)}"
-                await last(share)
-                await self._return(seat)
+    def _state(self, kind: str, host: Host) -> AbstractContextManager[None]:
+        if kind in kinds.DOWN:
+            return host.kept_down(kind)
+        if kind in kinds.STILL:
+            return self._stand_still(kind, host)
+        if kind in (kinds.PARTITION, kinds.ONE_WAY):
+            return self._partition(kind)
+        return self._spoil(kind, host)
 
-    async def _restart_all(self, seats: list[str], share: float) -> None:
-        """Stop all that may stop in one order, and start them in another."""
-        async with AsyncExitStack() as stack:
-            for seat in reversed(seats):  # the founder last, as a replacement takes their locks
-                await stack.enter_async_context(self._fault(plan.ROLL, seat))
-            for action in (lambda seat: self.members[seat].stop(), self._return):
-                await together(*(_after(self._dice.uniform(0, 10 * share), action, seat) for seat in seats))
+    @contextmanager
+    def _stand_still(self, kind: str, host: Host) -> Iterator[None]:
+        with ExitStack() as stack:
+            if host.app.is_running and not host.loop.is_frozen:
+                stack.enter_context(self._faults.lasting(kind, host))
+                host.loop.freeze(suspends=kind == kinds.SUSPEND)
+                stack.callback(host.loop.thaw)
+                if kind == kinds.SUSPEND:
+                    stack.enter_context(self._network.cut(host.name))
+            yield
 
-    # -- the network
+    @contextmanager
+    def _partition(self, kind: str) -> Iterator[None]:
+        hosts = self._dice.sample(self._program.hosts, len(self._program.hosts))
+        split, end = sorted(self._dice.sample(range(1, len(hosts) + 1), 2))
+        ones, others = hosts[:split], hosts[split:end]  # the rest reach both sides
+        with ExitStack() as stack:
+            for near, far in ((ones, others), (others, ones)):
+                for host in near:
+                    stack.enter_context(self._faults.lasting(kind, host, far))
+                if near is ones or kind == kinds.PARTITION:
+                    stack.enter_context(self._network.dropping([*map(str, near)], [*map(str, far)]))
+            yield
 
-    async def _partition(self, kind: str, share: float) -> None:
-        seats = self._dice.sample(list(self._seats), len(self._seats))
-        split, end = sorted(self._dice.sample(range(1, len(seats) + 1), 2))
-        ones, others = seats[:split], seats[split:end]  # the rest reach both sides
-        backwards = (others, ones) if kind == plan.PARTITION else ([], [])
-        async with self._disturbing(ones + others):
-            with self._network.dropping(ones, others), self._network.dropping(*backwards):
-                await last(share)
+    @contextmanager
+    def _spoil(self, kind: str, host: Host) -> Iterator[None]:
+        """Spoil a host's line, disk or clock."""
 
-    async def _reset(self, seat: str, share: float) -> None:
-        """It excuses nothing, since a link resumes on its next connection."""
-        self._network.reset(seat)
+        def set_for_now(thing: object, name: str, value: object) -> None:
+            stack.callback(setattr, thing, name, getattr(thing, name))
+            setattr(thing, name, value)
 
-    async def _refuse(self, seat: str, share: float) -> None:
-        async with self._disturbing([seat]):
-            with self._network.refusing(seat):
-                if self._dice.random() < 0.5:
-                    self._network.reset(seat)
-                await last(share)
+        def set_line(fields: dict[str, float]) -> None:
+            network.lines[host.name] = replace(network.lines[host.name], **fields)
 
-    async def _spoil_line(self, kind: str, seat: str, share: float) -> None:
-        badness, lines = self._dice.random(), self._network.lines
-        slow = {"delay_s": badness, "bytes_per_s": 125_000 * 10 ** (1 - badness)}
-        changes = slow if kind == plan.SLOW_LINE else {"loss": 0.2 * badness}
-        async with self._disturbing([seat]):
-            lines[seat] = replace(lines[seat], **changes)
-            await last(share)
-            lines[seat] = replace(lines[seat], **{name: getattr(self._lines[seat], name) for name in changes})
+        network, badness = self._network, self._dice.random()
+        with self._faults.lasting(kind, host), ExitStack() as stack:
+            match kind:
+                case kinds.CUT:
+                    stack.enter_context(network.cut(host.name))
+                case kinds.RESET:
+                    network.reset(host.name)
+                case kinds.REFUSE:
+                    stack.enter_context(network.refusing(host.name))
+                    if badness > 0.5:
+                        network.reset(host.name)
+                case kinds.SLOW_LINE | kinds.LOSSY_LINE:
+                    slow = {"delay_s": badness, "bytes_per_s": 125_000 * 10 ** (1 - badness)}
+                    set_line(changes := slow if kind == kinds.SLOW_LINE else {"loss": 0.2 * badness})
+                    stack.callback(set_line, {name: getattr(host.usual_line, name) for name in changes})
+                case kinds.FULL_DISK:
+                    set_for_now(host.disk, "is_full", host.seat.has_folder)
+                case kinds.SLOW_DISK:
+                    set_for_now(host.disk, "sync_s", 0.02 * 25**badness)
+                case kinds.STEP:
+                    set_for_now(host, "clock_error", self._dice.choice((-1, 1)) * _LARGEST_STEP_S**badness)
+            yield
 
-    # -- disks and clocks, which excuse no call
+    async def _restore(self, host: Host, seconds: float) -> None:
+        """Back a running member's folder up, and later replace the whole folder with that backup."""
+        if not (host.folder and host.app.is_running):
+            return
+        fault = self._faults.begin(kinds.RESTORE, host)
+        host.disk.copy(Path(host.folder), backup := Path(f"{host.folder}.backup-{fault.begun}"))
+        await asyncio.sleep(seconds)
+        if host.app.is_running and self._program.members.may_restore(host, fault.begun):
+            host.end(KILL)
+            host.disk.restore(Path(host.folder), backup)
+            self._faults.end(fault)
+        else:
+            self._faults.remove(fault)
+            host.faults.remove(fault)
 
-    async def _fill_disk(self, seat: str, share: float) -> None:
-        """The member may be killed or restarted meanwhile, except the founder, which also has to admit and remove."""
-        async with self._busy[seat] if seat == FOUNDER else nullcontext():
-            (member := self.members[seat]).disk.is_full = True
-            self._ledger.fill_disk(member.name, member.task.life)
-            await last(share)
-            member.disk.is_full = False
-            self._ledger.free_disk(member.name, member.task.life, clock.monotonic())
+    async def _move(self, host: Host, seconds: float) -> None:
+        """Restart a member at another address. Admins and hubs stay, since the open tickets name them."""
+        if not (host.seat.is_admin or host.seat.is_hub):
+            with self._faults.lasting(kinds.MOVE, host), host.kept_down(STOP):
+                await self._program.until(lambda: not host.is_running, f"{host} has stopped")
+                self._network.addresses[host.name] = f"{host}-{next(self._network.numbers)}"
+                await asyncio.sleep(seconds)
 
-    async def _slow_disk(self, seat: str, share: float) -> None:
-        usual = (disk := self.members[seat].disk).sync_s
-        disk.sync_s = 0.02 * 25 ** self._dice.random()
-        await last(share)
-        disk.sync_s = usual
+    async def _restart_all(self, _: Host, seconds: float) -> None:
+        """Stop all in one order, and start them in another."""
 
-    async def _step_clock(self, seat: str, share: float) -> None:
-        (member := self.members[seat]).clock_error = self._dice.choice((-1, 1)) * _LARGEST_STEP_S ** self._dice.random()
-        await last(share)
-        member.clock_error = 0.0
+        async def restart(host: Host) -> None:
+            await asyncio.sleep(first := self._dice.uniform(0, seconds / 2))
+            with host.kept_down(STOP):
+                await asyncio.sleep(self._dice.uniform(seconds / 2, seconds) - first)
+
+        await asyncio.gather(*map(restart, self._program.team()))
+
+    async def keep_a_sender_away(self, rest: Callable[[], Awaitable[None]]) -> None:
+        """Let a member leave something for one that is down, and be down itself until that one has been judged."""
+
+        async def work_and_go(app: App) -> None:
+            for _ in range(_PIECES_BEFORE_AN_ABSENCE):
+                await program.do_work(Step(app), must_last=True)
+            if dice.random() < 0.6:
+                await asyncio.sleep(3)  # which lets the others take their copies
+            app.check_alive()
+            absence.enter_context(app.host.kept_down(dice.choice((STOP, KILL, POWER))))
+
+        program, dice = self._program, self._dice
+        # Hubs are what bridges an absence, so they are the last choice.
+        hosts = sorted(program.team(), key=lambda host: dice.random() + 0.8 * host.seat.is_hub)
+        receiver = next(host for host in hosts if host.folder)
+        sender = next(host for host in hosts if host is not receiver)
+        with ExitStack() as absence:
+            with receiver.kept_down(dice.choice((STOP, KILL))):
+                await asyncio.sleep(3 * dice.random())
+                await program.until(lambda: sender.app.is_running, f"{sender} runs")
+                program.receiver = receiver
+                await program.run_on(app := sender.app, work_and_go(app))
+                program.receiver = None
+                await program.until(lambda: app.ended_at < now(), f"{app} has ended")
+            await rest()
 
 
-async def _after(seconds: float, action: Callable[[str], Any], seat: str) -> None:
+async def _close_after(seconds: float, stack: ExitStack) -> None:
     await asyncio.sleep(seconds)
-    await action(seat)
+    stack.close()

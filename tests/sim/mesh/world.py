@@ -11,7 +11,8 @@ import math
 import random
 import select
 from collections import deque
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterator
+from contextlib import contextmanager
 from functools import partial
 from typing import Any
 
@@ -24,7 +25,7 @@ _EPOCH = 1.8e9
 _TURN_S = 20e-6
 """What one iteration of a loop takes. Without it, code that polls the clock would never see it move."""
 _MAX_TURNS = 100_000
-_KEPT_EVENTS = 5000
+_KEPT_EVENTS = 50_000
 
 _numbers = itertools.count()
 
@@ -42,14 +43,13 @@ class World:
         self.runnable: deque[Loop] = deque()
         self._digest = hashlib.sha256()
         self._schedule: list[tuple[float, int, Callable[[], object]]] = []
-        self._native = clock.native = _core.ManualClock()
-        clock.monotonic = clock.uptime = lambda: self.now
+        self.lag = 0.0  # of the monotonic clock of the loop whose turn it is
+        clock.monotonic, clock.uptime = lambda: self.now - self.lag, lambda: self.now
         clock.wall = lambda: _EPOCH + self.now - ORIGIN + running_loop().clock_error()
         clock.wall_ns = lambda: int(clock.wall() * 1e9)
         randomness.source = self.dice("python")
         self._kept = _seed_libraries(self.dice("core"))
         asyncio.Task = _Task
-        self._native.advance_to(ORIGIN)
 
     def dice(self, purpose: str) -> random.Random:
         """Return a generator of its own, so that a change to one part of a run leaves the draws of the others alone."""
@@ -58,6 +58,15 @@ class World:
     def at(self, when: float, action: Callable[[], object]) -> None:
         """Do something outside all processes, as the network and the disks do."""
         heapq.heappush(self._schedule, (when, next(_numbers), action))
+
+    def enter(self, loop: Loop | None) -> None:
+        """Let code find a loop, and through it that process's clocks, disk and host."""
+        asyncio._set_running_loop(loop)
+        self.lag = loop.lag if loop else 0.0
+        if loop:
+            clock.native = loop.native
+        if loop and not loop.is_frozen:
+            loop.native.advance_to(self.now - loop.lag)
 
     def trace(self, data: bytes) -> None:
         """Let the digest cover something that has happened now."""
@@ -87,37 +96,54 @@ class World:
                 raise Stuck(f"the loop of {runnable[0].name} never rests")
             else:
                 self.now += _TURN_S
-                self._native.advance_to(self.now)
                 runnable.popleft().turn()
         if task.done():
             task.result()
 
 
 class Loop(asyncio.BaseEventLoop):
-    """An event loop that never waits: it tells the world when it has something to do."""
+    """An event loop that never waits: it tells the world when it has something to do.
+
+    lag: the seconds for which its host was suspended, and which its monotonic clock lacks.
+    """
 
     def __init__(self, world: World, name: str) -> None:
         self.name, self._world = name, world
         self.clock_error: Callable[[], float] = float
+        self.lag, self.native = 0.0, _core.ManualClock()
         self.is_frozen = self._is_queued = False
+        self._suspended_at: float | None = None
         self.driver: _core.LoopIo | None = None
         self._alarm = self._driver_due = math.inf
         self._timers: list[tuple[float, int, asyncio.TimerHandle]] = []
         self._poll = select.poll()
         super().__init__()
 
-    def freeze(self) -> None:
-        """Run nothing until `thaw`."""
-        self.is_frozen = True
+    def freeze(self, *, suspends: bool = False) -> None:
+        """Run nothing until `thaw`. suspends: the monotonic clock stands still too."""
+        self.is_frozen, self._suspended_at = True, self._world.now if suspends else None
 
     def thaw(self) -> None:
         """Go on."""
-        self.is_frozen = False
+        if self._suspended_at is not None:
+            self.lag += self._world.now - self._suspended_at
+        self.is_frozen, self._suspended_at = False, None
         self._wake()
+
+    @contextmanager
+    def entered(self) -> Iterator[None]:
+        """Run plain code as if it were this loop's turn."""
+        outer = asyncio._get_running_loop()
+        self._world.enter(self)
+        try:
+            yield
+        finally:
+            self._world.enter(outer)
+            self._wake()  # the core may have got work, which only a turn of the loop notices
 
     def turn(self) -> None:
         """Run one iteration, in asyncio's order: what is ready, then input, then the timers that are due."""
-        ready, timers, now = self._ready, self._timers, self._world.now
+        ready, timers, now = self._ready, self._timers, self._world.now - self.lag
         if self.is_frozen or self._closed:
             self._is_queued = False
             return
@@ -125,11 +151,11 @@ class Loop(asyncio.BaseEventLoop):
             ready.append(self._drain)
         while timers and timers[0][0] <= now:
             ready.append(heapq.heappop(timers)[2])
-        asyncio._set_running_loop(self)
+        self._world.enter(self)
         for _ in range(len(ready)):
             if not (handle := ready.popleft())._cancelled:
                 handle._run()
-        asyncio._set_running_loop(None)
+        self._world.enter(None)
         if self.driver:
             self._driver_due = now if self._poll.poll(0) else self.driver.next_deadline()
         while timers and timers[0][2]._cancelled:
@@ -139,7 +165,7 @@ class Loop(asyncio.BaseEventLoop):
             self._world.runnable.append(self)
             return
         self._is_queued = False
-        if due < self._alarm:
+        if (due := due + self.lag) < self._alarm:
             self._alarm = due
             self._world.at(due, partial(self._ring, due))
 
@@ -156,7 +182,7 @@ class Loop(asyncio.BaseEventLoop):
     # -- what asyncio and the core ask of a loop
 
     def time(self) -> float:
-        return self._world.now
+        return self._world.now - self.lag
 
     def is_running(self) -> bool:
         return not self.is_closed()
@@ -198,6 +224,12 @@ class Loop(asyncio.BaseEventLoop):
 def running_loop() -> Any:
     """Return the loop whose turn it is."""
     return asyncio.get_running_loop()
+
+
+class Event(asyncio.Event):
+    """An event for which several processes can wait. That of asyncio serves only one loop."""
+
+    _get_loop = staticmethod(running_loop)
 
 
 class _Numbered:

@@ -1,0 +1,95 @@
+"""The faults of a run. An excuse is always one of these: a kind, a host and a stretch of time."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Collection, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+from tests.sim.mesh.judge.records import now
+
+if TYPE_CHECKING:
+    from tests.sim.mesh.program.host import Host
+    from tests.sim.mesh.world import World
+
+JOIN, STOP, KILL, POWER, MOVE, RESTORE = "join", "stop", "kill", "power", "move", "restore"
+FREEZE, SUSPEND, CUT, PARTITION, ONE_WAY = "freeze", "suspend", "cut", "partition", "one-way"
+RESET, REFUSE, SLOW_LINE, LOSSY_LINE = "reset", "refuse", "slow", "lossy"
+FULL_DISK, SLOW_DISK, STEP = "full-disk", "slow-disk", "step"
+
+DOWN = JOIN, STOP, KILL, POWER
+"""Each lasts from the beginning of a life's end until the next life has started."""
+STILL = FREEZE, SUSPEND
+APART = *STILL, CUT, PARTITION, ONE_WAY, REFUSE, SLOW_LINE, LOSSY_LINE, MOVE
+"""These keep running members from each other. A reset does not, since a link resumes on its next connection."""
+
+_NEWS_S = 3.0
+"""Until all have heard that a member has started, or that it lives after a short silence."""
+_UNNOTICED_S, _RETRY_S = 2.0, 20.0
+"""After a longer silence a member may be taken for dead, and the others retry such a member every 15 s."""
+
+
+@dataclass(eq=False)
+class Fault:
+    """others: the hosts that a partition keeps from this one. A `RESTORE` lasts from the backup to the restore."""
+
+    kind: str
+    host: Host
+    begun: float
+    ended: float = math.inf
+    others: Collection[Host] | None = None
+
+    def __str__(self) -> str:
+        others = "" if self.others is None else f" from {' '.join(map(str, self.others))}"
+        return f"{self.kind} of {self.host}{others}, {self.begun:.3f} to {self.ended:.3f}"
+
+
+class Faults(list[Fault]):
+    """All faults so far."""
+
+    def __init__(self, world: World) -> None:
+        super().__init__()
+        self._world = world
+
+    def begin(self, kind: str, host: Host, others: Collection[Host] | None = None) -> Fault:
+        """Enter a fault that begins now."""
+        self.append(fault := Fault(kind, host, now(), others=others))
+        host.faults.append(fault)
+        self._world.note(f"fault: {kind} of {host}")
+        return fault
+
+    def end(self, fault: Fault) -> None:
+        """Enter that a fault ends now."""
+        fault.ended = now()
+        self._world.note(f"fault over: {fault}")
+
+    @contextmanager
+    def lasting(self, kind: str, host: Host, others: Collection[Host] | None = None) -> Iterator[Fault]:
+        """Enter a fault that lasts as long as the block."""
+        yield (fault := self.begin(kind, host, others))
+        self.end(fault)
+
+
+def hits(host: Host, kinds: Collection[str], since: float, until: float) -> list[Fault]:
+    """Return a host's faults of these kinds that were in force at some time in between."""
+    return [each for each in host.faults if each.begun <= until and since <= each.ended and each.kind in kinds]
+
+
+def between(one: Host, other: Host, since: float, until: float, kinds: Collection[str] = DOWN + APART) -> list[Fault]:
+    """Return the faults that can have kept two hosts from each other then, counting the time to recover from each."""
+    return [
+        each
+        for host, far in ((one, other), (other, one))
+        for each in hits(host, kinds, since - _RETRY_S, until)
+        if since <= recovered_at(each)
+        and (each.others is None or far in each.others)
+        and (one is not other or each.kind in DOWN + STILL)
+    ]
+
+
+def recovered_at(fault: Fault) -> float:
+    """Return the time from which a fault no longer excuses that its host is out of reach."""
+    is_quick = fault.kind in DOWN or (fault.kind != REFUSE and fault.ended - fault.begun < _UNNOTICED_S)
+    return fault.ended + (_NEWS_S if is_quick else _RETRY_S)

@@ -1,0 +1,85 @@
+"""Collects the findings of all rules. promises.md lists each rule with its promise and its excuses."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Iterator
+from typing import TYPE_CHECKING, Any
+
+from peercore.errors import NodeClosed, NotAllowed, NotPermitted
+from tests.sim.mesh.judge.faults import FULL_DISK, hits
+from tests.sim.mesh.judge.records import Operation, Run, now
+
+if TYPE_CHECKING:
+    from tests.sim.mesh.program.program import Program
+    from tests.sim.mesh.world import World
+
+Finding = tuple[Any, ...]
+"""A rule's name, whether the rule holds, and whatever describes the case. An excused case gives no finding."""
+
+_RUNS_SHOWN = 8
+
+
+class Rules:
+    """The records and the rules of one subject."""
+
+    def __init__(self, program: Program) -> None:
+        self.program = program
+
+    def at_rest(self) -> Iterator[Finding]:
+        """What must come about once work and faults have ended. It is asked until all holds, or time is up.
+
+        A host may be kept down meanwhile. What does not depend on that host is owed all the same.
+        """
+        return iter(())
+
+    def in_hindsight(self) -> Iterator[Finding]:
+        """What must have held all along. It is asked once, when the run is over."""
+        return iter(())
+
+
+class Judge:
+    """judged: how many cases each rule has had. A rule without a case has shown nothing."""
+
+    def __init__(self, world: World) -> None:
+        self.problems: list[str] = []
+        self.judged: Counter[str] = Counter()
+        self._world = world
+
+    def take(self, findings: Iterable[Finding]) -> None:
+        """Enter findings."""
+        for rule, holds, *about in findings:
+            self.judged[rule] += 1
+            if not holds:
+                self.wrong(f"{rule}: " + "\n    ".join(map(_describe, about)))
+
+    def wrong(self, text: str) -> None:
+        """Enter a problem, which ends the run."""
+        self._world.is_over = True
+        self.problems.append(f"at {now():.3f}, {text}")
+
+
+def is_own_doing(operation: Operation) -> bool:
+    """Return whether an error is one that any use of the mesh gets on a member that stops or was removed."""
+    app, error = operation.app, operation.error
+    if app.removed_at < operation.ended and (isinstance(error, NotPermitted | NotAllowed) or "removed" in str(error)):
+        return True
+    return isinstance(error, NodeClosed) and meets_own_stop(operation)
+
+
+def meets_own_stop(operation: Operation) -> bool:
+    """Return whether a member's stop may end its operation."""
+    return operation.app.stopping_at < operation.ended
+
+
+def is_of_a_full_disk(operation: Operation) -> bool:
+    """Return whether an error says that the disk is full, and it was. SQLite may call that an I/O error."""
+    says_so = any(words in str(operation.error) for words in ("disk is full", "disk I/O error"))
+    return says_so and bool(hits(operation.app.host, [FULL_DISK], operation.begun, operation.ended))
+
+
+def _describe(thing: object) -> str:
+    if isinstance(thing, Run):
+        return f"{thing}, of {thing.operation}"
+    runs = thing.runs[:_RUNS_SHOWN] if isinstance(thing, Operation) else []
+    return "\n      ".join(map(str, [thing, *runs]))

@@ -1,0 +1,75 @@
+"""The public methods and options of the mesh, and which of them a simulated program really uses."""
+
+from __future__ import annotations
+
+import inspect
+import sys
+from collections import Counter
+from collections.abc import Iterator
+from functools import wraps
+from typing import Any
+
+from peercore import Mesh, groups, spaces, tasks, topics
+from peercore.agents.items import Items
+from peercore.mesh.groups import MeshGroups
+from peercore.mesh.topics import MeshTopics
+
+_CLASSES = {"Mesh": Mesh, "Items": Items} | {
+    name: each
+    for module in (groups, spaces, tasks, topics)
+    for name in module.__all__
+    if inspect.isclass(each := getattr(module, name)) and not issubclass(each, BaseException)
+}
+_IN_A_MESH = {"Groups": MeshGroups, "Topics": MeshTopics}
+
+LEFT_OUT: dict[str, str] = {}
+"""What no seed uses, with the reason. A method stands for its options too."""
+
+
+def _methods() -> Iterator[tuple[str, type, str, Any]]:
+    for title, cls in _CLASSES.items():
+        for name in dir(cls):
+            method = inspect.getattr_static(_IN_A_MESH.get(title, cls), name)
+            is_public = not name.startswith("_") or (cls, name) == (Mesh, "__init__")
+            # What `Protocol` adds is for the authors of protocols.
+            is_own = cls is Mesh or name in vars(cls)
+            if is_public and is_own and inspect.isfunction(method):
+                yield f"{title}.{name}".removesuffix(".__init__"), _IN_A_MESH.get(title, cls), name, method
+
+
+def _defaults(method: Any) -> dict[str, Any]:
+    parameters = inspect.signature(method).parameters
+    return {name: each.default for name, each in parameters.items() if each.default is not each.empty}
+
+
+def names() -> list[str]:
+    """Return the whole surface, as in ``Mesh.call`` and ``Mesh.call(timeout=)``."""
+    return [
+        name
+        for title, *_, method in _methods()
+        for name in (title, *(f"{title}({each}=)" for each in _defaults(method)))
+    ]
+
+
+def watch() -> Counter[str]:
+    """Count the simulator's calls from now on. An option counts only with another value than its default."""
+
+    def counted(title: str, method: Any) -> Any:
+        order, defaults = list(inspect.signature(method).parameters), _defaults(method)
+
+        @wraps(method)
+        def count(*arguments: Any, **options: Any) -> Any:
+            if sys._getframe(1).f_globals["__name__"].startswith(__package__):
+                used[title] += 1
+                for name, value in (*zip(order, arguments, strict=False), *options.items()):
+                    if name in defaults and value != defaults[name]:
+                        used[f"{title}({name}=)"] += 1
+            return method(*arguments, **options)
+
+        return count
+
+    used: Counter[str] = Counter()
+    for title, cls, name, method in list(_methods()):
+        if cls is not tasks.Task or name == "progress":  # its other methods are for subclasses to define
+            setattr(cls, name, counted(title, method))
+    return used
