@@ -8,6 +8,7 @@ from peercore import Identity, _core, cbor
 from peercore.base.database import Database
 from peercore.base.task_group import TaskGroup
 from peercore.mesh.spaces.state import TABLES, State
+from peercore.node.gate import Gate
 
 SPACE_ID = bytes(range(32))
 
@@ -24,6 +25,7 @@ class Frame:
 
     def __init__(self, name, database):
         self.identity, self.database, self.tasks = identity_of(name), database, TaskGroup()
+        self.gate, self.handler_tasks = Gate(), TaskGroup()
         self.news, self.counts, self.size = [], Counter(), 0
         self.publish, self.spawn = self.news.append, self.tasks.spawn
         self.transact, self.read = database.transact, database.read

@@ -11,11 +11,12 @@ from functools import partial
 from typing import Any
 
 from peercore.agents import rpc
-from peercore.agents.access import proving_user
+from peercore.agents.access import current_caller, proving_user
 from peercore.agents.directory import wait_until
 from peercore.agents.interruption import Interruption
 from peercore.agents.items import Reader
 from peercore.agents.rpc import Interrupted, Refused, RpcError, Unreachable
+from peercore.agents.slots import next_depth
 from peercore.agents.stream import CANCEL, LEAVE, FrameSender, Stream
 from peercore.base import clock, randomness
 from peercore.identity import check_peer_id
@@ -127,8 +128,8 @@ class Client(Protocol):
                 payload = [callee.token, number, name, method, body, True]
             else:
                 payload = [callee.token, number, name, method, rpc.as_plain_json(body)]
-            if trace and callee.has_streams:
-                payload.append(trace)
+            if (trace or current_caller.get()) and callee.has_streams:
+                payload += trace or None, next_depth()
             kind = rpc.CALL if reader is None else self._connect(node_id, callee, number, reader)
             is_small = len(body) <= _SMALL_BYTES and (method == callee.light_method or reader is not None)
             is_burst = not is_small and loads[node_id] > _BURST and callee.may_be_burst(method, len(body))
@@ -261,10 +262,11 @@ class Client(Protocol):
             self.on_gone(node_id)
 
     async def _request_session(self, node_id: str, callee: _Callee, number: int, name: str) -> Any:
+        payload = [callee.token, number, name, *([next_depth()] if callee.has_streams else [])]
         callee.calls.add(wait := Interruption())
         try:
             try:
-                return await self.node.request(node_id, rpc.OPEN, [callee.token, number, name], timeout=None)
+                return await self.node.request(node_id, rpc.OPEN, payload, timeout=None)
             except asyncio.CancelledError:
                 wait.check()
                 raise

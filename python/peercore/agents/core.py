@@ -81,7 +81,7 @@ class Agents(Protocol):
     async def open(self, node_id: str, name: str) -> Stream:
         """Return a session with an agent. Raises RpcError."""
         if node_id == self._own_id:
-            return self.server.open(name)
+            return await self.server.open(name)
         try:
             return await self.client.open(node_id, name)
         except rpc.Stopping:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import math
 import os
 import sys
 from collections.abc import Callable, Iterable
@@ -24,6 +23,7 @@ from peercore.base.options import read_flag
 from peercore.base.paths import user_path
 from peercore.base.task_group import TaskGroup
 from peercore.members import Members
+from peercore.node.gate import Handlers
 from peercore.node.protocol import Protocol
 
 NODE = "node"
@@ -68,24 +68,24 @@ class Host(Protocol):
 
     def drain(self) -> None:
         """Take no more calls from other nodes, and tell them so. What runs goes on until `close`."""
-        if self._server.is_open and not self.has_outlived_its_loop:
+        if self._server.is_open and not (self._server.is_draining or self.has_outlived_its_loop):
             self._server.is_draining = True
-            self._publish({}, False, {})
+            if self.names():
+                self._publish({}, False, {})
             self._server.close_idle_sessions()
             self.every(_IDLE_CHECK_S, self._server.close_idle_sessions)
 
-    async def drained(self, timeout: float) -> None:
-        """Wait until no call runs, apart from the one that may be stopping this node."""
-        caller = asyncio.current_task()
-        await wait_until(lambda: self.has_outlived_its_loop or not self._server.is_busy(caller), timeout)
+    def handlers(self) -> Handlers:
+        """Return the running calls and requests, for a mesh that stops."""
+        return Handlers(_DRAIN_S, has_more=self._server.is_busy)
 
-    async def close(self, deadline: float = math.inf) -> None:
-        """Withdraw the agents, give running calls two seconds or until an earlier `deadline`, and end all processes."""
+    async def close(self) -> None:
+        """Withdraw the agents, and end all processes. Running calls get two seconds, unless the gate has closed."""
         if self._server.is_open and not self.has_outlived_its_loop:
             self._server.is_open = False
             self._announce()
             for agent in list(self._runs):
-                self._withdraw(agent, deadline)
+                self._withdraw(agent)
         if ending := self._ending.others():
             await asyncio.wait(ending)
 
@@ -146,16 +146,17 @@ class Host(Protocol):
         self.call_later(START_WAIT_S + 0.1, self._announce_soon)  # so that nobody goes on waiting for one that hangs
         self._announce_soon()
 
-    def _withdraw(self, agent: Agent, deadline: float = math.inf) -> None:
+    def _withdraw(self, agent: Agent) -> None:
         async def end(run: asyncio.Task[None], calls: set[asyncio.Task[Any]]) -> None:
-            if calls:
-                await asyncio.wait(calls, timeout=min(_DRAIN_S, max(deadline - clock.monotonic(), 0.0)))
-            for tasks in (calls | agent.sessions.keys(), {run}):
+            if calls and not gate.is_closed:
+                await asyncio.wait(calls, timeout=_DRAIN_S)
+            for tasks in ((calls - gate.stoppers) | agent.sessions.keys(), {run}):
                 for task in tasks:
                     task.cancel()
                 if tasks:
                     await asyncio.wait(tasks, timeout=START_WAIT_S)
 
+        gate = self._server.gate
         # At once, so that a client keeps its next request for the agent's successor instead of having it refused.
         for stream in list(agent.sessions.values()):
             stream.close(self._server.why_withdrawn(agent.name))
@@ -224,7 +225,7 @@ def _make_agent(name: str, agent: Any, server: Server, roots: Roots, launch: Lau
     if any(_is_instance(agent, *kind) for kind in _MCP_SERVERS):
         from peercore.agents.mcp_sdk import McpAgent
 
-        return McpAgent(name, agent, roots)
+        return McpAgent(name, agent, roots, server.gate, server.max_calls)
     if _is_instance(agent, "a2a.server.request_handlers", "RequestHandler"):
         from peercore.agents.a2a_sdk import A2aAgent
 

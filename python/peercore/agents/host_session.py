@@ -18,7 +18,7 @@ from peercore.agents.mcp_setup import (
     missed_by,
 )
 from peercore.agents.rpc import Interrupted, Refused, RpcError
-from peercore.agents.session import MAX_CALLS
+from peercore.agents.slots import MAX_CALLS
 
 MAX_WAIT_S = 15.0
 """How long a request waits for an agent that is away. Hosts give up after 30 to 60 s, and then show no cause."""

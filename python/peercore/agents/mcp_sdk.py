@@ -17,13 +17,15 @@ from peercore.agents.masking import without_usual_secrets
 from peercore.agents.mcp_client import pages
 from peercore.agents.roots import Roots
 from peercore.agents.rpc import Refused, RpcError
-from peercore.agents.session import MAX_CALLS, Session
+from peercore.agents.session import Session
+from peercore.agents.slots import served_depth
 from peercore.agents.stream import StreamClosed
 from peercore.base.attempts import Attempts
 from peercore.base.backoff import backoff_delay
 from peercore.base.eager_task import start_eagerly
 from peercore.base.extras import needs_extra
 from peercore.base.waiting import is_set_within, wait_for
+from peercore.node.gate import Gate
 
 with needs_extra("mcp", "MCP (Python 3.11 or later)"):
     import anyio.to_thread
@@ -99,17 +101,20 @@ class McpAgent(Agent):
     _lifespan: _Lifespan
     _threads: anyio.CapacityLimiter
 
-    def __init__(self, name: str, server: Any, roots: Roots) -> None:
+    def __init__(self, name: str, server: Any, roots: Roots, gate: Gate, max_calls: int) -> None:
         super().__init__(name)
-        self._server, self._roots = server, roots
+        self._server, self._roots, self._gate, self._max_calls = server, roots, gate, max_calls
         self._lowlevel: Server[Any] = server
         if not isinstance(server, Server):
             self._lowlevel = server._lowlevel_server if isinstance(server, MCPServer) else server._mcp_server
         self._was_used = asyncio.Event()
-        self._work_by_caller: Counter[str | None] = Counter()
+        self._work_by_caller: Counter[tuple[str | None, int]] = Counter()  # and by depth
 
     async def run(self) -> None:
         """Hold the lifespan, and follow the server's tools."""
+        await self._gate.until_started()  # a lifespan may use the mesh
+        if self._gate.is_closed:
+            return
         lifespan = _lifespans.get(key := (self._lowlevel, asyncio.get_running_loop()))
         if lifespan is None or not lifespan.agents:
             lifespan = _lifespans[key] = _Lifespan(self._lowlevel, lifespan)
@@ -205,17 +210,17 @@ class McpAgent(Agent):
     @contextmanager
     def _worker_threads(self) -> Iterator[None]:
         """Add threads for the caller: tools that are not async share anyio's 40, which one peer could use up."""
-        limiter, peer_id = self._threads, caller()
-        if peer_id not in self._work_by_caller:
-            limiter.total_tokens += MAX_CALLS
-        self._work_by_caller[peer_id] += 1
+        limiter, key = self._threads, (caller(), served_depth.get())
+        if key not in self._work_by_caller:
+            limiter.total_tokens += self._max_calls
+        self._work_by_caller[key] += 1
         try:
             yield
         finally:
-            self._work_by_caller[peer_id] -= 1
-            if not self._work_by_caller[peer_id]:
-                del self._work_by_caller[peer_id]
-                limiter.total_tokens = max(limiter.total_tokens - MAX_CALLS, 1)
+            self._work_by_caller[key] -= 1
+            if not self._work_by_caller[key]:
+                del self._work_by_caller[key]
+                limiter.total_tokens = max(limiter.total_tokens - self._max_calls, 1)
 
 
 class _CallContext:

@@ -24,7 +24,7 @@ RESULT, ERROR, REFUSED, STALE, STOPPING = range(5)
 READS_TEXTS = "+texts"
 """In the token of a node that reads texts beside the JSON. Release 0.7.0 refuses a hello with one more field."""
 HAS_STREAMS = "+streams"
-"""In the token of a node that serves streams, and takes the context of a trace."""
+"""In the token of a node that serves streams, and takes the context of a trace and further fields."""
 
 PARSE_ERROR, INVALID_REQUEST, METHOD_NOT_FOUND, INVALID_PARAMS, INTERNAL_ERROR = -32700, -32600, -32601, -32602, -32603
 MAX_MESSAGE_BYTES = 16 << 20

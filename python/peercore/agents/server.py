@@ -14,10 +14,12 @@ from peercore.agents.access import current_caller, is_same_user, logger, permits
 from peercore.agents.agent import Agent
 from peercore.agents.items import END, READ, Reader, Writer
 from peercore.agents.rpc import Interrupted, Refused
-from peercore.agents.session import MAX_SESSIONS, Quota, Session
+from peercore.agents.session import Session
+from peercore.agents.slots import LONG_WAIT_S, MAX_CALLS, MAX_SESSIONS, Quota, read_depth, served_depth
 from peercore.agents.stream import CANCEL, CLOSE, LEAVE, MESSAGE, FrameSender, Stream, StreamClosed
 from peercore.agents.traces import rpc_span, with_context
 from peercore.base import randomness, tracing
+from peercore.base.log_throttle import LogThrottle
 from peercore.node.errors import NodeError
 from peercore.node.message import Message
 from peercore.node.node import Node
@@ -38,8 +40,7 @@ class Caller:
 
     peer_id: str
     quota: Quota
-    stream_quota: Quota
-    """Streams last as long as their readers like, so they must not take the places of calls."""
+    """That of its sessions, and of the calls that are made outside any agent."""
     nonce: bytes = b""
     sender: FrameSender | None = None
     token: str = field(default_factory=lambda: randomness.token(8).hex() + rpc.READS_TEXTS + rpc.HAS_STREAMS)
@@ -84,6 +85,7 @@ class Server(Protocol):
     ) -> None:
         super().__init__(node)
         self.agents: dict[str, Agent] = {}
+        self.gate, self.max_calls = node._gate, MAX_CALLS
         self.is_open = self.was_open = False
         self.is_draining = False
         """Whether other nodes' calls may only finish. This node's own are still taken, for its running work."""
@@ -93,10 +95,12 @@ class Server(Protocol):
         self.on_success: Callable[[str], object] | None = None  # gets the peer id of the caller
         self._allow, self._give_up_after, self._name_of = allow, give_up_after, name_of
         self._callers: dict[str, Caller] = {}
-        self._quotas: weakref.WeakValueDictionary[tuple[str, str], Quota] = weakref.WeakValueDictionary()
+        self._quotas: weakref.WeakValueDictionary[tuple[str, bool, int], Quota] = weakref.WeakValueDictionary()
+        self._throttle = LogThrottle(3, 60.0)
         self._sessions: dict[Session, Caller] = {}
         self._loop: asyncio.AbstractEventLoop | None = None
-        self._own = Caller(node.peer_id, Quota(1 << 30), Quota(1 << 30))
+        self._own = Caller(node.peer_id, Quota(1 << 30))
+        self._own.quota.free_sessions = 1 << 30
         self.claim(rpc.HELLO, self._on_hello)
         self.claim(rpc.CALL, self._on_call)
         self.claim(rpc.STREAM, partial(self._on_call, is_stream=True))
@@ -117,20 +121,22 @@ class Server(Protocol):
         if reader is not None:
             writer = Writer(reader.on_frame)
             reader.connect(writer.on_frame)
-        task = asyncio.create_task(self._run_call(own, None, name, method, body, None, own.encode, trace, writer))
+        task = asyncio.create_task(self._run_call(own, None, name, method, body, None, own.encode, trace, writer, 0))
         try:
             await asyncio.wait([task])
         finally:
-            task.cancel()
+            if task not in self.gate.stoppers:
+                task.cancel()
         if task.cancelled():
             why = f": {self.refusal}" if self.refusal else ""
             raise Interrupted(f"the call to the agent {name!r} was cancelled{why}")
         return rpc.unpack(task.result(), self.node.peer_id)
 
-    def open(self, name: str) -> Stream:
+    async def open(self, name: str) -> Stream:
         """Return a session with a local agent. Raises Refused."""
+        await self.gate.until_started()
         near, far = Stream.pair()
-        self._start_session(self._own, id(far), name, far)
+        self._start_session(self._own, id(far), name, far, served_depth.get())
         return near
 
     # -- callers
@@ -153,9 +159,21 @@ class Server(Protocol):
             if not (is_same_user(link, nonce) if needs_proof else permits(self._allow, peer_id)):
                 self.counts["callers_denied"] += 1
                 return rpc.pack_error(self._denied(peer_id, f"the node {self.name}"))
-            calls, streams = (self._quotas.setdefault((peer_id, kind), Quota()) for kind in (rpc.CALL, rpc.STREAM))
-            caller = self._callers[link] = Caller(peer_id, calls, streams, nonce, FrameSender(self.frames, link))
+            quota = self._quota_of(peer_id, False, 0)
+            caller = self._callers[link] = Caller(peer_id, quota, nonce, FrameSender(self.frames, link))
         return [rpc.RESULT, rpc.encode(caller.token)]
+
+    def _quota_of(self, peer_id: str, is_stream: bool, depth: int) -> Quota:
+        """Streams last as long as their readers like, so they must not take the slots of calls."""
+        if (quota := self._quotas.get(key := (peer_id, is_stream, depth))) is None:
+            warn = partial(self._warn_of_wait, peer_id, "stream" if is_stream else "call")
+            quota = self._quotas[key] = Quota(self.max_calls, depth, warn)
+        return quota
+
+    def _warn_of_wait(self, peer_id: str, kind: str) -> None:
+        if self._throttle.admit() is not None:
+            text = "A %s from %s has waited for %g s, because that caller has max_calls=%d of them running here"
+            logger.warning(text, kind, self._name_of(peer_id), LONG_WAIT_S, self.max_calls)
 
     def on_link(self, peer_id: str, up: bool) -> None:
         """Keep a caller's work across a short loss of its link, but not across its restart."""
@@ -193,7 +211,8 @@ class Server(Protocol):
 
     def _end_work(self, caller: Caller, reason: str, tell: bool) -> None:
         for task in list(caller.calls.values()):
-            task.cancel()
+            if task not in self.gate.stoppers:
+                task.cancel()
         for stream in list(caller.streams.values()):
             stream.close(reason, tell=tell)
 
@@ -203,9 +222,9 @@ class Server(Protocol):
             if caller is not self._own and not session.is_busy:
                 session.close(f"the node {self.name} was stopped")
 
-    def is_busy(self, but_for: object) -> bool:
-        """Return whether a call or a session's request runs, apart from one task."""
-        has_calls = any(agent.work - {but_for} for agent in self.agents.values())
+    def is_busy(self) -> bool:
+        """Return whether a call or a session's request runs, apart from those that stop the mesh."""
+        has_calls = any(agent.work - self.gate.stoppers for agent in self.agents.values())
         return has_calls or any(session.is_busy for session in self._sessions)
 
     def on_start(self) -> None:
@@ -229,7 +248,7 @@ class Server(Protocol):
                 raise self._denied(caller.peer_id, f"the agent {name!r}")
             if self.is_draining and is_request:
                 raise rpc.Stopping(rpc.INTERNAL_ERROR, f"the node {self.name} is stopping")
-        if not self.is_open:
+        if not self.is_open or self.gate.is_closed:
             refusal = rpc.Stopping if self.was_open else Refused
             raise refusal(rpc.INTERNAL_ERROR, f"the node {self.name} is not running")
         if agent is None:
@@ -246,15 +265,16 @@ class Server(Protocol):
         if type(payload := message.payload) is not list or len(payload) < 5:
             return _STALE
         if len(payload) == 6:
-            (token, number, name, method, body, reads_texts), trace = payload, None
+            (token, number, name, method, body, reads_texts), trace, depth = payload, None, 0
         else:
-            token, number, name, method, body, reads_texts, trace = [*payload, None, None][:7]
+            token, number, name, method, body, reads_texts, trace, depth = [*payload, None, None, None][:8]
+            depth = read_depth(depth)
         if type(name) is type(method) is str and type(body) is bytes:
             caller = self._callers.get(message.sender)
             if caller is not None and caller.token == token and type(number) is int and caller.is_new(number):
                 encode = caller.encode if reads_texts is True else rpc.encode
                 writer = self._writer_to(message.sender, number) if is_stream else None
-                return self._run_call(caller, number, name, method, body, message, encode, trace, writer)
+                return self._run_call(caller, number, name, method, body, message, encode, trace, writer, depth)
         return _STALE
 
     def _writer_to(self, link: str, number: int) -> Writer:
@@ -275,6 +295,7 @@ class Server(Protocol):
         encode: Callable[[Any], bytes],
         trace: object,
         writer: Writer | None,
+        depth: int,
     ) -> list[Any]:
         # Naming the loop saves a system call before CPython 3.12. An own call may also come while the node is stopped.
         task, quota = asyncio.current_task(None if request is None else self._loop), caller.quota
@@ -282,7 +303,10 @@ class Server(Protocol):
         key = id(task) if number is None else number
         caller.calls[key], outcome = task, "calls_cancelled"
         if writer is not None:
-            caller.writers[key], quota = writer, caller.stream_quota
+            caller.writers[key] = writer
+        if (depth or writer is not None) and request is not None:
+            quota = self._quota_of(caller.peer_id, writer is not None, depth)
+            served_depth.set(depth)
         try:
             if (size := len(name) + len(method)) > _MAX_NAMES:
                 raise Refused(
@@ -295,6 +319,8 @@ class Server(Protocol):
             try:
                 if request is not None and self.node._handlers._late:  # mostly no response waits for room
                     await self.wait_for_earlier_responses(request)
+                if self.gate.is_starting:
+                    await self.gate.until_started()
                 agent = self._find(caller, name)
                 if writer is None and agent.must_yield:
                     raise Refused(rpc.INVALID_REQUEST, agent.why_not_called())
@@ -346,29 +372,33 @@ class Server(Protocol):
 
     # -- sessions
 
-    def _on_open(self, message: Message) -> list[Any]:
+    async def _on_open(self, message: Message) -> list[Any]:
+        await self.gate.until_started()
         caller = self._callers.get(message.sender)
         match message.payload:
-            case [token, number, str(name), *_] if (
+            case [token, number, str(name), *more] if (
                 caller and caller.token == token and type(number) is int and caller.is_new(number)
             ):
+                depth = read_depth(more[0] if more else 0)
                 try:
-                    self._start_session(caller, number, name, Stream(number, caller.sender))
+                    self._start_session(caller, number, name, Stream(number, caller.sender), depth)
                 except Refused as error:
                     return rpc.pack_error(error)
                 return [rpc.RESULT, b"null"]
         return _STALE
 
-    def _start_session(self, caller: Caller, number: int, name: str, stream: Stream) -> None:
+    def _start_session(self, caller: Caller, number: int, name: str, stream: Stream, depth: int) -> None:
         agent = self._find(caller, name)
         if not caller.quota.free_sessions:
             raise Refused(rpc.INTERNAL_ERROR, f"the caller has {MAX_SESSIONS} sessions on this node: close one")
+        quota = caller.quota if caller is self._own else self._quota_of(caller.peer_id, False, depth)
         session = Session(
-            stream, caller.quota, partial(self._find, caller, name), lambda: caller.deadline is not None, self.counts
+            stream, quota, partial(self._find, caller, name), lambda: caller.deadline is not None, self.counts
         )
 
         async def serve() -> None:
             current_caller.set(caller.peer_id)
+            served_depth.set(depth)
             try:
                 await agent.serve(session)
             except StreamClosed:
@@ -406,6 +436,8 @@ class Server(Protocol):
             case [int(number), int(sequence), int(kind), value, *_]:
                 if caller and (stream := caller.streams.get(number)):
                     stream.on_frame(sequence, kind, value)
+                elif caller and kind == CLOSE:  # the request for this session may still wait for the start
+                    caller.is_new(number)
                 elif caller and kind in (READ, END) and (writer := caller.writers.get(number)):
                     writer.on_frame(sequence, kind, value)
                 elif kind == MESSAGE and not self.frames.is_congested(link):

@@ -1,55 +1,14 @@
-"""An agent's end of a session, and the limits of one caller."""
+"""An agent's end of a session."""
 
 from __future__ import annotations
 
-import asyncio
-from collections import OrderedDict
 from collections.abc import Callable
 from typing import Any
 
 from peercore.agents import rpc
 from peercore.agents.rpc import Interrupted, Refused, RpcError
+from peercore.agents.slots import Quota
 from peercore.agents.stream import Stream
-
-MAX_CALLS = MAX_SESSIONS = 100
-_MAX_WAITING_BYTES = 64 << 20
-_WAITING_OVERHEAD = 8192  # a task and its frames
-
-
-class Quota:
-    """What one peer has running on this node. `asyncio.Semaphore` is too slow to pass for each call."""
-
-    def __init__(self, limit: int = MAX_CALLS) -> None:
-        self.free_calls = self.free_sessions = limit
-        self._waiters: OrderedDict[asyncio.Future[None], None] = OrderedDict()
-        self._waiting_bytes = 0
-
-    async def wait_for_call(self, size: int) -> None:
-        """Take the place of a call that ends, for `size` bytes. Raises Refused if too much waits already."""
-        if self._waiting_bytes > _MAX_WAITING_BYTES:
-            raise _busy()
-        self._waiting_bytes += size + _WAITING_OVERHEAD
-        self._waiters[waiter := asyncio.get_running_loop().create_future()] = None
-        try:
-            await waiter
-        except asyncio.CancelledError:
-            if not waiter.cancelled():
-                self.end_call()
-            raise
-        finally:
-            self._waiters.pop(waiter, None)
-            self._waiting_bytes -= size + _WAITING_OVERHEAD
-
-    def end_call(self) -> None:
-        """Give a call's place to the first that waits, if any."""
-        while self._waiters:
-            if not (waiter := self._waiters.popitem(last=False)[0]).cancelled():
-                return waiter.set_result(None)
-        self.free_calls += 1
-
-
-def _busy() -> Refused:
-    return Refused(rpc.INTERNAL_ERROR, f"the caller has {MAX_CALLS} calls running on this node: wait for one to end")
 
 
 class Session:
@@ -131,7 +90,7 @@ class Session:
         if request_id in self._running:
             raise Refused(rpc.INVALID_REQUEST, f"a request with the id {request_id!r:.100} is running already")
         if not self._quota.free_calls:  # waiting would hold up the cancellations and responses behind it
-            raise _busy()
+            raise self._quota.busy()
         self._quota.free_calls -= 1
         self._running[request_id] = method
 

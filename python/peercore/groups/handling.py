@@ -13,6 +13,7 @@ from peercore.groups.records import Offer, OfferResponse, Request
 from peercore.groups.replica import Replica
 from peercore.groups.saving import Spawn
 from peercore.groups.store import Store
+from peercore.node.gate import Gate
 from peercore.signed import id_of
 
 _POLL_S = 1.0  # a response waits so long for the handler; a removal can then reach a member whose handler is stuck
@@ -24,10 +25,13 @@ _SOURCE_TIMEOUT_S = 5.0  # while one member brings an author's messages, the oth
 class Intake:
     """What the receiving sides of all groups share: the program's handler, the limits on memory, and the counters."""
 
-    call_handler: Callable[[bytes, str, bytes], Awaitable[None]]  # with the group, the sender and the encoded payload
+    call_handler: Callable[
+        [bytes, str, bytes], Awaitable[bool]
+    ]  # with group, sender and payload; False if it stays due
     on_copies_added: Callable[[int], None]  # with their bytes
     has_room_for_parts: Callable[[], bool]
     counts: Counter[str]
+    gate: Gate
     has_handler: asyncio.Event = field(default_factory=asyncio.Event)
     is_accepting: bool = False  # it ends before the protocol stops, so that running handlers can finish
 
@@ -86,7 +90,7 @@ class Handling:
         return replica.offer_response(newest, busy=author in self.tasks, is_wanted=is_wanted)
 
     def _is_ready_for(self, author: str) -> bool:
-        return author not in self.tasks and self._intake.is_accepting
+        return author not in self.tasks and self._intake.is_accepting and self._intake.gate.takes_more
 
     async def _poll(self, author: str) -> None:
         if author in self.tasks and self._intake.has_handler.is_set():
@@ -107,14 +111,16 @@ class Handling:
     async def _handle(self, author: str, stream: bytes, messages: list[Incoming]) -> None:
         intake, replica = self._intake, self._replica
         group, inbox = replica.history.id, replica.inbox_of(author)
+        await intake.gate.until_started()
         if not intake.has_handler.is_set():
             intake.counts["unhandled"] += len(messages)
             await intake.has_handler.wait()
         await self._catch_up()  # the author may have been removed while this node was not running
         for message in messages:
-            if not (intake.is_accepting and replica.may_speak(author, message.batch)):
+            if not (intake.is_accepting and intake.gate.takes_more and replica.may_speak(author, message.batch)):
                 break
-            await intake.call_handler(group, author, message.data)
+            if not await intake.call_handler(group, author, message.data):
+                break
             inbox.handled(stream, message.number)
             if self._store is not None:
                 self._store.write_position(group, author, stream, message.number)

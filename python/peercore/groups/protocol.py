@@ -33,6 +33,7 @@ from peercore.groups.store import Restored, Store
 from peercore.node import Protocol
 from peercore.node.arguments import check_handler
 from peercore.node.errors import LinkLost, NodeClosed, RequestFailed, UnknownPeer
+from peercore.node.gate import Handlers
 from peercore.outbox.sender import call_hook
 from peercore.roles import ADMIN, MEMBER, RANK
 from peercore.signed import Forged, fields
@@ -88,7 +89,6 @@ class Groups(Protocol):
         self.directory = None if directory is None else Path(user_path("directory", directory)).absolute()
         self.max_backlog_bytes = check_int("max_backlog_bytes", max_backlog_bytes)
         self.max_groups = check_int("max_groups", max_groups)
-        self.stop_deadline: float | None = None  # on `clock.monotonic`: until then handlers may finish at a stop
         self._groups: dict[bytes, Group] = {}  # also those that this node is no longer in
         self._store: Store | None = None
         self._presence = Presence(self, self._on_living)
@@ -99,7 +99,9 @@ class Groups(Protocol):
         self._joining: list[Invitation] = []
         self._unchecked_bytes = 0  # received since the copies were measured
         self._counts: Counter[str] = Counter()
-        self._intake = Intake(self._call_handler, self._on_copies_added, self._has_room_for_parts, self._counts)
+        self._intake = Intake(
+            self._call_handler, self._on_copies_added, self._has_room_for_parts, self._counts, node._gate
+        )
         self._shared = Shared(
             self._channel,
             self._delivery,
@@ -338,16 +340,21 @@ class Groups(Protocol):
                 session.report_progress()
             await self._delivery.until(is_reported, SETTLE_S / 4)
         self._intake.is_accepting = False
-        handlers = {task for each in sessions for task in each.handling.tasks.values()} - {asyncio.current_task()}
-        if handlers and self._intake.has_handler.is_set():
-            grace = SETTLE_S if self.stop_deadline is None else max(self.stop_deadline - clock.monotonic(), 0.0)
-            await asyncio.wait(handlers, timeout=grace)
+        if (handlers := self._handler_tasks() - {asyncio.current_task()}) and not self.node._gate.is_closed:
+            await asyncio.wait(handlers, timeout=SETTLE_S)
         for session in sessions:
             session.replica.prune_copies()
             with contextlib.suppress(GroupError, NodeClosed):  # only cursors and copies, which others have too
                 await session.saver.save()
                 await session.saver.save_copies()
         await self._presence.save()
+
+    def _handlers(self) -> Handlers:
+        return Handlers(SETTLE_S, self._handler_tasks)
+
+    def _handler_tasks(self) -> set[asyncio.Task[None]]:
+        sessions = self._sessions() if self._intake.has_handler.is_set() else ()
+        return {task for each in sessions for task in each.handling.tasks.values()}
 
     def _start_ticking(self) -> None:
         if not self._is_ticking:
@@ -538,14 +545,15 @@ class Groups(Protocol):
         inboxes = [inbox for session in self._sessions() for inbox in session.replica.inboxes.values()]
         return sum(inbox.announced for inbox in inboxes) <= _MAX_PARTS_BYTES
 
-    async def _call_handler(self, group: bytes, sender: str, data: bytes) -> None:
+    async def _call_handler(self, group: bytes, sender: str, data: bytes) -> bool:
         try:
             message = GroupMessage(group.hex(), sender, cbor.decode(data))
         except ValueError:
             self._counts["refused"] += 1
-            return
+            return True
         self._counts["received"] += 1
         assert self._handler is not None
         if (error := await call_hook(self._handler, message)) is not None:
             self._counts["handlers_failed"] += 1
             logger.error("The handler of %s failed", message, exc_info=error, extra={"peer_id": sender})
+        return error is None or not await self.node._gate.postpones()

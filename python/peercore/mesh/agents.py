@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import inspect
-import math
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import AbstractAsyncContextManager
 from functools import partial
@@ -68,7 +67,6 @@ class MeshAgents:
         self._core.client.delegation, self._core.client.proves_user = delegation, False
         self.host = self._core.host
         self.host.launch = Launch()
-        self.stop_deadline = math.inf  # on `clock.monotonic`: at a stop, calls end then at the latest
         self._core.client.explain = self._removal
         self._weights: dict[str | None, Callable[[str], float]] = {None: lambda peer_id: 0.0}  # by `prefer`
         self._targets: dict[str, tuple[str, str]] = {}
@@ -89,15 +87,19 @@ class MeshAgents:
         self._core.server.on_success = self._core.client.on_success = coupling.count
         self._weights["coupled"] = coupling.of
 
+    def set_max_calls(self, max_calls: int) -> None:
+        """As the option of `Mesh`."""
+        self._core.server.max_calls = max_calls
+
     async def start(self) -> None:
         """Start the agents."""
         self._core.host.attach()
         self._on_member(self._members.own)
 
     async def stop(self) -> None:
-        """Withdraw the agents, give running calls two seconds, and end all processes."""
+        """Withdraw the agents, and end their calls and processes."""
         try:
-            await self._core.host.close(self.stop_deadline)
+            await self._core.host.close()
         finally:
             self._core.host.detach()
 

@@ -8,16 +8,17 @@ import os
 import re
 import socket
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import AbstractAsyncContextManager, suppress
-from dataclasses import dataclass
-from functools import cached_property, partial
+from functools import cached_property
 from typing import TYPE_CHECKING, Any, TypeVar, overload
 
 from peercore import cbor
+from peercore.agents.slots import MAX_CALLS
 from peercore.base import clock
 from peercore.base.monitored import monitored
-from peercore.base.options import check_seconds, check_text, read_flag
+from peercore.base.options import check_int, check_seconds, check_text, read_flag
+from peercore.base.task_group import TaskGroup
 from peercore.base.url import parse_url, scheme_of
 from peercore.groups import Groups
 from peercore.mesh.coupling import Coupling
@@ -48,8 +49,10 @@ from peercore.mesh.wake.waker import Waker
 from peercore.node.arguments import check_handler, read_addresses
 from peercore.node.connector import Allow
 from peercore.node.errors import UnknownPeer
+from peercore.node.gate import Handlers, Stage
 from peercore.node.handlers import Handler
 from peercore.node.protocol import Protocol
+from peercore.outbox.sender import call_hook
 from peercore.topics import Topics
 from peercore.transports.addresses import is_wildcard, public_form
 
@@ -64,6 +67,7 @@ _Callback = TypeVar("_Callback", bound=Callable[[Member], object])
 _Handler = TypeVar("_Handler", bound=Handler)
 
 _MAX_DESCRIPTION_BYTES = 4096
+_CALLBACKS_S, _CLEAN_UP_S = 1.0, 1.0  # at a stop: for those of `on_member`, and for handlers that were cancelled
 _PORT = re.compile(r"([\w+.-]+://[^/]*:)(\d+)(/.*|)")
 _MAX_LEADING_IPV4, _MAX_LEADING_IPV6 = 4, 2
 _WITH_OWN_PORT = ("tcp", "tls", "quic", "ws", "wss")  # a port other than 0 of another scheme may be a broker's
@@ -74,16 +78,6 @@ class _Everywhere(str):
 
 
 _EVERYWHERE = _Everywhere("tcp://0.0.0.0:0")
-
-
-@dataclass(frozen=True)
-class _AtStop:
-    """A part that only takes a step at its place in the order of stopping."""
-
-    stop: Callable[[], Awaitable[None]]
-
-    async def start(self) -> None:
-        pass
 
 
 @monitored
@@ -133,9 +127,12 @@ class Mesh(Participant):
     push_origins
         The push services to which this hub may post, such as ``["https://ntfy.example"]``.
     grace
-        The seconds in which running calls and the handlers of messages, topics and groups may finish at a stop. They
-        all share this period, in which the member takes no new calls. By default each kind gets a few seconds in turn.
-        Tasks have the ``grace`` of `Tasks.serve`.
+        The seconds in which running calls, handlers and hooks may finish at a stop. They all share this period, in
+        which the member takes no new calls. By default each kind gets a few seconds in turn. Tasks have the ``grace``
+        of `Tasks.serve`.
+    max_calls
+        How many calls, and separately how many streams, one caller may run at this member. Further ones wait. The calls
+        that agents make count apart from the calls that they serve.
     **options
         Further options for the `Node`. Its option ``allow`` is not accepted.
 
@@ -188,6 +185,7 @@ class Mesh(Participant):
         wake: Mapping[str, Any] | None = None,
         push_origins: str | Iterable[str] | None = None,
         grace: float | None = None,
+        max_calls: int = MAX_CALLS,
         **options: Any,
     ) -> None:
         self._may_found, hub = read_flag("create", create), read_flag("hub", hub)
@@ -199,7 +197,8 @@ class Mesh(Participant):
         ticket, description = None if join is None else Ticket.read(join), _describe(region, labels)
         half_life = check_seconds("coupling_half_life", coupling_half_life, allow_infinite=True)
         origins = read_origins(push_origins)
-        grace = None if grace is None else check_seconds("grace", grace, allow_zero=True, allow_infinite=True)
+        max_calls = check_int("max_calls", max_calls)
+        self._grace = None if grace is None else check_seconds("grace", grace, allow_zero=True, allow_infinite=True)
         home = Folder(folder, may_be_new=self._may_found or ticket is not None)
         super().__init__(home, home.identity, ticket, name, options)
         self._section = description
@@ -214,6 +213,7 @@ class Mesh(Participant):
         self.groups = MeshGroups(self.node, home.part("groups"), self.members, self.mail.find)
         self._spaces = Spaces(self.node, self.members, self._roster, home, space_quota)
         self._coupling = Coupling(self.node, self.members, home, half_life)
+        self.agents.set_max_calls(max_calls)
         self.agents.set_coupling(self._coupling)
         self.mail.inbox.on_success = self._coupling.count
         is_running, is_removed = lambda: self.running, lambda: self.is_removed
@@ -222,22 +222,10 @@ class Mesh(Participant):
         served = self.node, self.members, self.agents, self.topics, self._overview
         backend = Backend(*served, self.call, is_running, is_removed, self)
         self._gateways, self._servers = Gateways(backend, home.path), Servers(self.agents, self.members)
-        # Parts stop in reverse order. Agents and handlers may use the spaces, and running tasks all before them.
         self._parts = [self._spaces, CommandServer(self.node, self.members, self._spaces), self._coupling, self.agents]
-        self._parts += [
-            visitors,
-            self._door,
-            self.hubs,
-            self.topics,
-            self.groups,
-            self.mail,
-            self._waker,
-            self._sleeper,
-        ]
-        last: list[Any] = [self.tasks, self._gateways, self._servers]
-        if grace is not None:  # the period runs beside that of the tasks, and while all that a call may use still works
-            last = [_AtStop(self._wait_for_running), *last, _AtStop(partial(self._begin_grace, grace))]
-        self._parts += [self._overview, *last, _AtStop(self.tasks.begin_stop)]
+        self._parts += [visitors, self._door, self.hubs, self.topics, self.groups, self.mail, self._waker]
+        self._parts += [self._sleeper, self._overview, self.tasks, self._gateways, self._servers]
+        self._callbacks = TaskGroup()
         self._presence: dict[str, Any] = {}
 
     @property
@@ -482,9 +470,14 @@ class Mesh(Participant):
         The callback may be plain or async. This method also works as a decorator.
         """
 
+        async def call(member: Member) -> None:
+            await self._gate.until_started()
+            if not self._gate.is_closed and (error := await call_hook(callback, member)):
+                logger.error("A callback of on_member failed", exc_info=error)
+
         def call_soon(member: Member) -> None:
-            if self._address_book.running:  # what it loads before that is no change
-                self._guard.call_later(0, partial(callback, copy.copy(member)))
+            if self._address_book.running and self._gate.takes_more:  # what it loads before it runs is no change
+                self._callbacks.keep(self._guard.spawn(call(copy.copy(member))))
 
         check_handler(callback)
         self.members.watch(call_soon)
@@ -584,15 +577,31 @@ class Mesh(Participant):
 
     # -- the stop
 
-    async def _begin_grace(self, seconds: float) -> None:
-        end = self.agents.stop_deadline = clock.monotonic() + seconds
-        self.mail.stop_deadline = self.topics.stop_deadline = self.groups.stop_deadline = end
-        self.agents.host.drain()
+    async def _end_user_code(self) -> None:
+        if self.node._has_outlived_its_loop():
+            return await super()._end_user_code()
+        kinds = [self.tasks._handlers(), self.mail.handlers(), self.groups._handlers(), self.topics._handlers()]
+        kinds += [self.agents.host.handlers(), self._spaces.handlers(), Handlers(_CALLBACKS_S, self._callbacks.others)]
+        try:
+            await self._let_finish(kinds)
+        finally:
+            cancelled = self._gate.close(kinds)
+        await self.agents.host.close()
+        if cancelled:
+            await asyncio.wait(cancelled, timeout=_CLEAN_UP_S)
 
-    async def _wait_for_running(self) -> None:
-        if self.running:  # or the start has failed, and no period has begun
-            await self.mail.close_inbox()
-            await self.agents.host.drained(self.agents.stop_deadline - clock.monotonic())
+    async def _let_finish(self, kinds: list[Handlers]) -> None:
+        await self.tasks.begin_stop()
+        deadline = None
+        if self._grace is not None:  # the period runs beside those of the tasks
+            deadline = clock.monotonic() + self._grace
+            self._gate.enter(Stage.DRAINING)
+            self.agents.host.drain()
+        await self._servers.stop()
+        await self._gateways.stop()
+        await self.tasks._stop_worker()
+        self.agents.host.drain()
+        await self._gate.finish(kinds, deadline)
 
     def __repr__(self) -> str:
         return f"<Mesh {self.name}, one of {len(self.members)}>" if self.running else "<Mesh, not running>"

@@ -33,6 +33,7 @@ from peercore.mesh.statements import Admission, Invitation, Removal
 from peercore.mesh.survey import Survey
 from peercore.mesh.ticket import Contacts, Ticket, contacts_for
 from peercore.node.errors import NodeClosed, UnknownPeer
+from peercore.node.gate import Stage
 from peercore.node.node import Node
 
 _FIRST_EXCHANGE_S = 15.0
@@ -65,6 +66,8 @@ class Participant:
         self.node = Node(identity, None, allow=self._access.admits, **options)
         # Peers send these while this member starts or stops, for what its last run had, or from a later release.
         self.node._handlers.quiet_prefixes = ("peercore.",)
+        self._gate = self.node._gate
+        self._gate.enter(Stage.CLOSED)
         self._membership = Members.of(self.node)
         self.members = MemberList(self._access, self._membership)
         self.agents = MeshAgents(self.node, self.members, options["give_up_after"], self._delegation)
@@ -99,25 +102,30 @@ class Participant:
             starting = self._starting = Interruption()
             try:
                 while not await self._start(stack):
+                    self._gate.enter(Stage.CLOSED)
                     await self._join_again()
                     await stack.aclose()
+                stack.push_async_callback(self._end_user_code)
+                self._exit = stack.pop_all()
             except asyncio.CancelledError:
                 starting.check()
                 raise
             finally:
                 self._starting = None
-            self._exit = stack.pop_all()
+                self._gate.enter(Stage.OPEN if self.running else Stage.CLOSED)
 
     async def stop(self) -> None:
         """Tell the other members that this member leaves, and release the folder.
 
-        Running calls get two seconds to finish, unless the option ``grace`` sets another time. You can call this method
-        at any time.
+        Running tasks, calls and handlers first get their grace periods, in which they can use the whole mesh. You can
+        call this method at any time. A handler that awaits it is not waited for.
         """
         if not self.node._has_outlived_its_loop():
             self.node._check_loop()
         if self._starting is not None:
             self._starting.end_with(NodeClosed("the mesh was stopped while it started"))
+        if self.running:
+            self._gate.stoppers.add(asyncio.current_task())
         async with self._changing:
             if self._exit is not None:
                 try:
@@ -136,6 +144,7 @@ class Participant:
 
     async def _start(self, stack: AsyncExitStack) -> bool:
         """Return False if the member has to join again first."""
+        self._gate.enter(Stage.STARTING)
         stack.callback(self._folder.close)
         await self._folder.open(is_exclusive=self._delegation is None)
         settings = await self._folder.settings()
@@ -153,6 +162,10 @@ class Participant:
             await self._meet(hints, _FIRST_EXCHANGE_S if is_new else self._search_s)
             await self._address_book.save()
         return not (self.is_removed and has_new_ticket)
+
+    async def _end_user_code(self) -> None:
+        """The first step of a stop, while all parts still work."""
+        self._gate.enter(Stage.CLOSED)
 
     async def _join_again(self) -> None:
         """Replace an admission that has become void."""

@@ -35,6 +35,7 @@ from peercore.node.asgi import NodeApplication
 from peercore.node.bandwidth import Bandwidth, Limits
 from peercore.node.connector import Allow, Connector, read_network_key
 from peercore.node.errors import LinkLost, NodeClosed, NodeError, SendQueueFull, UnknownPeer
+from peercore.node.gate import Gate
 from peercore.node.handlers import Handler, Handlers
 from peercore.node.http_peers import HttpPeers
 from peercore.node.nat.traversal import Traversal
@@ -218,6 +219,7 @@ class Node(_core.NodeCalls):
         self._starting: asyncio.Future[None] | None = None
         self._stopping: asyncio.Future[None] | None = None
         self._protocols: list[Protocol] = []
+        self._gate = Gate()
         self._before_send: list[Callable[[str], None]] = []  # they get the peer id, and may add that peer
         host = Host(identity.peer_id, connection_timeout, certificate, identity)
         self._addresses = host._addresses  # which transports change

@@ -13,6 +13,7 @@ from typing import Any
 from peercore.base import clock
 from peercore.base.log_throttle import LogThrottle
 from peercore.base.logs import get_logger
+from peercore.node.gate import Gate
 from peercore.outbox.sender import ends_task
 from peercore.topics.backlog import Backlog
 from peercore.topics.names import check_name, matches
@@ -102,7 +103,16 @@ class Subscription:
         self._queue.clear()
         self._backlog = Backlog(_HIGH_WATER_BYTES)
 
+    def _give_up(self) -> None:
+        if count := self._count_waiting():
+            logger.warning("The subscription to %r drops the %d messages that wait for its handler", self.filter, count)
+        self._discard_queue()
+
     async def _run(self) -> None:
+        if (gate := self._owner.gate).is_starting:
+            await gate.until_started()
+        if gate.is_closed:
+            return self._give_up()
         handler, pause_at = self._handler, clock.monotonic() + _TIME_SLICE_S
         while self._queue:
             messages, size = self._queue.popleft()
@@ -130,8 +140,9 @@ class Subscriptions:
         spawn: Callable[[Coroutine[Any, Any, None]], asyncio.Task[None]],
         counts: Counter[str],
         check_loop: Callable[[], None],
+        gate: Gate,
     ) -> None:
-        self.counts, self.check_loop = counts, check_loop
+        self.counts, self.check_loop, self.gate = counts, check_loop, gate
         self.taken = 0  # from the queues; counted by the batch, which is cheaper than by the message
         self.running: dict[Subscription, asyncio.Task[None]] = {}  # those that have messages
         self._spawn = spawn
@@ -188,12 +199,17 @@ class Subscriptions:
         def on_done(task: asyncio.Task[None]) -> None:
             del self.running[subscription]
             if task.cancelled() or task.exception():
-                subscription._discard_queue()
+                subscription._give_up()
             elif subscription._queue:  # more came between its end and this call
                 self.start(subscription)
 
         self.running[subscription] = task = self._spawn(subscription._run())
         task.add_done_callback(on_done)
+
+    def give_up(self) -> None:
+        """Drop the messages that wait. A handler that has stopped the mesh would otherwise go on with them."""
+        for subscription in self.running:
+            subscription._give_up()
 
     def on_failure(self, message: TopicMessage, error: BaseException) -> None:
         """Count and log what a handler has raised."""

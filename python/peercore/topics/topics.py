@@ -19,6 +19,7 @@ from peercore.base.options import read_flag
 from peercore.members import Entry, Members
 from peercore.node.arguments import check_handler
 from peercore.node.errors import MessageTooLarge, NodeClosed, NodeError
+from peercore.node.gate import Handlers
 from peercore.node.ordered import OrderedStream
 from peercore.node.protocol import Protocol, Timer
 from peercore.topics import older, wire
@@ -64,11 +65,10 @@ class Topics(Protocol):
 
     def __init__(self, node: Node, will: tuple[str, Any] | None = None) -> None:
         super().__init__(node)
-        self.stop_deadline: float | None = None  # on `clock.monotonic`: until then handlers may finish at a stop
         self._will = None if will is None else _encode_will(will)
         self._counts = Counter(dict.fromkeys(_COUNTERS.split(), 0))
         self._retained = Retained(clock.wall, self._counts)
-        self._subscriptions = Subscriptions(self.spawn, self._counts, node._check_loop)
+        self._subscriptions = Subscriptions(self.spawn, self._counts, node._check_loop, node._gate)
         self._overlay: Overlay | None = None
         self._checked_topic = "checked"
         self._batch: list[bytes] = []
@@ -228,15 +228,19 @@ class Topics(Protocol):
                 if (position := overlay.position + len(self._batch) + len(self._waiting)) > overlay.broadcast.confirmed:
                     with contextlib.suppress(NodeError):  # a mesh ends this wait when the member is removed
                         await self._confirmation(position)
-            if handlers := set(self._subscriptions.running.values()) - {asyncio.current_task()}:
-                grace = _GRACE_S if self.stop_deadline is None else max(self.stop_deadline - clock.monotonic(), 0.0)
-                await asyncio.wait(handlers, timeout=grace)
+            if self.node._gate.is_closed:
+                self._subscriptions.give_up()
+            elif handlers := set(self._subscriptions.running.values()) - {asyncio.current_task()}:
+                await asyncio.wait(handlers, timeout=_GRACE_S)
             self.on_stop()
             if self._farewells:  # until then frames may come, which the node would report as unhandled
                 self._all_gone = self._loop.create_future()
                 await asyncio.wait([self._all_gone], timeout=_GRACE_S)
         finally:
             await super().__aexit__(*exception)
+
+    def _handlers(self) -> Handlers:
+        return Handlers(_GRACE_S, self._subscriptions.running.values, lambda: self._batch and self._subscriptions)
 
     def on_start(self) -> None:
         """Begin a new stream, and tell the members."""
@@ -446,7 +450,8 @@ class Topics(Protocol):
     def _dispatch(self, overlay: Overlay, now: float) -> None:
         deliveries, overlay.deliveries = overlay.deliveries, []
         for delivery in deliveries:
-            self._subscriptions.dispatch(delivery, now)
+            if self.node._gate.takes_more or delivery.sender == self.node.peer_id:
+                self._subscriptions.dispatch(delivery, now)
 
     def _send(self, overlay: Overlay) -> None:
         dials, frames, overlay.dials, overlay.frames = overlay.dials, overlay.frames, [], []

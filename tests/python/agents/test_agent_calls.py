@@ -14,7 +14,8 @@ from waiting import until
 from peercore import Identity, Node
 from peercore.agents import P2PNode, Peer, RpcError, caller, rpc
 from peercore.agents.balancer import Balancer
-from peercore.agents.session import Quota, Session
+from peercore.agents.session import Session
+from peercore.agents.slots import Quota
 from peercore.agents.stream import Stream, StreamClosed
 
 

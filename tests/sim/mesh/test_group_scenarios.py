@@ -4,7 +4,6 @@ import asyncio
 
 import pytest
 
-from peercore.base import clock
 from peercore.groups import BacklogFull, InvalidToken, gossip, protocol
 from peercore.groups.channel import Channel
 from peercore.node.errors import LinkLost
@@ -226,24 +225,6 @@ async def test_a_member_that_starts_refuses_one_that_was_removed_meanwhile(team,
     receipt = await cat.team.send("still here")
     ben = await team.restart(ben)
     assert (await delivered(receipt), ben.got) == (set(), [])
-
-
-@pytest.mark.parametrize(("grace", "finishes"), [(None, False), (20, True)])
-@simulated
-async def test_a_handler_may_finish_until_the_deadline_of_a_stop(team, grace, finishes):
-    ann, ben, steps = await start(team, 1), await start(team, 2), []
-
-    @ben.groups.on_message
-    async def slow(message):
-        steps.append("begun")
-        await asyncio.sleep(10)
-        steps.append("done")
-
-    await (await ann.create(ben)).send("x")
-    await until(lambda: steps)
-    ben.groups.stop_deadline = grace and clock.monotonic() + grace
-    await ben.groups.stop()
-    assert ("done" in steps) == finishes
 
 
 @simulated

@@ -46,22 +46,6 @@ async def test_a_burst_beyond_all_buffers_waits_for_a_busy_subscriber_behind_a_f
     assert got == list(range(count))
 
 
-@pytest.mark.parametrize(("grace", "finishes"), [(None, False), (10, True)])
-@simulated
-async def test_a_handler_may_finish_until_the_deadline_of_a_stop(team, grace, finishes):
-    topics, done = (await team.start("ann", create=True)).topics, []
-
-    async def slow(message):
-        await asyncio.sleep(5)
-        done.append(message)
-
-    await topics.subscribe("t", slow)
-    await topics.publish("t", 1)
-    topics.stop_deadline = grace and clock.monotonic() + grace
-    await topics.stop()
-    assert bool(done) == finishes
-
-
 @simulated
 async def test_a_removal_ends_the_calls_that_wait_and_refuses_later_ones(team):
     boss = await team.start("boss", create=True)

@@ -11,7 +11,7 @@ from peercore.agents import rpc
 from peercore.agents.mcp_client import DISCOVER_TIMEOUT_S, McpClient, meta_of
 from peercore.agents.mcp_setup import LIST_CHANGES, cancellation
 from peercore.agents.rpc import Refused, RpcError
-from peercore.agents.session import MAX_CALLS
+from peercore.agents.slots import MAX_CALLS
 from peercore.agents.stream import Stream, StreamClosed
 from peercore.base.task_group import TaskGroup
 from peercore.base.waiting import wait_for

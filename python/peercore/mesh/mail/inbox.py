@@ -5,7 +5,7 @@ State    The offered letter                             Next
 ======== ============================================== ==========================================================
 queued   waits for the earlier ones from its sender     opened; or left out, if its batch is given up or ends early
 opened   has a known sender, type and payload           running; or it is a repeat, or skipped, or refused
-running  is with its handler                            noted, also after an exception; gone, if it is cancelled
+running  is with its handler                            noted, also after an exception; gone, if a stop ends it
 noted    has a mark that outlives this process          confirmed, before the batch waits or after `_SLICE_S`
 ======== ============================================== ==========================================================
 
@@ -82,23 +82,27 @@ class Inbox:
         self._senders: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         self._batches: dict[_Batch, tuple[asyncio.Task[Any], asyncio.Future[Any]]] = {}  # with task and response
         self._running: dict[str, tuple[asyncio.Task[Any] | None, _Batch]] = {}  # each sender's handler, and its batch
-        self._stopper: asyncio.Task[Any] | None = None  # the task that has called `close`
+        self._gate = protocol.node._gate
         self._is_open = False
         self._throttle = LogThrottle(10, 60.0)
 
     def open(self) -> None:
         """Take letters. The store must be open, or a repeat would pass for a new letter."""
-        self._is_open, self._stopper = True, None
+        self._is_open = True
 
-    async def close(self, timeout: float) -> None:
-        """Take no more letters, and give the running handlers `timeout` seconds."""
-        self._is_open, self._stopper = False, asyncio.current_task()
-        own = next((batch for task, batch in self._running.values() if task is self._stopper), None)
-        if own in self._batches:  # a handler stops the mesh, whose node would wait for this response
-            own.confirm()
-            self._batches[own][1].cancel()
-        if tasks := [task for batch, (task, _) in self._batches.items() if batch is not own]:
-            await asyncio.wait(tasks, timeout=timeout)
+    def running(self) -> list[asyncio.Task[Any]]:
+        """Return the tasks of the running handlers."""
+        return [task for task, _ in self._running.values() if task]
+
+    async def close(self) -> None:
+        """Take no more letters, and let the batches whose handlers have ended respond."""
+        self._is_open = False
+        busy = [batch for _, batch in self._running.values() if batch in self._batches]
+        for batch in busy:  # its handler may be stopping the mesh, whose node would wait for this response
+            batch.confirm()
+            self._batches[batch][1].cancel()
+        if tasks := [task for batch, (task, _) in self._batches.items() if batch.sender not in self._running]:
+            await asyncio.wait(tasks)
 
     def assign(self, message_type: str, handler: Handler) -> None:
         """Set the handler of a type."""
@@ -135,11 +139,13 @@ class Inbox:
     async def _take_all(self, batch: _Batch, items: list[Any]) -> list[Any] | None:
         """Return the response that ends the batch early, if any."""
         async with self._senders.setdefault(batch.sender, asyncio.Lock()):
+            if self._gate.is_starting:
+                await self._gate.until_started()
             if earlier := self._running.get(batch.sender, (None,))[0]:  # it has stopped the mesh, and started it again
                 await asyncio.wait([earlier])
             pause_at = clock.monotonic() + _SLICE_S
             for item in items:
-                if batch.is_given_up or not self._is_open or self._members.own.is_removed:
+                if batch.is_given_up or not (self._is_open and self._gate.takes_more) or self._members.own.is_removed:
                     return ["invalid", "the receiver is stopping, or has a newer offer"]
                 if batch.skipped_in not in (None, self.epoch):
                     return ["rewind", self.epoch]
@@ -199,7 +205,7 @@ class Inbox:
         try:
             return await asyncio.shield(task)
         except asyncio.CancelledError:
-            if task is not self._stopper:
+            if task not in self._gate.stoppers:
                 task.cancel()
                 await asyncio.wait([task])
             raise
@@ -219,6 +225,9 @@ class Inbox:
             except Exception:
                 self._counts["handlers_failed"] += 1
                 logger.exception("The handler of %.300r failed", message)
+                if await self._gate.postpones():
+                    self._warn("This member was stopping when its handler failed, so %.300r will come again", message)
+                    raise asyncio.CancelledError from None
             self._counts["received"] += 1
             self.on_success(sender)
             if not self._store.note_received(sender, serial):

@@ -27,6 +27,7 @@ from peercore.mesh.mail.store import Store, is_full
 from peercore.mesh.member_list import REMOVED, logger
 from peercore.node.arguments import check_handler
 from peercore.node.errors import NodeClosed, NodeError, UnknownPeer
+from peercore.node.gate import Handlers
 from peercore.node.protocol import Protocol
 from peercore.signed import fields
 
@@ -76,7 +77,6 @@ class Mail(Protocol):
         self._routes: dict[str, Route] = {}
         self._lookups: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         self._searches = 0  # calls of `find` that are under way
-        self.stop_deadline: float | None = None  # on `clock.monotonic`: until then handlers may finish at a stop
         self.claim(REQUEST_TYPE, partial(self._on_request, self._respond))
         self.claim(BATCH_TYPE, partial(self._on_request, self._respond_to_batch))
 
@@ -125,10 +125,9 @@ class Mail(Protocol):
         """Wait briefly for the letters that are on their way from here."""
         await asyncio.gather(*(route.drain() for route in self._routes.values()))
 
-    async def close_inbox(self) -> None:
-        """Take no more letters, and wait for the running handlers. Sending goes on."""
-        deadline = self.stop_deadline
-        await self.inbox.close(_STOP_TIMEOUT_S if deadline is None else max(deadline - clock.monotonic(), 0.0))
+    def handlers(self) -> Handlers:
+        """Return the running handlers, for a mesh that stops."""
+        return Handlers(_STOP_TIMEOUT_S, self.inbox.running)
 
     async def __aenter__(self: _Self) -> _Self:
         if self.running:
@@ -151,7 +150,7 @@ class Mail(Protocol):
 
     async def __aexit__(self, *exception: object) -> None:
         try:
-            await self.close_inbox()
+            await self.inbox.close()
             await self.drain()
         finally:
             await super().__aexit__(*exception)

@@ -12,7 +12,9 @@ from collections.abc import Callable, Coroutine, Iterable
 from contextlib import AbstractAsyncContextManager
 from typing import Any, Protocol, TypeVar
 
+from peercore.base.task_group import TaskGroup
 from peercore.identity import Identity
+from peercore.node.gate import Gate
 
 _Result = TypeVar("_Result")
 
@@ -46,11 +48,15 @@ class Frame(Protocol):
         Stands for the space in the rows of the database, which all spaces share.
     identity
         The member's key.
+    gate, handler_tasks
+        When the application's handlers may run, and the tasks in which they do.
     """
 
     space_id: bytes
     number: int
     identity: Identity
+    gate: Gate
+    handler_tasks: TaskGroup
 
     def name_of(self, key: bytes) -> str | None:
         """Return the name of the author with this public key; None if it is unproven, or may not write here.

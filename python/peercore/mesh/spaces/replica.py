@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from peercore.base.fork import reset_after_fork
+from peercore.base.task_group import TaskGroup
 from peercore.groups.errors import NotPermitted
 from peercore.identity import Identity
 from peercore.mesh.member_list import REMOVED
@@ -45,6 +46,7 @@ class Shared:
     sizes: dict[object, int] = field(default_factory=dict)  # of each part; `size` is their sum
     counters: Counter[str] = field(default_factory=lambda: Counter(dict.fromkeys(COUNTERS, 0)))
     unheard: Budget = field(default_factory=Budget)
+    handler_tasks: TaskGroup = field(default_factory=TaskGroup)
     is_stopping: bool = False
 
     def count(self, counter: str, amount: int = 1) -> None:
@@ -149,6 +151,7 @@ class _Frame:
         self.name_of, self.check_open, self.check_member = replica.name_of, replica.check_open, replica.check_member
         self.transact, self.spawn, self.count = shared.store.transact, shared.protocol.spawn, shared.count
         self.lent_room, self.check_loop = shared.store.lent_room, replica.check_loop
+        self.gate, self.handler_tasks = shared.protocol.node._gate, shared.handler_tasks
         self._shared, self._replica, self._part = shared, replica, part
 
     def check_write(self, growth: int) -> None:

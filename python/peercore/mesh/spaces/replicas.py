@@ -22,12 +22,14 @@ from peercore.mesh.spaces.partners import Partners
 from peercore.mesh.spaces.replica import TABLES, Replica, Shared
 from peercore.mesh.spaces.store import Store
 from peercore.node.errors import NodeClosed
+from peercore.node.gate import Handlers
 from peercore.node.node import Node
 from peercore.node.protocol import Protocol
 from peercore.signed import FromLaterRelease, fields
 
 MAX_SPACES = 4096
 _LOCK_TIMEOUT_S = 10.0
+_GRACE_S = 5.0  # at a stop, for the handlers of changes
 
 
 class Replicas(Protocol):
@@ -83,6 +85,7 @@ class Replicas(Protocol):
             stack.callback(self.partners.detach)
             for replica in self._by_tag.values():
                 stack.callback(replica.close)
+                stack.callback(_warn_of_unhandled, replica)
             async with self._changing:
                 for replica in self._by_tag.values():
                     replica.events.save_clock(is_last=True)
@@ -91,6 +94,11 @@ class Replicas(Protocol):
                     logger.error("The last changes to this member's spaces are not on its disk: %s", failure)
         await self.partners.stop()
         await super().stop()
+
+    def handlers(self) -> Handlers:
+        """Return the handlers of changes, for a mesh that stops."""
+        replicas, tasks = self._by_tag.values(), self._shared.handler_tasks
+        return Handlers(_GRACE_S, tasks.others, lambda: any(each.state.is_handler_due() for each in replicas))
 
     async def hold(self, definition: Definition) -> Replica:
         """Return the copy of a space, which may be new. Raises OSError, or ValueError if there are too many."""
@@ -261,3 +269,9 @@ def _read_definition(value: Any) -> Definition:
     name, members = fields(value, str, (list, type(None)))
     fields([members or []], [str])
     return Definition.checked(name, members)
+
+
+def _warn_of_unhandled(replica: Replica) -> None:
+    if count := replica.state.count_unhandled():
+        text = "This member stops, and on_change has not handled %d changes of the space %r. They will not come again."
+        logger.warning(text, count, replica.definition.name)

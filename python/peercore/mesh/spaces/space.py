@@ -19,6 +19,7 @@ from peercore.mesh.spaces.replicas import Replicas
 from peercore.mesh.spaces.state import Change, SharedCounter, SharedMap, SharedSet
 from peercore.mesh.spaces.state.unheard import Offers
 from peercore.node.errors import NodeClosed
+from peercore.node.gate import Handlers
 from peercore.node.node import Node
 
 _Handler = TypeVar("_Handler", bound=Callable[[Change], object])
@@ -194,6 +195,10 @@ class Spaces:
     async def stop(self) -> None:
         """Flush and close all spaces."""
         await self._run.stop()
+
+    def handlers(self) -> Handlers:
+        """As `Replicas.handlers`."""
+        return self._run.handlers()
 
     async def sync(self) -> None:
         """As `Space.sync`, for every space of which this member has a copy."""

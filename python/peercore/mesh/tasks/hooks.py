@@ -20,6 +20,7 @@ from peercore.mesh.tasks.exits import ACTOR, exit_of, is_from_signal
 from peercore.mesh.tasks.host import Host
 from peercore.mesh.tasks.job_state import JobState
 from peercore.mesh.tasks.values import build_task, is_typed
+from peercore.node.gate import Handlers
 
 MAX_RESTARTS = 3
 GRACE_S = 2.0
@@ -36,23 +37,26 @@ class Hooks:
     ) -> None:
         self._host, self._save, self._on_settled = host, save, on_settled
         self._tasks: set[asyncio.Task[object]] = set()
+        self._gate = host.node._gate
+        self._held_up: set[asyncio.Task[object] | None] = set()  # those of the tasks that cannot begin their hooks
         self._counted: dict[JobState, None] = {}
         self._turn = asyncio.Lock()
         self._log_throttle = LogThrottle(10, 60.0)
 
     def start(self, job: JobState, may_have_begun: bool) -> None:
         """Run a job's hook as soon as that is possible."""
+        if not self._gate.takes_more and self._host.members.own.is_lasting:
+            return  # it stays due, for the next start
         self._tasks.add(task := asyncio.create_task(self._run(job, may_have_begun)))
         task.add_done_callback(self._tasks.discard)
 
-    async def finish(self) -> None:
-        """Give the hooks their grace period."""
-        if self._tasks and not self._host.is_removed():
-            await asyncio.wait(self._tasks, timeout=GRACE_S)
+    def handlers(self) -> Handlers:
+        """Return the running hooks, for a mesh that stops."""
+        return Handlers(GRACE_S, lambda: self._tasks - self._held_up, least_s=GRACE_S)
 
     def cancel(self) -> None:
         """End the hooks. They stay due."""
-        for task in self._tasks:
+        for task in self._tasks - self._gate.stoppers:
             task.cancel()
         for job in list(self._counted):
             self._take_count_back(job)
@@ -73,11 +77,15 @@ class Hooks:
         unfit = None
 
         def can_begin() -> bool:
-            is_member = self._host.is_running() and not self._host.is_removed()
+            is_member = not (self._gate.is_closed or self._host.is_removed())
             return is_member and (job.cls or CLASSES.get(job.kind, unfit)) is not unfit
 
+        await self._gate.until_started()
         while True:
-            await poll_until(can_begin, interval=_POLL_S)
+            if not can_begin():
+                self._held_up.add(asyncio.current_task())
+                await poll_until(can_begin, interval=_POLL_S)
+                self._held_up.remove(asyncio.current_task())
             cls = job.cls or CLASSES[job.kind]
             try:
                 task = build_task(cls, job.spec.fields)
@@ -128,6 +136,8 @@ class Hooks:
             if self._host.is_removed():  # which may be the cause
                 return False
             logger.exception("The hook of the %s job %r failed", job.kind, job.id)
+            if await self._gate.postpones():
+                raise asyncio.CancelledError from None
         return True
 
     def _take_count_back(self, job: JobState) -> None:

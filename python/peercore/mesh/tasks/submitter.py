@@ -76,7 +76,7 @@ class Submitter:
         self.last_ended: deque[list[Any]] = deque(maxlen=_SUMMARIES_KEPT)
         self._selective: dict[JobState, None] = {}  # those with a function as `where`
         self._unsaved: dict[JobState, None] = {}  # changes that may be lost, and are saved in the next round
-        self._hooks = Hooks(host, self._save_hook_count, self._on_settled)
+        self.hooks = Hooks(host, self._save_hook_count, self._on_settled)
         self.blame = Blame(host, self._on_verdict)
         self._numbers, self._rounds = itertools.count(1), itertools.count(1)
         prefix = randomness.token(8).hex()
@@ -88,21 +88,18 @@ class Submitter:
 
     async def stop(self) -> None:
         """Store what is known, and wake all who wait for a job."""
+        self.is_open = False
+        self._unwatch()
+        self.dispatcher.stop()
+        self._save_changes()
+        self.blame.stop()
+        self.hooks.cancel()
         try:
-            await self._hooks.finish()
+            await self.store.close()
         finally:
-            self.is_open = False
-            self._unwatch()
-            self.dispatcher.stop()
-            self._save_changes()
-            self.blame.stop()
-            self._hooks.cancel()
-            try:
-                await self.store.close()
-            finally:
-                for job in [*self.jobs.values(), *self.foreign.values()]:
-                    self._unqueue(job)
-                    job.notify()
+            for job in [*self.jobs.values(), *self.foreign.values()]:
+                self._unqueue(job)
+                job.notify()
 
     def _on_member(self, member: Member) -> None:
         """End the waits at this member's removal. The jobs stay, for another member or a later admission."""
@@ -375,7 +372,7 @@ class Submitter:
         """Run the hook of a final job, and then leave the job to the store."""
         assert job.is_final, "no hook learns of an outcome before it is on disk"
         if job.spec.has_hooks and self.is_open:
-            self._hooks.start(job, may_have_begun)
+            self.hooks.start(job, may_have_begun)
         elif self.jobs.get(job.id) is job:
             del self.jobs[job.id]
 

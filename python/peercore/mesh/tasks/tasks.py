@@ -30,6 +30,7 @@ from peercore.mesh.tasks.values import encode_fields
 from peercore.mesh.tasks.wire import Wire
 from peercore.mesh.tasks.worker import Service, Worker
 from peercore.node.errors import NodeClosed
+from peercore.node.gate import Handlers
 
 _Returned = TypeVar("_Returned")
 
@@ -169,7 +170,7 @@ class Tasks:
         self._submitter: Submitter | None = None
         self._worker: Worker | None = None
         self._repeating: set[str] = set()
-        self._exit = AsyncExitStack()
+        self._exit, self._is_stopping = AsyncExitStack(), False
 
     async def start(self) -> None:
         """Load the stored jobs. The mesh calls this.
@@ -183,6 +184,8 @@ class Tasks:
             stack.push_async_callback(submitter.stop)
             await self._store.open(self._host.members.mesh_id, self._host.node.peer_id, recovery)
             submitter.dispatcher.start()
+            stack.push_async_callback(self._stop_worker)
+            self._is_stopping = False
             self._submitter, self._recovery, self._worker, self._exit = submitter, recovery, None, stack.pop_all()
         if self._services:
             self._announce()
@@ -192,8 +195,21 @@ class Tasks:
 
         :meta private:
         """
+        self._is_stopping = True
         if self._worker:
             self._worker.begin_stop()
+
+    async def _stop_worker(self) -> None:
+        """Finish or hand back the running tasks. Jobs can still be submitted."""
+        try:
+            if self._worker:
+                await self._worker.stop()
+        finally:
+            self._worker = None
+
+    def _handlers(self) -> Handlers:
+        assert self._submitter is not None
+        return self._submitter.hooks.handlers()
 
     async def stop(self) -> None:
         """Finish or hand back the running tasks, and close the store. The mesh calls this.
@@ -461,9 +477,10 @@ class Tasks:
         submitter = self._open_submitter()
         if self._wire.loop.is_running():  # between two runs of the loop, its thread may call `serve`
             self._check_loop()
+        if self._is_stopping:
+            return
         if self._worker is None:
             self._worker = Worker(self._host, self._wire, self._services, self._store.folder)
-            self._exit.push_async_callback(self._worker.stop)
         self._worker.announce()
         submitter.dispatcher.refresh(self._host.node.peer_id)
 

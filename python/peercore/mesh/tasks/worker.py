@@ -145,16 +145,26 @@ class Worker:
 
     async def stop(self) -> None:
         """Let the attempts finish within their grace periods, and hand back the rest."""
+
+        def others() -> list[Attempt]:
+            return [attempt for attempt, task in self.working.items() if task not in self._host.node._gate.stoppers]
+
+        def end_grace(attempt: Attempt) -> None:
+            if attempt in others():
+                attempt.abort()
+
         self.begin_stop()
         try:
-            for attempt in self.working:
-                self._wire.call_later(self._services[attempt.demand.route].grace, attempt.abort)
-            await poll_until(lambda: all(each.status != "running" for each in self.working))
-            await poll_until(lambda: not self.working and not self._awaits_confirmation(), _LAST_REPORTS_S)
+            for attempt in others():
+                self._wire.call_later(self._services[attempt.demand.route].grace, partial(end_grace, attempt))
+            await poll_until(lambda: all(each.status != "running" for each in others()))
+            for attempt in self.working:  # those that stop the mesh, and so will have no way to report a result
+                attempt.end("returned")
+            await poll_until(lambda: not others() and not self._awaits_confirmation(), _LAST_REPORTS_S)
         finally:
-            for attempt, task in self.working.items():
+            for attempt in others():
                 attempt.abort()
-                task.cancel()
+                self.working[attempt].cancel()
             for client in list(self._clients.values()):
                 client.flush()
                 self._close(client)

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from peercore.errors import RpcError
-from tests.sim.mesh.judge.faults import APART, KILL, REFUSE, STILL, between, hits
+from tests.sim.mesh.judge.faults import APART, KILL, REFUSE, STILL, STOP, between, hits
 from tests.sim.mesh.judge.judge import Finding, Rules, meets_own_stop
 from tests.sim.mesh.judge.records import CANCELLED, KILLED, RAISED, Operation, Run, Script, text_of
 
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from tests.sim.mesh.program.app import App, Step
     from tests.sim.mesh.program.program import Program
 
-MAX_CALLS, OWN_CODE = 100, 7
+OWN_CODE = 7
 _NOT_ALLOWED, _NOT_FOUND, _INTERNAL = -32600, -32601, -32603
 _DEFAULT_GRACE_S, _AFTER_A_KILL_S, _SURVIVED_S = 2.0, 3.0, 7.0
 _TRAVEL_S = 1.0
@@ -43,13 +43,13 @@ class Call(Operation):
     """
 
     def __init__(self, step: Step, agent: str, to: App | None, script: Script) -> None:
-        self.name = to and (member := step.mesh.members.get(to.peer_id)) and member.name
+        self.name = to and step.mesh.members.get(to.peer_id, to).name
         self.target = f"{self.name}:{agent}" if to else f"can-{agent}"
         super().__init__(step, f"call of {self.target}", script)
         self.agent, self.to, self.is_stream = agent, to, agent == "flow"
         self.method = "work" if self.is_stream else step.dice.choice(("work", "refuse"))
         self.timeout = self.prefer = self.leaves_after = self.result = None
-        self.needs_gpu = False
+        self.needs_gpu, self.calls_back = False, 0
         self.item_lengths: list[int] = []
         self.yielded: list[float] = []
         self.read: list[float] = []
@@ -60,6 +60,13 @@ class Call(Operation):
     def options(self) -> dict[str, Any]:
         where = (lambda member: member.labels["gpu"]) if self.needs_gpu else None
         return {"timeout": self.timeout, "where": where, "prefer": self.prefer}
+
+    @property
+    def depth(self) -> int:
+        """A member's call to itself takes no slot, and so adds nothing to the depth unless it is the first."""
+        if (run := self.step.run) is None or not isinstance(outer := run.operation, Call):
+            return 0
+        return max(outer.depth, 1) if outer.app is run.app else outer.depth + 1
 
     @property
     def has_timed_out(self) -> bool:
@@ -84,6 +91,7 @@ class CallRules(Rules):
 
     def __init__(self, program: Program) -> None:
         super().__init__(program)
+        self.max_calls = program.world.dice("max_calls").choice((100, 100, 12))
         self.calls: list[Call] = []
         self.offers: defaultdict[tuple[App, str], list[Offer]] = defaultdict(list)
         self.searches: list[tuple[App, str, float, float, list[str]]] = []
@@ -220,10 +228,13 @@ class CallRules(Rules):
         for call in self.calls:
             for run in call.runs:
                 if run.app is not call.app:
-                    changes[call.app, run.app, call.is_stream] += (run.begun, 1), (min(run.ended, call.ended), -1)
+                    changes[call.app, run.app, call.is_stream, call.depth] += (
+                        (run.begun, 1),
+                        (min(run.ended, call.ended), -1),
+                    )
         for key, steps in changes.items():
-            if (most := max(itertools.accumulate(step for _, step in sorted(steps)))) >= MAX_CALLS:
-                yield "call-slots", most == MAX_CALLS, f"{most} calls at once", *key[:2]
+            if (most := max(itertools.accumulate(step for _, step in sorted(steps)))) >= self.max_calls:
+                yield "call-slots", most == self.max_calls, f"{most} calls at once", *key[:2]
 
     def _judge_searches(self) -> Iterator[Finding]:
         for seeker, agent, begun, ended, found in self.searches:
@@ -240,7 +251,14 @@ class CallRules(Rules):
         """Return whether a caller must have seen an offer all that time, or never. None if either may be so."""
         if until < app.begun_at:
             return False
-        if between(caller.host, app.host, since, until) or min(caller.removed_at, app.removed_at) < until:
+        faults = between(caller.host, app.host, since, until)
+        # A member that stops can still call others, and itself.
+        faults = [
+            each
+            for each in faults
+            if not (each.kind == STOP and each.host is caller.host and each.begun > caller.started_at)
+        ]
+        if faults or min(caller.removed_at, app.removed_at) < until:
             return None
         offers = self.offers[app, agent] if until < app.ended_at else []
         if any(since - _TRAVEL_S < at < until for each in offers for at in (each.since, each.until)):

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from peercore.errors import NodeClosed, NotAllowed, NotPermitted
 from tests.sim.mesh.judge.faults import FULL_DISK, hits
-from tests.sim.mesh.judge.records import Operation, Run, now
+from tests.sim.mesh.judge.records import CANCELLED, RAISED, Operation, Run, now
 
 if TYPE_CHECKING:
     from tests.sim.mesh.program.program import Program
@@ -68,8 +68,13 @@ def is_own_doing(operation: Operation) -> bool:
 
 
 def meets_own_stop(operation: Operation) -> bool:
-    """Return whether a member's stop may end its operation."""
-    return operation.app.stopping_at < operation.ended
+    """Return whether a member's stop may end its operation. Handlers can use the mesh for as long as they run."""
+    return operation.step.run is None and operation.app.stopping_at < operation.ended
+
+
+def was_postponed(run: Run) -> bool:
+    """Return whether a handler's work may come again, because it has failed or was cancelled at its member's stop."""
+    return run.outcome in (RAISED, CANCELLED) and run.app.stopping_at < run.ended
 
 
 def is_of_a_full_disk(operation: Operation) -> bool:

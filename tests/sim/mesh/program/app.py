@@ -57,7 +57,7 @@ class Step:
 class App:
     """Its times are infinite until they have come. ended_by: `STOP`, `KILL` or `POWER`.
 
-    name, peer_id: empty until the mesh has started or has run a handler. Without a folder, each life has a new peer id.
+    name, peer_id: empty until the mesh has started. Without a folder, each life has a new peer id.
     """
 
     mesh: Mesh
@@ -130,7 +130,7 @@ class App:
         """Record the block as a run of user code. Its beginning is the moment `kind`."""
         with (run := Run(self, operation, kind)).recording():
             operation.runs.append(run)
-            self._learn_name()
+            self.check("code-runs-in-life", self.started_at < run.begun < self.ended_at, run)
             self.moment(kind)
             yield run
 
@@ -139,7 +139,7 @@ class App:
         script = script or run.operation.script
         if script.seconds:
             await asyncio.sleep(script.seconds)
-        for _ in range(script.pieces if self.mesh.running else 0):
+        for _ in range(script.pieces):
             await self.program.do_work(Step(self, run))
         if script.raises:
             raise Provoked(run.operation.id)
@@ -158,17 +158,13 @@ class App:
 
     async def _start(self) -> None:
         await self.program.members.start(self)
-        if not self.ended_by:
-            self._learn_name()
-            self.started_at = now()
+        if self.mesh.running and not self.is_killed:
+            self.name, self.peer_id, self.started_at = self.mesh.name, self.mesh.node.peer_id, now()
+            self.program.latest[self.peer_id] = self
+        if self.is_running:
             self.host.on_started()
             for subject in self.program.subjects.values():
                 self.spawn(subject.after_start(self))
-
-    def _learn_name(self) -> None:
-        if not self.peer_id:
-            self.name, self.peer_id = self.mesh.name, self.mesh.node.peer_id
-            self.program.latest[self.peer_id] = self
 
     def on_killed(self) -> None:
         """End the records of all that was under way."""

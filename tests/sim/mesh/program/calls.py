@@ -9,7 +9,7 @@ from typing import Any
 
 from peercore.agents import caller
 from peercore.errors import RpcError
-from tests.sim.mesh.judge.calls import MAX_CALLS, OWN_CODE, Call, CallRules, Offer
+from tests.sim.mesh.judge.calls import OWN_CODE, Call, CallRules, Offer
 from tests.sim.mesh.judge.records import Provoked, Script, now
 from tests.sim.mesh.program.app import App, Step
 from tests.sim.mesh.program.subject import Subject, Work
@@ -23,6 +23,9 @@ class Calls(Subject):
 
     name, make_rules, moments = "calls", CallRules, ("agent", "between items", "item read")
     rules: CallRules
+
+    def options(self, app: App) -> dict[str, Any]:
+        return {"max_calls": self.rules.max_calls}
 
     def before_start(self, app: App) -> None:
         chosen = {each.name: each.peer_id for each in self.program.latest.values() if app.dice.random() < 0.5}
@@ -46,6 +49,10 @@ class Calls(Subject):
                 if call.method == "refuse":
                     raise RpcError(OWN_CODE, call.id, {"of": call.id}) from None
                 raise
+            if call.calls_back:
+                back = Call(Step(app, run), "echo", call.app, Script())
+                back.calls_back = call.calls_back - 1
+                await self._call(back)
             return call.payload
 
     async def _yield_items(self, app: App, _: str, params: Any) -> AsyncIterator[Any]:
@@ -118,8 +125,10 @@ class Calls(Subject):
     @Work(0.2, chance=0.4, times=2)
     async def burst(self, step: Step) -> None:
         to, (agent, make) = step.peer(), step.dice.choice((("echo", self._call), ("flow", self._stream)))
-        for _ in range(MAX_CALLS + 10):
-            step.app.spawn(make(Call(step, agent, to, Script(seconds=1.0))))
+        for _ in range(self.rules.max_calls + 10):
+            call = Call(step, agent, to, Script(seconds=1.0))
+            call.calls_back = 2
+            step.app.spawn(make(call))
 
     @Work(0.4, nests=True)
     async def register(self, step: Step) -> None:

@@ -63,7 +63,8 @@ class Subscription:
         self._frame, self.handler = frame, handler
         self._backlog: deque[EncodedChange] = deque()
         self._bytes, self._max_bytes = 0, _MAX_BACKLOG_BYTES
-        self._is_due = self._may_be_early = self._is_awaiting = False
+        self.is_due = self._may_be_early = self._was_cut_short = False
+        self._task: asyncio.Task[None] | None = None  # while the handler is awaited
         self._log = LogThrottle(10, 60.0)
 
     def post(self, changes: list[EncodedChange]) -> None:
@@ -83,6 +84,10 @@ class Subscription:
         """Drop the changes that wait. A call in progress goes on."""
         self._backlog.clear()
 
+    def count_unhandled(self) -> int:
+        """Return how many changes wait, with the one whose handler a stop has cancelled."""
+        return len(self._backlog) + self._was_cut_short
+
     def _collapse(self) -> None:
         latest: dict[object, EncodedChange] = {}
         for change in reversed(self._backlog):
@@ -93,25 +98,25 @@ class Subscription:
         self._max_bytes = max(_MAX_BACKLOG_BYTES, 2 * self._bytes)
 
     def _deliver_soon(self) -> None:
-        if self._backlog and not (self._is_due or self._is_awaiting):
-            self._is_due = self._may_be_early = True
+        if self._backlog and not (self.is_due or self._task or self._frame.gate.is_closed):
+            self.is_due = self._may_be_early = True
             asyncio.get_running_loop().call_soon(self._deliver_when_due)
 
     def _deliver_when_due(self) -> None:
-        self._is_due = False
+        self.is_due = False
         self._deliver()
         self._deliver_soon()
 
     def _deliver(self) -> None:
         """Use one time slice. Only an async handler costs a task."""
         self._may_be_early, pause_at = False, clock.monotonic() + _TIME_SLICE_S
-        if not self._is_awaiting and (call := self._call_until(pause_at)):
-            self._is_awaiting = True
-            self._frame.spawn(self._await_calls(call, pause_at)).add_done_callback(partial(self._on_awaited, call))
+        if not self._task and (call := self._call_until(pause_at)):
+            self._task = self._frame.handler_tasks.keep(self._frame.spawn(self._await_calls(call, pause_at)))
+            self._task.add_done_callback(partial(self._on_awaited, call))
 
     def _call_until(self, pause_at: float) -> Awaitable[object] | None:
         """Pass changes to the handler until a time, or until it returns something to await."""
-        while self._backlog and clock.monotonic() < pause_at:
+        while self._backlog and clock.monotonic() < pause_at and not self._frame.gate.is_closed:
             collection, key, encoded, author = queued = self._backlog.popleft()
             self._bytes -= size_of(queued)
             value = None if encoded is None else cbor.decode(encoded)
@@ -131,11 +136,11 @@ class Subscription:
                 self._report(error)
             call = self._call_until(pause_at)
 
-    def _on_awaited(self, first: Awaitable[object], task: object) -> None:
-        """Go on also after a cancellation, which may be the handler's own. At a stop the backlog is empty."""
+    def _on_awaited(self, first: Awaitable[object], task: asyncio.Task[None]) -> None:
+        """Go on also after a cancellation, which may be the handler's own."""
         if inspect.iscoroutine(first):
             first.close()  # the task may have been cancelled before it began
-        self._is_awaiting = False
+        self._task, self._was_cut_short = None, task.cancelled() and self._frame.gate.is_closed
         self._deliver_soon()
 
     def _report(self, error: BaseException) -> None:

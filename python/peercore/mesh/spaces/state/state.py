@@ -89,6 +89,14 @@ class State:
             self._subscriptions.remove(subscription)
             subscription.cancel()
 
+    def is_handler_due(self) -> bool:
+        """Return whether a handler is about to be called."""
+        return any(each.is_due for each in self._subscriptions)
+
+    def count_unhandled(self) -> int:
+        """Return how many changes the handlers have yet to get."""
+        return sum(each.count_unhandled() for each in self._subscriptions)
+
     def _unheard_changes(self) -> list[EncodedChange]:
         if skipped := self.unheard.skipped:
             self._frame.count("changes_skipped", skipped)
@@ -187,7 +195,7 @@ class State:
     def take(self, news: bytes) -> bool:
         """As `Part.take`."""
         batch = encoding.read_batch(news[:WRITER_BYTES], news[WRITER_BYTES:])
-        if batch.first < self._store.seen(batch.writer):
+        if batch.first < self._store.seen(batch.writer) or self._is_too_late():
             return False
         encoding.check_batch(batch, self._frame.space_id)
         if not self._apply(batch):
@@ -209,6 +217,8 @@ class State:
         """As `Part.pull`."""
         pull = Pull(self._frame.space_id, self._store, source)
         if deltas := await pull.fetch():
+            if self._is_too_late():
+                raise ConnectionError("this member is stopping")
             changes = self._prepare_merge()
             self._store.merge(deltas, now_ms(), changes)
             self._on_changed(changes)
@@ -232,6 +242,10 @@ class State:
         self.unheard.end()
         while self._subscriptions:
             self._subscriptions.pop().cancel()
+
+    def _is_too_late(self) -> bool:
+        """A handler would never hear of a change that is merged now. After the next start it will."""
+        return self._frame.gate.is_closed and bool(self._subscriptions)
 
     def _apply(self, batch: StateBatch) -> bool:
         """Apply verified news, or keep it for later. Otherwise each pull under steady writes would end in a gap."""

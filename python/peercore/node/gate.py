@@ -1,0 +1,103 @@
+"""When the application's code may run on a node: only while all that it may use works.
+
+A mesh takes its node's gate through these stages. On a plain node the gate stays open.
+
+========= ======================== ================================= ==================================================
+Stage     What arrives             What runs or waits in memory      It ends when
+========= ======================== ================================= ==================================================
+starting  waits                    waits                             the start has succeeded or failed
+open      is taken                 runs                              a stop refuses anything
+draining  is taken, but for calls  runs                              the tasks have finished
+finishing is left with its sender  runs, and may use the whole mesh  nothing runs any more, or the grace period is over
+closed    is left with its sender  is cancelled                      the member starts again
+========= ======================== ================================= ==================================================
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterable, Sequence
+from enum import Enum
+from typing import Any, NamedTuple
+
+from peercore.base import clock
+
+_POLL_S = 0.01
+
+
+class Stage(Enum):
+    """See the table above."""
+
+    STARTING, OPEN, DRAINING, FINISHING, CLOSED = range(5)
+
+
+class Handlers(NamedTuple):
+    """One kind of the application's code, as a stop sees it."""
+
+    period_s: float
+    """How long a stop waits for this kind, unless the application has set a grace period."""
+    tasks: Callable[[], Iterable[asyncio.Task[Any]]] = tuple
+    """Returns the tasks in which such code runs. They are cancelled when the gate closes."""
+    has_more: Callable[[], object] = bool
+    """Returns whether there is further work to wait for, which its part ends itself."""
+    least_s: float = 0.0
+    """How long a stop waits for this kind even after the application's grace period."""
+
+
+class Gate:
+    """Tells each part whether it may begin a handler, and lets a stop wait for the handlers of all parts."""
+
+    def __init__(self) -> None:
+        self.stoppers: set[asyncio.Task[Any] | None] = set()
+        """The tasks that have called `stop` since the start. They are neither waited for nor cancelled."""
+        self._changed = asyncio.Event()
+        self.enter(Stage.OPEN)
+
+    def enter(self, stage: Stage) -> None:
+        """Go to a stage."""
+        self._stage = stage
+        # Plain attributes, since every call and every message reads one.
+        self.is_starting, self.is_closed = stage is Stage.STARTING, stage is Stage.CLOSED
+        self.takes_more = stage not in (Stage.FINISHING, Stage.CLOSED)
+        if self.is_starting:
+            self.stoppers.clear()
+        changed, self._changed = self._changed, asyncio.Event()
+        changed.set()
+
+    async def until_started(self) -> None:
+        """Wait while the member starts. The gate is closed afterwards if the start has failed."""
+        while self.is_starting:
+            await self._changed.wait()
+
+    async def postpones(self) -> bool:
+        """Return whether the work of a handler that has just failed stays due, because the stop may be the cause.
+
+        An error does not show its cause: a call to another member fails too if that one cannot call back. True is
+        returned only when no more is taken, or the same message would come again at once.
+        """
+        if self._stage is Stage.OPEN or asyncio.current_task() in self.stoppers:
+            return False
+        while self._stage is Stage.DRAINING:
+            await self._changed.wait()
+        return True
+
+    async def finish(self, kinds: Sequence[Handlers], deadline: float | None) -> None:
+        """Take no more, and wait for the handlers: until the deadline, or else for each kind's period in turn."""
+        self.enter(Stage.FINISHING)
+        left = [kind.period_s if deadline is None else kind.least_s for kind in kinds]
+        # One handler can set off another of any kind, so all kinds are looked at again each time.
+        while busy := [index for index, kind in enumerate(kinds) if self._tasks_of(kind) or kind.has_more()]:
+            begun, owed = clock.monotonic(), [index for index in busy if left[index] > 0]
+            if not owed and (deadline is None or begun >= deadline):
+                return
+            await asyncio.sleep(_POLL_S)
+            if owed:
+                left[owed[0]] -= clock.monotonic() - begun
+
+    def close(self, kinds: Sequence[Handlers]) -> list[asyncio.Task[Any]]:
+        """Cancel the handlers that still run, and return their tasks."""
+        self.enter(Stage.CLOSED)
+        return [task for kind in kinds for task in self._tasks_of(kind) if task.cancel()]
+
+    def _tasks_of(self, kind: Handlers) -> list[asyncio.Task[Any]]:
+        return [task for task in kind.tasks() if task not in self.stoppers]
