@@ -63,7 +63,7 @@ build = @bash -c 'source .ci/common.sh && watched "$$@"' - $(subst /,-,$(1:build
 CTEST = ctest --no-tests=error --output-on-failure -j $(JOBS) --test-dir
 # Of each simulation only the first block of seeds is quick, and of the crash images those of the default journal mode.
 SLOW_CTESTS := '^sim\..*/[1-9][0-9]*$$|QueueCrash.*/Wal$$'
-INTEGRATION_CTESTS := '^(sim|fuzz)\.|QueueCrash|_NOT_BUILT'
+INTEGRATION_CTESTS := '^(sim|fuzz)\.|QueueCrash|QueueFault|ThatRaces|_NOT_BUILT'
 # A worker more than cores, because tests wait for a quarter of their time. Files go in the order of their names: by the
 # number of their tests, the slowest would come last. A worker that was restarted would hang in the same test again.
 WORKERS = -n $$(($(JOBS) + 1)) --dist loadfile --no-loadscope-reorder --max-worker-restart 0
@@ -318,9 +318,10 @@ $(STAMPS)/venv: $(STAMPS)/tools | deps-build
 
 # With build isolation: some packages come as source and need setuptools, which an environment lacks from Python 3.12 on.
 # pip takes no lock of its own, and under `make -j` two extras would write the packages that they share at once.
+# Most modules of these packages are never imported, so none is compiled ahead.
 $(STAMPS)/extra-%: pyproject.toml $(STAMPS)/venv
 	$(call step,Python packages for $*)
-	flock $(VENV) $(VENV_PYTHON) -m pip install -q --only-deps ".[$*]"
+	flock $(VENV) $(VENV_PYTHON) -m pip install -q --no-compile --only-deps ".[$*]"
 	@touch $@
 
 # The list as well as the files, because deleting a source changes the build too.

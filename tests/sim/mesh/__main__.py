@@ -12,6 +12,7 @@ from collections import Counter
 from collections.abc import Iterator
 
 from tests.sim.mesh import surface
+from tests.sim.mesh.gaps import gaps
 from tests.sim.mesh.plan import FAULTS, FIXED_SEEDS, WORK, Plan
 from tests.sim.mesh.program.subjects import SUBJECTS
 from tests.sim.mesh.runs import fix_hashes, run_all, show
@@ -43,20 +44,27 @@ def main() -> int:
     options = parser.parse_args()
 
     seeds = itertools.chain(options.seeds or (() if options.seconds else FIXED_SEEDS), fresh_seeds(options.seconds))
-    failed, runs, seconds, faults, counts = [], 0, 0.0, 0, Counter(dict.fromkeys(surface.names(), 0))
+    failed, runs, seconds, faults = [], 0, 0.0, 0
+    judged, used = Counter[str](), Counter(dict.fromkeys(surface.names(), 0))
     for outcome in run_all((Plan.draw(seed, options.only, options.without) for seed in seeds), options.jobs):
         show(outcome, options.events)
         failed += [outcome.plan.seed] if outcome.problems else []
         runs, seconds, faults = runs + 1, seconds + outcome.seconds, faults + len(outcome.faults)
-        counts.update(outcome.judged + outcome.used)
+        judged.update(outcome.judged)
+        used.update(outcome.used)
         if failed and options.fail_fast:
             break
     if options.counts:
-        print(*(f"{count:8} {name}" for name, count in sorted(counts.items())), sep="\n")
+        print(*(f"{count:8} {name}" for name, count in sorted({**judged, **used}.items())), sep="\n")
     if options.seconds:
         print(f"{runs} runs with {faults} faults in {seconds / 3600:.1f} simulated hours.")
     if failed:
         print("Failed seeds:", *failed)
+    elif not (options.seeds or options.seconds or options.only or options.without):
+        print(
+            *(found := gaps(judged, used)) or [f"{len(judged)} rules have judged {judged.total():,} cases."], sep="\n"
+        )
+        return bool(found)
     return bool(failed)
 
 

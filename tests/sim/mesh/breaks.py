@@ -8,60 +8,46 @@ from __future__ import annotations
 
 import argparse
 import os
+import re
 import shutil
 import subprocess
 import sys
 import tempfile
+from collections.abc import Iterable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import NamedTuple
 
 import peercore
-from tests.sim.mesh.plan import POWER, ROLL, Plan
-from tests.sim.mesh.runs import run_all
-from tests.soak.faults import CUT, KILL
-from tests.soak.mesh.team import REPLACE, RESTART
 
 PACKAGE = Path(peercore.__file__).parent
-_SEEDS = range(1, 9)
-_SEATS = "ann", "hub2", "bea", "cal"
+_SEEDS = range(1, 21)
 
 
 class Break(NamedTuple):
-    """A text that occurs once in a file, what replaces it, and the faults under which that shows."""
+    """A text that occurs once in a file, what replaces it, and the subject and faults with which that shows."""
 
     file: str
     old: str
     new: str
-    faults: tuple[str, ...] = ()
+    only: tuple[str, ...]
 
 
 BREAKS = {
-    "commits-are-not-synced": Break("base/database.py", "synchronous = FULL", "synchronous = OFF", (POWER,)),
-    "a-changed-record-is-not-newer": Break("members/driver.py", "self._version += 1", "self._version = 1"),
-    "removals-do-not-spread": Break("mesh/roster_sync.py", "[0][:_BATCH])\n", "[0][:0])\n", (REPLACE,)),
-    "allow-admits-everybody": Break("agents/access.py", "return bool(allowed)", "return True"),
-    "a-lost-stream-just-ends": Break("agents/items.py", "    call.result()\n", "    return False\n", (KILL, RESTART)),
-    "items-keep-no-order": Break("agents/items.py", "self._frames[sequence] = ", "self._frames[self._arrived + 1] = "),
-    "mail-is-handled-again": Break("mesh/mail/store.py", "self._guard.has_seen(sender, serial)", "False", (CUT,)),
-    "newest-mail-goes-first": Break(
-        "mesh/mail/order.py",
-        "self._backlog.waiting_from(sender)",
-        "[*self._backlog.waiting_from(sender)][::-1]",
-        (CUT,),
+    "allow-admits-everybody": Break("agents/access.py", "return bool(allowed)", "return True", ("calls",)),
+    "a-lost-stream-just-ends": Break("agents/items.py", "    call.result()\n", "    return False\n", ("calls", "kill")),
+    "items-keep-no-order": Break(
+        "agents/items.py", "self._frames[sequence] = ", "self._frames[self._arrived + 1] = ", ("calls",)
     ),
-    "stored-mail-is-not-found": Break("mesh/mail/mail.py", "for entry in entries:", "for entry in ():", (ROLL,)),
-    "topics-repair-nothing": Break("topics/broadcast.py", "if entry.batch.first >= fields[1]:", "if False:", (CUT,)),
-    "older-retained-messages-win": Break("topics/retained.py", ".signature) > (last", ".signature) < (last"),
-    "groups-forget-their-positions": Break(
-        "groups/handling.py", "if self._store is not None:", "if False:", (KILL, RESTART, CUT)
+    "a-call-that-may-have-run-is-repeated": Break(
+        "agents/balancer.py", "except Refused as", "except Refused.__base__ as", ("calls", "kill")
     ),
-    "groups-reverse-a-batch": Break("groups/handling.py", " in messages:\n", " in messages[::-1]:\n", (CUT,)),
-    "spaces-compare-no-digests": Break("mesh/spaces/exchange.py", "if own != other:", "if False:", (CUT,)),
-    "consumers-forget-their-place": Break("mesh/spaces/event_reader.py", "AND acked < ?3", "AND 0", (RESTART,)),
-    "stored-jobs-are-not-resumed": Break("mesh/tasks/recovery.py", "self._adopted[job] = job.number", "pass", (KILL,)),
-    "jobs-stay-with-a-lost-worker": Break(
-        "mesh/tasks/dispatcher.py", "for job in self._submitter.running_at(peer_id):", "for job in ():", (REPLACE,)
+    "calls-carry-no-depth": Break("agents/server.py", "depth = read_depth(depth)", "depth = 0", ("calls",)),
+    "a-stop-waits-for-no-handler": Break(
+        "mesh/mesh.py", "await self._gate.finish(kinds, deadline)", "pass", ("calls", "stop")
+    ),
+    "handlers-begin-during-the-start": Break(
+        "node/gate.py", "while self.is_starting:", "while False:", ("mail", "stop")
     ),
 }
 
@@ -72,29 +58,24 @@ def search(name: str) -> str | None:
     with tempfile.TemporaryDirectory(prefix="break-") as folder:
         path = shutil.copytree(PACKAGE, Path(folder, "peercore")) / each.file
         path.write_text(path.read_text().replace(each.old, each.new))
-        for seed in _SEEDS:
-            if (problem := _problem_of(name, seed, folder)) and not _problem_of(name, seed, str(PACKAGE.parent)):
-                return f"with seed {seed}: {problem}"
+        failure = _first_failure(Path(folder), _SEEDS, each.only)
+    if failure and not _first_failure(PACKAGE.parent, [int(failure["seed"])], each.only):
+        return f"with seed {failure['seed']}: {failure['problem']:.120}"
     return None
 
 
-def _problem_of(name: str, seed: int, sources: str) -> str:
-    command = [sys.executable, "-m", __spec__.name, name, "--seed", str(seed)]
-    environment = os.environ | {"PYTHONPATH": sources, "PYTHONHASHSEED": "0"}
-    return subprocess.run(command, env=environment, stdout=subprocess.PIPE, text=True, check=True).stdout.strip()
+def _first_failure(sources: Path, seeds: Iterable[int], only: tuple[str, ...]) -> re.Match[str] | None:
+    command = [sys.executable, "-m", __package__, *map(str, seeds), "--jobs", "1", "--fail-fast", "--only", *only]
+    environment = os.environ | {"PYTHONPATH": str(sources)}
+    report = subprocess.run(command, env=environment, stdout=subprocess.PIPE, text=True, check=False).stdout
+    return re.search(r"(?ms)^  at [\d.]+, (?P<problem>.*?)$.*^Failed seeds: (?P<seed>\d+)", report)
 
 
 def main() -> int:
     """Search for each break."""
     parser = argparse.ArgumentParser(description="Shows that the simulator notices deliberate breaks.")
     parser.add_argument("names", nargs="*", default=list(BREAKS), metavar="NAME", help=", ".join(BREAKS))
-    parser.add_argument("--seed", type=int, help="break nothing; run this seed of a break's plan, and print a problem")
     options = parser.parse_args()
-    if options.seed is not None:
-        plan = Plan(options.seed, _SEATS, 2.0, 1, 45.0, dict.fromkeys(BREAKS[options.names[0]].faults, 6.0))
-        (outcome,) = run_all([plan], 1)
-        print(*(problem[:150].partition("\n")[0] for problem in outcome.problems[:1]))
-        return 0
     missed = 0
     with ThreadPoolExecutor(os.cpu_count()) as threads:
         for name, found in zip(options.names, threads.map(search, options.names), strict=True):

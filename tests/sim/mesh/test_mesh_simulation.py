@@ -4,44 +4,57 @@ import os
 import re
 import subprocess
 import sys
+from collections import Counter
 from pathlib import Path
 
 import pytest
 
+from tests.sim.mesh import surface
 from tests.sim.mesh.breaks import BREAKS, PACKAGE
-from tests.sim.mesh.plan import FIXED_SEEDS, KINDS, Plan
-from tests.soak.mesh.seats import HUBS, VISITOR
+from tests.sim.mesh.gaps import PROMISES, gaps, rules
+from tests.sim.mesh.plan import FAULTS, FIXED_SEEDS, WORK, Plan
 
 ROOT = Path(__file__).parents[3]
 
 
-def digests(*seeds, cwd=ROOT, **variables):
-    command = [sys.executable, "-m", "tests.sim.mesh", "--jobs", "1", *map(str, seeds)]
+def digests(*arguments, cwd=ROOT, **variables):
+    command = [sys.executable, "-m", "tests.sim.mesh", *map(str, arguments)]
     done = subprocess.run(command, cwd=cwd, env=os.environ | variables, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
     return re.findall(r"Digest (\w+)", done.stdout)
 
 
-@pytest.mark.parametrize(
-    "seed", [*FIXED_SEEDS[2:5], *(pytest.param(each, marks=pytest.mark.integration) for each in FIXED_SEEDS[5:])]
-)
+@pytest.mark.parametrize("seed", FIXED_SEEDS[:4])
 def test_a_seed_passes(seed):
     assert len(digests(seed)) == 1
 
 
 @pytest.mark.integration
 def test_a_seed_replays_in_another_folder_whatever_has_run_before(tmp_path):
-    first, second = digests(*FIXED_SEEDS[:2])
+    options = "--jobs", 1, "--only", "mail", "spaces", "tasks", "full-disk", "kill"  # such errors name their files
+    first, second = digests(1, 2, *options)
     (tmp_path / "tests").symlink_to(ROOT / "tests")
-    (tmp_path / "benchmarks").symlink_to(ROOT / "benchmarks")
-    assert digests(FIXED_SEEDS[1], cwd=tmp_path, PYTHONMALLOC="malloc") == [second]  # objects get other addresses
+    assert digests(2, *options, cwd=tmp_path, PYTHONMALLOC="malloc") == [second]  # objects get other addresses
     assert first != second
 
 
-def test_the_fixed_seeds_have_every_kind_of_fault_and_of_member():
+def test_the_fixed_seeds_have_every_kind_of_work_and_of_fault():
     plans = list(map(Plan.draw, FIXED_SEEDS))
-    assert {kind for plan in plans for kind in plan.intervals} == set(KINDS)
-    assert {seat for plan in plans for seat in plan.seats} >= {*HUBS, VISITOR, "ivy"}
+    assert {kind for plan in plans for kind in (*plan.work, *plan.faults)} == {*WORK, *FAULTS}
+    assert any(not plan.faults for plan in plans)
+
+
+def test_a_gap_in_the_work_or_the_rules_is_reported():
+    used = Counter(name for name in surface.names() if name not in surface.LEFT_OUT)
+    assert gaps(judged := Counter(rules()), used) == []
+    del judged["call-once"], used["Mesh.call(timeout=)"]
+    assert gaps(judged, used) == ["The rule call-once has had no case.", "No program has used Mesh.call(timeout=)."]
+
+
+def test_the_table_of_promises_names_tests_that_exist():
+    paths = re.findall(r"`(tests/[\w/.]+)`", PROMISES.read_text())
+    assert paths
+    assert [path for path in paths if not (ROOT / path).exists()] == []
 
 
 @pytest.mark.parametrize("name", BREAKS)

@@ -1,0 +1,28 @@
+"""What some runs have left untried: methods and options that no program used, and rules that had no case."""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from pathlib import Path
+
+from tests.sim.mesh import surface
+
+PROMISES = Path(__file__).parent / "judge/promises.md"
+
+
+def rules() -> list[str]:
+    """Return the names in the table of promises."""
+    return re.findall(r"(?m)^\| `([a-z-]+)` \|", PROMISES.read_text())
+
+
+def gaps(judged: Counter[str], used: Counter[str]) -> list[str]:
+    """Compare the runs' counts with the table of promises, and with the public surface."""
+    listed, names = rules(), surface.names()
+    wanted = [name for name in names if surface.LEFT_OUT.keys().isdisjoint((name, name.partition("(")[0]))]
+    return [
+        *(f"The rule {rule} has had no case." for rule in listed if not judged[rule]),
+        *(f"The rule {rule} is missing in {PROMISES.name}." for rule in judged if rule not in listed),
+        *(f"No program has used {name}." for name in wanted if not used[name]),
+        *(f"{name} need not be in LEFT_OUT." for name in surface.LEFT_OUT if used[name] or name not in names),
+    ]
