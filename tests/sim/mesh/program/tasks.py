@@ -1,5 +1,297 @@
-from tests.sim.mesh.program.subject import Subject
+"""Workers, and the jobs that members submit to them."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any
+from uuid import UUID
+
+from tests.sim.mesh.judge.faults import KILL, STOP, hits
+from tests.sim.mesh.judge.jobs import (
+    EXITS,
+    FAILOVER,
+    KILLS,
+    MAX_FIELDS,
+    MAX_RESULT,
+    NO_DATABASE,
+    OVERFLOWS,
+    RAISES,
+    RETURNS_JUNK,
+    Job,
+    Service,
+)
+from tests.sim.mesh.judge.judge import is_own_doing
+from tests.sim.mesh.judge.records import Operation, Script, now
+from tests.sim.mesh.judge.tasks import TaskRules
+from tests.sim.mesh.program import task_classes
+from tests.sim.mesh.program.app import App, Step
+from tests.sim.mesh.program.job_client import JobClient
+from tests.sim.mesh.program.job_server import URL, JobServer
+from tests.sim.mesh.program.subject import Subject, Work, fault
+from tests.sim.mesh.program.task_classes import CLASSES, Errand, OutdatedBill
+
+if TYPE_CHECKING:
+    from tests.sim.mesh.program.host import Host
+    from tests.sim.mesh.program.program import Program
+
+_KINDS = "Chore", "Errand", "Bill"
+_MISHAPS = {RAISES: 30, EXITS: 1, OVERFLOWS: 1, RETURNS_JUNK: 1}
+_DEFAULTS = {"concurrency": 1, "grace": 30}
+_LOOK_S = 0.5
 
 
 class Tasks(Subject):
-    name = "tasks"
+    """Most lives serve most classes. broken: those on which every attempt fails."""
+
+    name, make_rules = "tasks", TaskRules
+    moments = "job stored", "task begins", "task ends", "hook begins", "job ended"
+    rules: TaskRules
+
+    def __init__(self, program: Program) -> None:
+        super().__init__(program)
+        task_classes.install()
+        self.jobs, self._client, self._server = self.rules.jobs, JobClient(self.rules), JobServer(self.rules.jobs)
+        self.broken: set[App] = set()
+        self._share = self.dice.choice((0, 0.9))
+
+    def options(self, app: App) -> dict[str, Any]:
+        if app.number == 0 and app.dice.random() < self._share:
+            self.jobs.sharing.add(app.host)
+            if app.dice.random() < 0.25:
+                self.jobs.unaware.add(app.host)
+        return {"tasks_url": URL} if app.host in self.jobs.sharing else {}
+
+    def before_start(self, app: App) -> None:
+        if app.dice.random() < 0.1:
+            self.broken.add(app)
+        for kind in _KINDS if app.dice.random() < 0.9 else ():
+            if app.dice.random() < 0.85:
+                self._serve(app, kind)
+
+    async def after_start(self, app: App) -> None:
+        ended = sorted((job for job in self._readable(app) if job.outcomes), key=lambda job: job.final_at)
+        for job in ended[-3:]:
+            app.spawn(self._client.follow(Step(app), job))
+        await self._follow_the_rest(app)
+
+    async def prepare(self) -> None:
+        self.program.spawn(self._watch_deadlines())
+
+    async def before_rest(self) -> None:
+        def is_cut() -> bool:
+            return any(hits(host, (NO_DATABASE, FAILOVER), now() - 1, now()) for host in self.program.hosts)
+
+        await self.program.until(lambda: not is_cut(), "the database is back")
+        for app in self.program.present():
+            if app.is_running:
+                await self.program.run_on(app, self._follow_the_rest(app))
+
+    async def _watch_deadlines(self) -> None:
+        while True:
+            await asyncio.sleep(_LOOK_S)
+            self.program.judge.take(self.rules.deadlines.look())
+
+    async def _follow_the_rest(self, app: App) -> None:
+        """Wait for the unfinished jobs for which nobody else does."""
+        followed = {each.job for each in self.jobs.waits if each.app.is_running and each.app.removed_at == math.inf}
+        for job in self._readable(app):
+            if not job.outcomes and job not in followed:
+                await self._client.follow(Step(app), job)
+
+    def _serve(self, app: App, kind: str) -> None:
+        """An "Errand" has one slot, and a "Bill" may have an `allow` or be outdated."""
+        if not self.jobs.knows(app, kind):
+            return
+        dice, allow = app.dice, None
+        service = Service(1 if kind == "Errand" else dice.choice((2, 4, 8)), dice.choice((0, 1, 3, 30)))
+        if kind == "Bill" and dice.random() < 0.5:
+            chosen = {each.name: each.peer_id for each in self.program.latest.values() if dice.random() < 0.6}
+            allow = dice.choice((list(chosen), list(chosen.values()), chosen.__contains__))
+            service.allowed = list(chosen) if callable(allow) else allow
+        service.is_outdated = kind == "Bill" and dice.random() < 0.2
+        options = {name: value for name in _DEFAULTS if (value := getattr(service, name)) != _DEFAULTS[name]}
+        app.mesh.tasks.serve(OutdatedBill if service.is_outdated else CLASSES[kind], allow=allow, **options)
+        self.jobs.services[app, kind] = service
+
+    def _draw(self, step: Step) -> Job:
+        dice = step.dice
+        kind = dice.choice([each for each in ("Chore", *_KINDS) if self.jobs.knows(step.app, each)])
+        choices = {
+            "priority": (0.3, dice.randrange(10)),
+            "retries": (0.4, dice.choice((1, 1, 2, 4))),
+            "timeout": (0.2 * (kind != "Bill"), dice.choice((0.05, 1.0, 4.0))),
+            "delay": (0.15, dice.choice((0.5, 3, 12))),
+            "needs": (0.2, {"gpu": min(dice.choice((1, 2)), max(each.gpus for each in self.program.plan.seats))}),
+            "where": (0.25, self._draw_where(step)),
+        }
+        options = {name: value for name, (chance, value) in choices.items() if dice.random() < chance}
+        job = Job(step, kind, Script.draw(step, 12.0 if kind == "Chore" else 2.0), **options)
+        job.key = f"job {job.id}" if dice.random() < 0.5 else None
+        job.length, job.result_length = step.length(300_000), step.length(100_000)
+        job.hook = Script.draw(step) if dice.random() < 0.5 else Script()
+        failures = dice.choice((0, 0, 1, job.retries, job.retries + 1)) if job.retries else job.script.raises
+        job.mishaps = dice.choices([*_MISHAPS], [*_MISHAPS.values()], k=failures)
+        return job
+
+    def _draw_where(self, step: Step) -> Any:
+        if step.dice.random() < 0.4 and any(each.region == "eu" for each in self.program.plan.seats):
+            return lambda member: member.region == "eu"
+        return [step.peer().name, step.peer().name]
+
+    def _readable(self, app: App) -> list[Job]:
+        return [job for job in self.jobs if job.stored_at < math.inf and self.jobs.can_read(app, job)]
+
+    def _pick(self, step: Step, is_wanted: Callable[[Job], object]) -> Job | None:
+        """Return one of the latest such jobs in a life's store."""
+        return step.dice.choice([*filter(is_wanted, self._readable(step.app))][-10:] or [None])
+
+    def _worker_of(self, step: Step, kind: str) -> App:
+        return step.dice.choice(
+            [app for app in self.program.present() if (app, kind) in self.jobs.services] or [step.app]
+        )
+
+    def _sharing(self) -> list[Host]:
+        return [host for host in self.program.team() if host in self.jobs.sharing]
+
+    # -- everyday work
+
+    @Work(3, chance=1, nests=True, lasts=True)
+    async def submit(self, step: Step) -> None:
+        await self._client.submit(self._draw(step))
+
+    @Work(0.7, chance=0.9, lasts=True)
+    async def chain(self, step: Step) -> None:
+        after = await self._client.submit_all([self._draw(step) for _ in range(step.dice.randrange(3))])
+        if (job := self._pick(step, lambda job: not job.repeats)) and (handle := await self._client.get(step, job)):
+            after[job] = handle
+        await self._client.submit(self._draw(step), after)
+
+    @Work(0.7, chance=0.8, nests=True)
+    async def look_up(self, step: Step) -> None:
+        if job := self._pick(step, lambda job: job.outcomes or step.dice.random() < 0.3):
+            await self._client.follow(step, job)
+
+    @Work(0.6, chance=0.8)
+    async def cancel(self, step: Step) -> None:
+        job = self._pick(step, lambda job: not job.outcomes or step.dice.random() < 0.02)
+        if job and (handle := await self._client.get(step, job)):
+            await self._client.cancel(step, job, handle)
+
+    @Work(0.4, chance=0.8)
+    async def repeat(self, step: Step) -> None:
+        inputs = {each for job in self.jobs for each in job.after}
+        job = self._pick(step, lambda job: job not in inputs and not job.hook_kills)
+        if job and self.jobs.knows(step.app, job.kind) and (handle := await self._client.get(step, job)):
+            await self._client.repeat(step, job, handle)
+
+    @Work(0.4, chance=0.8, nests=True)
+    async def submit_again(self, step: Step) -> None:
+        """Use an id again, above all one whose `submit` has failed."""
+        simple = [job for job in self.jobs if job.kind == "Chore" and not (job.after or job.where or job.delay)]
+        if jobs := [job for job in simple if job.key and job.outcome and self.jobs.can_read(step.app, job)]:
+            unsure = [job for job in jobs if job.stored_at == math.inf and job.app.peer_id == step.app.peer_id]
+            if jobs := unsure or [job for job in jobs if job.has_succeeded][-10:]:
+                await self._client.submit_again(step, step.dice.choice(jobs))
+
+    @Work(0.3)
+    async def serve(self, step: Step) -> None:
+        self._serve(step.app, step.dice.choice(_KINDS))
+
+    @Work(0.3, chance=0.8, times=4)
+    async def map(self, step: Step) -> None:
+        dice, kind = step.dice, step.dice.choice(("Chore", "Chore", "Errand"))
+        self._serve(step.app, kind)
+        jobs = [Job(step, kind, Script(dice.choice((0, 0.1, 0.5, 4))), retries=1) for _ in range(8)]
+        dice.choice(jobs).mishaps = [RAISES] * dice.choice((1, 2))
+        await self._client.map(step, jobs, window=dice.choice((1, 3, 256)), leaves_after=dice.choice((2, 9, 9)))
+
+    # -- what chance would rarely bring about
+
+    @Work(0.5, chance=0.8, times=3)
+    async def queue_up(self, step: Step) -> None:
+        """Let jobs of all priorities wait for one slot. They differ in `where`, and so wait in two lanes."""
+        dice, worker = step.dice, self._worker_of(step, "Errand")
+        queue = [Job(step, "Errand", Script(2.0), priority=0, where=[worker.name])]
+        for priority in dice.sample(range(1, 10), 6):
+            where = [dice.choice((worker.name, worker.peer_id))]
+            queue.append(Job(step, "Errand", Script(0.02), priority=priority, where=where))
+        self.rules.queues.append(queue)
+        await self._client.submit_all(queue)
+
+    @Work(0.4, times=2)
+    async def fill_a_worker(self, step: Step) -> None:
+        worker = self._worker_of(step, "Chore")
+        gpus = step.dice.choice((0, min(worker.host.seat.gpus, 1)))
+        options = {"where": [worker.name], "needs": {"gpu": gpus}}
+        await self._client.submit_all([Job(step, "Chore", Script(5.0), **options) for _ in range(3 if gpus else 9)])
+
+    @Work(0.1, chance=0.2, times=1)
+    async def burst(self, step: Step) -> None:
+        """Submit more jobs at once than one transaction takes."""
+        await self._client.submit_all([Job(step, "Chore", Script()) for _ in range(270)])
+
+    @Work(0.2, chance=0.5, times=1)
+    async def reach_the_limits(self, step: Step) -> None:
+        jobs = [Job(step, "Chore", Script(), retries=2) for _ in range(4)]
+        jobs[0].length, jobs[0].key = MAX_FIELDS - 100, jobs[0].id.ljust(200, "x")
+        for job in jobs:
+            job.result_length = MAX_RESULT - 100
+        stored = [*(await self._client.submit_all(jobs)).items()]
+        for count in (3, 4):
+            await self._client.submit(Job(step, "Chore", Script()), dict(stored[:count]))
+        for text, key in (("x" * MAX_FIELDS, None), (UUID(int=1), None), ("", "x" * 201), ("", "\n")):
+            with (refused := Operation(step, "invalid job")).attempt():
+                await step.mesh.tasks.submit(Errand({"text": text}, False), id=key)
+            step.app.check(
+                "job-limits", isinstance(refused.error, TypeError | ValueError) or is_own_doing(refused), key
+            )
+
+    @Work(0.5, chance=0.5, times=1)
+    async def serve_late(self, step: Step) -> None:
+        await self._client.submit(Job(step, "Novelty", Script()))
+        await asyncio.sleep(36)
+        if (worker := self._worker_of(step, "Chore")).is_running and not worker.loop.is_frozen:
+            with worker.loop.entered():
+                self._serve(worker, "Novelty")
+
+    @Work(0.1, chance=0.5, times=1)
+    async def kill_workers(self, step: Step) -> None:
+        others = [app.name for app in self.program.present() if app is not step.app]
+        job = Job(step, "Chore", Script(1.0), where=others if others and step.dice.random() < 0.7 else [step.app.name])
+        job.mishaps = [KILLS] * step.dice.choice((2, 5, 5))
+        await self._client.submit(job)
+
+    @Work(0.1, chance=0.3, times=1)
+    async def kill_the_submitter(self, step: Step) -> None:
+        job = Job(step, "Chore", Script())
+        job.hook, job.hook_kills = Script(0.5), True
+        await self._client.submit(job)
+
+    @Work(0.3, chance=0.8, times=3)
+    async def meet_a_fault(self, step: Step) -> None:
+        """Submit jobs that are done, running and waiting when their submitter, a worker or the database goes."""
+        if not self.program.plan.faults or not step.app.is_running:
+            return
+        dice, host = step.dice, step.app.host
+        kind = dice.choice((STOP, KILL, *((NO_DATABASE, FAILOVER) if host in self.jobs.sharing else ())))
+        if kind == FAILOVER:
+            self.program.spawn(self._server.fail_over(self._sharing(), 2.0, 1.0))
+        jobs = [Job(step, "Chore", Script(seconds)) for seconds in (0, 1.5, 3, 8)]
+        jobs += [Job(step, "Chore", Script(), delay=39 if kind == NO_DATABASE else 6) for _ in range(2)]
+        await self._client.submit_all(jobs)
+        await asyncio.sleep(dice.random())
+        step.app.check_alive()
+        if kind == NO_DATABASE:
+            self.program.spawn(self._server.cut([host], 42.0))
+        elif kind != FAILOVER and (app := dice.choice([step.app, *(run.app for run in jobs[2].runs)])).is_running:
+            app.host.end(kind)
+
+    @fault
+    async def cut_the_database(self, seconds: float) -> None:
+        await self._server.cut([host for host in self._sharing() if self.dice.random() < 0.5], seconds)
+
+    @fault
+    async def fail_over(self, seconds: float) -> None:
+        await self._server.fail_over(self._sharing(), 3 * self.dice.random(), seconds / 4)

@@ -1,0 +1,125 @@
+"""The rules for when the attempts of a job begin and end. Each run but one needs a cause of its own."""
+
+from __future__ import annotations
+
+import itertools
+import math
+from collections.abc import Iterator
+
+from tests.sim.mesh.judge.faults import APART, DOWN, REFUSE, STEP, STILL, between, hits, recovered_at
+from tests.sim.mesh.judge.jobs import ROLL_CALL_S, TIMES_OUT, TRAVEL_S, Attempt, Job, Jobs
+from tests.sim.mesh.judge.judge import Finding
+from tests.sim.mesh.judge.records import CANCELLED, KILLED, now
+
+_SURVIVED_S = 2.0
+"""Nobody is taken for dead after a shorter silence."""
+_VERDICT_S = 5.0
+
+
+def retry_delay(failures: int) -> float:
+    """Return about how long a job waits after so many failures."""
+    return 0.25 * 2 ** (failures - 1)
+
+
+class AttemptRules:
+    def __init__(self, jobs: Jobs) -> None:
+        self._jobs = jobs
+
+    def judge(self, job: Job) -> Iterator[Finding]:
+        jobs, kept = self._jobs, [each for each in job.attempts if not self._may_be_lost(each)]
+        starts = 1 + jobs.fresh_starts(job) + self._count_rival_owners(job)
+        retries = min(sum(bool(each.failure) for each in kept), job.retries * starts)
+        yield "job-runs-once", len(kept) <= starts + retries, job
+        is_clock_right = not any(hits(app.host, [STEP], job.begun, job.final_at) for app in jobs.owners(job, 0, now()))
+        if job.delay and is_clock_right and not job.repeats:
+            yield "job-delay", job.attempts[0].run.begun > job.begun + job.delay - 0.001, job
+        if starts == 1 and kept == job.attempts:
+            for failures, (one, other) in enumerate(itertools.pairwise(kept), 1):
+                yield "attempt-number", other.number > one.number, job
+                if is_clock_right:
+                    yield "job-retry-delay", other.run.begun > one.run.ended + 0.75 * retry_delay(failures), job
+        for attempt in job.attempts:
+            yield from self._judge_end(attempt, has_rival=starts > 1 or any(map(self._may_seem_dead, job.attempts)))
+        if starts == 1:
+            yield from self._judge_after_deaths(job)
+            if (end := min(job.final_at, job.given_up_at if job.is_abandoned else math.inf)) < math.inf:
+                for run in (each.run for each in kept):
+                    if not jobs.is_hindered(job, run.app, min(end, run.begun), run.ended) and not jobs.has_moved(job):
+                        yield "job-stops", run.ended < end + TRAVEL_S, job
+
+    def count_deaths(self, job: Job) -> int:
+        """Return how many workers have died while they had an attempt of this job."""
+        runs = [(each.run, self._stored_by(each)) for each in job.attempts]
+        return len({run.app for run, stored_by in runs if run.app.is_killed and run.app.ended_at < stored_by})
+
+    def _judge_end(self, attempt: Attempt, has_rival: bool) -> Iterator[Finding]:
+        job, run, app = attempt.job, attempt.run, attempt.run.app
+        grace_ends = app.stopping_at + self._jobs.services[app, job.kind].grace
+        if not hits(app.host, STILL, run.begun - 0.1, run.ended):
+            if job.timeout < math.inf:
+                yield "attempt-timeout", run.ended < run.begun + job.timeout + 0.1, job
+            if app.stopping_at < run.ended:
+                yield "attempt-at-stop", run.begun < app.stopping_at + 0.01 and run.ended < grace_ends + 0.5, job
+        if run.outcome == CANCELLED and attempt.failure != TIMES_OUT and not has_rival:
+            removed_at = min(app.removed_at, math.inf if self._jobs.is_shared(job) else job.app.removed_at)
+            causes = grace_ends - 0.001, removed_at, job.given_up_at, *(each.begun for each in job.cancels)
+            yield "attempt-goes-on", min(causes) < run.ended or self.count_deaths(job) > 2, job
+
+    def _judge_after_deaths(self, job: Job) -> Iterator[Finding]:
+        deaths = 0
+        for attempt in job.attempts:
+            run = attempt.run
+            if deaths >= 2 and not self._may_seem_dead(attempt):
+                others = [each.run for each in self._jobs.attempts[run.app] if each is not attempt]
+                beside = [each for each in others if each.begun < run.ended and run.begun < each.ended]
+                yield "job-alone", not beside, job, *beside
+                yield "job-worker-died", deaths == 2, job
+            deaths += self._is_evident_death(attempt)
+
+    def _is_evident_death(self, attempt: Attempt) -> bool:
+        """Return whether a worker has died under an attempt, and was soon back with its folder to say so."""
+        job, run, host = attempt.job, attempt.run, attempt.run.app.host
+        since, until = run.begun, run.ended + _VERDICT_S
+        if run.outcome != KILLED or not host.folder or run.app.removed_at < until or self._jobs.has_moved(job):
+            return False
+        faults = [each for each in host.faults if each.begun < until and since < recovered_at(each)]
+        is_back = all(each.kind in DOWN and each.ended < each.begun + 1 for each in faults)
+        return is_back and (host is job.app.host or not self._jobs.is_hindered(job, run.app, since, until))
+
+    def _stored_by(self, attempt: Attempt) -> float:
+        """Return when an attempt's outcome no longer depended on its worker."""
+        job, at = attempt.job, attempt.run.ended
+        while at < now() and self._jobs.is_hindered(job, attempt.run.app, at, at + TRAVEL_S):
+            at += TRAVEL_S
+        return min(at + TRAVEL_S, max(job.final_at, attempt.run.ended + 0.001) if self._jobs.outcome_of(job) else now())
+
+    def _may_be_lost(self, attempt: Attempt) -> bool:
+        run, app, stored_by = attempt.run, attempt.run.app, self._stored_by(attempt)
+        if app.is_killed and app.ended_at < stored_by:
+            return True
+        if app.stopping_at < stored_by:
+            is_unheard = self._jobs.is_hindered(attempt.job, app, run.ended, run.ended + TRAVEL_S)
+            if is_unheard or not attempt.has_succeeded:
+                return True
+        return self._may_seem_dead(attempt)
+
+    def _may_seem_dead(self, attempt: Attempt) -> bool:
+        """Return whether an owner may have taken the worker for dead or removed while that had the attempt."""
+        app, since, until = attempt.run.app, attempt.run.begun, self._stored_by(attempt)
+        for owner in self._jobs.owners(attempt.job, since, until):
+            faults = between(owner.host, app.host, since, until, APART)
+            is_long = sum(each.ended - each.begun for each in faults) > _SURVIVED_S
+            is_at_a_start = faults and hits(owner.host, DOWN, since - ROLL_CALL_S, until)
+            if is_long or is_at_a_start or any(each.kind == REFUSE for each in faults):
+                return True
+            if owner.removed_at < until:
+                return True
+        return app.removed_at < until
+
+    def _count_rival_owners(self, job: Job) -> int:
+        """Return how often a job was taken from a running member, which may just have started it."""
+        return sum(
+            old.ended_at > at and job.attempts[0].run.begun < at + TRAVEL_S
+            for (_, peer_id), (at, _) in itertools.pairwise(self._jobs.tenures(job))
+            if (old := self._jobs.life_of(peer_id, at))
+        )

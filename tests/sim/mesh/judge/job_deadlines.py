@@ -1,0 +1,187 @@
+"""The rules for what must happen to a job soon. They are asked all through a run, and may be broken only briefly."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator
+from typing import TYPE_CHECKING
+
+from tests.sim.mesh.judge import faults as kinds
+from tests.sim.mesh.judge.attempts import retry_delay
+from tests.sim.mesh.judge.faults import APART, DOWN, STILL, Fault, between, hits, recovered_at
+from tests.sim.mesh.judge.jobs import NO_DATABASE, ROLL_CALL_S, Job, Jobs, Wait
+from tests.sim.mesh.judge.judge import Finding
+from tests.sim.mesh.judge.records import now
+
+if TYPE_CHECKING:
+    from tests.sim.mesh.program.app import App
+
+_DEADLINES_S = {
+    "job-advances": 3.0,
+    "job-status": 1.5,
+    "job-stops": 3.0,
+    "job-unserved": 33.0,
+    "hook-begins": 1.5,
+    "takeover-of-the-gone": 5.0,
+    "takeover-of-the-silent": 38.0,
+    "takeover-ends": 8.0,
+}
+_SILENT = kinds.CUT, *STILL
+_NOTICE_S = 15.0
+"""Until a silent member is taken for dead even by one that hears from nobody else."""
+_SUSPICION_S = 60.0
+"""For so long after two faults, a job may be around that needs a worker for itself."""
+
+
+class Deadlines:
+    def __init__(self, jobs: Jobs) -> None:
+        self._jobs, self._program = jobs, jobs.program
+        self._broken_since: dict[tuple[object, ...], float] = {}
+
+    def look(self) -> Iterator[Finding]:
+        """Yield the cases of this instant. One fails if it has been broken at each look for its rule's deadline."""
+        before, self._broken_since = self._broken_since, {}
+        for rule, holds, *about in () if any(map(self._unsettles, self._program.faults)) else self._cases():
+            since = now()
+            if not holds:
+                since = self._broken_since[key] = before.get(key := (rule, *about), since)
+            yield rule, now() < since + _DEADLINES_S[rule], *about
+
+    def can_end(self, job: Job) -> bool:
+        """Return whether the members that run now are enough for a job."""
+        owner, inputs = self.owner_of(job), [self._jobs.outcome_of(each) for each in job.after]
+        if owner is None:
+            return bool(self.heirs_of(job))
+        if any(each and each.status != "done" for each in inputs):
+            return True
+        has_inputs = all(outcome or self.can_end(each) for each, outcome in zip(job.after, inputs, strict=True))
+        return has_inputs and bool(self._workers_for(job, owner))
+
+    def owner_of(self, job: Job) -> App | None:
+        """Return the job's owner if that runs."""
+        app = self._program.latest.get(self._jobs.tenures(job)[-1][1])
+        return app if app and app.is_running and app.removed_at == math.inf else None
+
+    def heirs_of(self, job: Job) -> list[App]:
+        """Return the running lives that could own a job."""
+        return [app for app in self._present() if self._jobs.can_read(app, job) and self._jobs.knows(app, job.kind)]
+
+    def _present(self) -> list[App]:
+        return [app for app in self._program.present() if app.removed_at == math.inf]
+
+    def _unsettles(self, fault: Fault) -> bool:
+        """Return whether others may still wait for a fault's host, which may have their job or the turn at a worker."""
+        is_unnoticed = now() < fault.begun + _NOTICE_S
+        if fault.kind == kinds.POWER or (fault.kind == kinds.KILL and not fault.host.seat.listens):
+            return is_unnoticed
+        if fault.kind == kinds.KILL:
+            return now() < fault.begun + 5
+        if fault.kind in _SILENT and fault.ended == math.inf:
+            return is_unnoticed
+        return fault.kind in APART and now() < recovered_at(fault)
+
+    def _is_well(self, app: App) -> bool:
+        faults = hits(app.host, DOWN + APART, now() - 3, now()) or self._jobs.store_faults(app.host, now(), now())
+        return app.is_running and app.removed_at == math.inf and not faults
+
+    def _cases(self) -> Iterator[Finding]:
+        jobs, well = self._jobs, [app for app in self._present() if self._is_well(app)]
+        for wait in jobs.waits:
+            if wait.app in well and (owner := self.owner_of(wait.job)) in well and self._is_resumed(wait.job, owner):
+                yield from self._judge_wait(wait, owner, well)
+        for app in well:
+            for job in (each.job for each in jobs.working(app)):
+                if not jobs.is_shared(job) and app.mesh.members.is_removed(job.app.peer_id):
+                    yield "job-stops", False, job
+                elif jobs.outcome_of(job) and self.owner_of(job) in well and not jobs.has_moved(job):
+                    yield "job-stops", False, job
+        for job in jobs:
+            if job.key in jobs.unsettled:
+                yield from self._judge_owner(job, well)
+            if job.outcomes and job.kind != "Errand" and now() < job.final_at + 3 and self.owner_of(job) in well:
+                yield "hook-begins", job.hooks or jobs.losses(job) or jobs.has_moved(job), job
+
+    def _is_resumed(self, job: Job, owner: App) -> bool:
+        """Return whether the roll call is over, which a job has each time that it comes from the store."""
+        since = now() - ROLL_CALL_S
+        is_read = (owner is not job.app and owner.started_at > since) or any(each.ended > since for each in job.repeats)
+        is_late = self._jobs.store_faults(owner.host, since, now())
+        is_missing = self._jobs.losses(job) and self._jobs.is_shared(job) and job.key not in self._jobs.unsettled
+        return not (is_read or is_late or is_missing or self._jobs.has_moved(job, since))
+
+    def _judge_wait(self, wait: Wait, owner: App, well: list[App]) -> Iterator[Finding]:
+        job, shown = wait.job, (wait.handle.status, wait.handle.progress)
+        heard = [each for each in job.attempts if not hits(each.run.app.host, _SILENT, now(), now())]
+        if running := [each for each in heard if each.run.outcome is None]:
+            if len(running) == 1 and running[0].run.app in well:
+                yield "job-status", shown == ("running", running[0].progress), job, shown
+            return
+        if not job.attempts and job.kind != "Bill":  # a job that a worker refuses has been "running" for a moment
+            yield "job-status", shown == ("waiting", 0), job, shown
+        if job.kind == "Novelty" and not any(kind == job.kind for _, kind in self._jobs.services):
+            yield "job-unserved", owner.has_logged("Novelty are waiting, because no running member serves it"), job
+        inputs = [self._jobs.outcome_of(each) for each in job.after]
+        if len(job.attempts) == 1 and heard and heard[0].has_succeeded and self._is_quiet(job, owner):
+            yield "job-advances", False, job, "has its result"
+        elif all(inputs) and now() > self._due_at(job, owner):
+            for worker in self._workers_for(job, owner):
+                if worker in well and self._has_room(worker, job):
+                    # A new attempt makes it a new case, since the room may have gone to a job that was quick.
+                    begun = len(job.attempts), len(self._jobs.attempts[worker])
+                    yield "job-advances", False, job, f"could start on {worker}", begun
+
+    def _is_quiet(self, job: Job, owner: App) -> bool:
+        worker = job.attempts[0].run.app
+        is_touched = self._jobs.fresh_starts(job) or worker.removed_at < math.inf
+        return not (is_touched or between(owner.host, worker.host, job.begun, now()))
+
+    def _due_at(self, job: Job, owner: App) -> float:
+        """A delay begins anew at worst when its job is read again, or when the clock has been wrong."""
+        failures = [each.run.ended for each in job.attempts if each.failure]
+        delay = max(job.delay, 1.2 * retry_delay(len(failures)))
+        hosts = [app.host for app in self._jobs.owners(job, 0, now())]
+        faults = [each for host in hosts for each in hits(host, (kinds.STEP, *STILL), job.begun, now())]
+        if faults or self._jobs.losses(job):
+            inputs = (each.final_at for each in job.after)
+            read_at = max(owner.started_at, self._jobs.tenures(job)[-1][0]) + ROLL_CALL_S
+            return max([read_at, *failures, *inputs, *(each.ended for each in faults)]) + delay
+        return failures[-1] + 1.2 * retry_delay(len(failures)) if failures else job.begun + job.delay
+
+    def _workers_for(self, job: Job, owner: App) -> list[App]:
+        jobs = self._jobs
+        has_function = owner is job.app and job.has_succeeded and not (jobs.has_moved(job) or jobs.fresh_starts(job))
+        return [
+            app
+            for app in self._present()
+            if (service := jobs.services.get((app, job.kind)))
+            and not service.is_outdated
+            and service.admits(job.app, app)
+            and service.admits(owner, app)
+            and (service.allowed is None or job.app.removed_at == math.inf)
+            and job.gpus <= app.host.seat.gpus
+            and job.is_meant_for(app)
+            and (not callable(job.where) or has_function or app.peer_id in job.accepted)
+        ]
+
+    def _has_room(self, worker: App, job: Job) -> bool:
+        working, service = [each.job for each in self._jobs.working(worker)], self._jobs.services[worker, job.kind]
+        recent = [each for each in self._program.faults if each.ended > now() - _SUSPICION_S]
+        if working and sum(each.kind in (kinds.KILL, kinds.POWER, *APART) for each in recent) >= 2:
+            return False
+        is_claimed = any(each.gpus > 1 and not self._jobs.outcome_of(each) for each in self._jobs)
+        used = sum(each.gpus for each in working)
+        if job.gpus and used and (is_claimed or used + job.gpus > worker.host.seat.gpus):
+            return False
+        return sum(each.kind == job.kind for each in working) < service.concurrency
+
+    def _judge_owner(self, job: Job, well: list[App]) -> Iterator[Finding]:
+        owner = self._program.latest.get(self._jobs.tenures(job)[-1][1])
+        for heir in (app for app in self.heirs_of(job) if app in well and app is not owner):
+            if owner is None or (owner.ended_at < now() and not (owner.host.folder and owner.host.is_running)):
+                yield "takeover-of-the-gone", False, job, heir
+            elif hits(owner.host, _SILENT, now(), now()) or heir.mesh.members.is_removed(owner.peer_id):
+                yield "takeover-of-the-gone", False, job, heir
+            elif cuts := hits(owner.host, [NO_DATABASE], now(), now()):
+                yield "takeover-of-the-silent", False, job, heir, cuts[0]
+            elif heir.peer_id == job.app.peer_id and not self._jobs.losses(job):
+                yield "takeover-ends", self._jobs.unsettled[job.key] != "waiting", job, len(job.attempts)
