@@ -91,10 +91,9 @@ class Deadlines:
                 yield from self._judge_wait(wait, owner, well)
         for app in well:
             for job in (each.job for each in jobs.working(app)):
-                if not jobs.is_shared(job) and app.mesh.members.is_removed(job.app.peer_id):
-                    yield "job-stops", False, job
-                elif jobs.outcome_of(job) and self.owner_of(job) in well and not jobs.has_moved(job):
-                    yield "job-stops", False, job
+                is_orphan = not jobs.is_shared(job) and app.mesh.members.is_removed(job.app.peer_id)
+                is_over = jobs.outcome_of(job) and self.owner_of(job) in well and not jobs.has_moved(job)
+                yield "job-stops", not (is_orphan or is_over), job
         for job in jobs:
             if job.key in jobs.unsettled:
                 yield from self._judge_owner(job, well)
@@ -176,10 +175,9 @@ class Deadlines:
 
     def _judge_owner(self, job: Job, well: list[App]) -> Iterator[Finding]:
         owner = self._program.latest.get(self._jobs.tenures(job)[-1][1])
+        is_down = owner is None or (owner.ended_at < now() and not (owner.host.folder and owner.host.is_running))
         for heir in (app for app in self.heirs_of(job) if app in well and app is not owner):
-            if owner is None or (owner.ended_at < now() and not (owner.host.folder and owner.host.is_running)):
-                yield "takeover-of-the-gone", False, job, heir
-            elif hits(owner.host, _SILENT, now(), now()) or heir.mesh.members.is_removed(owner.peer_id):
+            if is_down or hits(owner.host, _SILENT, now(), now()) or heir.mesh.members.is_removed(owner.peer_id):
                 yield "takeover-of-the-gone", False, job, heir
             elif cuts := hits(owner.host, [NO_DATABASE], now(), now()):
                 yield "takeover-of-the-silent", False, job, heir, cuts[0]

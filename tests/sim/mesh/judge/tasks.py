@@ -25,7 +25,7 @@ from tests.sim.mesh.judge.jobs import (
     Jobs,
     Outcome,
 )
-from tests.sim.mesh.judge.judge import Finding, Rules, is_of_a_full_disk, is_own_doing
+from tests.sim.mesh.judge.judge import Finding, Rules, is_of_a_full_disk, is_own_doing, was_postponed
 from tests.sim.mesh.judge.records import CANCELLED, KILLED, RAISED, RETURNED, Operation, Run, now
 
 if TYPE_CHECKING:
@@ -66,9 +66,7 @@ class TaskRules(Rules):
                 yield "hook-runs", has_run or self._is_hook_given_up(job), job
         for app in present:
             stats = app.mesh.tasks.get_stats()
-            stored = sum(job.app is app and job.has_succeeded for job in self.jobs)
-            is_idle = stats["running"] == stats["working"] == stats["invalid"] == 0
-            yield "job-stats", is_idle and stats["submitted"] >= stored, app, stats
+            yield "job-stats", stats["running"] == stats["working"] == stats["invalid"] == 0, app, stats
 
     def in_hindsight(self) -> Iterator[Finding]:
         for job in self.jobs:
@@ -127,12 +125,13 @@ class TaskRules(Rules):
             if run.outcome == RAISED and run.ended < min(run.app.removed_at, run.app.stopping_at):
                 yield "hook-error-logged", run.app.has_logged(f"job {job.key!r} failed", run.ended, logging.ERROR), job
             if run.outcome == CANCELLED and run.begun < run.app.stopping_at and run.ended < run.app.removed_at:
-                yield "hook-grace", run.ended > run.app.stopping_at + _HOOK_GRACE_S - 0.001, job
+                grace = max(_HOOK_GRACE_S, run.app.host.seat.grace or 0)
+                yield "hook-grace", run.ended > run.app.stopping_at + grace - 0.001, job
 
     def _is_hook_stored(self, job: Job, run: Run) -> bool:
         """Return whether a hook has finished, and its member has had the time to store that."""
         app, until = run.app, run.ended + TRAVEL_S
-        if run.outcome not in (RETURNED, RAISED) or app.removed_at < until or (app.is_killed and app.ended_at < until):
+        if was_postponed(run) or app.removed_at < until or (app.is_killed and app.ended_at < until):
             return False
         if self.jobs.store_faults(app.host, run.begun, until):
             return not (self.jobs.has_moved(job, job.final_at - _SILENT_S) or job.hooks[-1].app is not app)

@@ -157,23 +157,29 @@ class Tasks(Subject):
 
     # -- everyday work
 
-    @Work(3, chance=1, nests=True, lasts=True)
+    @Work(1.5, chance=1, nests=True, lasts=True)
     async def submit(self, step: Step) -> None:
         await self._client.submit(self._draw(step))
 
-    @Work(0.7, chance=0.9, lasts=True)
+    @Work(0.4, chance=0.9, lasts=True)
     async def chain(self, step: Step) -> None:
         after = await self._client.submit_all([self._draw(step) for _ in range(step.dice.randrange(3))])
         if (job := self._pick(step, lambda job: not job.repeats)) and (handle := await self._client.get(step, job)):
             after[job] = handle
         await self._client.submit(self._draw(step), after)
 
-    @Work(0.7, chance=0.8, nests=True)
+    @Work(1, chance=1, nests=True)
     async def look_up(self, step: Step) -> None:
         if job := self._pick(step, lambda job: job.outcomes or step.dice.random() < 0.3):
             await self._client.follow(step, job)
 
-    @Work(0.6, chance=0.8)
+    @Work(2, chance=1, nests=True)
+    async def count(self, step: Step) -> None:
+        stats, own = step.mesh.tasks.get_stats(), [job for job in self.jobs if job.app is step.app]
+        is_working = stats["working"] >= len(self.jobs.working(step.app))
+        step.app.check("job-stats", is_working and stats["submitted"] >= sum(job.has_succeeded for job in own), stats)
+
+    @Work(0.4, chance=0.8)
     async def cancel(self, step: Step) -> None:
         job = self._pick(step, lambda job: not job.outcomes or step.dice.random() < 0.02)
         if job and (handle := await self._client.get(step, job)):
@@ -227,7 +233,7 @@ class Tasks(Subject):
         options = {"where": [worker.name], "needs": {"gpu": gpus}}
         await self._client.submit_all([Job(step, "Chore", Script(5.0), **options) for _ in range(3 if gpus else 9)])
 
-    @Work(0.1, chance=0.2, times=1)
+    @Work(0.1, chance=0.12, times=1)
     async def burst(self, step: Step) -> None:
         """Submit more jobs at once than one transaction takes."""
         await self._client.submit_all([Job(step, "Chore", Script()) for _ in range(270)])
