@@ -67,6 +67,7 @@ class App:
         self.dice = self.program.world.dice(f"{self}")
         self.name = self.peer_id = self.ended_by = ""
         self.begun_at, self.started_at, self.stopping_at, self.ended_at = now(), math.inf, math.inf, math.inf
+        self.void_at = math.inf
         self.under_way: dict[Span, None] = {}
         self.log: list[tuple[float, int, str]] = []
         self._tasks: set[asyncio.Task[None]] = set()
@@ -85,8 +86,8 @@ class App:
 
     @property
     def removed_at(self) -> float:
-        """When an admin began what has removed this member."""
-        return self.host.removed_at
+        """When an admin began what has removed this member, or has made this life's admission void."""
+        return min(self.host.removed_at, self.void_at)
 
     def has_logged(self, words: str, since: float = 0.0, level: int = logging.WARNING) -> bool:
         return any(at >= since and each >= level and words in text for at, each, text in self.log)

@@ -1,0 +1,42 @@
+"""When one member must have heard what has happened at another. Such news is passed on by third members."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from tests.sim.mesh.judge.faults import APART, DOWN, RESET, between, recovered_at
+from tests.sim.mesh.judge.records import now
+
+if TYPE_CHECKING:
+    from tests.sim.mesh.program.app import App
+    from tests.sim.mesh.program.host import Host
+
+TRAVEL_S = 1.0
+DETOUR_S = 15.0
+"""Until a member has replaced neighbours that have fallen silent."""
+
+
+def is_calm(since: float, but_for: Host) -> bool:
+    """Return whether all other hosts have passed news on without delay."""
+
+    def stirs(host: Host) -> bool:
+        if min(host.removed_at, host.app.stopping_at) < now() and since < host.app.ended_at + DETOUR_S:
+            return True
+        if any(since - DETOUR_S < app.ended_at < now() for app in host.lives):
+            return True
+        return any(each.kind in (*APART, RESET) and since < recovered_at(each) for each in host.faults)
+
+    return not any(stirs(host) for host in but_for.program.hosts if host is not but_for)
+
+
+def is_in_touch(app: App, source: Host, since: float) -> bool:
+    """Return whether a life has been running, and nothing but a host's own end has kept it from that host."""
+    return not (between(app.host, app.host, since, now(), DOWN) or between(app.host, source, since, now(), APART))
+
+
+def must_know(app: App, source: Host, happened_at: float, within: float = TRAVEL_S) -> bool:
+    """Return whether a life has had the time to learn something, which takes so long in a calm mesh."""
+    since = now() - within
+    if happened_at < since - DETOUR_S and is_in_touch(app, source, since - DETOUR_S):
+        return True
+    return happened_at < since and is_in_touch(app, source, since) and is_calm(since, but_for=source)
