@@ -29,7 +29,7 @@ from peercore.mesh.member_list import REMOVED, SECTION, UNDERSTOOD, Member, Memb
 from peercore.mesh.names import check_name, host_name
 from peercore.mesh.roster import Roster
 from peercore.mesh.roster_sync import RosterSync
-from peercore.mesh.statements import Admission, Invitation, Removal
+from peercore.mesh.statements import Admission, Invitation, KnownTicket, Removal
 from peercore.mesh.survey import Survey
 from peercore.mesh.ticket import Contacts, Ticket, contacts_for
 from peercore.node.errors import NodeClosed, UnknownPeer
@@ -406,7 +406,8 @@ class Participant:
         Parameters
         ----------
         name
-            The member's name or peer id.
+            The member's name or peer id. A name that runs without a folder get from a ticket can also be removed
+            between two runs, provided that `revoke` is true.
         revoke
             Also revoke the ticket with which the member joined. With False, a fleet's ticket stays valid.
         force
@@ -432,23 +433,31 @@ class Participant:
         seen = [peer_id for peer_id, each in roster.names.items() if each == name]
         await self._catch_up()
         runs = self._runs_of(name, seen)
+        is_of_runs = all(roster.members[each].holder != each for each in runs)
+        named = roster.tickets_of_runs(name) if revoke and is_of_runs else []
+        if not (runs or named):
+            raise UnknownPeer(f"the mesh has no member {name!r:.70}")
         tickets = [each for peer_id in runs for each in roster.tickets_of(peer_id)] if revoke else []
-        known = await self._gather(runs[-1], tickets, force)
-        if runs := [each for each in runs if each in roster.members]:  # or another admin was first
-            await self._enact([roster.sign_removal(self._folder.identity, each, known, revoke=revoke) for each in runs])
+        known = await self._gather(runs[-1] if runs else None, [*tickets, *named], force)
+        runs = [each for each in runs if each in roster.members]  # or another admin was first
+        removals = [roster.sign_removal(self._folder.identity, each, known, revoke=revoke) for each in runs]
+        if named:
+            removals.append(roster.sign_end_of_runs(self._folder.identity, named, known, runs))
+        if removals:
+            await self._enact(removals)
 
     def _runs_of(self, name: str, seen: list[str]) -> list[str]:
         """Return the peer ids to remove for a name, of which runs without a folder can have several."""
         members, names = self._roster.members, self._roster.names
         if holders := {members[each].holder for each in seen if each in members}:
             found = [peer_id for peer_id, each in members.items() if each.holder in holders]
-        elif not (found := [peer_id for peer_id, each in names.items() if name in (peer_id, each)]):
-            raise UnknownPeer(f"the mesh has no member {name!r:.70}")
+        else:
+            found = [peer_id for peer_id, each in names.items() if name in (peer_id, each)]
         for peer_id in found:
             self._roster.check_removal(self._own_id, peer_id)
         return found
 
-    async def _gather(self, target: str | None, tickets: list[Invitation], force: bool) -> list[Admission]:
+    async def _gather(self, target: str | None, tickets: list[KnownTicket], force: bool) -> list[Admission]:
         """Return the admissions beyond the roster that an act has to list. Raises ConnectionError."""
         survey, known = self._survey, []
         if any([await survey.may_be_redeemed_elsewhere(each) for each in tickets]) or (

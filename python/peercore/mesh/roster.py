@@ -10,7 +10,16 @@ from collections.abc import Callable, Collection, Iterable
 from peercore.groups.errors import NotPermitted
 from peercore.identity import Identity
 from peercore.mesh.naming import Naming, old_rank_of
-from peercore.mesh.statements import Admission, Invitation, Removal, Statement, TicketNote, read_statement
+from peercore.mesh.statements import (
+    Admission,
+    Invitation,
+    KnownTicket,
+    NotedTicket,
+    Removal,
+    Statement,
+    TicketNote,
+    read_statement,
+)
 from peercore.signed import FromLaterRelease, fields, id_of
 
 MAX_STATEMENTS = 100_000
@@ -116,7 +125,7 @@ class Roster:
         void = (each for each in self._void.values() if each.peer_id != joiner)
         return {each.name for each in (*self.stored(with_notes=True).values(), *void) if each.name is not None}
 
-    def is_revoked(self, invitation: Invitation) -> bool:
+    def is_revoked(self, invitation: KnownTicket) -> bool:
         """Return whether a ticket or its inviter has been ended."""
         return bool(self._removals_of([invitation.id, invitation.inviter], invitation.is_admin))
 
@@ -210,6 +219,12 @@ class Roster:
         """Return those with which a member has joined."""
         return {each.invitation for each in self.admissions() if each.peer_id == peer_id and each.invitation}
 
+    def tickets_of_runs(self, name: str) -> list[NotedTicket]:
+        """Return the tickets that have given a name to runs without a folder, unless they were revoked."""
+        notes = (each for each in self.notes.values() if each.name == name and each.generation is not None)
+        tickets = (NotedTicket(each.ticket, each.author, each.limit) for each in notes)
+        return [each for each in tickets if not self.is_revoked(each)]
+
     def sign_removal(
         self, identity: Identity, peer_id: str, also_known: Iterable[Admission] = (), *, revoke: bool = True
     ) -> Removal:
@@ -224,13 +239,26 @@ class Roster:
         own = self.check_revocation(identity.peer_id, invitation)
         return self._sign_removal(identity, own, None, {invitation}, also_known)
 
+    def sign_end_of_runs(
+        self, identity: Identity, tickets: list[NotedTicket], also_known: list[Admission], removed: Collection[str]
+    ) -> Removal:
+        """Return the removal of tickets, and of the runs that have had the name on them. Raises NotPermitted.
+
+        Other users of the tickets stay. removed: the runs that get a removal of their own, which lists what they did.
+        """
+        own, ids = self.check_admin(identity.peer_id, "remove a member"), {each.id for each in tickets}
+        runs = (each for each in (*self.admissions(), *also_known) if each.holder in ids)
+        voided = {each.id for each in runs if each.peer_id not in removed and not self.is_banned(each.peer_id)}
+        return self._sign_removal(identity, own, None, tickets, also_known, voided)
+
     def _sign_removal(
         self,
         identity: Identity,
         own: Admission,
         peer_id: str | None,
-        tickets: set[Invitation],
+        tickets: Collection[KnownTicket],
         more: Iterable[Admission],
+        voided: Collection[bytes] = (),
     ) -> Removal:
         # A fleet is listed once, and not at each removal. Another admin's revocation may yet become void.
         reliable = own.peer_id, self.founder
@@ -241,7 +269,9 @@ class Roster:
         earlier = [source for one in tickets if one.id in ids for source in (one.id, one.inviter)]
         kept.update(*(each.kept for each in self._removals_of(earlier, False)))
         name = self.names.get(peer_id or "")
-        return Removal.sign(identity, own, peer_id, sorted(ids), sorted(kept), name, len(self.shared))
+        return Removal.sign(
+            identity, own, peer_id, sorted(ids), sorted(kept.difference(voided)), name, len(self.shared)
+        )
 
     # -- changes
 

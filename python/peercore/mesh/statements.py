@@ -270,6 +270,16 @@ class TicketNote:
         return cls(checked_id or id_of(record), record, author, (own,), *content)
 
 
+class NotedTicket(NamedTuple):
+    """What a note tells of a ticket. That is enough to end it when no admission with its `Invitation` is left."""
+
+    id: bytes
+    inviter: str
+    uses: int | None
+    is_admin: bool = False  # notes count no admins
+
+
+KnownTicket = Invitation | NotedTicket
 Statement = Admission | Removal
 """What 0.7.0 knows too."""
 _READERS: dict[bytes, type[Statement | TicketNote]] = {

@@ -12,7 +12,7 @@ from peercore.mesh.folder import Folder
 from peercore.mesh.member_list import NOTES, MemberList, logger
 from peercore.mesh.roster import Roster
 from peercore.mesh.roster_sync import RosterSync
-from peercore.mesh.statements import Admission, Invitation
+from peercore.mesh.statements import Admission, KnownTicket
 from peercore.mesh.visitors import stored_visitors
 from peercore.node.errors import NodeError
 from peercore.node.message import Message
@@ -44,7 +44,7 @@ class Survey(Protocol):
         has_admitted = (each.author == peer_id for each in self._roster.admissions())
         return bool(member and (member.is_admin or member.is_hub)) or any(has_admitted)
 
-    async def may_be_redeemed_elsewhere(self, invitation: Invitation) -> bool:
+    async def may_be_redeemed_elsewhere(self, invitation: KnownTicket) -> bool:
         """Return whether another member may have admitted somebody with a ticket, without this one knowing."""
         own_id = self._members.own.peer_id
         if self._roster.is_revoked(invitation):
@@ -57,7 +57,7 @@ class Survey(Protocol):
         users = {each.peer_id for each in self._roster.admissions() if invitation.id in each.sources}
         return invitation.inviter != own_id and len(users) < invitation.uses
 
-    def may_have_runs(self, invitation: Invitation) -> bool:
+    def may_have_runs(self, invitation: KnownTicket) -> bool:
         """Return whether members without a folder may have come with a ticket, whose mail a hub may still hold."""
         note = self._roster.notes.get((invitation.inviter, invitation.id))
         return not self._roster.is_revoked(invitation) and (invitation.uses is None or bool(note and note.count))

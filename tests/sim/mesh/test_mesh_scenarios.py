@@ -8,7 +8,7 @@ from contextlib import closing, contextmanager
 import pytest
 
 import peercore
-from peercore.errors import InvalidTicket, NotAllowed
+from peercore.errors import InvalidTicket, NotAllowed, UnknownPeer
 from peercore.mesh import knocking
 from peercore.signed import Format, id_of
 from tests.sim.mesh.scenario import simulated, until
@@ -315,6 +315,45 @@ async def test_mail_at_a_hub_outlives_its_senders_ticket(team, uses):
     await boss.revoke(ticket)
     got = mail_of(await team.restart("laptop"))
     await until(lambda: got == [(job.name, 1)])
+
+
+@pytest.mark.parametrize("pause_s", [3, 90], ids=["listed", "forgotten"])
+@simulated
+async def test_a_name_is_removed_between_its_runs_with_its_tickets_and_its_mail(team, pause_s):
+    boss, ops = await founder_and_admin(team)
+    await team.join(boss, "hub", hub=True)
+    await (await team.join(boss, "laptop")).stop()
+    *used, unused = [await each.invite("job", uses=9) for each in (boss, ops, boss)]
+    for number, ticket in enumerate(used):
+        job = await team.start("job", folder=None, join=ticket)
+        twin = await team.start(f"twin{number}", folder=None, join=ticket)
+        await job.send("laptop", "report", "from a run")
+        await job.stop()
+        await asyncio.sleep(pause_s)
+    await ops.remove("job")
+    await asyncio.sleep(1)
+    for ticket in used:
+        with pytest.raises(InvalidTicket, match="revoked"):
+            await team.start("job", folder=None, join=ticket)
+    with pytest.raises(UnknownPeer):
+        await boss.remove("job")
+    await twin.send("laptop", "report", "from another user")
+    got = mail_of(await team.restart("laptop"))
+    await asyncio.sleep(10)
+    assert got == [("job-3", "from another user")]
+    assert (await team.start("heir", folder=None, join=unused)).name == "job"
+
+
+@simulated
+async def test_the_removal_of_a_name_hits_a_run_that_was_only_cut_off(team):
+    boss = await team.start("boss", create=True)
+    job = await team.start("job", folder=None, join=await boss.invite("job", uses=9))
+    with team.network.cut("job"):
+        await until(lambda: not boss.members.admitted_as("job"), within=120)
+        with pytest.raises(UnknownPeer):
+            await boss.remove("job", revoke=False)
+        await boss.remove("job")
+    await until(lambda: job.is_removed)
 
 
 async def void_member(team):
