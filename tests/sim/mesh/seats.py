@@ -43,7 +43,7 @@ def draw_seats(dice: random.Random) -> tuple[Seat, ...]:
         is_hub = dice.random() < hub_share
         is_admin = name == FOUNDER or dice.random() < 0.25
         is_plain = not (is_hub or is_admin)
-        has_folder = not is_plain or len(seats) < 2 or dice.random() < 0.7
+        has_folder = not is_plain or len(seats) < 2 or dice.random() < 0.45
         listens = not (is_plain and all(each.listens for each in seats) and dice.random() < 0.2)
         options = dice.choice((None, "eu", "eu")), dice.choice((0, 1, 2)), dice.choice((None, None, 1.0, 8.0))
         seats.append(Seat(name, is_hub, is_admin, has_folder, listens, *options))

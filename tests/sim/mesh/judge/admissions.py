@@ -81,6 +81,8 @@ def judge_failed_start(app: App, ticket: Ticket | None, begun: float, error: Exc
     """Judge an error that `Mesh.start` has just raised."""
     host = app.host
     has_to_join = ticket and not (host.folder and any(each.peer_id for each in host.lives))
+    if any(subject.rules.excuses_start(app, begun, error) for subject in app.program.subjects.values()):
+        return
     if isinstance(error, NodeClosed):
         is_excused = app.stopping_at < now()
     elif isinstance(error, InvalidTicket):

@@ -11,6 +11,7 @@ from tests.sim.mesh.judge.faults import FULL_DISK, hits
 from tests.sim.mesh.judge.records import CANCELLED, RAISED, Operation, Run, now
 
 if TYPE_CHECKING:
+    from tests.sim.mesh.program.app import App
     from tests.sim.mesh.program.program import Program
     from tests.sim.mesh.world import World
 
@@ -25,6 +26,10 @@ class Rules:
 
     def __init__(self, program: Program) -> None:
         self.program = program
+
+    def excuses_start(self, app: App, begun: float, error: Exception) -> bool:
+        """Return whether one of the subject's own faults explains an error that `Mesh.start` has just raised."""
+        return False
 
     def at_rest(self) -> Iterator[Finding]:
         """What must come about once work and faults have ended. It is asked until all holds, or time is up.

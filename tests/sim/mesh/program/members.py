@@ -159,7 +159,7 @@ class Members(Subject):
     async def visit(self, step: Step) -> None:
         self._begin_affair(partial(Visit(self.program, self._visits.pop()).play, self._turn))
 
-    @Work(chance=1, nests=True)
+    @Work(chance=1, nests=True, times=80)
     async def set_presence(self, step: Step) -> None:
         app, dice, presences = step.app, step.dice, self._views[step.app].presences
         update, is_too_large = Operation(step, "set_presence"), dice.random() < 0.1
@@ -174,7 +174,7 @@ class Members(Subject):
         if not (update.error and is_own_doing(update)):
             app.check("presence-limit", type(update.error) is ValueError if is_too_large else not update.error, update)
 
-    @Work(0.3, chance=0.8)
+    @Work(0.3, chance=0.8, times=30)
     async def overstep(self, step: Step) -> None:
         """Try something to which this member has no right."""
         app, (founder, *others) = step.app, self.program.team()

@@ -153,8 +153,8 @@ async def void_admission(visit: Visit) -> None:
 async def partners(visit: Visit) -> None:
     """Two guests work only with each other, so their coupling and their scores can be worked out."""
 
-    async def wait(method: str, seconds: Any) -> None:
-        await asyncio.sleep(seconds)
+    async def wait(method: str, params: Any) -> None:
+        await asyncio.sleep(params[0])
 
     def check_coupling(guest: Guest, other: Guest) -> None:
         full = 1 - (1 - _COUPLING_STEP) ** (calls + 1)
@@ -171,14 +171,14 @@ async def partners(visit: Visit) -> None:
     await other.do(other.mesh.set_presence(is_ready=True))
     await visit.expect_soon("presence-arrives", lambda: getattr(one.mesh.members.get(other.name), "presence", None))
     begun, target = now(), f"{other.name}:wait"
-    errors = [await one.do(one.mesh.call(target, "work", 0)) for _ in range(calls)]
+    errors = [await one.do(one.mesh.call(target, "work", [0])) for _ in range(calls)]
     errors.append(await one.do(one.mesh.send(other.name, "note")))
     visit.expect("call-succeeds", not any(errors), errors)
     ended = now()
     await asyncio.sleep(3)
     check_coupling(one, other)
     check_coupling(other, one)
-    lost = asyncio.ensure_future(one.do(one.mesh.call(target, "work", 10)))
+    lost = asyncio.ensure_future(one.do(one.mesh.call(target, "work", [10])))
     await asyncio.sleep(1)
     await other.kill()
     error = await lost
