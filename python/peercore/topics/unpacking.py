@@ -87,6 +87,8 @@ class Unpacker:
                     if stored and stored.signature == record.signature:
                         published = stored.live_until  # a subscription gets it either as retained or live
                         stored.is_delivered = True
+                    elif stored and stored.is_own and sender == self._identity.peer_id:
+                        published = min(published, stored.published)  # it was replaced before its batch was made
                     elif (channel := self._channels.get(sender)) and record.topic in channel.topics:
                         # Its publisher has yet to learn what it must outbid, and may leave at our acknowledgement.
                         self._send_record_first(channel, record.topic, entry.arrived)
