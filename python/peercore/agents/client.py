@@ -121,7 +121,7 @@ class Client(Protocol):
         loads[node_id] = loads.get(node_id, 0) + 1
         try:
             callee = self._callees.get(node_id)
-            if callee is None or clock.monotonic() > callee.fresh_until:
+            if callee is None or clock.uptime() > callee.fresh_until:
                 callee = await self._greeted(node_id)
             number = next(self._numbers)
             if callee.reads_texts:
@@ -278,7 +278,7 @@ class Client(Protocol):
     def _read(self, node_id: str, callee: _Callee, response: Any) -> Any:
         """Return the result in a response, and note what it says about its node. Raises RpcError."""
         if callee.fresh_until:
-            callee.fresh_until = clock.monotonic() + _FRESH_S
+            callee.fresh_until = clock.uptime() + _FRESH_S
         try:
             if response[0] == rpc.RESULT and type(response) is list:  # the common case, without the checks below
                 return rpc.decode_body(response[1])
@@ -392,7 +392,7 @@ class Client(Protocol):
                 _close_streams(callee, f"the node {callee.name} was restarted or lost")
             for stream in callee.streams.values():
                 stream.pause(False)
-            callee.token, callee.fresh_until = str(token), clock.monotonic() + _FRESH_S
+            callee.token, callee.fresh_until = str(token), clock.uptime() + _FRESH_S
             callee.reads_texts = rpc.READS_TEXTS in callee.token
             callee.has_streams = rpc.HAS_STREAMS in callee.token
             if callee.is_stopping or callee.is_replaced:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
@@ -16,12 +17,10 @@ native: ManualClock | None = None
 """What the core's timers follow in place of the system's monotonic clock. It must show the same as `monotonic`."""
 
 monotonic: Callable[[], float] = time.monotonic
-"""Seconds that never go back, for timers and intervals."""
+"""Seconds that never go back, for timeouts. They stand still during a suspend, in which no response can come."""
 
-
-def uptime() -> float:
-    """Return the seconds on a clock that is never set, and that goes on while the machine is suspended."""
-    return time.clock_gettime(time.CLOCK_BOOTTIME)
+uptime: Callable[[], float] = partial(time.clock_gettime, time.CLOCK_BOOTTIME)
+"""Seconds that never go back and go on during a suspend, for the age of what others may have changed meanwhile."""
 
 
 # An application's tests may replace `time.time`, and expect tickets and records to follow it.

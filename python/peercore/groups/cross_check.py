@@ -53,7 +53,7 @@ class CrossCheck:
             return
         if self._task is None:
             assert not self._held, "only the end of a check releases changes"
-            if not targets and clock.monotonic() - self._checked_at < _FRESH_S:
+            if not targets and clock.uptime() - self._checked_at < _FRESH_S:
                 return
             self._task = self._spawn(self._ask(targets))
             self._task.add_done_callback(self._release)
@@ -85,7 +85,7 @@ class CrossCheck:
             return all(each.failures > failures[each] for each in waiting)
 
         await self._delivery.until(is_done, _TIMEOUT_S)
-        self._checked_at = clock.monotonic()
+        self._checked_at = clock.uptime()
 
     def _release(self, _: asyncio.Task[None]) -> None:
         held, self._held, self._task = self._held, [], None

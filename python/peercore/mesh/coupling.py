@@ -74,7 +74,7 @@ class Coupling(Protocol):
     def count(self, peer_id: str) -> None:
         """Note a successful call or message, in either direction."""
         strength = self._strengths.get(peer_id)
-        if strength is not None and clock.monotonic() < strength.batch_until:
+        if strength is not None and clock.uptime() < strength.batch_until:
             strength.batch += 1  # a report is due already, since `_settle` ends every batch
         elif peer_id != self._members.own.peer_id:
             strength = self._current(peer_id)
@@ -86,7 +86,7 @@ class Coupling(Protocol):
     async def __aenter__(self) -> Coupling:
         match (await self._folder.settings()).get("coupling"):
             case [1, float(saved_at), dict(saved)]:
-                as_of = clock.monotonic() - max(0.0, clock.wall() - saved_at)
+                as_of = clock.uptime() - max(0.0, clock.wall() - saved_at)
                 self._strengths |= {key: Strength(own, reported, as_of) for key, (own, reported) in saved.items()}
         Members.of(self.node).set_section(_SECTION, 1)
         self._timer = None
@@ -103,7 +103,7 @@ class Coupling(Protocol):
             self._report(peer_id)
 
     def _current(self, peer_id: str) -> Strength:
-        return self._strengths[peer_id].decay(clock.monotonic(), self._half_life)
+        return self._strengths[peer_id].decay(clock.uptime(), self._half_life)
 
     async def _settle(self) -> None:
         for peer_id in self._unreported.intersection(self.node.links):

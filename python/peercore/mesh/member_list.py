@@ -78,7 +78,7 @@ class Member:
     def score(self) -> float:
         """How reliable the member has been, from 0 to 1. Invalid data and lost calls lower it, and time restores it."""
         deficit, since = self._deficit
-        return 1.0 - deficit * 0.5 ** ((clock.monotonic() - since) / _RECOVERY_HALF_LIFE_S) if deficit else 1.0
+        return 1.0 - deficit * 0.5 ** ((clock.uptime() - since) / _RECOVERY_HALF_LIFE_S) if deficit else 1.0
 
     @property
     def has_low_score(self) -> bool:
@@ -171,7 +171,7 @@ class MemberList(Mapping[str, Member]):
     def lower_score(self, peer_id: str) -> None:
         """Count invalid data or a lost call against a peer."""
         if member := self.acting(peer_id):
-            member._deficit = 1.0 - member.score * _PENALTY, clock.monotonic()
+            member._deficit = 1.0 - member.score * _PENALTY, clock.uptime()
 
     def set_own(self, proof: list[Admission]) -> None:
         """Say which member this is. `list_the_rest` must follow."""

@@ -43,7 +43,8 @@ class Overlay:
     """Joins neighbours, wills, broadcast and retained messages.
 
     After any event the caller calls `flush`, and empties `dials`, `frames` and `deliveries`. It calls `tick` every
-    `TICK_S`, or `BUSY_TICK_S` while `is_busy`. Times are seconds of a monotonic clock.
+    `TICK_S`, or `BUSY_TICK_S` while `is_busy`. Times are those of `clock.uptime`: nodes compare the ages of
+    messages, so these must grow during a suspend too.
     """
 
     def __init__(

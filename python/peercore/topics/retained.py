@@ -36,7 +36,7 @@ class Record:
     stamp: int  # microseconds since 1970, or more
     signature: bytes
     public_key: bytes
-    published: float  # by this node's monotonic clock; never too early, since the time on links is not known
+    published: float  # by this node's `clock.uptime`; never too early, since the time on links is not known
     is_own: bool = False  # published here, so `published` is exact
     is_late: bool = False  # it came when no log had its batch any more
     is_delivered: bool = False  # its batch has been through here

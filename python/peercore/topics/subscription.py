@@ -60,7 +60,7 @@ class Subscription:
         self.dropped = 0
         self._owner, self._handler = owner, handler
         self._levels = filter.split("/")
-        self._began = clock.monotonic()
+        self._began = clock.uptime()
         self._queue: deque[tuple[list[TopicMessage], int]] = deque()
         self._batch: Iterator[TopicMessage] = iter(())  # what is left of the messages last taken from the queue
         self._backlog = Backlog(_HIGH_WATER_BYTES)
@@ -116,7 +116,7 @@ class Subscription:
         handler, pause_at = self._handler, clock.monotonic() + _TIME_SLICE_S
         while self._queue:
             messages, size = self._queue.popleft()
-            self._backlog.consumed(size, clock.monotonic())
+            self._backlog.consumed(size, clock.uptime())
             self._batch = iter(messages)
             self._owner.taken += len(messages)
             for message in self._batch:

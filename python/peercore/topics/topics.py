@@ -182,7 +182,7 @@ class Topics(Protocol):
         await self._join()
         overlay = self._running()
         self._step()  # what was published here before is not for this subscription
-        overlay.unpacker.on_subscribe(clock.monotonic())
+        overlay.unpacker.on_subscribe(clock.uptime())
         subscription, levels, records = (
             self._subscriptions.add(filter, handler),
             filter.split("/"),
@@ -190,7 +190,7 @@ class Topics(Protocol):
         )
         for topic in records if "+" in filter or "#" in filter else records.keys() & {filter}:
             if matches(levels, topic.split("/")) and not records[topic].is_deletion:
-                self._subscriptions.dispatch(retained_delivery(records[topic]), clock.monotonic(), only=subscription)
+                self._subscriptions.dispatch(retained_delivery(records[topic]), clock.uptime(), only=subscription)
         return subscription
 
     @property
@@ -245,7 +245,7 @@ class Topics(Protocol):
     def on_start(self) -> None:
         """Begin a new stream, and tell the members."""
         self._loop, self._thread = asyncio.get_running_loop(), get_ident()
-        identity, members, now = self.node.identity, self._members, clock.monotonic()
+        identity, members, now = self.node.identity, self._members, clock.uptime()
         overlay = Overlay(identity, members, self._will, self._retained, self._counts, randomness.source, now)
         members.set_section(wire.SECTION, [wire.VERSION, overlay.session])
         self._overlay = overlay
@@ -261,14 +261,14 @@ class Topics(Protocol):
         if (overlay := self._overlay) is None:
             return
         self._overlay, self._room = None, -1
-        self._publish_batch(overlay, clock.monotonic())
-        self._farewells = overlay.leave(clock.monotonic())
+        self._publish_batch(overlay, clock.uptime())
+        self._farewells = overlay.leave(clock.uptime())
         self._send(overlay)
         while self._watches:
             self._watches.pop()()
         self._members.remove_section(wire.SECTION)
         if not self._loop.is_closed():
-            self._dispatch(overlay, clock.monotonic())
+            self._dispatch(overlay, clock.uptime())
             for _, admitted in self._waiting:
                 if not admitted.done():
                     admitted.set_exception(NodeClosed("topics were stopped before the message was published"))
@@ -285,7 +285,7 @@ class Topics(Protocol):
             self._stream.discard(peer_id)
             self._on_gone(peer_id)
         if self._overlay is not None:
-            self._overlay.neighbours.on_link(peer_id, up, clock.monotonic())
+            self._overlay.neighbours.on_link(peer_id, up, clock.uptime())
             self._schedule_step()
 
     def _on_gone(self, peer_id: str) -> None:
@@ -307,7 +307,7 @@ class Topics(Protocol):
         self._running()
         encoded = cbor.encode(payload)
         _check_size(len(topic.encode()) + len(encoded) + 100, wire.MAX_MESSAGE_BYTES)  # with stamp and signature
-        record = self._retained.create(self.node.identity, topic, encoded, clock.monotonic())
+        record = self._retained.create(self.node.identity, topic, encoded, clock.uptime())
         return encode_message(topic, encoded, record.stamp, record.signature)
 
     def _publish_batch(self, overlay: Overlay, now: float) -> None:
@@ -339,7 +339,7 @@ class Topics(Protocol):
         if self._overlay is None:
             self._conclude(future, False)
         else:
-            self._unconfirmed.append((position, clock.monotonic() + MAX_WAIT_S, future))
+            self._unconfirmed.append((position, clock.uptime() + MAX_WAIT_S, future))
             self._schedule_step()
         return future
 
@@ -374,7 +374,7 @@ class Topics(Protocol):
         """Wait for a first neighbour, if there may be one."""
         overlay = self._running()
         self._step()
-        if overlay.is_joining(clock.monotonic()):
+        if overlay.is_joining(clock.uptime()):
             self._joins.append(joined := self._loop.create_future())
             self._schedule_step()
             await joined
@@ -384,7 +384,7 @@ class Topics(Protocol):
     def _on_frame(self, peer_id: str, frame: Any) -> None:
         if self._overlay is not None:
             self._schedule_step()
-            self._overlay.on_frame(peer_id, frame, clock.monotonic())
+            self._overlay.on_frame(peer_id, frame, clock.uptime())
         elif type(frame) is list and frame[:1] == ["bye"]:
             self._on_gone(peer_id)
 
@@ -396,7 +396,7 @@ class Topics(Protocol):
 
     def _on_member(self, entry: Entry) -> None:
         if self._overlay is not None:
-            self._overlay.neighbours.on_member(entry, clock.monotonic())
+            self._overlay.neighbours.on_member(entry, clock.uptime())
             self._schedule_step()
 
     def _on_neighbour(self, peer_id: str, up: bool) -> None:
@@ -406,7 +406,7 @@ class Topics(Protocol):
 
     def _on_unreachable(self, peer_id: str) -> None:
         if self._overlay is not None and peer_id not in self._overlay.neighbours.linked:
-            self._overlay.neighbours.on_failure(peer_id, clock.monotonic())
+            self._overlay.neighbours.on_failure(peer_id, clock.uptime())
             self._schedule_step()
 
     def _probe(self, earlier_links: set[str]) -> None:
@@ -414,7 +414,7 @@ class Topics(Protocol):
 
     def _tick(self) -> None:
         if self._overlay is not None:
-            self._overlay.tick(clock.monotonic())
+            self._overlay.tick(clock.uptime())
             self._step()
 
     def _on_busy_tick(self) -> None:
@@ -434,7 +434,7 @@ class Topics(Protocol):
         """Publish the batch, carry out what the overlay has decided, and wake those who wait."""
         if (overlay := self._overlay) is None:
             return
-        now = clock.monotonic()
+        now = clock.uptime()
         self._publish_batch(overlay, now)
         self._dispatch(overlay, now)
         overlay.flush(now, self._subscriptions.backlogs())

@@ -12,6 +12,7 @@ from topic_nodes import collect, member, member_process
 from waiting import until
 
 from peercore import Identity, Node, cbor
+from peercore.base import clock
 from peercore.members import Members
 from peercore.node.errors import MessageTooLarge, NodeClosed
 from peercore.topics import RetainedFull, Topics, backlog, broadcast, retained, wire
@@ -312,7 +313,7 @@ async def test_the_later_retained_message_wins_whatever_its_publishers_clock_say
             await hub.publish(f"other/{number}", bytes(100_000), retain=True)
         await hub.publish("valve", "open", retain=True)
         await until(lambda: hub.get_stats()["published"] > others)
-        hub._overlay.broadcast.tick(time.monotonic() + broadcast.LOG_S)  # as if they were old
+        hub._overlay.broadcast.tick(clock.uptime() + broadcast.LOG_S)  # as if they were old
         assert await publish_and_leave("closed", offset_s) == ["closed"]
         assert await publish_and_leave("open again", 0) == ["open again"]
 
@@ -327,7 +328,7 @@ async def test_a_newcomer_outbids_an_earlier_retained_message_that_a_slow_link_m
         batch = wire.Batch.sign(author, bytes(8), 0, [cbor.encode(fields)])
         frame = [author.public_key, *fields] if kind == "retained" else [list(batch), 0.0]
         await newcomer.publish("valve", "open", retain=True)
-        newcomer._overlay.on_frame(hub.node.peer_id, [kind, 1, 0.0, *frame], time.monotonic())
+        newcomer._overlay.on_frame(hub.node.peer_id, [kind, 1, 0.0, *frame], clock.uptime())
         own = newcomer._retained.records["valve"]
         assert (cbor.decode(own.payload), own.stamp) == ("open", earlier.stamp + 1)
 
@@ -338,10 +339,10 @@ async def test_a_subscription_that_misses_a_retained_message_gets_it_once_when_i
         await publisher.publish("door", "closed", qos=1, retain=True)
         overlay._handlers["batch"] = lambda *_: None
         await publisher.publish("valve", "open", qos=1, retain=True)
-        overlay.unpacker.send_digest(publisher.node.peer_id, time.monotonic())
+        overlay.unpacker.send_digest(publisher.node.peer_id, clock.uptime())
         await until(lambda: len(subscriber._retained) == 2)
         late = await collect(subscriber, "valve")
-        overlay.unpacker.tick(time.monotonic() + broadcast.LOG_S)
+        overlay.unpacker.tick(clock.uptime() + broadcast.LOG_S)
         await subscriber.publish("valve", "end")
         await until(lambda: payloads(early)[-1:] == payloads(late)[-1:] == ["end"])
         assert [(each.payload, each.retained) for each in early] == [("closed", False), ("open", True), ("end", False)]
@@ -350,7 +351,7 @@ async def test_a_subscription_that_misses_a_retained_message_gets_it_once_when_i
 
 async def test_an_earlier_retained_message_that_a_slow_link_makes_seem_new_comes_when_its_batch_shows_its_age():
     async with member() as forwarder, member(forwarder) as subscriber:
-        got, author, now = await collect(subscriber), Identity.create(), time.monotonic()
+        got, author, now = await collect(subscriber), Identity.create(), clock.uptime()
         record = retained.Retained(time.time, Counter()).create(author, "door", cbor.encode("open"), now)
         fields = ["door", record.payload, record.stamp, record.signature]
         batch = wire.Batch.sign(author, bytes(8), 0, [cbor.encode(fields)])
@@ -367,10 +368,10 @@ async def test_a_subscription_that_misses_the_deletion_of_a_retained_message_get
         overlay._handlers["batch"] = lambda *_: None
         for topic in ("never set", "door"):
             await publisher.publish(topic, b"", qos=1, retain=True)
-        overlay.unpacker.send_digest(publisher.node.peer_id, time.monotonic())
+        overlay.unpacker.send_digest(publisher.node.peer_id, clock.uptime())
         await until(lambda: len(subscriber._retained.records) == 2 and not len(subscriber._retained))
         late = await collect(subscriber)
-        overlay.unpacker.tick(time.monotonic() + broadcast.LOG_S)
+        overlay.unpacker.tick(clock.uptime() + broadcast.LOG_S)
         await subscriber.publish("door", "end")
         await until(lambda: payloads(early)[-1:] == payloads(late)[-1:] == ["end"])
         assert [(each.payload, each.retained) for each in early] == [("closed", False), (b"", True), ("end", False)]
@@ -397,9 +398,9 @@ async def test_a_subscription_ends_on_a_missed_retained_message_when_older_batch
         overlay._handlers["batch"] = lambda *arguments: delayed.append(arguments)
         for payload in ("open", "closed"):
             await publisher.publish("door", payload, qos=1, retain=True)
-        overlay.unpacker.send_digest(publisher.node.peer_id, time.monotonic())
+        overlay.unpacker.send_digest(publisher.node.peer_id, clock.uptime())
         await until(lambda: len(subscriber._retained))
-        overlay.unpacker.tick(time.monotonic() + broadcast.LOG_S)
+        overlay.unpacker.tick(clock.uptime() + broadcast.LOG_S)
         for arguments in delayed:  # a newcomer's log keeps them for longer than the publisher's
             overlay.broadcast.on_batch(*arguments)
         await until(lambda: len(got) >= 3)
@@ -416,7 +417,7 @@ async def test_a_subscription_ends_on_the_retained_message_of_a_later_run_that_h
             batches.append(wire.Batch.sign(author, bytes([run]) + bytes(7), 0, [message]))
         await until(lambda: subscriber.neighbours)
         for batch in reversed(batches):
-            subscriber._overlay.broadcast.on_batch(forwarder.node.peer_id, [0.0, list(batch), 0.0], time.monotonic())
+            subscriber._overlay.broadcast.on_batch(forwarder.node.peer_id, [0.0, list(batch), 0.0], clock.uptime())
         await until(lambda: len(got) >= 3)
         assert payloads(got) == ["closed", "open", "closed"]
 

@@ -54,7 +54,7 @@ async def test_a_removal_ends_the_calls_that_wait_and_refuses_later_ones(team):
     with team.frozen(boss):
         waits = [asyncio.create_task(ann.topics.publish("t", 1, qos=1))]
         await asyncio.sleep(0.1)
-        ann.topics._overlay.broadcast.paused_until = clock.monotonic() + 60
+        ann.topics._overlay.broadcast.paused_until = clock.uptime() + 60
         waits.append(asyncio.create_task(ann.topics.publish("t", bytes(1 << 20))))
         await asyncio.sleep(0.1)
         assert not any(each.done() for each in waits)
@@ -74,3 +74,12 @@ async def test_a_void_member_is_refused_until_it_joins_again(team):
     box = await team.restart("box", join=await boss.invite())
     assert await box.topics.publish("t", "back", qos=1)
     await until(lambda: got == ["back"])
+
+
+@simulated
+async def test_a_publisher_gets_its_own_retained_messages_of_one_batch_once(team):
+    topics, got = (await team.start("ann", create=True)).topics, []
+    await topics.subscribe("t", lambda message: got.append(message.payload))
+    await asyncio.gather(*(topics.publish("t", number, retain=True) for number in range(2)))
+    await asyncio.sleep(5)
+    assert got == [0, 1]
