@@ -82,6 +82,13 @@ def was_postponed(run: Run) -> bool:
     return run.outcome in (RAISED, CANCELLED) and run.app.stopping_at < run.ended
 
 
+def judge_period(rule: str, run: Run, default_s: float) -> Iterator[Finding]:
+    """Judge that a handler is cancelled only at a stop, and only when its period is over."""
+    if run.outcome == CANCELLED or run.app.stopping_at < run.ended:
+        seconds = default_s if (grace := run.app.host.seat.grace) is None else grace
+        yield rule, run.outcome != CANCELLED or run.ended > run.app.stopping_at + seconds - 0.01, run
+
+
 def is_of_a_full_disk(operation: Operation) -> bool:
     """Return whether an error says that the disk is full, and it was. SQLite may call that an I/O error."""
     says_so = any(words in str(operation.error) for words in ("disk is full", "disk I/O error"))
