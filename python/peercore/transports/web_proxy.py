@@ -49,7 +49,7 @@ async def directly_or_by_proxy(
     place, causes = (url.host, url.port), {False: "no response", True: "no response"}
 
     async def open_socket(to: Url) -> socket.socket:
-        if _is_excluded(to):  # as the target of a redirect may be
+        if is_excluded(to):  # as the target of a redirect may be
             return await happy_eyeballs.connect(to.host, to.port)
         return await _tunnel(_read(variable), to)
 
@@ -94,10 +94,11 @@ def _variable_for(url: Url) -> str:
     """Return the variable that names the proxy for a URL, or an empty string."""
     variables = ("HTTPS_PROXY", "HTTP_PROXY") if url.scheme == "wss" else ("HTTP_PROXY", "HTTPS_PROXY")
     variable = next(filter(_read, map(_spelling, variables)), "")
-    return "" if not variable or _is_excluded(url) else variable
+    return "" if not variable or is_excluded(url) else variable
 
 
-def _is_excluded(url: Url) -> bool:
+def is_excluded(url: Url) -> bool:
+    """Return whether a URL must not go to a proxy, because it is on loopback or `NO_PROXY` names it."""
     entries = _read(_spelling("NO_PROXY")).lower().replace(",", " ").split()
     return is_loopback(url.host) or any(_matches(entry, url) for entry in entries)
 

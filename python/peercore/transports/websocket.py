@@ -180,6 +180,7 @@ class _Writer:
 async def open_websocket(make: Callable[[], _WebSocket], address: str, timeout: float | None = None) -> _WebSocket:
     """Return a connection from `make` that a node has accepted. Raises OSError. `timeout` is for the use of a proxy."""
     url, headers = websocket_client.split_user(address)
+    headers.append(("User-Agent", f"peercore/{_core.__version__}"))  # web firewalls refuse a request without one
     made: list[_WebSocket] = []
 
     async def connect(open_socket: OpenSocket | None) -> _WebSocket:

@@ -33,18 +33,15 @@ ADD = {"name": "add", "arguments": {"a": 1, "b": 2}}
 async def listening(app, port=0):
     """Yield the port of a server that demands a header, and that drops its connections at the end.
 
-    A request's scope has `cut`, which drops its connection.
+    A request's scope has its connection's `transport`, and `cut`, which drops that.
     """
-
-    def cut(client):
-        for connection in [each for each in server.server_state.connections if each.client == client]:
-            connection.transport.abort()
 
     async def guarded(scope, receive, send):
         is_refused = scope["type"] == "http" and (b"x-key", b"hunter2") not in scope["headers"]
-        await (Response(status_code=401) if is_refused else app)(
-            scope | {"cut": lambda: cut(scope["client"])}, receive, send
-        )
+        own = (each.transport for each in server.server_state.connections if each.client == scope.get("client"))
+        transport = next(own, None)
+        more = {"transport": transport, "cut": lambda: transport and transport.abort()}
+        await (Response(status_code=401) if is_refused else app)(scope | more, receive, send)
 
     server = uvicorn.Server(uvicorn.Config(guarded, log_config=None, access_log=False, ws="none"))
     server.capture_signals = nullcontext

@@ -5,7 +5,7 @@ import traceback
 
 import pytest
 from node_pairs import identity
-from web_proxies import office_proxy  # noqa: F401
+from web_proxies import behind_nginx, office_proxy  # noqa: F401
 
 from peercore import Node
 from peercore.base.url import parse_url
@@ -148,3 +148,10 @@ async def test_the_client_of_the_services_uses_no_proxy(proxy, outside):
     with pytest.raises(ConnectionRefusedError):
         await websocket_client.connect(WebSocketConnection(), at(outside, scheme="ws"))
     assert not proxy.requests
+
+
+@pytest.mark.integration
+async def test_a_link_passes_a_web_firewall_that_demands_a_user_agent(inside, outside):
+    rules = 'proxy_http_version 1.1; if ($http_user_agent !~ "^peercore/[0-9]") {{ return 403; }}'
+    with behind_nginx(at(outside, "127.0.0.1", "ws"), rules) as front:
+        assert await inside.dial(f"ws://127.0.0.1:{front.port}/agents/") == outside.peer_id

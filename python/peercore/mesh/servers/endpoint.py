@@ -12,6 +12,7 @@ from peercore.agents.rpc import Interrupted, RpcError
 from peercore.base.extras import needs_extra
 from peercore.mesh.servers import http_rules
 from peercore.mesh.servers.config import Entry
+from peercore.mesh.servers.http_transport import client_options
 
 with needs_extra("gateway", "A server with a URL"):
     import httpx2
@@ -41,9 +42,7 @@ class Endpoint:
 
     def __init__(self, entry: Entry) -> None:
         self._url, self._entry = entry.url, entry
-        timeout = httpx2.Timeout(None, connect=http_rules.CONNECT_TIMEOUT_S)
-        limits = httpx2.Limits(max_connections=None)
-        self._client = httpx2.AsyncClient(headers=entry.headers, timeout=timeout, limits=limits)
+        self._client = httpx2.AsyncClient(**client_options(httpx2, entry))
         self.close = self._client.aclose
 
     @asynccontextmanager

@@ -21,6 +21,7 @@ from peercore.base.extras import needs_extra
 from peercore.base.waiting import wait_for
 from peercore.mesh.servers import http_rules
 from peercore.mesh.servers.config import Entry
+from peercore.mesh.servers.http_transport import client_options
 
 with needs_extra("a2a", "A2A"):
     import httpx
@@ -62,8 +63,7 @@ class HttpA2aAgent(A2aAgent):
 
     async def run(self) -> None:
         """Hold the pool of connections, and ask for the card until it comes."""
-        timeout, limits = httpx.Timeout(None, connect=http_rules.CONNECT_TIMEOUT_S), httpx.Limits(max_connections=None)
-        async with _Client(headers=self._entry.headers, timeout=timeout, limits=limits) as self._http:
+        async with _Client(**client_options(httpx, self._entry)) as self._http:
             self._http.entry = self._entry
             async for _ in Attempts(_PAUSE_S, _MAX_RETRY_DELAY_S):
                 with suppress(Refused):
@@ -72,7 +72,7 @@ class HttpA2aAgent(A2aAgent):
                 if not self.failure:
                     await asyncio.Event().wait()
 
-    def as_rpc_error(self, error: Exception, method: str) -> RpcError:
+    def as_rpc_error(self, error: BaseException, method: str) -> RpcError:
         """Mask the error, since those of the client quote the URL."""
         if isinstance(error, A2AClientError | Refused) or not isinstance(error, A2AError | RpcError):
             self._known = None  # the server may come back with another card

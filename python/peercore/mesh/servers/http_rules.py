@@ -14,7 +14,6 @@ from peercore.agents.rpc import Refused
 from peercore.base.attempts import Attempts
 from peercore.mesh.servers.config import Entry
 
-CONNECT_TIMEOUT_S = 10.0
 PASSING = (408, 429, 502, 503, 504)
 _MAX_REDIRECTS, _MAX_KNOWN_REDIRECTS = 5, 100
 _FIRST_DELAY_S, _MAX_DELAY_S = 0.25, 4.0

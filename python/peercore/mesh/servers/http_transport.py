@@ -1,0 +1,47 @@
+"""How the MCP and A2A clients connect. As in `http_rules`, the caller names its `library`."""
+
+from __future__ import annotations
+
+import socket
+from contextlib import suppress
+from typing import Any
+
+from peercore.base.url import parse_url
+from peercore.mesh.servers.config import Entry
+from peercore.transports.web_proxy import is_excluded
+
+_CONNECT_TIMEOUT_S = 10.0
+_KEEP_ALIVE = {socket.TCP_KEEPIDLE: 60, socket.TCP_KEEPINTVL: 10, socket.TCP_KEEPCNT: 6}
+"""A call may take any time, so only these probes tell a slow server from a machine that has vanished."""
+
+
+def client_options(library: Any, entry: Entry) -> dict[str, Any]:
+    """Return the arguments of an `AsyncClient` for the origin of an entry's URL."""
+    limits = library.Limits(max_connections=None)
+    return {
+        "headers": entry.headers,
+        "timeout": library.Timeout(None, connect=_CONNECT_TIMEOUT_S),
+        "limits": limits,
+        # A client takes the environment's proxies only if it is given no transport.
+        "transport": library.AsyncHTTPTransport(limits=limits) if _skips_proxy(library, entry.url) else None,
+        "event_hooks": {"request": [_watch_connections]},
+    }
+
+
+def _skips_proxy(library: Any, text: str) -> bool:
+    with suppress(ValueError, library.InvalidURL):  # the first request reports a malformed URL
+        url = library.URL(text)  # which takes more in a password or a path than our parser does
+        return is_excluded(parse_url(f"{url.scheme}://{url.netloc.decode()}"))
+    return False
+
+
+async def _watch_connections(request: Any) -> None:
+    request.extensions["trace"] = _keep_alive  # httpx does not apply its `socket_options` to a proxy's connections
+
+
+async def _keep_alive(event: str, details: dict[str, Any]) -> None:
+    if event.endswith(".connect_tcp.complete") and (connection := details["return_value"].get_extra_info("socket")):
+        with suppress(OSError):  # it is closed already, which the request will notice
+            for option, value in _KEEP_ALIVE.items():
+                connection.setsockopt(socket.IPPROTO_TCP, option, value)
+            connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
