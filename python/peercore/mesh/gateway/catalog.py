@@ -14,6 +14,7 @@ from peercore.agents.rpc import Refused, RpcError
 from peercore.agents.stream import Stream
 from peercore.base import clock
 from peercore.base.attempts import Attempts
+from peercore.base.log_throttle import LogThrottle
 from peercore.base.task_group import TaskGroup
 from peercore.base.waiting import is_set_within
 from peercore.mesh.agents import MeshAgents
@@ -46,6 +47,7 @@ class Catalog:
         self._index: Index | None = None
         self._watchers: dict[Callable[[], object], None] = {}
         self._news, self._following, self._sessions = asyncio.Event(), TaskGroup(), TaskGroup()
+        self._log_throttle = LogThrottle(20, 600.0)
 
     async def open_session(self, on_agent: Callable[[str], object] = lambda target: None) -> Stream:
         """Return a session in either protocol version. Closing it ends its sessions with the agents.
@@ -160,7 +162,7 @@ class Catalog:
         call = partial(self.agents.call, f"{listing.member}:{listing.agent}", timeout=_LIST_TIMEOUT_S)
         async for _ in Attempts(1.0, _MAX_RETRY_DELAY_S):
             try:
-                listing.lists[kind] = await read_list(call, kind, self.agents.mesh_id)
+                listing.lists[kind] = await read_list(call, kind, self.agents.mesh_id, partial(self.warn, listing))
             except RpcError as error:
                 if isinstance(error, Refused) and error.code == rpc.INVALID_REQUEST:  # this member is not allowed
                     if listing.lists.pop(kind, None):
@@ -171,6 +173,12 @@ class Catalog:
             else:
                 tried.set()
                 return self.note_change()
+
+    def warn(self, listing: Listing, left_out: str) -> None:
+        """Log what an agent lists and the catalog does not."""
+        if self._log_throttle.admit() is not None:
+            text = "MCP clients would reject a list of %s:%s, so the catalog leaves out %s"
+            logger.warning(text, listing.member, listing.agent, left_out)
 
     def note_change(self) -> None:
         """Have `index` made anew, and tell the watchers."""

@@ -226,7 +226,8 @@ class CatalogSession:
         upstream = self._upstreams.get(target)
         if upstream is None or upstream.has_ended:
             self._upstreams = {key: each for key, each in self._upstreams.items() if not each.has_ended}
-            lists = self._own_lists[member, listing.agent] = SessionLists(self._catalog.note_change)
+            lists = SessionLists(self._catalog.note_change, partial(self._catalog.warn, listing))
+            self._own_lists[member, listing.agent] = lists
             upstream = self._upstreams[target] = Upstream(self._send, self._question_ids, self._tasks, lists)
             self._on_agent(target)
             upstream.start(partial(self._catalog.agents.open_session, target), self._handshake)

@@ -9,8 +9,10 @@ from typing import Any
 from peercore.agents import rpc
 from peercore.agents.mcp_client import pages
 from peercore.agents.rpc import RpcError
+from peercore.mesh.gateway.item_schemas import SHAPES, check_compilable, fitted
 
 Json = dict[str, Any]
+Warn = Callable[[str], None]
 
 LISTS = {
     "tools": "tools/list",
@@ -33,6 +35,7 @@ _TYPES: dict[str, type] = {
     **dict.fromkeys(("arguments", "icons"), list),
     "size": int,
 }
+_ESSENTIAL = ("inputSchema", "arguments")
 
 
 @dataclass
@@ -47,10 +50,13 @@ class Listing:
     lists: dict[str, list[Json]] = field(default_factory=dict)
 
 
-async def read_list(call: Callable[[str, Json], Awaitable[Any]], kind: str, mesh_id: str = "") -> list[Json]:
+async def read_list(
+    call: Callable[[str, Json], Awaitable[Any]], kind: str, mesh_id: str = "", warn: Warn = lambda text: None
+) -> list[Json]:
     """Return the usable items on all pages of a list; none if the server lacks the method. Raises RpcError.
 
-    The catalog of the mesh with `mesh_id` has no items either, or it would list itself without end.
+    The catalog of the mesh with `mesh_id` has no items either, or it would list itself without end. `warn` is told what
+    is left out.
     """
     items: dict[str, Json] = {}
     size = 0
@@ -62,13 +68,32 @@ async def read_list(call: Callable[[str, Json], Awaitable[Any]], kind: str, mesh
                 break
             if isinstance(meta := page.get("_meta"), dict) and meta.get(MESH_KEY) == mesh_id:
                 return []
-            items |= {item[_KEYS[kind]]: item for each in page[kind] if (item := _repaired(kind, each))}
+            items |= {item[_KEYS[kind]]: item for each in page[kind] if (item := _accepted(kind, each, warn))}
     except ValueError as error:
         raise RpcError(rpc.INTERNAL_ERROR, f"its list cannot be passed on: {error}") from None
     except RpcError as error:
         if error.code != rpc.METHOD_NOT_FOUND or isinstance(error, rpc.Refused):
             raise
     return list(items.values())
+
+
+def _accepted(kind: str, given: Any, warn: Warn) -> Json | None:
+    """Return a repaired item without what a client would still reject, or None if it is of no use without that."""
+    if (item := _repaired(kind, given)) is None:
+        warn(f"one of the {kind}, which lacks a name or a URI")
+        return None
+    for key in [key for key in SHAPES[kind] if key in item]:
+        try:
+            item[key] = fitted(item[key], SHAPES[kind][key], key)
+            if key == "outputSchema":
+                check_compilable(item[key])
+        except ValueError as error:
+            what = f"the {kind[:-1]} {item['name']!r:.100}: {str(error)!r:.200}"
+            warn(what if key in _ESSENTIAL else f"the {key} of {what}")
+            if key in _ESSENTIAL:
+                return None
+            del item[key]
+    return item
 
 
 def _repaired(kind: str, item: Any) -> Json | None:

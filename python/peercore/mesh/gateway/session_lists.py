@@ -9,7 +9,7 @@ from typing import Any
 
 from peercore.agents.rpc import RpcError
 from peercore.base.waiting import is_set_within, wait_for
-from peercore.mesh.gateway.listing import CHANGES, Json, read_list
+from peercore.mesh.gateway.listing import CHANGES, Json, Warn, read_list
 
 _SETTLE_S, _PAUSE_S, _READ_TIMEOUT_S = 1.0, 10.0, 60.0
 _MAX_QUICK_READS = 3  # after each request; some servers report a change whenever they are asked for a list
@@ -18,9 +18,9 @@ _MAX_QUICK_READS = 3  # after each request; some servers report a change wheneve
 class SessionLists:
     """Reads a list again when the server reports a change. `items` has only such lists."""
 
-    def __init__(self, on_change: Callable[[], object]) -> None:
+    def __init__(self, on_change: Callable[[], object], warn: Warn) -> None:
         self.items: dict[str, list[Json]] = {}
-        self._on_change, self._reads = on_change, 0
+        self._on_change, self._warn, self._reads = on_change, warn, 0
         self._stale: set[str] = set()
         self._reported, self._wanted, self._current = asyncio.Event(), asyncio.Event(), asyncio.Event()
         self._current.set()
@@ -59,7 +59,8 @@ class SessionLists:
         kinds, self._stale = self._stale, set()
         for kind in kinds:
             with suppress(RpcError, asyncio.TimeoutError):
-                self._replace(self.items | {kind: await wait_for(read_list(call, kind), _READ_TIMEOUT_S)})
+                items = await wait_for(read_list(call, kind, warn=self._warn), _READ_TIMEOUT_S)
+                self._replace(self.items | {kind: items})
 
     def _replace(self, items: dict[str, list[Json]]) -> None:
         if items != self.items:
