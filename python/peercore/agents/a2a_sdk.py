@@ -17,6 +17,7 @@ from peercore.agents.rpc import RpcError
 from peercore.agents.session import Session
 from peercore.agents.stream import Stream, StreamClosed
 from peercore.base.extras import needs_extra
+from peercore.base.loop_thread import user_errors
 from peercore.base.waiting import wait_for
 
 with needs_extra("a2a", "A2A"):
@@ -120,10 +121,10 @@ class A2aAgent(Agent):
             await session.send(rpc.encode(rpc.result_response(request_id, None)), request_id)
         except StreamClosed:
             raise
-        except Exception as error:
+        except user_errors() as error:
             await session.send_error(request_id, self.as_rpc_error(error, method))
 
-    def as_rpc_error(self, error: Exception, method: str) -> RpcError:
+    def as_rpc_error(self, error: BaseException, method: str) -> RpcError:
         """Give the SDK's errors the SDK's codes."""
         if isinstance(error, A2AError):
             return RpcError.from_json(build_error_response(None, error)["error"])

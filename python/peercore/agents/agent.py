@@ -20,6 +20,7 @@ from peercore.agents.session import Session
 from peercore.agents.stream import Stream, StreamClosed
 from peercore.base import randomness
 from peercore.base.blocking import name_of, warning_if_blocking
+from peercore.base.loop_thread import user_errors
 
 _MAX_WRAPPERS = 100
 _END = object()
@@ -102,7 +103,7 @@ class Agent:
                 try:
                     self._check_result(result := await call(request_id, method, params))
                     data = self.encode(rpc.result_response(request_id, result))
-                except Exception as error:
+                except user_errors() as error:
                     await session.send_error(request_id, self.as_rpc_error(error, method))
                 except asyncio.CancelledError:
                     if running.get(request_id) is not asyncio.current_task():
@@ -148,11 +149,12 @@ class Agent:
             "or wrap one that does with functools.wraps"
         )
 
-    def as_rpc_error(self, error: Exception, method: str) -> RpcError:
+    def as_rpc_error(self, error: BaseException, method: str) -> RpcError:
         """Return what the caller is told of an exception, and log those that are unexpected."""
         if isinstance(error, RpcError):
             return error
-        logger.error("The agent %r failed in %.100r", self.name, method, exc_info=error)
+        what = "failed" if isinstance(error, Exception) else "has tried to exit"
+        logger.error("The agent %r %s in %.100r", self.name, what, method, exc_info=error)
         return RpcError(rpc.INTERNAL_ERROR, f"the agent {self.name!r} failed: {type(error).__name__}: {error}")
 
 
@@ -188,7 +190,7 @@ class FunctionAgent(Agent):
             while (item := self._next(items, _END)) is not _END:
                 yield item
 
-    def as_rpc_error(self, error: Exception, method: str) -> RpcError:
+    def as_rpc_error(self, error: BaseException, method: str) -> RpcError:
         """As `Agent.as_rpc_error`. A refusal is that of a call which the function has made."""
         return rpc.after_running(error) if isinstance(error, Refused) else super().as_rpc_error(error, method)
 

@@ -24,6 +24,7 @@ from peercore.base.attempts import Attempts
 from peercore.base.backoff import backoff_delay
 from peercore.base.eager_task import start_eagerly
 from peercore.base.extras import needs_extra
+from peercore.base.loop_thread import user_errors
 from peercore.base.waiting import is_set_within, wait_for
 from peercore.node.gate import Gate
 
@@ -84,7 +85,7 @@ class _Lifespan:
                 self.started.set()
                 with suppress(asyncio.CancelledError):  # a lifespan's code after `yield` runs only on a normal exit
                     await asyncio.Event().wait()
-        except Exception as error:
+        except user_errors() as error:
             logger.exception("The lifespan of the MCP server %r failed", server.name)
             self.failure = without_usual_secrets(f"{type(error).__name__}: {error}")
             return False
@@ -177,9 +178,11 @@ class McpAgent(Agent):
                     )
                     if not outcome.done():
                         outcome.set_result(result)
-            except Exception as error:
+            except user_errors() as error:
                 if not outcome.done():
-                    failure = modern_error_data(error)
+                    failure = (
+                        modern_error_data(error) if isinstance(error, Exception) else self.as_rpc_error(error, method)
+                    )
                     outcome.set_exception(RpcError(failure.code, failure.message, failure.data))
             finally:
                 outcome.cancel()  # unless it is done: the tool has awaited something that was cancelled

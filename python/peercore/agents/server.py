@@ -20,6 +20,7 @@ from peercore.agents.stream import CANCEL, CLOSE, LEAVE, MESSAGE, FrameSender, S
 from peercore.agents.traces import rpc_span, with_context
 from peercore.base import randomness, tracing
 from peercore.base.log_throttle import LogThrottle
+from peercore.base.loop_thread import user_errors
 from peercore.node.errors import NodeError
 from peercore.node.message import Message
 from peercore.node.node import Node
@@ -345,7 +346,7 @@ class Server(Protocol):
                     if self.on_success:
                         self.on_success(caller.peer_id)
                     return [rpc.RESULT, result]
-                except Exception as error:
+                except user_errors() as error:
                     outcome = "calls_failed"
                     return rpc.pack_error(agent.as_rpc_error(error, method))
                 except asyncio.CancelledError:

@@ -22,6 +22,16 @@ _inherited: list[object] = []
 """In the child of a fork, the parent's tasks. If they were collected, their clean-up would act on shared files."""
 
 
+class _Thread(threading.Thread):
+    """That of a `LoopThread`."""
+
+
+def user_errors(*more: type[BaseException]) -> tuple[type[BaseException], ...]:
+    """Return what to catch around the application's code. On a `LoopThread` an exit is a failure like any other."""
+    can_exit = not isinstance(threading.current_thread(), _Thread)
+    return (Exception, *more) if can_exit else (Exception, SystemExit, KeyboardInterrupt, *more)
+
+
 class _Executor(ThreadPoolExecutor):
     """Serves `asyncio.to_thread` also after the main thread's end, when executors refuse work."""
 
@@ -66,7 +76,7 @@ class LoopThread:
         self._failure: Exception | None = None
         self._loop = asyncio.new_event_loop()
         self._loop.set_default_executor(_Executor(thread_name_prefix=name))
-        self._thread = threading.Thread(target=self._serve, name=name, daemon=True)
+        self._thread = _Thread(target=self._serve, name=name, daemon=True)
         self._thread.start()
         reset_after_fork(self, lambda own: _inherited.append((own, asyncio.all_tasks(own._loop))))
 

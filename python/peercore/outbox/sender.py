@@ -12,6 +12,7 @@ import threading
 from collections.abc import Callable
 from typing import Any
 
+from peercore.base.loop_thread import user_errors
 from peercore.outbox.store import Message, SendResult
 
 _MAX_ERROR_LENGTH = 1000
@@ -62,7 +63,7 @@ def ends_task(error: BaseException) -> bool:
     """Whether an exception from the user's code must propagate. Some others are no Exception either: a Rust panic."""
     if isinstance(error, asyncio.CancelledError):
         return is_cancelled()
-    return isinstance(error, KeyboardInterrupt | SystemExit | GeneratorExit)
+    return isinstance(error, KeyboardInterrupt | SystemExit | GeneratorExit) and not isinstance(error, user_errors())
 
 
 async def call_hook(hook: Callable[..., Any] | None, *arguments: Any) -> BaseException | None:

@@ -12,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from interpreter import in_threads
-from waiting import SAFETY_S
+from waiting import SAFETY_S, until
 
 from peercore import Mesh, SyncMesh
 from peercore.errors import InvalidTicket, NodeClosed, RpcError, TaskCancelled
@@ -145,13 +145,93 @@ def test_the_collector_and_signal_handlers_may_interrupt_a_call(server):
     assert len(names) > 3
 
 
-def test_an_agent_that_exits_ends_only_its_call(server, client, caplog):
-    server.run(lambda inner: inner.register_agent("leave", lambda method, params: sys.exit()))
-    with pytest.raises(RpcError) as failure:
-        client.call("server:leave", "go", timeout=SAFETY_S / 2)
-    assert "within" not in str(failure.value)
+def exits_at_once(method, params):
+    sys.exit(2)
+
+
+async def exits_later(method, params):
+    await asyncio.to_thread(sys.exit, 2)
+
+
+def yields_and_exits(method, params):
+    yield 1
+    sys.exit(2)
+
+
+async def yields_and_exits_later(method, params):
+    yield 1
+    await exits_later(method, params)
+
+
+@pytest.mark.parametrize("agent", [exits_at_once, exits_later, yields_and_exits, yields_and_exits_later])
+def test_an_agent_that_exits_ends_only_its_call(server, client, caplog, agent):
+    server.run(lambda inner: inner.register_agent("leave", agent))
+    yields, items = agent.__name__.startswith("yields"), []
+    for caller in (client, server):
+        with pytest.raises(RpcError, match="'leave' failed: SystemExit: 2"):
+            items.extend((caller.stream if yields else caller.call)("server:leave", "go", timeout=SAFETY_S))
+    assert items == ([1, 1] if yields else [])
     assert client.call("math", "add", [1]) == 1
     assert "has tried to exit" in caplog.text
+
+
+def test_a_tool_that_exits_ends_its_call_also_in_a_session(server, client):
+    mcp, tools = pytest.importorskip("mcp"), pytest.importorskip("mcp.server").MCPServer("tools")
+    tools.tool(name="leave")(lambda: sys.exit(2))
+    server.run(lambda inner: inner.register_agent("tools", tools))
+
+    async def in_a_session(inner):
+        async with mcp.Client(inner.mcp_transport("server:tools")) as host:
+            with pytest.raises(mcp.MCPError):
+                await asyncio.wait_for(host.call_tool("leave"), SAFETY_S)
+
+    with pytest.raises(RpcError, match="SystemExit: 2"):
+        client.call("server:tools", "tools/call", {"name": "leave"}, timeout=SAFETY_S)
+    client.run(in_a_session)
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_a_handler_that_exits_gets_the_next_message(server, client, is_async):
+    seen, kinds = [], ("change", "group", "mail", "topic")
+
+    def handle(value):
+        seen.append(value)
+        return (exits_later if is_async else exits_at_once)("go", None)
+
+    async def listen(inner):
+        inner.on("note", lambda message: handle(message.payload))
+        inner.groups.on_message(lambda message: handle(message.payload))
+        await inner.topics.subscribe("news", lambda message: handle(message.payload))
+        (space := await inner.space("plan")).on_change(lambda change: handle(change.key))
+        for number in "12":
+            space.map("steps")[f"change {number}"] = True
+            await inner.topics.publish("news", f"topic {number}")
+
+    async def send(inner):
+        await (group := await inner.groups.create("team")).add(inner.members["server"].peer_id)
+        for number in "12":
+            await asyncio.wait_for(inner.send("server", "note", f"mail {number}"), SAFETY_S)
+            await group.send(f"group {number}")
+        await until(lambda: len(seen) >= 2 * len(kinds))
+
+    server.run(listen)
+    client.run(send)
+    assert sorted(seen) == [f"{kind} {number}" for kind in kinds for number in "12"]
+
+
+def test_an_agent_of_an_async_mesh_can_end_its_program():
+    program = """
+        import asyncio, sys
+        from peercore import Mesh
+
+        async def main():
+            async with Mesh(None, create=True, listen=None) as mesh:
+                mesh.register_agent("leave", lambda method, params: sys.exit(7))
+                await mesh.call("leave", "go")
+
+        asyncio.run(main())
+    """
+    assert subprocess.run([sys.executable, "-c", textwrap.dedent(program)], check=False).returncode == 7
 
 
 def test_jobs(server, client):

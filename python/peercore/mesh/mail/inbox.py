@@ -30,6 +30,7 @@ from peercore.base.blocking import warning_if_blocking
 from peercore.base.eager_task import start_eagerly
 from peercore.base.log_throttle import LogThrottle
 from peercore.base.logs import get_logger
+from peercore.base.loop_thread import user_errors
 from peercore.mailbox.envelope import MailMessage
 from peercore.mesh.mail.letter import Letter, Serial, open_letter
 from peercore.mesh.mail.order import EPOCH_BYTES
@@ -222,7 +223,7 @@ class Inbox:
             except asyncio.CancelledError:
                 self._warn("The handler of %.300r was cancelled, so the message will come again", message)
                 raise
-            except Exception:
+            except user_errors():
                 self._counts["handlers_failed"] += 1
                 logger.exception("The handler of %.300r failed", message)
                 if await self._gate.postpones():

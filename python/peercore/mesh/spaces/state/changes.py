@@ -14,6 +14,7 @@ from peercore import cbor
 from peercore.base import clock
 from peercore.base.log_throttle import LogThrottle
 from peercore.base.logs import get_logger
+from peercore.base.loop_thread import user_errors
 from peercore.mesh.spaces.part import Frame
 from peercore.mesh.spaces.state.encoding import TYPE_NAMES
 
@@ -124,7 +125,7 @@ class Subscription:
             try:
                 if (result := self.handler(change)) is not None and inspect.isawaitable(result):
                     return result
-            except (Exception, asyncio.CancelledError) as error:
+            except user_errors(asyncio.CancelledError) as error:
                 self._report(error)
         return None
 
@@ -132,7 +133,7 @@ class Subscription:
         while call is not None:
             try:
                 await call
-            except Exception as error:
+            except user_errors() as error:
                 self._report(error)
             call = self._call_until(pause_at)
 
