@@ -19,12 +19,7 @@ WRONG, ANSWER = "!", ">"
 
 def tell(mark: str, *words: object) -> None:
     """Write a line."""
-    write(" ".join(map(str, (mark, *words))).replace("\n", " | "))
-
-
-def write(text: str) -> None:
-    """Send a line to the run. The simulator, which has no pipes, replaces this."""
-    line = text.encode() + b"\n"
+    line = " ".join(map(str, (mark, *words))).replace("\n", " | ").encode() + b"\n"
     while line:
         line = line[os.write(1, line) :]
 

@@ -10,7 +10,7 @@ from tests.soak.resources import SLACK as PROCESS_SLACK
 
 SLACK = PROCESS_SLACK | {
     "untrimmed_mib": 16,  # with the free pages that malloc keeps from the round's busiest moment
-    "children": 0,
+    "children": 1,  # a pool has no idle child if its last task has crashed
     "tasks": 8,
     "heap_kib": 1024,
     "python_blocks": 3000,

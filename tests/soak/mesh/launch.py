@@ -5,24 +5,18 @@ A part may name a release, which must be on the path before anything imports pee
 
 from __future__ import annotations
 
-import importlib.util
 import json
 import sys
 from pathlib import Path
 
-_CLOCK = Path(__file__).parents[3] / "python/peercore/base/clock.py"
-
 
 def _use_release(folder: str) -> None:
-    """Import release 0.7.0, and lend it the two things of a later one that the soak's own code reads."""
+    """Import release 0.7.0, and lend it the one attribute of a later one that the soak's own code reads."""
     sys.path.insert(0, folder)
-    import peercore.base
+    import peercore
 
     if not Path(peercore.__file__).is_relative_to(folder):
         sys.exit(f"{peercore.__file__} was imported in place of the release in {folder}")
-    spec = importlib.util.spec_from_file_location("peercore.base.clock", _CLOCK)
-    sys.modules[spec.name] = clock = importlib.util.module_from_spec(spec)
-    spec.loader.exec_module(clock)
     peercore.Mesh.is_removed = False  # the soak removes no member of that release
 
 

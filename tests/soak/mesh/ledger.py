@@ -5,13 +5,13 @@ The members' journals have these lines. An id is `MEMBER.LIFE.NUMBER`, and a tim
     + WAY ID TIME TO          a message is begun; TO is `*` for a way that leads to many
     = WAY ID TIME [NAME …]    it is accepted; a group's message is owed to these members
     - WAY ID TIME [WHY …]     it is refused, and `?` in place of `-` says that its fate is unknown
-    < WAY ID                  it has arrived; a task arrives at its submitter when it ends
+    < WAY ID                  it has arrived
     ^ event ID                this member's reader has acknowledged it
-    % task ID TIME            it is running on this member
-    # task ID                 it has failed because its workers have died
     * topic - TIME            this member has subscribed, for the rest of its life
     @ roster - TIME NAME …    the members that this one lists
     ~ stall - TIME TIME       this member's event loop stood still
+
+`jobs` has the lines of tasks. A task arrives when its hook runs: at its submitter, or at the database if it is shared.
 """
 
 from __future__ import annotations
@@ -22,22 +22,21 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from tests.soak.journal import ACCEPTED, ARRIVED, SENDING, UNSURE
-from tests.soak.ledger import ONCE, ONCE_A_LIFE, Ledger
+from tests.soak.ledger import AT_LEAST_ONCE, ONCE, ONCE_A_LIFE, Ledger
+from tests.soak.mesh.jobs import CRASHING, ENDED, RUNNING, Jobs
 from tests.soak.mesh.repeats import Repeats
-from tests.soak.mesh.seats import FOUNDER, HUBS, PUBLIC, STEADY, VISITOR, seat_of
-from tests.soak.mesh.ways import CALL, EVENT, GROUP, MAIL, TASK, TOOL, TOPIC, WRITE, Id
+from tests.soak.mesh.seats import DATABASE, HUBS, PUBLIC, SHARERS, STEADY, VISITOR, seat_of
+from tests.soak.mesh.ways import CALL, EVENT, GROUP, MAIL, SHARED, TASK, TOOL, TOPIC, WRITE, Id, way_of_jobs
 
-ACKNOWLEDGED, RUNNING, SUBSCRIBED, ROSTER, STALL = "^", "%", "*", "@", "~"
-BLAMED, DEATHS_UNTIL_BLAMED = "#", 3
+ACKNOWLEDGED, SUBSCRIBED, ROSTER, STALL = "^", "*", "@", "~"
 PROMISES = {CALL: ONCE, TOOL: ONCE} | dict.fromkeys((MAIL, TOPIC, GROUP, EVENT, TASK), ONCE_A_LIFE)
+PROMISES[SHARED] = AT_LEAST_ONCE  # `Jobs` judges the repeats
 NO_RIGHT = "no-right"
 """Why a call was refused that the caller had no right to make."""
 RECOVERY_S = 30.0
 """After the end of a fault, calls may fail for so long. Members retry a dead member every 15 s."""
 REPAIR_S = 120.0
 """Topics repair a loss for so long. A member that is out of touch for longer only has to count what it has missed."""
-SAVE_S = 5.0
-"""Once its disk has room again, a member needs so long to notice that, and to note which mail it has handled."""
 _TO_MANY, _ORDERED = (TOPIC, GROUP, EVENT), (MAIL, TOPIC, GROUP, EVENT)
 
 
@@ -62,15 +61,6 @@ class _Writes:
     spread: dict[str, Id] = field(default_factory=dict)
 
 
-@dataclass
-class _Backup:
-    """accepted: the messages of all members until then. The others are those of its member's `_Writes`."""
-
-    accepted: set[tuple[str, str]]
-    acknowledged: int
-    latest: dict[str, Id]
-
-
 class MeshLedger(Ledger):
     """Adds order, messages to many, writes, removals and times without faults to the account of messages."""
 
@@ -83,11 +73,9 @@ class MeshLedger(Ledger):
         self._disorder: list[tuple[tuple[str, str], str]] = []
         self._repeats: defaultdict[str, Repeats] = defaultdict(Repeats)
         self._repeated: list[str] = []
-        self._accepted: set[tuple[str, str]] = set()
         self._raised: set[tuple[str, str]] = set()  # the mail whose `send` did
         self._runs: list[tuple[str, str, float]] = []  # of tasks: the id, the worker and the time
-        self._blamed: set[str] = set()
-        self._crashes = 0
+        self._jobs = Jobs(self._is_disturbed)
         self._subscribed_at: dict[str, float] = {}
         self._windows: defaultdict[str, list[tuple[float, float]]] = defaultdict(list)
         self._stalls: list[tuple[str, float, float]] = []
@@ -99,9 +87,6 @@ class MeshLedger(Ledger):
         self._lives: dict[str, int] = {}  # the latest of each member
         self._active_until: dict[tuple[str, int], float] = {}  # by member and life: when it last began a message
         self._holders: defaultdict[str, list[tuple[str, int]]] = defaultdict(list)  # of each message of a topic
-        self._freed_at: dict[tuple[str, int], float] = {}  # by member and life: when its full disk last got room
-        self._backups: dict[str, _Backup] = {}
-        self._undone_in: dict[tuple[str, str], int] = {}  # what a restore took from its sender, and after which life
         self._beyond_repair: Counter[tuple[str, int]] = Counter()  # topics' messages, by who missed them in which life
 
     # -- what the run does
@@ -126,52 +111,12 @@ class MeshLedger(Ledger):
 
     def crash(self, member: str, life: int) -> None:
         """Enter that a life was killed, once its whole journal is in."""
-        self._crashes += 1
-        self._repeats[member].crash(life, is_saving=self._is_saving(member, life))
+        self._jobs.kills += 1
+        self._repeats[member].crash(life)
 
-    def lose_power(self, member: str, life: int) -> None:
-        """Enter that a life has ended by a loss of power."""
-        self.crash(member, life)
-        self._repeats[member].lose_power()
-
-    def fill_disk(self, member: str, life: int) -> None:
-        """Enter that a disk is full. life: the present one, or else the next."""
-        self._repeats[member].fill_disk(life)
-
-    def free_disk(self, member: str, life: int, at: float) -> None:
-        """Enter that a disk has room again. life: the present one, or else the next."""
-        self._repeats[member].free_disk(life)
-        self._freed_at[member, life] = at
-
-    def _is_saving(self, member: str, life: int) -> bool:
-        return self._active_until.get((member, life), 0) < self._freed_at.get((member, life), -math.inf) + SAVE_S
-
-    def back_up(self, member: str, life: int) -> None:
-        """Enter that a running member's folder is copied now."""
-        writes = self._writes[member]
-        self._backups[member] = _Backup(set(self._accepted), writes.acknowledged, dict(writes.latest))
-        self._repeats[member].back_up(life, is_saving=self._is_saving(member, life))
-
-    def restore(self, member: str, life: int) -> None:
-        """Enter that the backup has replaced the folder after this life. What only the folder got since is lost."""
-        backup, writes = self._backups.pop(member), self._writes[member]
-        self._crashes += 1  # the copy of a running member's folder shows an unclean end
-        self._repeats[member].restore()
-        writes.acknowledged, writes.latest = backup.acknowledged, backup.latest
-        since = {each for each in self._begun.keys() - backup.accepted if each[0] != TOPIC}
-        lost = {each for each in since if Id.read(each[1]).sender == member}
-        self._undone_in = dict.fromkeys(lost, life) | self._undone_in
-        self._events = [event for event in self._events if (EVENT, event) not in lost]
-        if member in HUBS:  # it may have had the only copy of mail from a sender without a folder
-            lost |= {each for each in since if Id.read(each[1]).sender == VISITOR}
-        for way, copy in list(self._missing):
-            if (way, copy.partition(">")[0]) in lost:
-                self._release(way, copy)
-
-    def has_pending_removal(self) -> bool:
-        """Whether somebody still lists a removed member, or no folder but the founder's can have its removal."""
-        witnesses = self._rosters.keys() - self._removed - {FOUNDER, VISITOR}
-        return any(not witnesses or self.who_lists(member) for member in self._removed)
+    def open_jobs_of(self, member: str) -> list[str]:
+        """Return the shared jobs that a member has submitted, and that have not ended."""
+        return sorted(job for way, job in self._missing if way == SHARED and Id.read(job).sender == member)
 
     def who_lists(self, member: str) -> list[str]:
         """Return those who take a member for one, by their last word."""
@@ -190,10 +135,8 @@ class MeshLedger(Ledger):
             self._note_subscription(agent, float(more[0]))
         elif mark == ACKNOWLEDGED:
             self._repeats[agent].acknowledge(Id.read(message_id))
-        elif mark == RUNNING:
-            self._runs.append((message_id, agent, float(more[0])))
-        elif mark == BLAMED:
-            self._blamed.add(message_id)
+        elif mark in (RUNNING, CRASHING, ENDED):
+            self._note_job(agent, life, mark, way, message_id, *more)
         elif way == WRITE:
             self._note_write(agent, mark, Id.read(message_id), *more)
         elif mark == ARRIVED:
@@ -202,15 +145,24 @@ class MeshLedger(Ledger):
             self._begun[way, message_id] = self._active_until[agent, life] = float(more[0])
             if way not in _TO_MANY:
                 super().note(agent, life, SENDING, way, message_id, more[1])
-            if way in (CALL, TOOL):
+            if way == SHARED:
+                self._jobs.begin(message_id, float(more[0]))
+            if way in (CALL, TOOL, SHARED):
                 self._calls[way, message_id] = _Call(more[1], float(more[0]))
         else:
             self._note_outcome(agent, life, mark, way, message_id, *more)
 
+    def _note_job(self, member: str, life: int, mark: str, way: str, job: str, at: str, *words: str) -> None:
+        if mark == RUNNING:
+            self._runs.append((job, member, float(at)))
+        elif mark == CRASHING:
+            self._jobs.crash(job)
+        else:
+            self._jobs.end(job, member, float(at), *words)
+            super().note(DATABASE if member in SHARERS else member, life, ARRIVED, way, job)
+
     def _note_outcome(self, agent: str, life: int, mark: str, way: str, message_id: str, at: str, *words: str) -> None:
-        if mark == ACCEPTED:
-            self._accepted.add((way, message_id))
-        elif way == MAIL:
+        if way == MAIL and mark != ACCEPTED:
             self._raised.add((way, message_id))
         if way not in _TO_MANY:
             super().note(agent, life, mark, way, message_id)
@@ -261,17 +213,13 @@ class MeshLedger(Ledger):
         is_repeat = len(self._messages[way, copy].arrivals) > 1
         if way != TOPIC and not repeats.arrive(life, (way, arrived)) and is_repeat:
             self._repeated.append(f"{way} {message_id} to {member}, life {life}: it came again without a cause")
-        if not (is_repeat and (way, arrived) in repeats.forgotten):
-            self._check_order(member, life, way, message_id)
+        self._check_order(member, life, way, message_id)
 
     def _check_order(self, member: str, life: int, way: str, message_id: str) -> None:
-        """Topics keep no order across any restart, and a sender without a folder is a new member in each life.
-
-        A restored sender has forgotten what it sent after its backup, so its new messages may overtake that.
-        """
+        """Topics keep no order across any restart, and a sender without a folder is a new member in each life."""
         arrived = Id.read(message_id)
         lives = (arrived.life, life) if way == TOPIC else arrived.life if arrived.sender == VISITOR else None
-        stream = way, arrived.sender, member, lives, self._undone_in.get((way, message_id))
+        stream = way, arrived.sender, member, lives
         last = self._last[stream] = max(arrived, self._last.get(stream, arrived))
         if arrived < last:
             text = f"{way} to {member}, life {life}: out of order; {arrived} came after {last}"
@@ -390,6 +338,7 @@ class MeshLedger(Ledger):
         ]
         # Mail whose `send` has raised may arrive after later mail. Its sender's journal may say so only afterwards.
         failed += [text for message, text in self._disorder if message not in self._raised]
+        failed += self._jobs.faults()
         return [*super().faults(), *self._repeated, *failed, *self._faults_of_arrivals(), *self._faults_of_runs()]
 
     def _is_outcast(self, member: str, at: float) -> bool:
@@ -399,18 +348,16 @@ class MeshLedger(Ledger):
     def _faults_of_runs(self) -> list[str]:
         """Workers stop a removed submitter's tasks. A removed worker may finish its tasks, but gets no more."""
         found = []
-        if self._crashes < DEATHS_UNTIL_BLAMED:  # no fault keeps a worker silent for five minutes
-            found += [f"task {task} is blamed after {self._crashes} crashes" for task in sorted(self._blamed)]
         for task, worker, at in self._runs:
             submitter = Id.read(task).sender
-            for name, when in ((submitter, at), (worker, self._begun.get((TASK, task), 0.0))):
+            for name, when in ((submitter, at), (worker, self._begun.get((way_of_jobs(submitter), task), 0.0))):
                 if worker != submitter and self._is_outcast(name, when):
                     found.append(f"task {task} ran on {worker}, though all knew of the removal of {name}")
         return found
 
     def _is_undisturbed(self, message_id: str, call: _Call) -> bool:
         involved = [Id.read(message_id).sender, call.to]
-        if any(seat_of(name).site != PUBLIC for name in involved):
+        if call.to != DATABASE and any(seat_of(name).site != PUBLIC for name in involved):
             involved += HUBS  # either may relay the link
         return not self._is_disturbed(involved, call.begun, call.ended)
 
@@ -431,11 +378,12 @@ class MeshLedger(Ledger):
 
     def totals(self) -> dict[str, int]:
         """Return how much the checks beyond the accounts had to judge."""
-        totals: Counter[str] = Counter()
-        for (_, message_id), call in self._calls.items():
+        totals = Counter(self._jobs.totals())
+        for (way, message_id), call in self._calls.items():
+            what = "submits" if way == SHARED else "calls"
             when = "outside_faults" if self._is_undisturbed(message_id, call) else "during_faults"
-            totals[f"calls_{when}"] += 1
-            totals[f"calls_{when}_failed"] += call.failure not in ("", NO_RIGHT)
+            totals[f"{what}_{when}"] += 1
+            totals[f"{what}_{when}_failed"] += call.failure not in ("", NO_RIGHT)
         totals["writes_acknowledged"] = sum(writes.acknowledged for writes in self._writes.values())
         totals["events_begun"] = sum(way == EVENT for way, _ in self._begun)
         totals["events_acknowledged"] = len(self._events)

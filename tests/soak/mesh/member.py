@@ -14,24 +14,24 @@ import logging
 import os
 import signal
 import sys
+import time
 from collections import Counter
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass
-from functools import partial
 from typing import Any
 
 from peercore import Mesh, _core
-from peercore.base import clock
 from peercore.errors import NotPermitted
 from peercore.groups import Group
 from peercore.spaces import Change, Space
 from tests.soak.journal import ANSWER, ARRIVED, WRONG, obey, tell
 from tests.soak.mesh.holdings import heap_bytes, trim_heap
 from tests.soak.mesh.ledger import ACKNOWLEDGED, ROSTER, STALL, SUBSCRIBED
-from tests.soak.mesh.seats import FOUNDER, GATEWAY, SEATS, VISITOR, seat_of
-from tests.soak.mesh.traffic import Traffic, Work, checked, is_of_a_full_disk, items_of
+from tests.soak.mesh.seats import FOUNDER, GATEWAY, SHARERS, VISITOR, WITH_CHILDREN, seat_of
+from tests.soak.mesh.traffic import Traffic, checked, items_of
 from tests.soak.mesh.ways import CALL, EVENT, GROUP, MAIL, TOPIC, WRITE
+from tests.soak.mesh.work import ChildWork, Work
 
 _TICK_S = 0.5
 _STALL_S = 2.0
@@ -43,7 +43,7 @@ _BACKLOGS = "mail_waiting", "groups_pending", "groups_backlog_bytes", "groups_co
 class Part:
     """Who a member is. life: how often it was started before. ticket: None for the founder. pace: messages a second.
 
-    seats: those that are taken in this run. release: the folder of release 0.7.0, until the member is upgraded.
+    tasks_url: for the `SHARERS`. release: the folder of release 0.7.0, until the member is upgraded.
     """
 
     name: str
@@ -52,8 +52,7 @@ class Part:
     folder: str | None
     ticket: str | None
     pace: float
-    seats: Sequence[str] = tuple(SEATS)
-    listen: str = "tcp://0.0.0.0:0"
+    tasks_url: str
     release: str | None = None
 
 
@@ -71,7 +70,8 @@ class Member:
             join=part.ticket,
             name=part.name,
             hub=seat.is_hub,
-            listen=part.listen if seat.listens else None,
+            listen="tcp://0.0.0.0:0" if seat.listens else None,
+            tasks_url=part.tasks_url if part.name in SHARERS else None,
         )
         self._traffic = Traffic(self)
         self._sending: asyncio.Task[None] | None = None
@@ -80,40 +80,36 @@ class Member:
         self._changes: dict[str, str] = {}  # the map of the latest writes, as `on_change` has reported it
         self._generators = 0  # that are open
         mesh.tasks.serve(Work, concurrency=2, grace=2)
+        if seat.name in WITH_CHILDREN and not part.release:
+            mesh.tasks.serve(ChildWork, processes=True, grace=2)
         mesh.on(MAIL, lambda message: tell(ARRIVED, MAIL, checked(message.payload, message.sender)))
         mesh.groups.on_message(lambda message: tell(ARRIVED, GROUP, checked(message.payload)))
         if part.name != VISITOR:
             mesh.register_agent("echo", self._echo)
             mesh.register_agent("vault", self._echo, allow=[FOUNDER])
+            tool = [sys.executable, "-m", "tests.soak.tool", f"/proc/{os.getpid()}/fd/1"]
+            mesh.register_agent(f"{part.name}-tools", tool)
         if part.name != VISITOR and not part.release:
             mesh.register_agent("echo-stream", self._yield_items)
             mesh.register_agent("vault-stream", self._yield_items, allow=[FOUNDER])
-        if part.name != VISITOR and GATEWAY in part.seats:
-            tool = [sys.executable, "-m", "tests.soak.tool", f"/proc/{os.getpid()}/fd/1"]
-            mesh.register_agent(f"{part.name}-tools", tool)
 
     @asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
-        """Run the member. A new one tries to join until it reaches somebody, and has room on its disk."""
+        """Run the member. A new one tries to join until it reaches somebody."""
         mesh = self.mesh
         async with AsyncExitStack() as stack:
             while not mesh.running:
                 try:
                     await stack.enter_async_context(mesh)
-                except OSError as error:
-                    # A first start needs room. The starts after it must work on a full disk.
-                    if not isinstance(error, ConnectionError) and not (
-                        self.part.life == 0 and is_of_a_full_disk(error)
-                    ):
-                        raise
+                except ConnectionError as error:
                     logging.warning("The join is tried again: %s", error)
                     await asyncio.sleep(1)
             await mesh.topics.subscribe("talk", lambda each: tell(ARRIVED, TOPIC, checked(each.payload)), qos=1)
-            tell(SUBSCRIBED, TOPIC, "-", clock.monotonic())
+            tell(SUBSCRIBED, TOPIC, "-", time.monotonic())
             await mesh.topics.subscribe("beat/+", lambda each: self._retained.update({each.topic[5:]: each.payload}))
             background = [asyncio.create_task(self._watch())]
             if self.part.name != VISITOR:
-                self.space = await _with_room(partial(mesh.space, "plan"))
+                self.space = await mesh.space("plan")
                 self._changes.update(self.space.map("latest"))
                 self.space.on_change(self._note_change)
                 background.append(asyncio.create_task(self._read_events()))
@@ -152,24 +148,24 @@ class Member:
         reader = self.space.events(consumer="soak")
         while True:
             try:
-                event = await _with_room(partial(anext, reader))
+                event = await anext(reader)
             except NotPermitted:
                 assert self.mesh.is_removed
                 return await asyncio.Future()
             tell(ARRIVED, EVENT, checked(event.payload, event.author))
-            await _with_room(event.ack)
+            await event.ack()
             tell(ACKNOWLEDGED, EVENT, event.payload["id"])
 
     async def _watch(self) -> None:
         """Tell the journal whom this member lists, and when it stood still."""
         told: list[str] = []
         while True:
-            before = clock.monotonic()
+            before = time.monotonic()
             if (roster := list(self.mesh.members)) != told:
                 tell(ROSTER, "roster", "-", before, *(told := roster))
             await asyncio.sleep(_TICK_S)
-            if clock.monotonic() - before > _TICK_S + _STALL_S:
-                tell(STALL, "stall", "-", before, clock.monotonic())
+            if time.monotonic() - before > _TICK_S + _STALL_S:
+                tell(STALL, "stall", "-", before, time.monotonic())
 
     async def beat(self) -> None:
         """Replace this member's presence and its retained message."""
@@ -192,9 +188,9 @@ class Member:
         if self._sending:
             await _cancel(self._sending)
 
-    async def do_call_around(self, count: int) -> None:
-        """Make so many calls, and return when each has an outcome."""
-        await self._traffic.call_around(count)
+    async def do_submit(self, count: int) -> None:
+        """Submit so many tasks at once."""
+        await self._traffic.submit(count)
 
     async def do_invite(self, name: str) -> str:
         """Return a ticket. That of the visitors is for a fleet."""
@@ -288,23 +284,12 @@ class Member:
         }
 
 
-class Tracebacks(logging.Handler):
+class _Tracebacks(logging.Handler):
     """No fault of the soak is a reason to log an error with a traceback."""
 
     def emit(self, record: logging.LogRecord) -> None:
         if record.exc_info:
             tell(WRONG, "log", "-", self.format(record))
-
-
-async def _with_room(write: Callable[[], Awaitable[Any]]) -> Any:
-    """Repeat something for as long as the disk is full."""
-    while True:
-        try:
-            return await write()
-        except OSError as error:
-            if not is_of_a_full_disk(error):
-                raise
-        await asyncio.sleep(1)
 
 
 def _report_end(task: asyncio.Task[None]) -> None:
@@ -335,8 +320,8 @@ def main(part: Part) -> None:
     faulthandler.register(signal.SIGUSR1)
     logging.basicConfig(format="%(asctime)s %(levelname)s %(name)s: %(message)s")
     logging.getLogger("peercore").setLevel(logging.INFO)
-    logging.getLogger().addHandler(Tracebacks(logging.ERROR))
+    logging.getLogger().addHandler(_Tracebacks(logging.ERROR))
     sys.unraisablehook = lambda what: tell(WRONG, "unraisable", "-", f"{what.exc_value!r} in {what.object!r}")
-    logging.warning("Life %d begins at %.1f, with %s", part.life, clock.monotonic(), part.release or "this checkout")
+    logging.warning("Life %d begins at %.1f, with %s", part.life, time.monotonic(), part.release or "this checkout")
     asyncio.run(live(part))
     tell(ANSWER, json.dumps("ended"))

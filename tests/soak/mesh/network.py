@@ -18,10 +18,11 @@ table ip cut_{0} {{
 
 
 class Network:
-    """hosts: by the name of the seat. No namespace has a route to anything but the others."""
+    """hosts: by the name of the seat. middle: the internet's router. No route leads out of these namespaces."""
 
     def __init__(self, net: Internet, made: list[Host]) -> None:
         self.hosts = dict(zip(SEATS, made, strict=True))
+        self.middle = net.middle
         self._routers = {PUBLIC: net.middle, **dict(zip(SITES_WITH_NAT, net.routers, strict=True))}
         net.set_nats(ORDINARY, SYMMETRIC)
         for number, (name, seat) in enumerate(SEATS.items(), 10):

@@ -21,16 +21,18 @@ from typing import Any
 
 from benchmarks.namespaces import NoNamespaces
 from tests.soak.faults import KILL
+from tests.soak.mesh.database import Database, database
 from tests.soak.mesh.growth import Rest, growth
 from tests.soak.mesh.holdings import measure
 from tests.soak.mesh.ledger import MeshLedger
 from tests.soak.mesh.member import Part
 from tests.soak.mesh.network import Network, network
 from tests.soak.mesh.seats import FOUNDER, SEATS, STEADY
-from tests.soak.mesh.team import KINDS, REPLACE, RESTART, UPGRADE, Team, together
+from tests.soak.mesh.team import KINDS, REPLACE, RESTART, TAKEOVER, UPGRADE, Team, together
 from tests.soak.process import Process
 
 _LINES = 30
+_WITH_A_START = KILL, RESTART, REPLACE, TAKEOVER, UPGRADE
 _RELEASE = Path(__file__).parents[3] / "build/released/0.7.0"
 _NO_MALLOC_CACHES = "GLIBC_TUNABLES=glibc.malloc.tcache_count=0"
 """The freed blocks that glibc keeps for each thread would count as used."""
@@ -53,19 +55,19 @@ class Week:
         if len(self.wrong) <= _LINES:
             print(f"WRONG at {time.monotonic():.1f}: {text}", flush=True)
 
-    async def run(self, net: Network, folder: Path) -> None:
+    async def run(self, net: Network, store: Database, folder: Path) -> None:
         """Let the members live, and end them."""
         options, loop = self.options, asyncio.get_running_loop()
         for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
             loop.add_signal_handler(number, asyncio.current_task().cancel)
-        first = Part(FOUNDER, 0, options.seed, str(folder / FOUNDER), None, options.pace, release=str(_RELEASE))
+        first = Part(FOUNDER, 0, options.seed, str(folder / FOUNDER), None, options.pace, store.url, str(_RELEASE))
 
         def new_process(seat: str, part: Part) -> Process:
             command = net.hosts[seat].command("env", _NO_MALLOC_CACHES, sys.executable, "-m", "tests.soak.mesh.launch")
             (log := options.report.parent / f"{part.name}.log").unlink(missing_ok=True)
             return Process(command, part, log, self.ledger, self.note_wrong)
 
-        self.team = team = Team(net, self.ledger, first, new_process, self.note_wrong)
+        self.team = team = Team(net, store, self.ledger, first, new_process, self.note_wrong)
         try:
             await team.start()
             begun = loop.time()
@@ -95,7 +97,7 @@ class Week:
     async def _measure(self) -> Rest:
         members, totals = self.team.members.values(), self.ledger.totals()
         causes = {"events": totals["events_begun"], "successions": totals["members_removed"]}
-        causes["starts"] = len(members) + sum(self.team.counts[kind] for kind in (KILL, RESTART, REPLACE, UPGRADE))
+        causes["starts"] = len(members) + sum(self.team.counts[kind] for kind in _WITH_A_START)
         holdings = await together(*map(measure, members))
         return Rest(causes, {each.name: held for each, held in zip(members, holdings, strict=True)})
 
@@ -164,10 +166,10 @@ def main() -> int:
     options.report.parent.mkdir(parents=True, exist_ok=True)
     print(f"Seed {options.seed}.", flush=True)
     for number in (signal.SIGTERM, signal.SIGHUP):
-        signal.signal(number, signal.default_int_handler)  # so that the namespaces are removed
+        signal.signal(number, signal.default_int_handler)  # so that the server ends and the namespaces are removed
     try:
-        with network() as net, tempfile.TemporaryDirectory(prefix="soak-") as folder:
-            asyncio.run(week.run(net, Path(folder)))
+        with network() as net, database(net.middle) as store, tempfile.TemporaryDirectory(prefix="soak-") as folder:
+            asyncio.run(week.run(net, store, Path(folder)))
     except NoNamespaces as error:
         sys.exit(f"The soak of the mesh needs root and network namespaces: {error}")
     except (KeyboardInterrupt, asyncio.CancelledError):

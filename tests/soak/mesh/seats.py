@@ -45,6 +45,10 @@ SEATS = {
 HUBS = [name for name, seat in SEATS.items() if seat.is_hub]
 UPGRADED = [name for name, seat in SEATS.items() if seat.fate in (MORTAL, FOLDERLESS)]
 """Those that begin on the release before this one. The founder and one hub are among them."""
+DATABASE, SHARERS = "postgresql", ("hub2", "cal", "dot", "gus")
+"""What the ledger calls the server, and the members that keep their jobs there."""
+WITH_CHILDREN = "bea", "eli", "fay", "ivy"
+"""The seats that also run tasks in a child process."""
 
 
 def seat_of(member: str) -> Seat:

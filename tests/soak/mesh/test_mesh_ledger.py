@@ -53,11 +53,13 @@ MAIL_1, MAIL_2 = (sent("mail", number, "bea") for number in (1, 2))
 HANDLED, AGAIN = TWO_MAILS + arrived("mail", 1, 2), arrived("mail", 2, at="bea 1")
 GROUP_AGAIN = TWO_IN_GROUP + arrived("group", 1, 2) + "{};" + arrived("group", 2, at="bea 1")
 EVENT_AGAIN = EVENT + arrived("event", 1, at="cal 0") + "{};" + arrived("event", 1, at="bea 1")
-FULL = "fill_disk bea 0;" + HANDLED
-FREED = FULL + "free_disk bea 0 9; bea 0 + topic bea.0.1 {} *; crash bea 0;"
-RAISED = "ann 0 + mail ann.0.1 100 bea; ann 0 ? mail ann.0.1 101 full;"
-VISITORS_MAIL = "visitor 0 + mail visitor.0.1 1 bea; visitor 0 = mail visitor.0.1 2;"
+RAISED = "ann 0 + mail ann.0.1 100 bea; ann 0 ? mail ann.0.1 101 lost;"
 BEAS_TASK = "bea 0 + task bea.0.1 1 bea; bea 0 = task bea.0.1 2;"
+TASK, CRASH = sent("task", 1, "ann"), "bea 0 x task ann.0.1 101;"
+BLAMED, DIED = (f"{TASK} ann 0 # task ann.0.1 102 {error};" for error in ("WorkerDied", "ProcessDied"))
+SUBMIT = "cal 0 + shared cal.0.1 100 postgresql;"
+SHARED, NOT_STORED = SUBMIT + "cal 0 = shared cal.0.1 100;", SUBMIT + "cal 0 ? shared cal.0.1 101 refused;"
+AT_CAL, AT_DOT = "cal 0 # shared cal.0.1 105 done;", "dot 0 # shared cal.0.1 110 done;"
 STORIES = {
     "mail in order": (TWO_MAILS + arrived("mail", 1, 2), ""),
     "the last mail again after a crash": (HANDLED + "crash bea 0;" + AGAIN, ""),
@@ -65,10 +67,6 @@ STORIES = {
     "mail twice more after one crash": (HANDLED + "crash bea 0;" + AGAIN + arrived("mail", 2, at="bea 2"), "again"),
     "mail again after a later life's crash": (HANDLED + "crash bea 1;" + arrived("mail", 2, at="bea 2"), "again"),
     "older mail again after a crash": (HANDLED + "crash bea 0;" + arrived("mail", 1, at="bea 1"), "again"),
-    "mail again after a stop on a full disk": (FULL + "free_disk bea 1 9;" + arrived("mail", 1, 2, at="bea 1"), ""),
-    "mail again, though the disk had room at the stop": (FULL + "free_disk bea 0 9;" + AGAIN, "again"),
-    "mail again after a crash just as the disk got room": (FREED.format(10) + arrived("mail", 1, at="bea 1"), ""),
-    "mail again after a crash long after that": (FREED.format(20) + arrived("mail", 1, at="bea 1"), "again"),
     "a group's last message again after a crash": (GROUP_AGAIN.format("crash bea 0"), ""),
     "a group's last message again after a clean restart": (GROUP_AGAIN.format(""), "again"),
     "an event again that was not acknowledged": (EVENT_AGAIN.format(""), ""),
@@ -84,29 +82,6 @@ STORIES = {
     "a group in order": (arrived("group", 1, 2) + TWO_IN_GROUP, ""),
     "a group out of order": (TWO_IN_GROUP + arrived("group", 2, 1), "out of order"),
     "a group again after a kill": (TWO_IN_GROUP + arrived("group", 1, 2) + arrived("group", 1, at="bea 1"), "order"),
-    "a group again after a loss of power": (
-        TWO_IN_GROUP + arrived("group", 1, 2) + "lose_power bea 0;" + arrived("group", 1, at="bea 1"),
-        "",
-    ),
-    "mail again after a loss of power": (
-        TWO_MAILS + arrived("mail", 1, 2) + "lose_power bea 0;" + arrived("mail", 1, at="bea 1"),
-        "",
-    ),
-    "mail lost that was sent after the backup": ("back_up ann 0;" + TWO_MAILS + "restore ann 0", ""),
-    "mail lost that was sent before the backup": (MAIL_1 + "back_up ann 0; restore ann 0", "lost"),
-    "mail lost, and its receiver is restored": ("back_up bea 0;" + TWO_MAILS + "restore bea 0", "lost"),
-    "a visitor's mail lost with a hub's folder": ("back_up hub2 0;" + VISITORS_MAIL + "restore hub2 0", ""),
-    "a visitor's mail lost that a hub's backup had": (VISITORS_MAIL + "back_up hub2 0; restore hub2 0", "lost"),
-    "mail again that came after the backup": ("back_up bea 0;" + HANDLED + "restore bea 0;" + AGAIN, ""),
-    "mail again that came before the backup": (HANDLED + "back_up bea 1; restore bea 1;" + AGAIN, "again"),
-    "new mail overtakes what a restored sender forgot": (
-        "back_up ann 0;" + MAIL_1 + "restore ann 0;" + MAIL_2 + arrived("mail", 2, 1),
-        "",
-    ),
-    "new mail overtakes what the backup had": (
-        MAIL_1 + "back_up ann 0; restore ann 0;" + MAIL_2 + arrived("mail", 2, 1),
-        "out of order",
-    ),
     "a topic misses a subscriber": (TWO_IN_TOPIC + arrived("topic", 1), "to bea: lost"),
     "a topic misses a subscriber that has ended": (TWO_IN_TOPIC + "bea 1 * topic - 110", ""),
     "a topic misses a later subscriber": ("bea 0 * topic - 110;" + sent("topic", 1, "*"), ""),
@@ -117,14 +92,24 @@ STORIES = {
     "an event on every copy": (EVENT + arrived("event", 1, at="cal 0"), ""),
     "an event not on every copy": (EVENT, "to cal: lost"),
     "an event that a newcomer lacks": (EVENT + arrived("event", 1, at="cal 0") + "join dot", "to dot: lost"),
-    "a task that ends": (sent("task", 1, "ann") + arrived("task", 1, at="ann 1"), ""),
-    "a task that is blamed after two crashes": ("crash bea 0; crash bea 1; ann 0 # task ann.0.1", "after 2 crashes"),
-    "a task that is blamed after three": ("crash bea 0; crash bea 1; crash cal 0; ann 0 # task ann.0.1", ""),
-    "a task that is blamed after two crashes and a restore": (
-        "crash bea 0; back_up bea 1; restore bea 1; crash bea 2; ann 0 # task ann.0.1",
-        "",
-    ),
-    "a task that never ends": (sent("task", 1, "ann"), "lost"),
+    "a task that ends": (TASK + "ann 1 # task ann.0.1 102 done", ""),
+    "a task that never ends": (TASK, "lost"),
+    "a task that fails": (TASK + "ann 0 # task ann.0.1 102 ValueError stumbled", "failed with ValueError"),
+    "a task that is blamed after two kills": (BLAMED + "crash bea 0; crash bea 1", "after 2 kills"),
+    "a task that is blamed after three": (BLAMED + "crash bea 0; crash bea 1; crash cal 0", ""),
+    "a task that is blamed for its children": (BLAMED + CRASH * 3, "failed with WorkerDied"),
+    "a task whose children all crash": (DIED + CRASH * 2, ""),
+    "a task that is not retried after a crash": (DIED + CRASH, "1 crashes of its own"),
+    "a task that fails by another's crashes": (DIED + CRASH.replace(".1", ".2") * 2, "0 crashes of its own"),
+    "a shared job that ends": (SHARED + AT_CAL, ""),
+    "a shared job that is lost with the server": (SHARED + "disturb postgresql 101 105", "lost"),
+    "a takeover in a fault": (SHARED + AT_DOT + "disturb cal 101 120", ""),
+    "a takeover in another's fault": (SHARED + AT_DOT + "disturb gus 101 120", "taken over by dot"),
+    "a takeover without the database": (SHARED + AT_DOT.replace("dot", "bea") + "disturb cal 101 120", "astray"),
+    "a shared hook again after a fault": (SHARED + AT_DOT + AT_CAL + "disturb cal 106 120", ""),
+    "a shared hook again without a fault": (SHARED + AT_DOT + AT_CAL, "run again on dot"),
+    "a submit that fails with the server": (NOT_STORED + "disturb postgresql 90 105", ""),
+    "a submit that fails with a hub": (NOT_STORED + "disturb hub1 90 105", "outside all faults: refused"),
     "a call that fails without a fault": (failed_call("bea"), "outside all faults: timed out"),
     "a call that fails in a fault": (failed_call("bea") + "disturb bea 104 120", ""),
     "a call that fails just after a fault": (failed_call("bea") + "disturb ann 60 80", ""),
@@ -200,13 +185,11 @@ WRITE_STORIES = {
     "a removed member's count after all know": (BEAS_WRITE.format(61), HAS_IT, "counts 1 writes of bea, not 0 to 0"),
     "a removed member's write that nobody got": (BEAS_WRITE.format(55), LACKS_IT, ""),
     "a write that a removal undoes": (BEAS_WRITE.format(55) + "cal 0 < write bea.0.1", LACKS_IT, "lacks"),
-    "a write lost that came after the backup": (f"back_up ann 0; {WRITES}; restore ann 0", LACKS_IT, ""),
-    "a write lost that came before the backup": (f"{WRITES}; back_up ann 0; restore ann 0", LACKS_IT, "lacks"),
 }
 
 
 @pytest.mark.parametrize(("story", "space", "dispute"), WRITE_STORIES.values(), ids=WRITE_STORIES)
-def test_a_removal_or_a_restore_takes_only_the_writes_that_it_may(story, space, dispute):
+def test_a_removal_takes_only_the_writes_that_it_may(story, space, dispute):
     found = ledger_of(story).compare({"ann": AT_REST | {"name": "ann", "space": space}})
     found = "\n".join(text for text in found if "write" in text)
     assert dispute in found if dispute else not found
@@ -229,6 +212,11 @@ def test_a_topic_may_lose_only_what_is_beyond_repair_and_has_to_count_it(faults,
     ledger = ledger_of(SUBSCRIBED + sent("topic", 1, "*") + faults)
     found = "\n".join(ledger.close_rest({"bea": {"lost": counted}}) + ledger.faults())
     assert problem in found if problem else not found
+
+
+def test_a_takeover_waits_for_the_accepted_jobs_that_have_not_ended():
+    found = [ledger_of(story).open_jobs_of("cal") for story in (SHARED, SHARED + AT_DOT, NOT_STORED)]
+    assert found == [["cal.0.1"], [], []]
 
 
 def test_a_call_is_judged_once_the_faults_excuse_nothing():

@@ -6,17 +6,18 @@ import asyncio
 import hashlib
 import itertools
 import random
+import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Any
 
-from peercore.base import clock
-from peercore.errors import MailboxFull, NotPermitted, RpcError, TaskFailed
-from peercore.tasks import Task
-from tests.soak.journal import ACCEPTED, ARRIVED, REFUSED, SENDING, UNSURE, WRONG, tell
-from tests.soak.mesh.ledger import BLAMED, NO_RIGHT, RUNNING
-from tests.soak.mesh.seats import FOUNDER, GATEWAY, VISITOR, seat_of
-from tests.soak.mesh.ways import CALL, EVENT, GROUP, KEYS, MAIL, TASK, TOOL, TOPIC, WRITE, Id
+from peercore.errors import MailboxFull, NotPermitted, RpcError
+from tests.soak.journal import ACCEPTED, REFUSED, SENDING, UNSURE, WRONG, tell
+from tests.soak.mesh.jobs import RETRIES
+from tests.soak.mesh.ledger import NO_RIGHT
+from tests.soak.mesh.seats import DATABASE, FOUNDER, GATEWAY, VISITOR, seat_of
+from tests.soak.mesh.ways import CALL, EVENT, GROUP, KEYS, MAIL, SHARED, TASK, TOOL, TOPIC, WRITE, Id, way_of_jobs
+from tests.soak.mesh.work import ChildWork, Work
 
 if TYPE_CHECKING:
     from tests.soak.mesh.member import Member
@@ -25,7 +26,7 @@ Message = dict[str, str]
 Outcome = tuple[object, ...]
 """A mark of the journal, and the words that go with it."""
 
-_WEIGHTS = {CALL: 6, MAIL: 4, TOPIC: 2, GROUP: 1, WRITE: 1, EVENT: 1, TASK: 2}
+_WEIGHTS = {CALL: 6, MAIL: 4, TOPIC: 2, GROUP: 1, WRITE: 1, EVENT: 1}
 _CALL_TIMEOUT_S = 25.0
 _BEAT_EVERY, _STREAM_EVERY, _LEAVE_EVERY = 40, 4, 20
 _LONGEST = {CALL: 300_000, MAIL: 300_000, TOPIC: 20_000, GROUP: 20_000}
@@ -54,41 +55,6 @@ def items_of(message_id: str) -> list[str]:
     return [_text(f"{message_id} {number}", length) for number, length in enumerate(lengths)]
 
 
-def is_of_a_full_disk(error: object) -> bool:
-    """Whether an error says that the disk is full, as the manual has it. SQLite may call that an I/O error."""
-    return any(words in str(error) for words in ("disk is full", "disk I/O error"))
-
-
-class Work(Task):
-    """Takes long enough for faults to hit it. With `stumbles`, its first attempt raises."""
-
-    seconds: float
-    stumbles: bool
-
-    async def process(self) -> str:
-        tell(RUNNING, TASK, self.id, clock.monotonic())
-        if hasattr(self, "submitter") and self.submitter != Id.read(self.id).sender:  # 0.7.0 has none
-            tell(WRONG, TASK, self.id, f"is said to be from {self.submitter}")
-        await self.progress(0.5)
-        await asyncio.sleep(self.seconds)
-        tell(RUNNING, TASK, self.id, clock.monotonic())
-        if self.stumbles and self.attempt == 1:
-            raise ValueError("stumbled")
-        return self.id
-
-    async def success(self, result: str) -> None:
-        if result != self.id:
-            tell(WRONG, TASK, self.id, f"has the result of {result}")
-        tell(ARRIVED, TASK, self.id)
-
-    async def failure(self, error: TaskFailed) -> None:
-        if error.type != "WorkerDied":
-            tell(WRONG, TASK, self.id, f"has failed: {error!r}")
-        else:
-            tell(BLAMED, TASK, self.id)
-        tell(ARRIVED, TASK, self.id)
-
-
 class Traffic:
     """Sends messages at the member's pace."""
 
@@ -96,9 +62,11 @@ class Traffic:
         self._member, self._mesh, self._part = member, member.mesh, member.part
         self._dice = random.Random(f"{self._part.seed} {self._part.name} {self._part.life}")
         self._numbers = itertools.count()
-        self._weights = {CALL: 3, MAIL: 3, TOPIC: 1} if self._part.name == VISITOR else _WEIGHTS
-        if self._part.name == GATEWAY:
-            self._weights = _WEIGHTS | {TOOL: 5}
+        self._weights = _WEIGHTS | {way_of_jobs(self._part.name): 2}
+        if self._part.name == VISITOR:
+            self._weights = {CALL: 3, MAIL: 3, TOPIC: 1}
+        elif self._part.name == GATEWAY:
+            self._weights[TOOL] = 5
         self._ways: dict[str, Callable[[str, Message], Awaitable[Outcome]]] = {
             CALL: self._call,
             TOOL: self._tool,
@@ -108,6 +76,7 @@ class Traffic:
             WRITE: self._write,
             EVENT: self._event,
             TASK: self._task,
+            SHARED: self._shared_task,
         }
         self._last_job: Any = None
 
@@ -122,6 +91,7 @@ class Traffic:
     async def run(self) -> None:
         """Send until it is cancelled; then let what is under way end."""
         dice, part = self._dice, self._part
+        stores = {TASK: part.name, SHARED: DATABASE}
         under_way: set[asyncio.Task[None]] = set()
         try:
             while True:
@@ -132,7 +102,7 @@ class Traffic:
                     continue
                 message_id = f"{part.name}.{part.life}.{(number := next(self._numbers))}"
                 length = int(_LONGEST.get(way, 100) ** dice.random() ** 2)
-                to = dice.choice(peers) if way in (CALL, TOOL, MAIL) else part.name if way == TASK else "*"
+                to = dice.choice(peers) if way in (CALL, TOOL, MAIL) else stores.get(way, "*")
                 each = asyncio.create_task(self._send(way, to, {"id": message_id, "text": _text(message_id, length)}))
                 under_way.add(each)
                 each.add_done_callback(under_way.discard)
@@ -145,27 +115,26 @@ class Traffic:
             if under_way:
                 await asyncio.wait(under_way)
 
-    async def call_around(self, count: int) -> None:
-        """Make so many calls, to one member after the other."""
-        for to in itertools.islice(itertools.cycle(self._peers()), count):
-            message_id = f"{self._part.name}.{self._part.life}.{next(self._numbers)}"
-            await self._send(CALL, to, {"id": message_id, "text": _text(message_id, 100)})
+    async def submit(self, count: int) -> None:
+        """Submit so many shared tasks at once."""
+        ids = [f"{self._part.name}.{self._part.life}.{next(self._numbers)}" for _ in range(count)]
+        await asyncio.gather(*(self._send(SHARED, DATABASE, {"id": each}) for each in ids))
 
     def _peers(self) -> list[str]:
         return [name for name in self._mesh.members if name != self._part.name and seat_of(name).name != VISITOR]
 
     async def _send(self, way: str, to: str, message: Message) -> None:
-        tell(SENDING, way, message["id"], clock.monotonic(), to)
+        tell(SENDING, way, message["id"], time.monotonic(), to)
         must_raise = self._mesh.is_removed and way in (MAIL, TOPIC, GROUP, WRITE, EVENT, TASK)
         try:
             mark, *words = await self._ways[way](to, message)
         except Exception as error:
             mark, words = UNSURE, [repr(error)]
-            if not self._mesh.is_removed and to in (*self._mesh.members, "*") and not is_of_a_full_disk(error):
+            if not self._mesh.is_removed and to in (*self._mesh.members, "*", DATABASE):
                 tell(WRONG, way, message["id"], f"to {to}: unexpected {error!r}")
         if must_raise and mark == ACCEPTED:
             tell(WRONG, way, message["id"], "was accepted, though its sender knew of its own removal")
-        tell(mark, way, message["id"], clock.monotonic(), *words)
+        tell(mark, way, message["id"], time.monotonic(), *words)
 
     async def _call(self, to: str, message: Message) -> Outcome:
         """Now and then it tries the agent that only the founder may call. Some calls are streams."""
@@ -268,11 +237,21 @@ class Traffic:
         dice = self._dice
         after = [self._last_job] if self._last_job and dice.random() < 0.2 else []
         work = Work(8 * dice.random() ** 2, stumbles=dice.random() < 0.1)
+        if dice.random() < 0.15:
+            work = ChildWork(work.seconds, stumbles=dice.random() < 0.2, is_doomed=dice.random() < 0.1)
         # Left to itself, a member with a free slot runs its own jobs. The founder is there for good, and can take any.
         others = [name for name in self._mesh.members if name != self._mesh.name]
         where = others if FOUNDER in others and dice.random() < 0.7 else None
-        self._last_job = await self._mesh.tasks.submit(work, id=message["id"], retries=1, after=after, where=where)
+        job = await self._mesh.tasks.submit(work, id=message["id"], retries=RETRIES, after=after, where=where)
+        if not work.is_doomed:  # the jobs after it would fail with its error
+            self._last_job = job
         return (ACCEPTED,)
+
+    async def _shared_task(self, to: str, message: Message) -> Outcome:
+        try:
+            return await asyncio.wait_for(self._task(to, message), _CALL_TIMEOUT_S)
+        except (OSError, asyncio.TimeoutError) as error:
+            return UNSURE, repr(error)
 
 
 def _failure(error: dict[str, Any]) -> Outcome:

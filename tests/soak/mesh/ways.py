@@ -4,8 +4,12 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from tests.soak.mesh.seats import SHARERS
+
 CALL, TOOL, MAIL, TOPIC, GROUP, EVENT, TASK, WRITE = "call", "tool", "mail", "topic", "group", "event", "task", "write"
 """A tool is called over HTTP through the gateway. A write need not arrive: the ledger looks for it at rest."""
+SHARED = "shared"
+"""A task whose job is in PostgreSQL."""
 KEYS = 8
 """Each member's writes go round so many keys, so that the state does not grow."""
 
@@ -26,3 +30,8 @@ class Id(NamedTuple):
     def key(self) -> str:
         """Where the write with this id goes in the shared map."""
         return f"{self.sender}/{self.number % KEYS}"
+
+
+def way_of_jobs(submitter: str) -> str:
+    """Return `TASK` or `SHARED`."""
+    return SHARED if submitter in SHARERS else TASK
