@@ -580,7 +580,7 @@ class Mesh(Participant):
     async def _end_user_code(self) -> None:
         if self.node._has_outlived_its_loop():
             return await super()._end_user_code()
-        kinds = [self.tasks._handlers(), self.mail.handlers(), self.groups._handlers(), self.topics._handlers()]
+        kinds = [self.tasks._handlers(), self.mail._handlers(), self.groups._handlers(), self.topics._handlers()]
         kinds += [self.agents.host.handlers(), self._spaces.handlers(), Handlers(_CALLBACKS_S, self._callbacks.others)]
         try:
             await self._let_finish(kinds)

@@ -46,7 +46,8 @@ def test_the_fixed_seeds_have_every_kind_of_work_and_of_fault():
 
 def test_a_gap_in_the_work_or_the_rules_is_reported():
     used = Counter(name for name in surface.names() if name not in surface.LEFT_OUT)
-    assert gaps(judged := Counter(rules()), used) == []
+    judged = Counter(rules())
+    assert gaps(judged, used) == []
     del judged["call-once"], used["Mesh.call(timeout=)"]
     assert gaps(judged, used) == ["The rule call-once has had no case.", "No program has used Mesh.call(timeout=)."]
 

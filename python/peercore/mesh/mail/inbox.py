@@ -95,9 +95,11 @@ class Inbox:
         """Return the tasks of the running handlers."""
         return [task for task, _ in self._running.values() if task]
 
-    async def close(self) -> None:
-        """Take no more letters, and let the batches whose handlers have ended respond."""
+    async def close(self, timeout: float) -> None:
+        """Take no more letters, give the running handlers `timeout` seconds, and let the batches respond."""
         self._is_open = False
+        if handlers := set(self.running()) - {asyncio.current_task()}:
+            await asyncio.wait(handlers, timeout=timeout)
         busy = [batch for _, batch in self._running.values() if batch in self._batches]
         for batch in busy:  # its handler may be stopping the mesh, whose node would wait for this response
             batch.confirm()

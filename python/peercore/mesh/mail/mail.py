@@ -125,8 +125,11 @@ class Mail(Protocol):
         """Wait briefly for the letters that are on their way from here."""
         await asyncio.gather(*(route.drain() for route in self._routes.values()))
 
-    def handlers(self) -> Handlers:
-        """Return the running handlers, for a mesh that stops."""
+    async def close_inbox(self) -> None:
+        """Take no more letters, and wait for the running handlers unless the mesh has done so. Sending goes on."""
+        await self.inbox.close(0.0 if self.node._gate.is_closed else _STOP_TIMEOUT_S)
+
+    def _handlers(self) -> Handlers:
         return Handlers(_STOP_TIMEOUT_S, self.inbox.running)
 
     async def __aenter__(self: _Self) -> _Self:
@@ -150,7 +153,7 @@ class Mail(Protocol):
 
     async def __aexit__(self, *exception: object) -> None:
         try:
-            await self.inbox.close()
+            await self.close_inbox()
             await self.drain()
         finally:
             await super().__aexit__(*exception)
