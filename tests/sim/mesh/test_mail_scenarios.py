@@ -286,7 +286,7 @@ async def test_a_kill_within_a_batch_repeats_only_the_running_message(team, thro
         got.append(message.payload)
         if len(got) == 1:  # no confirmation gets out, so only the receiver's own marks prevent repeats
             faults.enter_context(team.network.dropping(["bob"], ["ann", "hub"]))
-        if len(got) == 51:
+        if len(got) == 11:
             await asyncio.sleep(1)
 
     if through_hub:
@@ -295,12 +295,12 @@ async def test_a_kill_within_a_batch_repeats_only_the_running_message(team, thro
     with ExitStack() as faults:
         await sees(ann, "bob")
         sending = asyncio.ensure_future(send_all(ann, "bob", () if through_hub else range(100)))
-        await until(lambda: len(got) == 51)
+        await until(lambda: len(got) == 11)
         await team.kill("bob")
     after = collect(await team.restart("bob"))
     await sending
     await until(lambda: 99 in after)
-    assert after == list(range(50, 100))
+    assert after == list(range(10, 100))
 
 
 @simulated
