@@ -371,3 +371,26 @@ async def test_a_submit_that_failed_after_its_commit_keeps_its_where_when_repeat
     await until(lambda: steps.running)
     assert [each[1] for each in steps.running] == ["late"]
     assert not steps.boss.tasks._recovery._awaited
+
+
+# -- requests
+
+
+@simulated
+async def test_a_job_that_ends_while_its_request_is_read_has_its_hook_run_once(team, monkeypatch):
+    steps = await steps_of(team)
+    job, store = await steps.submit("a"), steps.boss.tasks._submitter.store
+    get, is_read = store._table.get, Event()
+
+    async def get_slowly(ids):
+        if records := await get(ids):
+            is_read.set()
+            await asyncio.sleep(1)
+        return records
+
+    monkeypatch.setattr(store._table, "get", get_slowly)
+    await store.request(job.id, "cancel")
+    await is_read.wait()
+    assert await job.cancel()
+    await asyncio.sleep(5)
+    assert len(steps.hooks) == 1

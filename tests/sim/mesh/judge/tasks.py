@@ -29,7 +29,7 @@ from tests.sim.mesh.judge.judge import Finding, Rules, is_of_a_full_disk, is_own
 from tests.sim.mesh.judge.records import CANCELLED, KILLED, RAISED, RETURNED, Operation, Run, now
 
 if TYPE_CHECKING:
-    from tests.sim.mesh.program.app import Step
+    from tests.sim.mesh.program.app import App, Step
     from tests.sim.mesh.program.program import Program
 
 _HOOK_STARTS, _HOOK_GRACE_S, _SILENT_S = 4, 2.0, 29.0
@@ -53,6 +53,9 @@ class TaskRules(Rules):
         self.requests: list[Request] = []
         self.queues: list[list[Job]] = []
         self.deadlines, self._attempts = Deadlines(self.jobs), AttemptRules(self.jobs)
+
+    def excuses_start(self, app: App, begun: float, error: Exception) -> bool:
+        return _is_of_a_cut(error, app, begun, now())
 
     def at_rest(self) -> Iterator[Finding]:
         present = [app for app in self.program.present() if app.removed_at == math.inf]
@@ -86,8 +89,7 @@ class TaskRules(Rules):
             yield from self._judge_queue(queue)
 
     def _is_excused(self, operation: Operation) -> bool:
-        was_cut = hits(operation.app.host, OFF_THE_DATABASE, operation.begun - 1, operation.ended)
-        is_of_a_cut = was_cut and UNREACHABLE in str(operation.error)
+        is_of_a_cut = _is_of_a_cut(operation.error, operation.app, operation.begun, operation.ended)
         return is_of_a_cut or is_own_doing(operation) or is_of_a_full_disk(operation)
 
     def _judge_outcome(self, job: Job, outcome: Outcome, at: float) -> tuple[str, bool]:
@@ -200,3 +202,8 @@ class TaskRules(Rules):
             ends = [each.run.ended for each in self.jobs.attempts[worker] if each.job.kind == queue[0].kind]
             gaps = [run.begun - max(end for end in ends if end < run.begun) for run in runs[1:]]
             yield "job-follows-at-once", statistics.median(gaps) < 0.6, queue[0], gaps
+
+
+def _is_of_a_cut(error: BaseException | None, app: App, since: float, until: float) -> bool:
+    """A write shares the failure of one that has begun shortly before it."""
+    return UNREACHABLE in str(error) and bool(hits(app.host, OFF_THE_DATABASE, since - 1, until))

@@ -345,8 +345,12 @@ class JobStore:
             await self._try(self._hand_over_requests())
 
     async def _hand_over_requests(self) -> None:
-        if requested := await self._read_own([*await self._table.own_sizes(requested=True)][:MAX_ROWS]):
-            self._hand_over(requested)
+        ids = [*await self._table.own_sizes(requested=True)][:MAX_ROWS]
+        held = self._held.intersection(ids)
+        if requested := await self._read_own(ids):
+            # The row of a job that was settled during the read would make the owner take it on a second time.
+            settled = {each for each in held if not self._owner.recall(each)}
+            self._hand_over([each._replace(is_settled=True) if each.id in settled else each for each in requested])
             if saves := [self._changes[each.id][1] for each in requested if each.id in self._changes]:
                 await asyncio.wait(saves)
             await self._table.clear_requests(requested)
