@@ -2,7 +2,6 @@
 
 import asyncio
 import random
-import shutil
 
 import pytest
 from small_disk import small_disk
@@ -79,21 +78,6 @@ async def test_a_handler_stops_its_mesh_and_does_not_run_again(pair):
     assert count(ben, "received") == 1
 
 
-async def test_a_sender_restarts_and_is_restored_from_a_backup(meshes, pair, tmp_path):
-    ann, ben = pair
-    await ben.stop()
-    await send_all(ann, "ben", [0, 1])
-    await ann.stop()
-    shutil.copytree(tmp_path / "ann", tmp_path / "backup")
-    got = collect(await meshes.start("ben"))
-    for number, folder in ((2, "ann"), (3, "backup")):
-        ann = await meshes.start(folder)
-        await ann.send("ben", "note", number)
-        await until(lambda number=number: number in got)
-        await ann.stop()
-    assert got == [0, 1, 2, 3]
-
-
 async def test_sender_and_receiver_are_never_up_together(meshes, asleep):
     hub, ann = asleep
     await send_all(ann, "ben", range(5))
@@ -110,27 +94,6 @@ async def test_sender_and_receiver_are_never_up_together(meshes, asleep):
     assert count(hub, "stored") == 0
 
 
-async def test_the_copies_of_two_hubs_and_the_sender_arrive_once(meshes, asleep):
-    hub, ann = asleep
-    await send_all(ann, "ben", range(5))
-    second = await meshes.join(hub, "second", hub=True)
-    await send_all(ann, "ben", range(5, 10))
-    await until(lambda: count(hub) == count(second) == 10)
-    got = collect(await meshes.start("ben"))
-    await send_all(ann, "ben", range(10, 15))
-    await until(lambda: not any(map(count, (hub, second, ann))))
-    assert got == list(range(15))
-
-
-async def test_a_lost_hub_loses_nothing_that_the_sender_has(meshes, asleep):
-    hub, ann = asleep
-    await ann.send("ben", "note", 0)
-    await hub.stop()
-    await ann.send("ben", "note", 1)
-    got = collect(await meshes.start("ben"))
-    await until(lambda: got == [0, 1])
-
-
 async def test_mail_of_a_forgotten_sender_arrives_under_its_name(meshes, asleep):
     (hub, ann), senders = asleep, []
     await ann.stop()
@@ -143,14 +106,6 @@ async def test_mail_of_a_forgotten_sender_arrives_under_its_name(meshes, asleep)
     ben.on("note", lambda message: senders.append(message.sender))
     await until(lambda: senders == ["guest"])
     assert "guest" not in ben.members
-
-
-@pytest.mark.parametrize("name", ["ann", "ben"])
-async def test_mail_from_or_to_a_removed_member_is_dropped(asleep, name):
-    hub, ann = asleep
-    await ann.send("ben", "note")
-    await hub.remove(name)
-    assert (count(hub), count(hub, "dropped")) == (0, 1)
 
 
 async def test_a_quota_refuses_new_mail_and_loses_none(meshes, asleep, monkeypatch):

@@ -1,5 +1,207 @@
-from tests.sim.mesh.program.subject import Subject
+"""Messages between members, their handlers, and `catch_up`."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import Iterator
+from contextlib import contextmanager
+from functools import partial
+from typing import TYPE_CHECKING
+
+from peercore.errors import MessageTooLarge, UnknownPeer
+from peercore.mailbox.envelope import MailMessage
+from peercore.mesh.mail import route
+from tests.sim.mesh.judge.faults import KILL, STOP
+from tests.sim.mesh.judge.judge import is_own_doing
+from tests.sim.mesh.judge.mail import MailRules
+from tests.sim.mesh.judge.mail_records import HANDLER, TRAVEL_S, CatchUp, Message
+from tests.sim.mesh.judge.records import Operation, Provoked, Run, Script, now
+from tests.sim.mesh.program.app import App, Step
+from tests.sim.mesh.program.subject import Subject, Work, fault
+
+if TYPE_CHECKING:
+    from tests.sim.mesh.program.program import Program
+
+_BURST, _DEADLY_S = 30, 40.0
 
 
 class Mail(Subject):
-    name = "mail"
+    """The types "async" and "plain" have such handlers from the start. New types keep coming, and get theirs later."""
+
+    name, make_rules, moments = "mail", MailRules, (HANDLER, "mail sent", "mail handled")
+    rules: MailRules
+
+    def __init__(self, program: Program) -> None:
+        super().__init__(program)
+        post = self._post = self.rules.post
+        self._late_types = ["late-0"]
+        if self.dice.random() < 0.4:
+            post.max_messages = route.DEFAULT_MAX_MESSAGES = _BURST - 5
+        elif self.dice.random() < 0.4:
+            post.max_bytes = route.DEFAULT_MAX_BYTES = 500_000
+        if self.dice.random() < 0.5:
+            post.expiry_s = route._PASSING_TTL_S = 30.0
+
+    def before_start(self, app: App) -> None:
+        self._set_handlers(app, "async", "plain", *app.dice.choice(([], [], ["*"], self._late_types[:-1])))
+
+    async def after_start(self, app: App) -> None:
+        if app.number and app.dice.random() < 0.7:
+            await self.catch_up(Step(app))
+
+    async def before_rest(self) -> None:
+        for app in self.program.present():
+            if self.dice.random() < 0.7:
+                app.spawn(self.set_handlers(Step(app)))
+
+    # -- handlers
+
+    def _set_handlers(self, app: App, *types: str) -> None:
+        for each in types:
+            if each == "plain":
+                app.mesh.on(each)(partial(self._handle_at_once, app))
+            else:
+                app.mesh.on(each, partial(self._handle, app, each))
+            self._post.handlers[app].setdefault(each, now())
+
+    @contextmanager
+    def _handling(self, app: App, handler: str, got: MailMessage) -> Iterator[Run]:
+        message: Message = self.program.operation_of(got.payload)
+        with app.running(message, HANDLER) as run:
+            self.program.judge.take(self.rules.on_arrival(run, handler, got))
+            yield run
+        app.loop.call_later(0.01, lambda: app.spawn(self._report_handled(app)) if app.is_running else None)
+
+    async def _report_handled(self, app: App) -> None:
+        app.moment("mail handled")
+
+    def _handle_at_once(self, app: App, got: MailMessage) -> None:
+        with self._handling(app, "plain", got) as run:
+            if run.operation.script.raises:
+                raise Provoked(run.operation.id)
+
+    async def _handle(self, app: App, handler: str, got: MailMessage) -> None:
+        with self._handling(app, handler, got) as run:
+            await app.perform(run)
+            app.check_alive()
+            if len(run.operation.runs) <= run.operation.kills:
+                self._post.killers[app] = run.operation
+                app.host.end(KILL)
+            elif run.operation.cancels_itself and len(run.operation.runs) == 1:
+                self._post.cancellations.append(run)
+                raise asyncio.CancelledError
+
+    # -- sending
+
+    def _draw(self, step: Step, to: App, longest_s: float = 7.0) -> Message:
+        kind = step.dice.choice(("async", "async", "async", "plain", "plain", self._late_types[-1]))
+        script = Script.draw(step, longest_s)
+        script.pieces = min(script.pieces, 1)  # or a run with only mail would have twice as much of it
+        return Message(step, to, kind, script, step.length(400_000))
+
+    async def _send(self, message: Message) -> None:
+        def count_copies() -> None:
+            message.copies.append(sum(hub.mesh.mail.get_stats()["stored"] > count for hub, count in before.items()))
+
+        app = message.app
+        self._post.enter(message)
+        before = {host.app: host.app.mesh.mail.get_stats()["stored"] for host in message.hubs}
+        with message.attempt():
+            await app.mesh.send(message.address, message.type, message.payload)
+        if message.has_succeeded:
+            self._post.on_sent(message)
+            count_copies()
+            app.loop.call_later(TRAVEL_S, count_copies)
+            app.moment("mail sent")
+
+    async def _send_together(self, messages: list[Message]) -> None:
+        await asyncio.wait([each.app.spawn(self._send(each)) for each in messages])
+
+    @Work(5, chance=1, nests=True, lasts=True)
+    async def send(self, step: Step) -> None:
+        await self._send(self._draw(step, step.peer()))
+
+    @Work(0.4, lasts=True)
+    async def send_several(self, step: Step) -> None:
+        to = step.peer()
+        await self._send_together([self._draw(step, to, 0.5) for _ in range(5)])
+
+    @Work(0.2, chance=0.8, lasts=True, times=3)
+    async def burst(self, step: Step) -> None:
+        """Go beyond a lowered quota, and then send what has a handler."""
+        to, kind = step.peer(), step.dice.choice(("async", self._late_types[-1], self._late_types[-1]))
+        length = 20_000 if self._post.max_bytes < 1 << 20 else 700
+        await self._send_together([Message(step, to, kind, Script(0.01), length) for _ in range(_BURST)])
+        await self._send(Message(step, to, "plain", Script(), length))
+
+    @Work(0.3)
+    async def cancel(self, step: Step) -> None:
+        task = step.app.spawn(self._send(self._draw(step, step.peer())))
+        await asyncio.sleep(0.5 * step.dice.random() ** 4)
+        task.cancel()
+
+    @Work(0.1, times=3)
+    async def cancel_a_handler(self, step: Step) -> None:
+        message = Message(step, step.peer(), "async", Script(0.1))
+        message.cancels_itself = True
+        await self._send(message)
+
+    @Work(0.1, times=3)
+    async def send_wrongly(self, step: Step) -> None:
+        own, operation = step.app.peer_id, Operation(step, "wrong send")
+        cases = ("nobody", None, UnknownPeer), (own, object(), TypeError), (own, bytes(10 << 20), MessageTooLarge)
+        name, payload, error = step.dice.choice(cases)
+        with operation.attempt():
+            await step.mesh.send(name, "plain", payload)
+        step.app.check("mail-error", isinstance(operation.error, error) or is_own_doing(operation), operation)
+
+    @Work(0.2, chance=0.8, nests=True)
+    async def set_handlers(self, step: Step) -> None:
+        missing = [each for each in self._late_types if each not in self._post.handlers[step.app]]
+        self._set_handlers(step.app, *(["*"] if step.dice.random() < 0.03 else missing))
+        self._late_types.append(f"late-{len(self._late_types)}")
+
+    @Work(0.3)
+    async def catch_up(self, step: Step) -> None:
+        operation = CatchUp(step, step.dice.choice((4.0, 12.0)))
+        with operation.attempt():
+            self._post.catch_ups.append(operation)
+            await step.mesh.catch_up(operation.timeout)
+
+    # -- faults
+
+    @fault
+    async def deadly_message(self, _: float) -> None:
+        """Send a message that kills its handler's process a few times or always, and a slow one to run beside it."""
+        apps = [app for app in self.program.present() if app.host.folder]
+        if len(apps) < 2 or len(self._post.killers) > 5:
+            return
+        sender, to = self.dice.sample(apps, 2)
+        deadly = Message(Step(sender), to, "async", Script(0.5))
+        deadly.kills = self.dice.choice((4, math.inf, math.inf))
+        other = self.dice.choice([app for app in apps if app is not sender])
+        for message in (Message(Step(other), to, "async", Script(4.0)), deadly):
+            message.app.spawn(self._send(message))
+        await asyncio.sleep(_DEADLY_S)
+        deadly.kills = 0
+
+    @fault
+    async def short_runs(self, _: float) -> None:
+        """Let a program without a folder run a few times. It writes to a member that is down, and gets mail itself."""
+        program, apps = self.program, self.program.present()
+        passing = [app.host for app in apps if not app.host.folder]
+        plain = [app for app in apps if app.host.folder and not (app.host.seat.is_hub or app.host is program.hosts[0])]
+        if not (passing and plain):
+            return
+        host, to = self.dice.choice(passing), self.dice.choice(plain)
+        with to.host.kept_down(STOP):
+            for seconds in (1.0, 0.3, 0.0):
+                await asyncio.sleep(4)
+                if (app := host.app).is_running:
+                    await program.run_on(app, self._send(Message(Step(app), to, "async", Script(seconds))))
+                    with host.kept_down(self.dice.choice((STOP, STOP, KILL))):
+                        await asyncio.sleep(1)
+                        for other in program.present()[:1]:
+                            other.spawn(self._send(Message(Step(other), app, "plain", Script())))
+                        await asyncio.sleep(4 * self.dice.random())

@@ -1,0 +1,188 @@
+"""The rules for the delivery of mail."""
+
+from __future__ import annotations
+
+import itertools
+import logging
+import math
+from collections import defaultdict
+from collections.abc import Iterator
+from typing import TYPE_CHECKING
+
+from tests.sim.mesh.judge.faults import FULL_DISK, POWER, RESTORE, STEP, STILL, STOP, between, hits, recovered_at
+from tests.sim.mesh.judge.judge import Finding, Rules, was_postponed
+from tests.sim.mesh.judge.mail_records import BAD_DISK, MAX_CRASHES, RETRY_S, TRAVEL_S, Message, Post
+from tests.sim.mesh.judge.mail_sending import judge_catch_up, judge_send
+from tests.sim.mesh.judge.records import CANCELLED, KILLED, RAISED, Run, now
+
+if TYPE_CHECKING:
+    from peercore.mailbox.envelope import MailMessage
+    from tests.sim.mesh.program.app import App
+    from tests.sim.mesh.program.program import Program
+
+_DEFAULT_GRACE_S, _UNSYNCED_S, _COMMIT_S = 5.0, 5.2, 0.1
+_WARNING_S, _WARNINGS_A_MINUTE = 12.0, 10
+
+
+class MailRules(Rules):
+    def __init__(self, program: Program) -> None:
+        super().__init__(program)
+        self.post = Post(program)
+        self._by_id: dict[str, Message] = {}
+        self._ids: dict[Message, str] = {}
+        self._runs: defaultdict[tuple[str, App], list[Run]] = defaultdict(list)  # by sender and the receiver's life
+
+    def on_arrival(self, run: Run, handler: str, got: MailMessage) -> Iterator[Finding]:
+        """Judge what a handler gets."""
+        app, message, sender = run.app, run.operation, run.operation.app
+        if len(message.runs) == 1 and not message.to.host.folder and app.name == message.address:
+            message.receiver = app.peer_id
+        is_own_type = message.type in self.post.handlers[app]
+        yield "mail-target", (app.peer_id, handler) == (message.receiver, message.type if is_own_type else "*"), run
+        is_named = got.sender == sender.name or (self._has_rival(sender) and sender.peer_id[:12] in got.sender)
+        yield "mail-attributes", is_named and got.type == message.type, run, got
+        known = self._by_id.setdefault(got.id, message), self._ids.setdefault(message, got.id)
+        yield "mail-id", known == (message, got.id), run, got
+        if message.removed_at < now():
+            yield "mail-removed", not (app.mesh.is_removed or app.mesh.members.is_removed(sender.peer_id)), run
+        earlier = self._runs[sender.peer_id, app]
+        yield "mail-one-at-a-time", not earlier or earlier[-1].outcome, run, *earlier[-1:]
+        earlier.append(run)
+
+    def _has_rival(self, app: App) -> bool:
+        return any(each.name == app.name and each.host is not app.host for each in self.program.latest.values())
+
+    def at_rest(self) -> Iterator[Finding]:
+        post, present = self.post, {app.peer_id: app for app in self.program.present()}
+        are_hubs_up = all(hub.app.is_running for hub in post.hubs() if hub.removed_at == math.inf)
+        may_wait = []
+        for message in post.messages:
+            app = present.get(message.receiver)
+            if app and message.handled_at < math.inf and not hits(app.host, [RESTORE, POWER], message.begun, now()):
+                continue
+            if app and post.handler_since(app, message) < math.inf and not post.may_be_skipped(message):
+                is_owed = message.has_succeeded and not post.may_be_dropped(message, now())
+                is_kept = message.app.peer_id in present and not post.is_undone(message)
+                if is_owed and (is_kept or (are_hubs_up and post.is_at_a_hub(message, now()))):
+                    yield "mail-arrives", message.handled_at < math.inf, message
+            elif not self._must_be_dropped(message):
+                may_wait.append(message)
+        for app in present.values():
+            most = sum(app.host.seat.is_hub or each.app.peer_id == app.peer_id for each in may_wait)
+            waiting = app.mesh.mail.get_stats()["waiting"]
+            yield "mail-copies-go", waiting <= most, f"{app} holds {waiting} messages, and at most {most} can wait"
+
+    def _must_be_dropped(self, message: Message) -> bool:
+        if message.removed_at < now() or message.to.host.folder:
+            return message.removed_at < now()
+        has_stepped = any(fault.kind == STEP for fault in self.program.faults)
+        return message.ended + 2 * self.post.expiry_s < now() and not has_stepped  # a hub counts from its own copy
+
+    def in_hindsight(self) -> Iterator[Finding]:
+        for message in self.post.messages:
+            yield from judge_send(self.post, message)
+            yield from self._judge_runs(message)
+            if message.runs:
+                yield from self._judge_order(message, message.runs[0])
+            if message.has_succeeded:
+                yield from self._judge_delay(message)
+                yield from self._judge_warnings(message)
+        for call in self.post.catch_ups:
+            yield from judge_catch_up(self.post, call)
+
+    def _judge_runs(self, message: Message) -> Iterator[Finding]:
+        for run, following in itertools.zip_longest(message.runs, message.runs[1:]):
+            app = run.app
+            if run.outcome not in (CANCELLED, KILLED) and not was_postponed(run):
+                yield "mail-once", not following or self._may_be_forgotten(run, following.app), message
+            if run.outcome == CANCELLED and run not in self.post.cancellations:
+                grace = _DEFAULT_GRACE_S if app.host.seat.grace is None else app.host.seat.grace
+                yield "mail-grace", run.ended > app.stopping_at + grace - 0.01, run
+            if run.outcome == RAISED:
+                yield "mail-logs", app.has_logged(f"Provoked('{message.id}')", run.ended, logging.ERROR), run
+        if kills := [app for app, killer in self.post.killers.items() if killer is message]:
+            host, last = message.to.host, kills[-1].ended_at
+            if not hits(host, (STOP, POWER, RESTORE), kills[0].ended_at, last):
+                # Counting begins with a life in which no earlier message has got its handler at last.
+                firsts = [self._runs[message.app.peer_id, app][0].operation for app in kills[1:]]
+                yield "mail-deadly", firsts.count(message) <= MAX_CRASHES, message
+            later = [each for each in self.post.beside(message) if each.begun > message.begun and each.runs]
+            if later and message.has_succeeded and message.handled_at == math.inf and not self.post.is_undone(message):
+                is_named = any(app.has_logged(self._ids[message], last, logging.ERROR) for app in host.lives)
+                yield "mail-deadly", is_named, "no error names it", message
+
+    def _may_be_forgotten(self, run: Run, until: App) -> bool:
+        """Return whether a later life may not know that a run has ended."""
+        app, host = run.app, run.app.host
+        if until is app:
+            return False
+        # Until its mark is written, a handler counts as running. The sender's next one has not begun by then.
+        is_last = self._runs[run.operation.app.peer_id, app][-1] is run
+        is_held_up = hits(host, STILL + BAD_DISK, run.ended - TRAVEL_S, run.ended + _COMMIT_S)
+        noted_at = max([run.ended, *(each.ended + TRAVEL_S for each in is_held_up)]) + _COMMIT_S
+        if hits(host, [RESTORE], run.ended, noted_at) or (is_last and app.is_killed and app.ended_at < noted_at):
+            return True
+        for life in host.lives[app.number : until.number]:
+            since, end = max(run.ended, life.started_at), life.ended_at
+            starts = (since, end - _UNSYNCED_S) if since + _UNSYNCED_S < end else ()
+            if any(not hits(host, STILL + BAD_DISK, at, at + _UNSYNCED_S) for at in starts):
+                return False
+            if life.ended_by == POWER or hits(host, [FULL_DISK], end - _UNSYNCED_S, end):
+                return True
+        return False
+
+    def _judge_order(self, message: Message, run: Run) -> Iterator[Finding]:
+        def is_overtaken(each: Message) -> bool:
+            if not (each.begun < message.begun and each.has_succeeded and run.begun < each.handled_at):
+                return False
+            is_excused = post.may_be_skipped(each) or post.may_be_dropped(each, run.begun) or post.is_undone(each)
+            return post.handler_since(run.app, each) < run.begun and not is_excused
+
+        post, sender = self.post, message.app
+        overtaken = [*filter(is_overtaken, post.beside(message))]
+        yield "mail-order", not overtaken, message, *overtaken[:2]
+        if not sender.host.folder and sender.ended_at < run.app.begun_at and len(post.hubs()) == 1:
+            for each in post.by_host[run.app.host]:
+                is_of_name = each.app.name == sender.name and each.app.host is sender.host and each.app is not sender
+                if is_of_name and each.begun < message.begun < each.handled_at and post.is_at_a_hub(each, run.begun):
+                    yield (
+                        "mail-order-of-runs",
+                        each.receiver != message.receiver or not is_overtaken(each),
+                        message,
+                        each,
+                    )
+
+    def _judge_delay(self, message: Message) -> Iterator[Finding]:
+        """Stored mail goes on soon after the last thing that has held it up."""
+        if not message.runs or self.post.is_undone(message):
+            return
+        post, run, host = self.post, message.runs[0], message.app.host
+        faults = between(host, run.app.host, message.begun, run.begun)
+        faults += [each for end in (host, run.app.host) for each in hits(end, BAD_DISK, message.begun, run.begun)]
+        ahead = [each.ended for each in self._runs[message.app.peer_id, run.app] if each.begun < run.begun]
+        ready = max(message.ended, post.handler_since(run.app, message), *ahead, *map(recovered_at, faults))
+        is_kept = host.folder or (run.begun < message.app.stopping_at and run.begun < message.app.ended_at)
+        if is_kept and ready < run.begun < message.removed_at and not post.runs_one_alone(run.app, ready, run.begun):
+            yield "mail-prompt", run.begun < ready + RETRY_S + TRAVEL_S, message
+
+    def _judge_warnings(self, message: Message) -> Iterator[Finding]:
+        post, sender, to, due = self.post, message.app, message.to, message.ended + _WARNING_S
+        app = post.receiver_at(message, message.begun)
+        if app and due < post.handler_since(app, message) and post.is_calm(sender.host, to.host, message.begun, due):
+            is_busy = any(run.begun < due and message.ended < run.ended for run in self._runs[sender.peer_id, app])
+            is_throttled = sum(due - 75 < at < due for at, *_ in app.log) >= _WARNINGS_A_MINUTE
+            if not (is_busy or is_throttled or post.runs_one_alone(app, message.begun, due)):
+                yield "mail-logs", app.has_logged(f"{message.type!r} waits"), "no warning has its type", message
+        if message.runs or message.receiver != to.peer_id:
+            return
+        end = min(sender.stopping_at, sender.ended_at, sender.removed_at)
+        expired_at = math.inf if to.host.folder else message.ended + post.expiry_s
+        has_expired = expired_at + _WARNING_S < end and not hits(sender.host, STILL, expired_at, end)
+        knows_removal = sender.mesh.members.is_removed(to.peer_id) and to.removed_at + _WARNING_S < end
+        if has_expired or knows_removal:
+            yield "mail-drop-logged", sender.has_logged("Dropped", message.begun), message
+        for heir in to.host.lives[to.number + 1 :] if not to.host.folder else ():
+            due = max(heir.started_at, message.ended) + 2 * _WARNING_S
+            is_seen = due < min(end, heir.ended_at) and post.is_calm(sender.host, to.host, due - _WARNING_S, due)
+            if is_seen and heir.name == to.name and not post.may_be_dropped(message, due):
+                yield "mail-between-runs", sender.has_logged("probably lost", to.begun_at), "no warning", message

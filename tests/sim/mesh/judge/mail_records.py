@@ -1,0 +1,201 @@
+"""The records of mail, and what follows from them about where a message can be."""
+
+from __future__ import annotations
+
+import math
+from collections import defaultdict
+from typing import TYPE_CHECKING
+
+from tests.sim.mesh.judge.faults import FULL_DISK, RESTORE, SLOW_DISK, STEP, between, hits
+from tests.sim.mesh.judge.judge import was_postponed
+from tests.sim.mesh.judge.records import KILLED, RAISED, RETURNED, Operation, Run, Script
+
+if TYPE_CHECKING:
+    from tests.sim.mesh.program.app import App, Step
+    from tests.sim.mesh.program.host import Host
+    from tests.sim.mesh.program.program import Program
+
+HANDLER = "mail handler"
+BAD_DISK = FULL_DISK, SLOW_DISK
+MAX_CRASHES = 5
+TRAVEL_S, RETRY_S = 1.5, 5.0
+"""Without a fault, a message gets to another disk within the first, and a holder tries again within the second."""
+_ENVELOPE_BYTES = 3000
+
+
+def _has_handled(run: Run) -> bool:
+    """Without a grace period, a member that stops takes mail as usual for as long as its tasks run."""
+    if run.outcome == RAISED and was_postponed(run):
+        return run.app.host.seat.grace is None and "tasks" in run.app.program.subjects
+    return run.outcome in (RETURNED, RAISED)
+
+
+class Message(Operation):
+    """One `send`. address: a name or a peer id. receiver: the peer id. kills: so many of its runs end their process.
+
+    status: of the receiver as the sender saw it, or None. hubs: the hosts that could keep it for the two.
+    copies: how many of those had stored something new when the call returned, and again a little later.
+    """
+
+    def __init__(self, step: Step, to: App, kind: str, script: Script, length: int = 0) -> None:
+        super().__init__(step, f"{kind} mail of {length} B to {to}", script, length)
+        self.to, self.type, self.address, self.receiver = to, kind, to.peer_id, to.peer_id
+        self.kills, self.cancels_itself, self.status = 0.0, False, None
+        self.hubs: list[Host] = []
+        self.copies: list[int] = []
+
+    @property
+    def handled_at(self) -> float:
+        return next((run.ended for run in self.runs if _has_handled(run)), math.inf)
+
+    @property
+    def removed_at(self) -> float:
+        return min(self.app.removed_at, self.to.removed_at)
+
+    @property
+    def is_from_a_handler(self) -> bool:
+        """Whether a handler of mail has sent it, also by way of other code on its member."""
+        run = self.step.run
+        while run and run.app is self.app and run.kind != HANDLER:
+            run = run.operation.step.run
+        return run is not None and run.app is self.app
+
+
+class CatchUp(Operation):
+    def __init__(self, step: Step, timeout: float) -> None:
+        super().__init__(step, f"catch_up({timeout:g})")
+        self.timeout = timeout
+
+
+class Post:
+    """All mail of a run. handlers: since when each life has had one for each type. killers: of the lives that they end.
+
+    cancellations: the runs that have cancelled themselves. The limits are the manual's, unless the seed lowers them.
+    """
+
+    def __init__(self, program: Program) -> None:
+        self.program = program
+        self.max_messages, self.max_bytes, self.expiry_s = 10_000, 256 << 20, 3600.0
+        self.messages: list[Message] = []
+        self.by_host: defaultdict[Host, list[Message]] = defaultdict(list)  # of the receiver
+        self.catch_ups: list[CatchUp] = []
+        self.handlers: defaultdict[App, dict[str, float]] = defaultdict(dict)
+        self.killers: dict[App, Message] = {}
+        self.cancellations: list[Run] = []
+
+    def enter(self, message: Message) -> None:
+        """Address a message that is about to be sent."""
+        message.app.check_alive()
+        members = message.app.mesh.members
+        if member := members.get(message.receiver):
+            message.status = member.status
+            if members[member.name] is member and message.step.dice.random() < 0.8:
+                message.address = member.name
+        message.hubs = [host for host in self.hubs() if host not in (message.app.host, message.to.host)]
+        self.messages.append(message)
+        self.by_host[message.to.host].append(message)
+
+    def on_sent(self, message: Message) -> None:
+        """A message to a name whose run has left goes to the next run, if that joins in time."""
+        if message.status == "left" and not (message.to.host.folder or message.runs):
+            member = message.app.mesh.members.get(message.address)
+            message.receiver = member.peer_id if member else message.receiver
+
+    def hubs(self) -> list[Host]:
+        return [host for host in self.program.hosts if host.seat.is_hub]
+
+    def beside(self, message: Message) -> list[Message]:
+        """Return the other messages between the same two members, in the order of their calls."""
+        pair, others = (message.app.peer_id, message.receiver), self.by_host[message.to.host]
+        return [each for each in others if (each.app.peer_id, each.receiver) == pair and each is not message]
+
+    def handler_since(self, app: App, message: Message) -> float:
+        return min(self.handlers[app].get(each, math.inf) for each in (message.type, "*"))
+
+    def receiver_at(self, message: Message, at: float) -> App | None:
+        lives = (app for app in message.to.host.lives if app.peer_id == message.receiver)
+        return next((app for app in lives if app.begun_at < at < app.ended_at), None)
+
+    def is_calm(self, one: Host, other: Host, since: float, until: float) -> bool:
+        """Return whether nothing has held up the mail between two hosts."""
+        return not (
+            between(one, other, since, until)
+            or any(hits(host, BAD_DISK, since - RETRY_S, until) for host in (one, other))
+            or any(app.removed_at < until and since < app.ended_at for app in (*one.lives, *other.lives))
+            or any(run.app.host is other and since - RETRY_S < run.ended < until for run in self.cancellations)
+        )
+
+    def may_be_skipped(self, message: Message) -> bool:
+        """Return whether it has crashed often enough, and not only beside a message that kills."""
+        crashes = [self.killers.get(run.app, message) for run in message.runs if run.outcome == KILLED]
+        return len(crashes) >= MAX_CRASHES and crashes[-1] is message
+
+    def runs_one_alone(self, app: App, since: float, until: float) -> bool:
+        """Return whether a message that has met two crashes may have held up a life's other mail."""
+        for each in self.by_host[app.host]:
+            crashes = [run.ended for run in each.runs if run.outcome == KILLED]
+            if len(crashes) > 1 and crashes[1] < until and since < each.runs[-1].ended:
+                return True
+        return False
+
+    def may_be_dropped(self, message: Message, at: float) -> bool:
+        """Return whether a removal or its age may have ended a message."""
+        if message.removed_at < at or message.to.host.folder:
+            return message.removed_at < at
+        has_stepped = any(hits(host, [STEP], message.begun, at) for host in (message.app.host, *message.hubs))
+        return has_stepped or message.begun + self.expiry_s < at
+
+    def is_undone(self, message: Message) -> bool:
+        """Return whether its sender has gone back to a backup without it."""
+        return bool(hits(message.app.host, [RESTORE], message.begun, message.ended))
+
+    def may_be_full(self, holder: Host, message: Message) -> bool:
+        """Return whether a holder's quota may have had no room for a message."""
+
+        def may_be_held(each: Message) -> bool:
+            if (at := each.handled_at) + RETRY_S > message.begun or hits(holder, [RESTORE], each.begun, message.ended):
+                return True
+            ends = (holder, each.app.host)  # a sender that has not heard of the end still gives it to a hub
+            return not all(self.is_calm(host, each.to.host, at, at + RETRY_S) for host in ends)
+
+        def is_too_much(held: list[Message]) -> bool:
+            return len(held) > self.max_messages or sum(each.length + _ENVELOPE_BYTES for each in held) > self.max_bytes
+
+        sent = [each for each in self.by_host[message.to.host] if each.begun < message.ended]
+        sent = [each for each in sent if holder.seat.is_hub or each.app.host is holder]
+        return is_too_much(sent) and is_too_much([*filter(may_be_held, sent)])
+
+    def willing_hubs(self, message: Message, until: float) -> list[Host]:
+        """Return the hubs of which the sender's nearest must have taken a message, or none if that is in doubt."""
+
+        def is_willing(hub: Host) -> bool:
+            is_calm = self.is_calm(message.app.host, hub, message.begun, until)
+            return bool(hub.folder) and is_calm and lists_receiver(hub) and not self.may_be_full(hub, message)
+
+        def lists_receiver(hub: Host) -> bool:
+            host = message.to.host
+            if not host.folder:
+                return bool(self.receiver_at(message, until)) and self.is_calm(hub, host, message.begun, until)
+            return host.lives[0].started_at < message.begun - RETRY_S
+
+        if message.to.host is message.app.host or message.removed_at < until:
+            return []
+        hubs = [hub for hub in message.hubs if not (hub.is_retired and hub.app.ended_at < message.begun - 60)]
+        return hubs if all(map(is_willing, hubs)) else []
+
+    def may_hurry(self, message: Message) -> bool:
+        """Return whether a handler's `send` may return from its own disk, since earlier mail could wait for it."""
+        if not (message.is_from_a_handler and message.app.host.folder):
+            return False
+        others = self.by_host[message.to.host] if message.app.host.seat.is_hub else self.beside(message)
+        is_calm = self.is_calm(message.app.host, message.to.host, message.begun - RETRY_S, message.begun)
+        return not is_calm or any(each.begun < message.begun < each.handled_at + TRAVEL_S for each in others)
+
+    def is_at_a_hub(self, message: Message, at: float) -> bool:
+        """Return whether a hub must have an acknowledged message, if that has not been handled."""
+        if not message.app.host.folder:
+            hubs = [hub for hub in self.hubs() if hub is not message.to.host]
+        else:
+            hubs = [] if self.may_hurry(message) else self.willing_hubs(message, message.ended)
+        is_lost = any(hub.removed_at < at or hits(hub, [RESTORE], message.begun, at) for hub in hubs)
+        return bool(hubs) and not is_lost

@@ -1,0 +1,152 @@
+"""The rules for when and how `send` and `catch_up` end."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator
+
+from peercore.errors import MailboxError, MailboxFull, UnknownPeer
+from tests.sim.mesh.judge.faults import APART, DOWN, FULL_DISK, STILL, between, hits
+from tests.sim.mesh.judge.judge import Finding, is_of_a_full_disk, is_own_doing, meets_own_stop
+from tests.sim.mesh.judge.mail_records import BAD_DISK, RETRY_S, TRAVEL_S, CatchUp, Message, Post
+
+_HANDLER_S, _HUB_S, _NEWS_S = 3.0, 5.0, 2.0
+"""How long `send` waits for the handler, for a hub, and for a name."""
+
+
+def judge_send(post: Post, message: Message) -> Iterator[Finding]:
+    """Judge a call of `send` that has ended."""
+    if message.error and not is_own_doing(message):
+        yield from _judge_error(post, message)
+    if message.has_succeeded and _is_first_in_line(post, message):
+        yield from _judge_wait(post, message)
+    if message.has_succeeded and message.ended < message.handled_at:
+        yield from _judge_storage(post, message)
+
+
+def _is_first_in_line(post: Post, message: Message) -> bool:
+    """Return whether no earlier message can have kept the receiver busy during the call."""
+    runs = (run for each in post.beside(message) if each.begun < message.begun for run in each.runs)
+    runs = (run for run in runs if run.ended - run.begun > 0.001)
+    return not any(run.begun < message.ended and message.begun - TRAVEL_S < run.ended for run in runs)
+
+
+def _meets_no_obstacle(post: Post, message: Message) -> bool:
+    """Return whether its handler could have begun at once."""
+    app = post.receiver_at(message, message.begun)
+    return (
+        app is not None
+        and post.handler_since(app, message) < message.begun
+        and post.is_calm(message.app.host, app.host, message.begun, message.ended)
+        and _is_first_in_line(post, message)
+        and not post.runs_one_alone(app, message.begun - TRAVEL_S, message.ended)
+    )
+
+
+def _judge_wait(post: Post, message: Message) -> Iterator[Finding]:
+    host, begun, ended = message.app.host, message.begun, message.ended
+    is_clear = _meets_no_obstacle(post, message)
+    if is_clear and not post.may_hurry(message):
+        yield "mail-prompt", message.runs and message.runs[0].begun < begun + TRAVEL_S, message
+        yield "send-waits", ended > min(message.handled_at, begun + _HANDLER_S - TRAVEL_S / 3), message
+    if not host.folder or hits(host, STILL + BAD_DISK, begun - RETRY_S, ended) or post.may_be_full(host, message):
+        return
+    app, due = post.receiver_at(message, begun), begun + 2 * _HANDLER_S  # an earlier offer may have to time out first
+    if is_clear:
+        due = min(message.handled_at, begun + _HANDLER_S)
+    elif app and post.is_calm(host, app.host, begun, ended) and ended < post.handler_since(app, message):
+        due = due if post.runs_one_alone(app, begun, ended) else begun
+    elif message.status in ("left", "dead") and not app and not post.receiver_at(message, ended):
+        due = begun + (0 if message.to.host.folder else _NEWS_S)
+    if any(begun < each.begun < ended and each.is_from_a_handler for each in post.beside(message)):
+        due = max(due, begun + _HANDLER_S)  # that one cuts the first offer short, whose verdicts are lost
+    if due != message.handled_at and post.hubs() and not post.willing_hubs(message, ended):
+        due += _HUB_S
+    yield "send-returns", ended < due + TRAVEL_S, message
+
+
+def _judge_storage(post: Post, message: Message) -> Iterator[Finding]:
+    """Judge a call that has returned before its message was handled."""
+    ended, later = message.ended, message.ended + TRAVEL_S
+    if not post.may_hurry(message) and post.willing_hubs(message, ended):
+        yield "mail-at-hub", message.copies[0], message
+        if (
+            len(post.willing_hubs(message, later)) > 1
+            and later < message.handled_at
+            and not message.to.host.seat.is_hub
+        ):
+            yield "mail-at-two-hubs", message.copies[1] > 1, message
+    if not message.app.host.folder:
+        yield "mail-at-hub", any(hub is not message.to.host for hub in post.hubs()), message
+    held = [each for each in post.beside(message) if each.has_succeeded and each.ended < ended < each.handled_at]
+    held = [message, *(each for each in held if not (post.may_be_dropped(each, ended) or post.is_undone(each)))]
+    if (share := max(len(held) / post.max_messages, sum(each.length for each in held) / post.max_bytes)) > 0.9:
+        yield "mail-quota", share <= 1, message, f"{len(held)} are held"
+    if message.status == "left" and message.address != message.to.peer_id and _shares_its_name(message):
+        yield "mail-between-runs", message.receiver != message.to.peer_id, message
+
+
+def _shares_its_name(message: Message) -> bool:
+    host = message.to.host
+    return not host.folder and len({app.peer_id for app in host.lives if app.name == message.address}) > 1
+
+
+def _judge_error(post: Post, message: Message) -> Iterator[Finding]:
+    error, host, to, begun, ended = message.error, message.app.host, message.to, message.begun, message.ended
+    if isinstance(error, UnknownPeer):
+        yield "mail-error", message.status is None or message.removed_at < ended or _has_gone(message), message
+    elif isinstance(error, MailboxFull):
+        holders = [host] if host.folder else [host, *post.hubs()]
+        is_full = any(hits(each, [FULL_DISK], begun - RETRY_S, ended) for each in holders)
+        yield "mail-quota", is_full or any(post.may_be_full(each, message) for each in holders), message
+        yield "mail-past-quota", not _should_be_handled(post, message), message
+    elif isinstance(error, ConnectionError) and _has_gone(message):
+        yield "mail-between-runs", not host.folder or to.stopping_at < ended or to.host.seat.is_admin, message
+    elif isinstance(error, ConnectionError):
+        is_needless = host.folder or post.willing_hubs(message, ended) or _should_be_handled(post, message)
+        yield "mail-error", not is_needless, message
+    else:
+        has_cause = meets_own_stop(message) or message.removed_at < ended or hits(host, [FULL_DISK], begun, ended)
+        yield "mail-error", isinstance(error, MailboxError) and has_cause, message
+
+
+def _has_gone(message: Message) -> bool:
+    return not message.to.host.folder and min(message.to.stopping_at, message.to.ended_at) < message.ended
+
+
+def _should_be_handled(post: Post, message: Message) -> bool:
+    is_slow = message.runs and message.handled_at > message.begun + _HANDLER_S
+    return _meets_no_obstacle(post, message) and not is_slow
+
+
+def judge_catch_up(post: Post, call: CatchUp) -> Iterator[Finding]:
+    """Judge a call of `catch_up` that has ended. Programs make it straight after their start."""
+    app, begun, ended = call.app, call.begun, call.ended
+    if app.removed_at < ended or is_own_doing(call) or is_of_a_full_disk(call):
+        return
+    hubs = [hub for hub in post.hubs() if hub is not app.host and hub.lives[0].begun_at < ended]
+    is_calm = bool(hubs) and not any(
+        between(hub, app.host, begun, ended, APART) or not post.is_calm(hub, hub, begun, ended) for hub in hubs
+    )
+    mail = [each for each in post.by_host[app.host] if each.receiver == app.peer_id]
+    if call.has_succeeded:
+        lives = [life for hub in hubs for life in hub.lives]
+        yield "catch-up-ends", any(life.begun_at < ended and begun < life.ended_at for life in lives), call
+        for each in mail if is_calm else ():
+            is_due = each.has_succeeded and max(each.ended, post.handler_since(app, each)) < begun < each.handled_at
+            is_excused = not is_due or post.may_be_skipped(each) or post.may_be_dropped(each, ended)
+            if not is_excused and post.is_at_a_hub(each, ended):
+                yield "catch-up-complete", each.handled_at < ended, call, each
+    elif call.error:
+        latest = math.inf if hits(app.host, STILL, begun, ended) else call.timeout + TRAVEL_S
+        yield (
+            "catch-up-ends",
+            isinstance(call.error, TimeoutError) and call.timeout - 0.01 < ended - begun < latest,
+            call,
+        )
+        is_busy = any(run.begun < ended < run.ended + RETRY_S for each in mail for run in each.runs)
+        is_busy |= meets_own_stop(call) or bool(hits(app.host, BAD_DISK, begun, ended))
+        if "spaces" in str(call.error):
+            hosts = post.program.hosts
+            is_busy |= any(between(app.host, host, begun, ended, DOWN + APART + BAD_DISK) for host in hosts)
+        yield "catch-up-ends", is_busy or not is_calm, call
