@@ -28,6 +28,7 @@ class Mail:
     is_stuck: bool = False  # it was delivered and not handled
     failing_since: float = math.inf
     interruptions: int = 0  # deliveries that got no response
+    lane: str = ""  # the messages of one lane keep their order; by default it is the sender
 
 
 @dataclass(slots=True)
@@ -76,8 +77,8 @@ class Backlog:
 
     def add(self, mail: Mail) -> None:
         """Put a message behind all others."""
-        mail.number = next(self._numbers)
-        self.mails[mail.id] = self._lanes.setdefault(mail.sender, _Lane()).waiting[mail.id] = mail
+        mail.number, mail.lane = next(self._numbers), mail.lane or mail.sender
+        self.mails[mail.id] = self._lanes.setdefault(mail.lane, _Lane()).waiting[mail.id] = mail
         self.bytes += mail.size
         self._first_expiry = min(self._first_expiry, mail.expires)
 
@@ -85,25 +86,25 @@ class Backlog:
         """Forget a message."""
         del self.mails[mail.id]
         self.bytes -= mail.size
-        lane = self._lanes[mail.sender]
+        lane = self._lanes[mail.lane]
         if lane.passed.pop(mail.id, None) is None:
             if next(iter(lane.waiting)) == mail.id:
                 lane.is_held, lane.turn = False, 0
             del lane.waiting[mail.id]
         if not (lane.waiting or lane.passed):
-            del self._lanes[mail.sender]
+            del self._lanes[mail.lane]
 
     def next(self, now: float, busy: Container[str] = ()) -> Mail | None:
-        """Return the message to deliver, but none of a `busy` sender. Else there may be one at `next_round`."""
+        """Return the message to deliver, but none of a `busy` lane. Else there may be one at `next_round`."""
         for lane in self._lanes.values():
             lane.schedule(now)
-        lanes = (lane for sender, lane in self._lanes.items() if sender not in busy)
+        lanes = (lane for name, lane in self._lanes.items() if name not in busy)
         heads = [(max(head.number, lane.turn), head) for lane in lanes if (head := lane.head)]
         return min(heads, key=lambda each: each[0])[1] if heads else None
 
-    def waiting_from(self, sender: str) -> Iterable[Mail]:
-        """Return a sender's messages in order, without those that this round has passed over."""
-        return self._lanes[sender].waiting.values() if sender in self._lanes else ()
+    def waiting_from(self, lane: str) -> Iterable[Mail]:
+        """Return a lane's messages in order, without those that this round has passed over."""
+        return self._lanes[lane].waiting.values() if lane in self._lanes else ()
 
     @property
     def next_round(self) -> float:
@@ -112,7 +113,7 @@ class Backlog:
 
     def failed(self, mail: Mail, now: float, *, has_handler: bool) -> None:
         """Keep a message for the next round. One without a handler holds nothing back."""
-        lane = self._lanes[mail.sender]
+        lane = self._lanes[mail.lane]
         mail.is_stuck, lane.turn = True, next(self._numbers)
         if has_handler and mail.failing_since == math.inf:
             mail.failing_since, lane.rounds = now, 0

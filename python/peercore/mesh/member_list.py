@@ -137,6 +137,16 @@ class MemberList(Mapping[str, Member]):
         """Return whether a peer was removed, or its admission has become void."""
         return self._roster.is_removed(peer_id)
 
+    def is_past_run(self, member: Member) -> bool:
+        """Return whether a member has left, and its ticket hands its name on to a run with another key.
+
+        :meta private:
+        """
+        admission = self._roster.members.get(member.peer_id) if member.status == "left" else None
+        if admission is None or admission.invitation is None or member is self.own:
+            return False
+        return admission.holder != member.peer_id and admission.invitation.uses != 1
+
     def understands(self, peer_id: str, feature: str) -> bool:
         """Return whether a node's last record lists something of `UNDERSTOOD`.
 

@@ -396,7 +396,7 @@ class Mesh(Participant):
             The payload is too large, or cannot be encoded.
         ConnectionError
             This member has no folder, and neither the receiver nor a hub has confirmed the message. The message may
-            still arrive.
+            still arrive. Or runs without a folder share the name, and the last of them has left.
         """
         await self.mail.send(name, message_type, payload)
 

@@ -25,6 +25,7 @@ from peercore.mesh.errors import InvalidTicket
 from peercore.mesh.folder import Folder
 from peercore.mesh.guard import Guard
 from peercore.mesh.knocking import Knocker
+from peercore.mesh.mail.retirement import warning_about_mail_at
 from peercore.mesh.member_list import REMOVED, SECTION, UNDERSTOOD, Member, MemberList, logger
 from peercore.mesh.names import check_name, host_name
 from peercore.mesh.roster import Roster
@@ -431,6 +432,7 @@ class Participant:
         roster.check_admin(self._own_id, "remove a member")
         # The others may know of a clash that moves the name, but the caller means the member that it has seen.
         seen = [peer_id for peer_id, each in roster.names.items() if each == name]
+        warning = await warning_about_mail_at(self.node, self.members.get(name))
         await self._catch_up()
         runs = self._runs_of(name, seen)
         is_of_runs = all(roster.members[each].holder != each for each in runs)
@@ -445,6 +447,8 @@ class Participant:
             removals.append(roster.sign_end_of_runs(self._folder.identity, named, known, runs))
         if removals:
             await self._enact(removals)
+        if warning:
+            logger.warning("%s", warning)
 
     def _runs_of(self, name: str, seen: list[str]) -> list[str]:
         """Return the peer ids to remove for a name, of which runs without a folder can have several."""

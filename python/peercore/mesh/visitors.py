@@ -1,7 +1,7 @@
 """The admissions of members without a folder that still matter, kept in this member's folder.
 
 The roster has them only in memory, and only while their members are there. A revocation that does not list one makes it
-void. So an admin keeps those that it knows over a restart, and a hub keeps those whose mail it holds.
+void. So an admin keeps those that it knows over a restart, and a holder of mail its senders and receivers.
 """
 
 from __future__ import annotations
@@ -33,11 +33,11 @@ async def stored_visitors(folder: Folder) -> dict[str, tuple[list[Admission], bo
 
 
 class Visitors(Protocol):
-    """Keeps the folder up to date. `senders` returns those whose mail this member holds."""
+    """Keeps the folder up to date. `correspondents` returns those from or for whom this member holds mail."""
 
     def __init__(self, node: Node, roster: Roster, members: MemberList, folder: Folder) -> None:
         super().__init__(node)
-        self.senders: Callable[[], Iterable[str] | None] = lambda: None  # None: that is changing just now
+        self.correspondents: Callable[[], Iterable[str] | None] = lambda: None  # None: that is changing just now
         self._roster, self._members, self._folder = roster, members, folder
         self._kept: dict[str, tuple[list[Admission], bool]] = {}
         self._awaited_until: dict[str, float] = {}
@@ -71,6 +71,11 @@ class Visitors(Protocol):
             await self._folder.set_visitors(rows)
             self._kept |= new
 
+    def name_of(self, peer_id: str) -> str | None:
+        """Return the name under which a member without a folder has joined, if it is there or kept."""
+        admission = self._kept[peer_id][0][-1] if peer_id in self._kept else self._roster.members.get(peer_id)
+        return admission.name if admission and not admission.is_lasting else None
+
     async def _save(self) -> None:
         if self._members.own.is_admin:
             with suppress(OSError):  # the next tick tries again
@@ -80,7 +85,7 @@ class Visitors(Protocol):
         now, present = clock.monotonic(), self._roster.without_folder
         self._awaited_until = {key: end for key, end in self._awaited_until.items() if end > now and key not in present}
         gone = self._kept.keys() - present - self._awaited_until.keys()
-        if gone and (senders := self.senders()) is not None and (gone := gone.difference(senders)):
+        if gone and (needed := self.correspondents()) is not None and (gone := gone.difference(needed)):
             for peer_id in gone:
                 del self._kept[peer_id]
             with suppress(OSError):  # the next run deletes them

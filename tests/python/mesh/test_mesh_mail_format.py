@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from peercore import Identity
+from peercore.mesh.mail.crashes import Crashes
 from peercore.mesh.mail.letter import Letter, Serial, open_letter
 from peercore.mesh.mail.store import Store
 from peercore.sealing import seal, unseal
@@ -31,6 +32,14 @@ async def test_the_kept_samples_open(tmp_path, files):
         assert not store.is_handled(ANN.peer_id, LETTER.serial._replace(number=8))
         await store.close()
         assert sorted(path.name for path in tmp_path.iterdir()) == ["handled.cbor", "mail.db"]
+
+
+def test_the_kept_count_of_crashes_is_read_and_a_damaged_one_is_empty(tmp_path):
+    sample, crashes = (SAMPLES / "version_1/crashes.cbor").read_bytes(), Crashes(tmp_path)
+    for length in range(len(sample) + 1):
+        (tmp_path / "crashes.cbor").write_bytes(sample[:length])
+        crashes.open(lambda key: False)
+        assert crashes.counts == ({LETTER.serial.message_id(ANN.peer_id): 1} if length == len(sample) else {})
 
 
 def test_only_its_receiver_can_read_a_letter_and_it_cannot_pass_it_on():

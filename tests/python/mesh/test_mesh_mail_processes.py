@@ -20,6 +20,7 @@ def note(number):
 async def main(folder, ticket, role):
     mesh = Mesh(folder, join=ticket, listen="tcp://127.0.0.1:0", hub=role == "hub")
     mesh.on("note", lambda message: note(message.payload))
+    mesh.on("exit", lambda message: sys.exit(3))
     async with mesh:
         for number in itertools.count() if role == "sender" else ():
             await mesh.send("server", "note", number)
@@ -36,12 +37,15 @@ class Child:
     def __init__(self, server, root):
         self.server, self.root, self.process = server, root, None
 
-    async def start(self, role):
+    async def spawn(self, role):
         arguments = self.root / "child", await self.server.invite("child"), role
         with (self.root / "output").open("a") as output:
             self.process = await asyncio.create_subprocess_exec(
                 sys.executable, "-c", PROGRAM, *arguments, stdout=output
             )
+
+    async def start(self, role):
+        await self.spawn(role)
         await until(lambda: "child" in self.server.members and self.server.members["child"].is_living)
 
     async def kill(self):
@@ -71,6 +75,15 @@ async def test_a_receiver_that_freezes_and_is_killed_repeats_at_most_one_message
     await until(lambda: 99 in child.numbers())
     assert [number for number, _ in itertools.groupby(child.numbers())] == list(range(100))
     assert len(child.numbers()) <= 101
+
+
+async def test_a_message_whose_handler_exits_is_skipped_after_five_runs(child):
+    await child.start("receiver")
+    await asyncio.gather(child.server.send("child", "exit"), child.server.send("child", "note", 1))
+    for _ in range(5):
+        assert await asyncio.wait_for(child.process.wait(), 60) == 3
+        await child.spawn("receiver")
+    await until(lambda: child.numbers() == [1])
 
 
 async def test_a_killed_sender_loses_nothing_that_was_acknowledged(child):

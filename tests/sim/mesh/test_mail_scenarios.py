@@ -9,7 +9,7 @@ import pytest
 
 from peercore import cbor
 from peercore.errors import MessageTooLarge, NodeClosed, UnknownPeer
-from peercore.mesh.mail import mail, route
+from peercore.mesh.mail import channel, mail, route
 from peercore.mesh.mail.letter import BATCH_TYPE
 from peercore.mesh.wake import sleeper
 from peercore.mesh.wake.subscription import REQUEST_TYPE
@@ -269,6 +269,15 @@ async def test_no_send_waits_for_a_later_handler(team, size):
 
 
 @simulated
+async def test_a_send_waits_for_its_handler_although_a_skipped_message_takes_it_to_a_hub(team):
+    hub, ben = await pair(team, "hub", hub=True)
+    ann = await team.join(hub, "ann")
+    ben.on("note", lambda message: asyncio.sleep(1))
+    await asyncio.gather(ann.send("ben", "unknown"), ann.send("ben", "note"))
+    assert count(ben, "received") == 1
+
+
+@simulated
 async def test_a_long_burst_is_not_stored_while_it_moves(team):
     ann = await team.start("ann", create=True)
     (await team.join(ann, "bob")).on("note", lambda message: asyncio.sleep(0.01))
@@ -279,7 +288,8 @@ async def test_a_long_burst_is_not_stored_while_it_moves(team):
 
 @pytest.mark.parametrize("through_hub", [False, True])
 @simulated
-async def test_a_kill_within_a_batch_repeats_only_the_running_message(team, through_hub):
+async def test_a_kill_within_a_batch_repeats_only_the_running_message(team, monkeypatch, through_hub):
+    monkeypatch.setattr(channel, "_FIRST_BATCH_BYTES", 1 << 20)
     ann, got = await team.join(await hub_and_absent_bob(team), "ann"), []
 
     async def handle(message):

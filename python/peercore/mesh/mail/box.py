@@ -5,12 +5,13 @@ from __future__ import annotations
 import asyncio
 import math
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from itertools import takewhile
 from typing import Literal
 
 from peercore.base import clock
+from peercore.base.log_throttle import LogThrottle
 from peercore.base.logs import get_logger
 from peercore.mailbox.backlog import Backlog
 from peercore.mailbox.backlog import Mail as Held
@@ -21,13 +22,22 @@ from peercore.mesh.mail.store import Store, is_full
 logger = get_logger("peercore.mesh")
 
 End = Literal["delivered", "dropped", "expired", "dead", "purged"]
+_CAUSES = {
+    "expired": "mail for a member without a folder expires after an hour",
+    "dead": "the row in mail.db holds no envelope",
+    "purged": "the row in mail.db was deleted",
+}
 
 
 class Box:
-    """`counts` is added to: each letter once as `stored` or `found`, and once under its end."""
+    """`counts` is added to: each letter once as `stored` or `found`, and once under its end.
 
-    def __init__(self, store: Store, receiver: str, counts: Counter[str]) -> None:
-        self.backlog = Backlog()
+    `lane_of` returns the backlog's lane for a sender. `name` is the receiver's last known name, or else its peer id.
+    """
+
+    def __init__(self, store: Store, receiver: str, counts: Counter[str], lane_of: Callable[[str], str] = str) -> None:
+        self.backlog, self.name, self._lane_of = Backlog(), receiver, lane_of
+        self._losses, self._throttle = Counter[str](), LogThrottle(3, 60.0)  # by cause, until they are logged
         self._store, self._receiver, self._counts = store, receiver, counts
         self._rows: dict[str, int] = {}  # by the letter's id
         self._lock = asyncio.Lock()  # held from the check of the quota until the letter counts towards it
@@ -75,17 +85,23 @@ class Box:
                 self.end(held, "purged" if sealed is None else "dead")
         return found
 
-    def end(self, held: Held, end: End) -> None:
+    def end(self, held: Held, end: End, cause: str = "") -> None:
         """Take a letter out of the backlog, if it is there. Its row follows with the store's next `flush`."""
         if self.backlog.mails.get(held.id) is not held:
             return
         self.backlog.remove(held)
         self._store.end(self._rows.pop(held.id), "its row holds no envelope" if end == "dead" else None)
         self._counts[end] += 1
-        if end == "dead":
-            logger.warning("Message %r for %s is a dead letter: its row holds no envelope", held.id, self._receiver)
-        elif end == "expired" and held.is_stuck:
-            logger.warning("Message %r for %s has expired: no handler took it", held.id, self._receiver)
+        if cause := cause or _CAUSES.get(end, ""):
+            if not self._losses and self._throttle.admit() is not None:
+                asyncio.get_running_loop().call_soon(self.log_losses)
+            self._losses[cause] += 1
+
+    def log_losses(self) -> None:
+        """Log the letters that were given up since the last call. A steady loss waits for its owner to call this."""
+        for cause, count in self._losses.items():
+            logger.warning("Dropped %d of the messages for %s: %s", count, self.name, cause)
+        self._losses.clear()
 
     def expire(self) -> None:
         """End the letters whose time is over."""
@@ -94,7 +110,7 @@ class Box:
 
     def _hold(self, held: Held, number: int) -> None:
         assert number > next(reversed(self._rows.values()), 0), "a restart must find the letters in the same order"
-        self._rows[held.id] = number
+        self._rows[held.id], held.lane = number, self._lane_of(held.sender)
         self.backlog.add(held)
         assert len(self._rows) == len(self.backlog.mails)
 

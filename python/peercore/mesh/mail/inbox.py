@@ -16,8 +16,10 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import math
 from collections import Counter
 from collections.abc import Callable
+from contextlib import suppress
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from functools import partial
@@ -31,7 +33,9 @@ from peercore.base.eager_task import start_eagerly
 from peercore.base.log_throttle import LogThrottle
 from peercore.base.logs import get_logger
 from peercore.base.loop_thread import user_errors
+from peercore.base.waiting import poll_until
 from peercore.mailbox.envelope import MailMessage
+from peercore.mesh.mail.crashes import ALONE_AFTER, FILE, MAX_CRASHES, Crashes
 from peercore.mesh.mail.letter import Letter, Serial, open_letter
 from peercore.mesh.mail.order import EPOCH_BYTES
 from peercore.node.handlers import DEFAULT_TYPE, Handler
@@ -52,6 +56,13 @@ _HANDLER: ContextVar[asyncio.Task[Any] | None] = ContextVar("mail handler", defa
 def is_in_handler() -> bool:
     """Return whether the caller is a running handler, or a task that one has started."""
     return (task := _HANDLER.get()) is not None and not task.done()
+
+
+def _id_of(sender: str, item: Any) -> str:
+    """Return the id that an item of an offer claims, or "" if it is malformed."""
+    with suppress(LookupError, TypeError, ValueError):
+        return (item.serial if isinstance(item, Letter) else Serial.read(item[0])).message_id(sender)
+    return ""
 
 
 @dataclass(eq=False)
@@ -75,7 +86,9 @@ class _Batch:
 class Inbox:
     """Handles each sender's letters one at a time. The store notes which were handled."""
 
-    def __init__(self, protocol: Protocol, members: MemberList, store: Store, counts: Counter[str]) -> None:
+    def __init__(
+        self, protocol: Protocol, members: MemberList, store: Store, crashes: Crashes, counts: Counter[str]
+    ) -> None:
         self._protocol, self._members, self._store, self._counts = protocol, members, store, counts
         self.on_success: Callable[[str], object] = lambda peer_id: None  # gets the other end of each message
         self._handlers: dict[str, Handler] = {}
@@ -84,12 +97,15 @@ class Inbox:
         self._batches: dict[_Batch, tuple[asyncio.Task[Any], asyncio.Future[Any]]] = {}  # with task and response
         self._running: dict[str, tuple[asyncio.Task[Any] | None, _Batch]] = {}  # each sender's handler, and its batch
         self._gate = protocol.node._gate
+        self._crashes, self._named = crashes, set[str]()  # the skipped letters that this run has logged
+        self._is_one_alone: Callable[[], bool] = bool
         self._is_open = False
         self._throttle = LogThrottle(10, 60.0)
 
     def open(self) -> None:
         """Take letters. The store must be open, or a repeat would pass for a new letter."""
-        self._is_open = True
+        self._crashes.open(lambda key: self._store.is_handled(key.partition(".")[0], Serial.of(key)))
+        self._is_open, self._named, self.epoch = True, set(), randomness.token(EPOCH_BYTES)
 
     def running(self) -> list[asyncio.Task[Any]]:
         """Return the tasks of the running handlers."""
@@ -106,6 +122,8 @@ class Inbox:
             self._batches[batch][1].cancel()
         if tasks := [task for batch, (task, _) in self._batches.items() if batch.sender not in self._running]:
             await asyncio.wait(tasks)
+        if not self._running:  # a handler that stops the mesh may go on to end the process
+            self._crashes.close()
 
     def assign(self, message_type: str, handler: Handler) -> None:
         """Set the handler of a type."""
@@ -148,6 +166,8 @@ class Inbox:
                 await asyncio.wait([earlier])
             pause_at = clock.monotonic() + _SLICE_S
             for item in items:
+                if self._crashes.counts:
+                    await self._wait_for_turn(batch, item)
                 if batch.is_given_up or not (self._is_open and self._gate.takes_more) or self._members.own.is_removed:
                     return ["invalid", "the receiver is stopping, or has a newer offer"]
                 if batch.skipped_in not in (None, self.epoch):
@@ -160,6 +180,24 @@ class Inbox:
                     await asyncio.sleep(0)
                     pause_at = clock.monotonic() + _SLICE_S
         return None
+
+    async def _wait_for_turn(self, batch: _Batch, item: Any) -> None:
+        """Let a letter that has met several crashes run alone, so that the next one is blamed on no other letter."""
+
+        def is_alone() -> bool:
+            return batch in self._batches and len(batch.verdicts) == place and clock.monotonic() < end
+
+        async def wait_while(condition: Callable[[], object], timeout: float) -> None:
+            if condition():
+                batch.confirm()
+                await poll_until(lambda: not (condition() and self._is_open), timeout)
+
+        await wait_while(lambda: self._is_one_alone(), math.inf)
+        if ALONE_AFTER <= self._crashes.counts.get(_id_of(batch.sender, item), 0) < MAX_CRASHES:
+            self._is_one_alone, place, end = is_alone, len(batch.verdicts), math.inf
+            await wait_while(lambda: self._running, _SLOW_HANDLER_S)
+            self._crashes.take_back(self._crashes.running)
+            end = clock.monotonic() + _SLOW_HANDLER_S
 
     def _take(self, batch: _Batch, item: Any) -> Any:
         """Return the verdict on a letter, or the task of a handler that has yet to end."""
@@ -178,13 +216,19 @@ class Inbox:
             self._counts["dropped"] += 1
             return ["refused", "its sender is no member"]
         if (handler := self._handlers.get(letter.type) or self._handlers.get(DEFAULT_TYPE)) is None:
-            self._counts["unhandled"] += 1
             self._protocol.call_later(_GRACE_PERIOD_S, partial(self._warn_if_unhandled, letter.type))
-            batch.skipped_in = self.epoch  # after a new handler, no later letter of the batch may overtake this one
-            return ["skip", self.epoch]
+            return self._skip(batch)
         message = MailMessage(name, letter.type, payload, letter.serial.message_id(sender))
+        if self._crashes.counts and self._crashes.counts.get(message.id, 0) >= MAX_CRASHES:
+            self._name_once(message)
+            return self._skip(batch)
         task = start_eagerly(self._handle(batch, letter.serial, handler, message))
         return task.result() if task.done() else task
+
+    def _skip(self, batch: _Batch) -> list[Any]:
+        self._counts["unhandled"] += 1
+        batch.skipped_in = self.epoch  # after a new handler, no later letter of the batch may overtake this one
+        return ["skip", self.epoch]
 
     def _open(self, batch: _Batch, item: Any) -> Letter | None:
         """Return a letter, or None for a repeat. Raises ValueError."""
@@ -218,6 +262,7 @@ class Inbox:
         assert sender not in self._running, "the letters of one sender are handled one at a time"
         _HANDLER.set(task := asyncio.current_task())
         self._running[sender] = task, batch
+        self._crashes.before_handler(sender, message.id)
         try:
             try:
                 if (result := handler(message)) is not None and inspect.isawaitable(result):
@@ -235,6 +280,11 @@ class Inbox:
             self.on_success(sender)
             if not self._store.note_received(sender, serial):
                 await self._store.flush()
+            if self._crashes.counts:
+                self._crashes.after_handler(message.id, None)
+        except BaseException as error:
+            self._crashes.after_handler(message.id, error)
+            raise
         finally:
             del self._running[sender]
         return True
@@ -251,6 +301,17 @@ class Inbox:
         self._counts["invalid"] += 1
         self._warn("A message that %s has delivered is refused: %s", holder, error)
         return ["refused", str(error)]
+
+    def _name_once(self, message: MailMessage) -> None:
+        if message.id not in self._named:
+            self._named.add(message.id)
+            logger.error(
+                "The handler of %.500r has ended the process %d times, so the message is skipped. "
+                "To try it again, stop this member and delete mail/%s in its folder",
+                message,
+                MAX_CRASHES,
+                FILE,
+            )
 
     def _warn_if_unhandled(self, message_type: str) -> None:
         if self._handlers.keys().isdisjoint((message_type, DEFAULT_TYPE)):

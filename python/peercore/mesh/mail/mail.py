@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from contextlib import suppress
 from functools import partial
 from itertools import takewhile
@@ -20,6 +20,7 @@ from peercore.base.waiting import is_set_within
 from peercore.mailbox.errors import MailboxError, MailboxFull, NotAllowed
 from peercore.mesh.mail.box import Box
 from peercore.mesh.mail.channel import Channel
+from peercore.mesh.mail.crashes import Crashes
 from peercore.mesh.mail.inbox import Inbox
 from peercore.mesh.mail.letter import BATCH_TYPE, MAX_BATCH, PROGRESS_TYPE, REQUEST_TYPE, Serial, check_size
 from peercore.mesh.mail.route import MAX_CHECKED, Holder, Route
@@ -47,6 +48,7 @@ _Handler = TypeVar("_Handler", bound="Handler")
 _NEWS_TIMEOUT_S = 2.0  # for a name that is not listed yet
 _STOP_TIMEOUT_S = 5.0
 _MAINTAIN_S = 5.0
+_BETWEEN_RUNS = "{} has left and has no folder, so its next run could not read the message: send again when it runs"
 _COUNTERS = "sent received repeats unhandled handlers_failed invalid stored found delivered dropped expired dead purged"
 
 
@@ -60,15 +62,14 @@ class Mail(Protocol):
         hubs: Hubs,
         folder: Path | None,
         is_hub: bool,
-        visitors: Visitors | None = None,
+        visitors: Visitors,
     ) -> None:
         super().__init__(node)
         self.members, self.has_disk = member_list, folder is not None
         self._counts = Counter(dict.fromkeys(_COUNTERS.split(), 0))
         self._store, self._visitors, self._is_hub = Store(folder), visitors, is_hub
-        if visitors is not None:
-            visitors.senders = self._senders
-        self.inbox = Inbox(self, member_list, self._store, self._counts)
+        visitors.correspondents = self._correspondents
+        self.inbox = Inbox(self, member_list, self._store, Crashes(folder), self._counts)
         self.on_stored: Callable[[str], object] = lambda receiver: None
         self._writes, channel = TaskGroup(), Channel(self, member_list, self.inbox)
         self._holder = Holder(
@@ -86,8 +87,11 @@ class Mail(Protocol):
         check_text(name=name, message_type=message_type)
         encoded = cbor.encode(payload)
         is_plain = self.running and not self._searches and not self.members.own.is_removed
-        member = (is_plain and self.members.get(name)) or await self.find(name)
-        await self._route(member.peer_id).send(member.public_key, message_type, encoded)
+        if not (is_plain and (member := self.members.get(name)) and member.status != "left"):
+            member = await self.find(name, awaits_run=True)
+        waits = await self._route(member.peer_id).send(member.public_key, message_type, encoded)
+        if waits and self._is_between_runs(name, member):
+            raise ConnectionError(_BETWEEN_RUNS.format(name))
         self._counts["sent"] += 1
         self.inbox.on_success(member.peer_id)
 
@@ -179,25 +183,31 @@ class Mail(Protocol):
         """Complete a write even if the caller is cancelled. A row that no backlog knows would arrive out of order."""
         return await asyncio.shield(self._writes.spawn(write))
 
-    async def find(self, name: str) -> Member:
+    async def find(self, name: str, *, awaits_run: bool = False) -> Member:
         """Return a member, after a short wait if it may only just have joined. Raises as `send` does."""
         self._searches += 1
         try:
-            return await self._find(name)
+            return await self._find(name, awaits_run)
         finally:
             self._searches -= 1
 
-    async def _find(self, name: str) -> Member:
+    async def _find(self, name: str, awaits_run: bool) -> Member:
         end = clock.monotonic() + _NEWS_TIMEOUT_S
         async with self._lookups.setdefault(name, asyncio.Lock()):  # no later send overtakes one that waits here
             while self.running:
                 if self.members.is_removed(self.node.peer_id):
                     raise NotAllowed(REMOVED)
-                if (member := self.members.get(name)) is not None:
+                if (member := self.members.get(name)) and not (awaits_run and self._is_between_runs(name, member)):
                     return member
                 if not await is_set_within(self._news, end - clock.monotonic()):
+                    if member:
+                        raise ConnectionError(_BETWEEN_RUNS.format(name))
                     raise UnknownPeer(f"the mesh has no member {name!r}: mesh.members lists the names")
         raise NodeClosed("the mesh is not running: use `async with Mesh(…)`")
+
+    def _is_between_runs(self, name: str, member: Member) -> bool:
+        """A peer id means one key, which comes back if the same `Mesh` starts again."""
+        return name != member.peer_id and self.members.is_past_run(member)
 
     def _on_member(self, member: Member) -> None:
         self._news.set()
@@ -206,10 +216,15 @@ class Mail(Protocol):
             for route in self._routes.values():
                 route.drop_removed()
                 route.refresh()
+        if member is self.members.own and member.is_removed and (held := self._held()):
+            logger.warning("This member was removed, and cannot deliver the mail that it holds, by receiver: %s", held)
         if member.is_hub:
             self.call_later(0, self._refresh)  # after `hubs` has seen the change
         if member.peer_id in self._routes:
+            self._routes[member.peer_id].box.name = member.name
             self._routes[member.peer_id].refresh()
+        for route in () if member.is_lasting else self._routes.values():
+            route.warn_of_heir()
 
     def _refresh(self) -> None:
         for route in self._routes.values():
@@ -221,18 +236,41 @@ class Mail(Protocol):
                 route.drop_removed()
                 route.refresh()
             route.box.expire()
+            route.box.log_losses()
+            route.warn_of_heir()
             # A write that is under way may be about to add a letter to this route.
             if not (route.box.backlog.mails or self._writes or receiver in self.members):
                 del self._routes[receiver]
         await self._store.maintain()
+        await self._keep_receivers()
 
-    def _senders(self) -> set[str] | None:
-        letters = (held for route in self._routes.values() for held in route.box.backlog.mails.values())
-        return {held.sender for held in letters} if self.running and not self._writes else None
+    async def _keep_receivers(self) -> None:
+        """Let the next run know the names of receivers that the mesh forgets."""
+        with suppress(OSError):
+            await self._visitors.keep(self._receivers() if self.has_disk else ())
+
+    def _receivers(self) -> set[str]:
+        return {receiver for receiver, route in self._routes.items() if route.box.backlog.mails}
+
+    def _correspondents(self) -> set[str] | None:
+        senders = (held.sender for _, held in self._letters())
+        return self._receivers().union(senders) if self.running and not self._writes else None
+
+    def _letters(self) -> Iterator[tuple[str, Held]]:
+        return ((route.box.name, held) for route in self._routes.values() for held in route.box.backlog.mails.values())
+
+    def _held(self) -> dict[str, int]:
+        return dict(Counter(name for name, _ in self._letters()))
+
+    def _lane_of(self, sender: str) -> str:
+        """The runs of one name share a lane, which keeps their letters in order."""
+        return sender if sender == self.node.peer_id else self._visitors.name_of(sender) or sender
 
     def _route(self, receiver: str) -> Route:
         if receiver not in self._routes:
-            self._routes[receiver] = Route(self._holder, receiver, Box(self._store, receiver, self._counts))
+            box, member = Box(self._store, receiver, self._counts, self._lane_of), self.members.get(receiver)
+            box.name = member.name if member else self._visitors.name_of(receiver) or receiver
+            self._routes[receiver] = Route(self._holder, receiver, box)
         return self._routes[receiver]
 
     async def _close_store(self) -> None:
@@ -240,7 +278,10 @@ class Mail(Protocol):
         try:
             if writes := self._writes.others():
                 await asyncio.wait(writes)
+            await self._keep_receivers()
         finally:
+            for route in self._routes.values():
+                route.box.log_losses()
             self._routes = {}
             await self._store.close()
 
@@ -266,6 +307,8 @@ class Mail(Protocol):
                 return [[self._state(peer_id, receiver, Serial.read(each))] for each in serials]
             case ["put", str(receiver), serial, bytes(sealed), *_]:
                 return (await self._put(peer_id, receiver, [[serial, sealed]]))[0]
+            case ["held", *_] if (member := self.members.acting(peer_id)) and member.is_admin:
+                return ["held", self._held()]
         return _unknown(request, "offer", "check", "put")
 
     async def _respond_to_batch(self, peer_id: str, request: Any) -> Any:
@@ -301,8 +344,7 @@ class Mail(Protocol):
 
     async def _hold(self, sender: str, receiver: str, letters: list[tuple[Serial, bytes]]) -> list[Held]:
         try:
-            if self._visitors is not None:
-                await self._visitors.keep([sender])
+            await self._visitors.keep([sender])
         except OSError as error:  # its text names the file, which is for the operator only
             logger.warning("Mail of %s cannot be stored: %s", sender, error)
             raise (MailboxFull if is_full(error) else MailboxError)("the hub cannot write to its folder") from error

@@ -39,12 +39,12 @@ class Order:
         self._placed: dict[str, int] = {}  # each hub has them up to this number
 
     def next(self, busy: Container[str] = ()) -> Mail | None:
-        """Return the letter to offer to the receiver, but none of a sender whose offer is under way."""
+        """Return the letter to offer to the receiver, but none of a lane whose offer is under way."""
         return self._backlog.next(_NOW, busy)
 
-    def due_from(self, sender: str) -> Iterable[Mail]:
-        """Return a sender's letters that are to be offered, in order."""
-        return self._backlog.waiting_from(sender)
+    def due_from(self, sender: str, lane: str) -> Iterable[Mail]:
+        """Return the letters of a lane that are to be offered, in order, as far as they are of one sender."""
+        return itertools.takewhile(lambda mail: mail.sender == sender, self._backlog.waiting_from(lane))
 
     def waits(self, mail: Mail) -> bool:
         """Return whether a letter is still held."""

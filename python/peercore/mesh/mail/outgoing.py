@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
@@ -62,7 +62,8 @@ class Outgoing(Generic[_Stored]):
         Returns whether the receiver can be reached, and no stored letter is ahead.
     store
         Stores the first of the letters that it gets, and returns something for each of those. It also gets the times
-        at which their calls stop waiting for the receiver. It raises MailboxError if it stores none.
+        at which their calls stop waiting for the receiver. It returns None for a letter that was handled instead, and
+        raises MailboxError if it stores none.
     """
 
     def __init__(
@@ -73,7 +74,7 @@ class Outgoing(Generic[_Stored]):
         receiver: str,
         timeout: float,
         may_offer: Callable[[], bool],
-        store: Callable[[list[tuple[Serial, bytes]], list[float]], Awaitable[list[_Stored]]],
+        store: Callable[[list[tuple[Serial, bytes]], list[float]], Awaitable[Sequence[_Stored | None]]],
     ) -> None:
         self._protocol, self._channel, self._writes, self._receiver = protocol, channel, writes, receiver
         self._timeout, self._may_offer, self._store = timeout, may_offer, store
@@ -175,7 +176,7 @@ class Outgoing(Generic[_Stored]):
         since, self._heard_at = self._heard_at or clock.monotonic(), None
         overdue_at = [since if each.is_skipped else since + self._timeout for each in batch]
         try:
-            outcomes: list[Any] = await self._store([(q.letter.serial, self._seal(q)) for q in batch], overdue_at)
+            outcomes: Sequence[Any] = await self._store([(q.letter.serial, self._seal(q)) for q in batch], overdue_at)
         except MailboxError as error:
             outcomes = [error]
         assert outcomes, "or the queue would never move"

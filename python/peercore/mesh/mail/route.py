@@ -8,6 +8,7 @@ State      The call waits for                       It goes on
 queued     the earlier calls to move on             with the next batch, which is offered or stored
 unstored   the handler, if no letter is stored      after 3 s without a verdict, after any other response than that
                                                     it is handled, or if the receiver is lost
+over quota the handler, once no stored one is due   if room has come; otherwise it raises, at the latest after 8 s
 stored     the handler                              when the same 3 s are over, or the letter is skipped
 released   a hub to store the letter                after 5 s, or if no hub is willing; with a folder it returns
 diskless   the letters ahead to move on             after 5 s without progress: it withdraws the letter, and raises
@@ -32,6 +33,7 @@ import asyncio
 import itertools
 from collections import ChainMap
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 from weakref import WeakValueDictionary
@@ -41,15 +43,13 @@ from peercore.base.attempts import Attempts
 from peercore.base.log_throttle import LogThrottle
 from peercore.base.logs import get_logger
 from peercore.base.task_group import TaskGroup
-from peercore.base.waiting import is_set_within
+from peercore.base.waiting import is_set_within, poll_until
 from peercore.mailbox.backlog import Mail as Held
 from peercore.mailbox.errors import MailboxError, MailboxFull, NotAllowed
 from peercore.mailbox.server import DEFAULT_MAX_BYTES, DEFAULT_MAX_MESSAGES
 from peercore.mesh.mail.channel import FAILURES, Channel, refusal_in, word_of
 from peercore.mesh.mail.inbox import is_in_handler
-from peercore.mesh.mail.letter import (
-    Serial,
-)
+from peercore.mesh.mail.letter import Serial
 from peercore.mesh.mail.order import Order
 from peercore.mesh.mail.outgoing import Outgoing
 from peercore.mesh.member_list import REMOVED
@@ -99,9 +99,9 @@ class _Send:
     is_settled: bool = False  # the letter is handled, on a hub's disk, or dropped with `error`
     error: Exception | None = None
 
-    async def wait(self, timeout: float, has_hope: Callable[[], bool]) -> None:
+    async def wait(self, timeout: float, has_hope: Callable[[], bool], *, needs_handler: bool = False) -> None:
         end = clock.monotonic() + timeout
-        while not self.is_settled and has_hope() and (left := end - clock.monotonic()) > 0:
+        while (needs_handler or not self.is_settled) and has_hope() and (left := end - clock.monotonic()) > 0:
             self.changed.clear()
             await is_set_within(self.changed, left)
 
@@ -126,17 +126,19 @@ class Route:
         self._is_stalled = False  # the receiver has not responded to the latest offer
         self._progress = 0  # grows whenever a letter gets further
         self._throttle = LogThrottle(3, 60.0)
+        self._has_warned_of_heir = False
 
     def adopt(self, entry: Stored) -> None:
         """Take over a letter that an earlier run has left."""
         self.box.adopt(entry, _PASSING_TTL_S)
 
-    async def send(self, key: bytes, message_type: str, payload: bytes) -> None:
-        """Send an own letter, and wait until it has got as far as it can. Calls keep their order."""
+    async def send(self, key: bytes, message_type: str, payload: bytes) -> bool:
+        """Take an own letter as far as it can get, and return whether it still waits. Calls keep their order."""
         # The handler of an earlier letter may be waiting for the handler that sends this one.
         may_deadlock = is_in_handler() and (bool(self._outgoing) or self._order.next() is not None)
         if call := await self._outgoing.add(key, message_type, payload, self._members.proof, hurries=may_deadlock):
             await self._follow(call, may_deadlock)
+        return call is not None and self._order.waits(call.held)
 
     async def store(self, sender: str, letters: Sequence[tuple[Serial, bytes]]) -> list[Held]:
         """Put the first letters behind the others, as many as fit. Raises MailboxFull and MailboxError for none."""
@@ -179,11 +181,21 @@ class Route:
             if removal := removals[held.sender]:
                 self._end(held, removal)
 
+    def warn_of_heir(self) -> None:
+        """Warn once if the letters are sealed for a run that has gone, and another key has its name."""
+        if self._has_warned_of_heir or not self.box.backlog.mails:
+            return
+        run, heir = self._members.get(self._receiver), self._members.get(self.box.name)
+        if heir is not None and heir is not run and (run is None or run.status != "alive"):
+            self._has_warned_of_heir = True
+            text = "Mail for %s is probably lost, because a run with another key has that name now. Messages: %d"
+            logger.warning(text, self.box.name, len(self.box.backlog.mails))
+
     def _removal_of(self, sender: str) -> Exception | None:
         """Return why a sender's letters can never arrive."""
         if self._members.is_removed(sender):
             return (
-                NotAllowed(REMOVED) if sender == self._own_id else UnknownPeer("its sender was removed from the mesh")
+                NotAllowed(REMOVED) if sender == self._own_id else UnknownPeer("the sender was removed from the mesh")
             )
         if self._members.is_removed(self._receiver):
             return UnknownPeer("the message's receiver was removed from the mesh")
@@ -250,49 +262,82 @@ class Route:
             call.changed.set()
 
     def _end(self, held: Held, error: Exception | None = None) -> None:
-        if error is not None:
-            self._warn("is dropped", error)
-        elif held.sender != self._own_id:  # the sender asks later, so that it can delete its copy
+        if error is None and held.sender != self._own_id:  # the sender asks later, so that it can delete its copy
             self._holder.store.note_handled(held.sender, Serial.of(held.id))
-        self.box.end(held, "delivered" if error is None else "dropped")
+        self.box.end(held, "delivered" if error is None else "dropped", str(error or ""))
         self._settle(held, error)
-
-    def _name(self) -> str:
-        return self._receiver if (member := self._members.get(self._receiver)) is None else member.name
 
     def _warn(self, event: str, error: Exception) -> None:
         if self._throttle.admit() is not None:
-            logger.warning("Mail for %s %s: %.300r", self._name(), event, error)
+            logger.warning("Mail for %s %s: %.300r", self.box.name, event, error)
 
     # -- own letters
 
     def _is_clear(self) -> bool:
         return not self.box.backlog.mails and self._is_reachable()
 
-    async def _keep(self, letters: list[tuple[Serial, bytes]], overdue_at: list[float]) -> list[_Send]:
-        calls = list(map(_Send, await self._store_own(letters), overdue_at))
+    async def _keep(self, letters: list[tuple[Serial, bytes]], overdue_at: list[float]) -> Sequence[_Send | None]:
+        try:
+            held = await self.store(self._own_id, letters)
+        except MailboxFull:
+            if await self._offer_past_skipped(*letters[0]):
+                return [None]
+            await self._ask_hubs_again()
+            held = await self.store(self._own_id, letters)
+        calls = list(map(_Send, held, overdue_at))
         self._sends.update((call.held.id, call) for call in calls)
         if self._removal_of(self._own_id):  # it has come while they were stored
             self.drop_removed()
         return calls
 
-    async def _store_own(self, letters: list[tuple[Serial, bytes]]) -> list[Held]:
-        try:
-            return await self.store(self._own_id, letters)
-        except MailboxFull:  # perhaps of copies that the hubs have delivered since
-            hubs = self._hubs()
-            for hub in hubs:
-                self._forget(hub)
-            self._release()
-            if checks := [self._tasks[hub] for hub in hubs if hub in self._tasks]:
-                await asyncio.wait(checks, timeout=_HUB_TIMEOUT_S)
-            return await self.store(self._own_id, letters)
+    async def _offer_past_skipped(self, serial: Serial, sealed: bytes) -> bool:
+        """Offer a letter for which there is no room, once no stored one is due. Return whether it is handled."""
+
+        def is_only_way() -> bool:
+            return self._is_reachable() and 0 < count <= len(backlog.mails)
+
+        async def offer(skipped_in: bytes | None) -> bool:
+            """Return whether new handlers have made the stored letters due again."""
+            with suppress(*FAILURES):
+                items, take = [[bytes(serial), sealed]], lambda _, new: verdicts.extend(new)
+                self._on_ending(await self._channel.offer(self._receiver, skipped_in, own_id, items, take), skipped_in)
+                return not verdicts
+            return False
+
+        backlog, own_id, verdicts = self.box.backlog, self._own_id, list[Any]()
+        count = len(backlog.mails)
+        while True:
+            await poll_until(lambda: not (is_only_way() and backlog.waiting_from(own_id)))
+            if not is_only_way():
+                return False
+            task = self._protocol.spawn(offer(self._order.skipped_in))
+            await asyncio.wait([task], timeout=_RECEIVER_TIMEOUT_S + _HUB_TIMEOUT_S)
+            if task.cancel():  # or each call behind this one would wait as long
+                self._stall()
+            if not task.done() or task.cancelled() or not task.result():
+                return verdicts == [True]
+            self._advance()
+
+    async def _ask_hubs_again(self) -> None:
+        """Free the quota of the copies that the hubs have delivered since. A receiver in reach tells that itself."""
+        if self._is_reachable():
+            return
+        for hub in (hubs := self._hubs()):
+            self._forget(hub)
+        self._release()
+        if checks := [self._tasks[hub] for hub in hubs if hub in self._tasks]:
+            await asyncio.wait(checks, timeout=_HUB_TIMEOUT_S)
 
     async def _follow(self, call: _Send, may_deadlock: bool) -> None:
         """Wait until a stored letter has got as far as it can."""
+
+        def may_be_handled() -> bool:
+            return self._order.waits(held) and self._is_reachable() and not held.is_stuck
+
         held = call.held
         if not (may_deadlock and self._holder.has_disk and self._is_reachable()):
-            await call.wait(call.overdue_at - clock.monotonic(), lambda: self._is_reachable() and not held.is_stuck)
+            # A hub may get the letter sooner, along with one that is skipped.
+            await call.wait(call.overdue_at - clock.monotonic(), may_be_handled, needs_handler=True)
             if not call.is_settled:
                 if not self._order.is_released(held):
                     self._release()
@@ -317,7 +362,7 @@ class Route:
                 if isinstance(refusal, MailboxFull):
                     raise MailboxFull(str(refusal))
             raise ConnectionError(
-                f"neither {self._name()} nor a hub has taken the message, and a Mesh without a folder cannot keep it"
+                f"neither {self.box.name} nor a hub has taken the message, and a Mesh without a folder cannot keep it"
                 + ("; if two handlers wait for each other, send from a task of its own" if is_in_handler() else "")
             )
 
@@ -351,23 +396,23 @@ class Route:
             self._on_ending(response or [], self._order.skipped_in)
 
     async def _offer_due(self, on_success: Callable[[], object]) -> None:
-        """Offer each sender's letters, the oldest first. A sender that takes long is not waited for."""
+        """Offer each lane's letters, the oldest first. A lane that takes long is not waited for."""
         lanes: dict[str, asyncio.Task[Exception | None]] = {}
-        failures: dict[str, Exception] = {}  # of single senders, as when a handler is cancelled
+        failures: dict[str, Exception] = {}  # of single lanes, as when a handler is cancelled
         asked_at = clock.monotonic()
         try:
             while (held := self._order.next(ChainMap[str, Any](lanes, failures))) or lanes:
                 if held and len(lanes) < _MAX_LANES:
-                    lanes[held.sender] = self._protocol.spawn(self._offer_batch(held.sender))
+                    lanes[held.lane] = self._protocol.spawn(self._offer_batch(held.sender, held.lane))
                 elif self._order.skipped_in is not None and clock.monotonic() > asked_at + _MAX_RETRY_S:
                     await self._ask_for_handlers()
                     asked_at = clock.monotonic()
                 await asyncio.wait(lanes.values(), timeout=_HEAD_START_S, return_when=asyncio.FIRST_COMPLETED)
-                for sender in [sender for sender, task in lanes.items() if task.done()]:
-                    if (error := lanes.pop(sender).result()) is None:
+                for lane in [lane for lane, task in lanes.items() if task.done()]:
+                    if (error := lanes.pop(lane).result()) is None:
                         on_success()
                     elif isinstance(error, RequestFailed):
-                        failures[sender] = error
+                        failures[lane] = error
                     else:
                         raise error
             if failures:
@@ -376,7 +421,7 @@ class Route:
             for task in lanes.values():
                 task.cancel()
 
-    async def _offer_batch(self, sender: str) -> Exception | None:
+    async def _offer_batch(self, sender: str, lane: str) -> Exception | None:
         """Return the failure, if any."""
         if self._members.is_removed(sender):
             self.drop_removed()
@@ -397,7 +442,8 @@ class Route:
             timer = self._protocol.call_later(_RECEIVER_TIMEOUT_S, self._stall) if sender == self._own_id else None
 
         # The letters and the epoch must be of the same moment, or one that was passed over could be overtaken.
-        due, skipped_in = self._channel.batch_for(self._receiver, self._order.due_from(sender)), self._order.skipped_in
+        due = self._channel.batch_for(self._receiver, self._order.due_from(sender, lane))
+        skipped_in = self._order.skipped_in
         try:
             if letters := await self.box.read(due):
                 restart_timer()
@@ -416,7 +462,7 @@ class Route:
         if verdict is True:
             self._end(held)
         elif verdict[0] == "refused":
-            self._end(held, MailboxError(f"{self._name()} has refused the message: {verdict[1][:300]!r}"))
+            self._end(held, MailboxError(f"{self.box.name} has refused the message: {verdict[1][:300]!r}"))
         else:
             self._order.skip(held, verdict[1])
             if not self._order.is_released(held):

@@ -1,0 +1,177 @@
+"""Mail that cannot be handled or cannot arrive holds up no other mail, and leaves a line in a log."""
+
+import asyncio
+
+import pytest
+
+from peercore.errors import MailboxFull
+from peercore.mesh.mail import route
+from tests.sim.mesh.scenario import simulated, until
+from tests.sim.mesh.test_mail_scenarios import collect, count, hub_and_absent_bob, pair, sees, send_all
+
+
+def lines(team, who, words):
+    return [line for line in team.logged(who) if words in line]
+
+
+async def start_bob(team, runs, **seconds):
+    """Give each type a handler that notes its run, and takes so long."""
+    bob = team.make("bob")
+    for kind in seconds:
+        bob.on(kind, lambda message: runs.append(message.type) or asyncio.sleep(seconds[message.type]))
+    await bob.start()
+    return bob
+
+
+@pytest.mark.parametrize(("slow_s", "loses_power"), [(10, False), (10, True), (200, False)])
+@simulated
+async def test_a_deadly_message_is_skipped_until_its_count_is_deleted(team, slow_s, loses_power):
+    hub, runs = await hub_and_absent_bob(team), []
+    await (ann := await team.join(hub, "ann")).send("bob", "slow")
+    await hub.send("bob", "deadly")
+    await hub.send("bob", "note")
+    for number in range(6):
+        await start_bob(team, runs, slow=slow_s, deadly=5, note=0)
+        await until(lambda number=number: runs.count("deadly") > number, within=150)
+        await asyncio.sleep(1)
+        await team.kill("bob", loses_power=loses_power)
+        runs[:] = [each for each in runs if each != "note"]  # the code of a killed member runs on for a moment
+    for starts in (1, 2):
+        bob = await start_bob(team, runs, slow=slow_s, deadly=5, note=0)
+        await bob.catch_up(300)
+        await until(lambda: not count(ann))
+        assert (runs.count("deadly"), runs.count("note"), count(hub)) == (6, 1, 1)
+        assert ["type='deadly'" in each for each in lines(team, bob, "has ended the process")] == [True] * starts
+        await bob.stop()
+    (team.folder(bob) / "mail/crashes.cbor").unlink()
+    await bob.start()
+    await until(lambda: not count(hub))
+
+
+@simulated
+async def test_a_cancellation_at_a_stop_is_no_crash(team):
+    hub, runs = await hub_and_absent_bob(team), []
+    await hub.send("bob", "slow")
+    for number in range(9):
+        bob = await start_bob(team, runs, slow=50)
+        await until(lambda number=number: len(runs) > number)
+        await (bob.stop() if number else team.kill(bob))
+
+
+@pytest.mark.parametrize("restarted", [None, "ann", "ben"])
+@simulated
+async def test_mail_without_a_handler_fills_the_quota_only_for_its_like(team, monkeypatch, restarted):
+    monkeypatch.setattr(route, "DEFAULT_MAX_MESSAGES", 3)
+    (ann, ben), alarms = await pair(team), []
+    await send_all(ann, "ben", range(3))
+    ann, ben = [await team.restart(each) if each.name == restarted else each for each in (ann, ben)]
+    await sees(ann, "ben")
+    ben.on("alarm", lambda message: alarms.append(len(message.payload)) or asyncio.sleep(4))
+    sends = ann.send("ben", "alarm", b""), ann.send("ben", "note", 3), ann.send("ben", "alarm", bytes(500_000))
+    outcomes = await asyncio.gather(*sends, return_exceptions=True)
+    assert [each and type(each) for each in outcomes] == [None, MailboxFull, None]
+    assert alarms == [0, 500_000]
+    notes = collect(ben)
+    await ann.send("ben", "note", 4)
+    assert notes == [0, 1, 2, 4]
+    await asyncio.gather(*(ann.send("ben", "unknown") for _ in range(3)))
+    ben.on("stuck", lambda message: asyncio.sleep(100))
+    with pytest.raises(MailboxFull):
+        await ann.send("ben", "stuck")
+
+
+@simulated
+async def test_a_send_between_two_runs_of_a_name_raises_unless_the_next_comes_at_once(team):
+    hub = await team.start("hub", create=True, hub=True)
+    cron = await team.start("cron", folder=None, join=await hub.invite("cron", uses=9), grace=1)
+    cron.on("slow", lambda message: asyncio.sleep(10))
+    await sees(hub, "cron")
+    cut_short, _ = await asyncio.gather(hub.send("cron", "slow"), cron.stop(), return_exceptions=True)
+    assert isinstance(cut_short, ConnectionError)
+    with pytest.raises(ConnectionError, match="cron has left"):
+        await hub.send("cron", "note", 1)
+    sending = asyncio.ensure_future(hub.send("cron", "note", 2))
+    got = collect(await team.restart(cron))
+    await sending
+    await until(lambda: got == [2])
+
+
+@pytest.mark.parametrize("pause_s", [0, 200])
+@simulated(limit_s=5000)
+async def test_mail_for_a_crashed_run_is_called_lost_and_keeps_its_hour(team, pause_s):
+    hub = await team.start("hub", create=True, hub=True)
+    await team.start("cron", folder=None, join=await hub.invite("cron", uses=9))
+    await sees(hub, "cron")
+    await team.kill("cron")
+    await send_all(hub, "cron", range(7))
+    await asyncio.sleep(pause_s)
+    if pause_s:  # by now only its folder knows the name of that run
+        hub = await team.restart(hub)
+    assert not lines(team, hub, "probably lost")
+    await (await team.restart("cron")).stop()
+    await asyncio.sleep(5)
+    (warning,) = lines(team, hub, "cron is probably lost")
+    assert warning.endswith(": 7")
+    with team.suspended(hub):
+        await asyncio.sleep(3500 - pause_s)
+    await asyncio.sleep(10)
+    assert count(hub) == 7
+    await until(lambda: lines(team, hub, "Dropped 7 of the messages for cron"), within=100)
+
+
+@simulated
+async def test_the_runs_of_a_name_keep_their_order_at_a_hub_that_restarts(team):
+    hub, got = await hub_and_absent_bob(team), []
+    ticket = await hub.invite("cron", uses=9)
+    for seconds in (3, 2, 1):
+        cron = await team.start("cron", folder=None, join=ticket)
+        await cron.send("bob", "unknown", bytes(20_000))
+        await cron.send("bob", "note", seconds)
+        await cron.stop()
+    await team.restart(hub)
+
+    @(await team.restart("bob")).on("note")
+    async def note(message):
+        got.append(await asyncio.sleep(message.payload, message.payload))
+
+    await until(lambda: got == [3, 2, 1])
+
+
+@pytest.mark.parametrize("name", ["ann", "bob"])
+@simulated
+async def test_mail_of_a_removed_member_is_dropped_and_counted_in_the_log(team, name):
+    hub = await hub_and_absent_bob(team)
+    await send_all(ann := await team.join(hub, "ann"), "bob", range(9))
+    await hub.remove(name)
+    await until(lambda: all(lines(team, each, "Dropped 9 of the messages for bob") for each in (hub, ann)))
+    assert (count(hub), count(hub, "dropped")) == (0, 9)
+
+
+@pytest.mark.parametrize(("waiting", "runs", "words"), [(0, True, None), (2, True, "'ben': 2"), (2, False, "not said")])
+@simulated
+async def test_removing_a_hub_warns_of_its_mail(team, waiting, runs, words):
+    ann, ben = await pair(team)
+    hub = await team.join(ann, "hub", hub=True)
+    await ben.stop()
+    await send_all(await team.join(ann, "job", folder=None), "ben", range(waiting))
+    if not runs:
+        await hub.stop()
+    await ann.remove("hub")
+    assert [words in each for each in lines(team, ann, "removed hub")] == [True] * bool(words)
+    await asyncio.sleep(5)
+    assert len(lines(team, hub, "cannot deliver")) == bool(waiting and runs)
+
+
+@simulated
+async def test_a_former_hub_takes_no_mail_and_delivers_what_it_has(team):
+    ann, ben = await pair(team)
+    hub = await team.join(ann, "hub", hub=True)
+    await ben.stop()
+    await (job := await team.join(ann, "job", folder=None)).send("ben", "note", 1)
+    hub = await team.restart(hub, hub=False)
+    with pytest.raises(ConnectionError):
+        await job.send("ben", "note", 2)
+    await job.stop()
+    got = collect(await team.restart(ben))
+    await until(lambda: not hub.get_stats()["mail_waiting"])
+    assert got == [1]
