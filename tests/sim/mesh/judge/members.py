@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 _STARTED_S, _KILLED_S, _SILENT_S, _HARMLESS_PAUSE_S = 3.0, 1.3, 10.0, 3.0
 _KEPT_S, _FORGOTTEN_S = 29.0, 60.0
-_SCORE_HALF_LIFE_S = 60.0
+SCORE_HALF_LIFE_S = 60.0
 
 
 class View:
@@ -152,5 +152,5 @@ class View:
         if min(before, member.score) == 1 or self._looked_at > now() or other.peer_id not in self._seen:
             return
         if not between(self._app.host, other.host, self._looked_at - _SILENT_S, now(), (*DOWN, *APART, RESET)):
-            left = (1 - before) * 0.5 ** ((now() - self._looked_at) / _SCORE_HALF_LIFE_S)
+            left = (1 - before) * 0.5 ** ((now() - self._looked_at) / SCORE_HALF_LIFE_S)
             yield "score", math.isclose(1 - member.score, left, abs_tol=1e-5)

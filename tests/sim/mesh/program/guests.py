@@ -79,19 +79,23 @@ class Visit:
         self.needed: list[Host] = []
         self._guests: list[Guest] = []
 
-    async def play(self, turn: asyncio.Lock) -> None:
-        """Wait for a good time, and play the script."""
+    async def play_in_team(self, turn: asyncio.Lock) -> None:
+        """Wait for a good time, and `play` with one of the team's admins."""
         program, founder = self.program, self.program.hosts[0]
         await program.until(lambda: not _is_troubled(founder, now()), "the founder is well", float("inf"))
         async with turn:
             admins = [host for host in program.team() if host.seat.is_admin and not _is_troubled(host, now())]
             self.admin, self._begun = self.dice.choice(admins or [founder]), now()
             self.needed = [self.admin]
-            program.world.note(f"visit: {self.name}")
-            with suppress(Over):
-                await self._script(self)
-            for guest in self._guests:
-                await guest.stop()
+            await self.play()
+
+    async def play(self) -> None:
+        """Play the script, and send its guests home."""
+        self.program.world.note(f"visit: {self.name}")
+        with suppress(Over):
+            await self._script(self)
+        for guest in self._guests:
+            await guest.stop()
 
     # -- findings
 
@@ -104,16 +108,19 @@ class Visit:
     def insist(self, rule: str, holds: object, *about: object) -> None:
         """Enter a finding that nothing excuses."""
         lists = [] if holds else [f"{each.name}: {each.mesh.members}" for each in self._guests if each.mesh]
-        self.program.judge.take([(rule, holds, f"in the visit {self.name} at {self.admin}", *map(repr, about), *lists)])
+        self.program.judge.take([(rule, holds, f"in the visit {self.name}", *map(repr, about), *lists)])
         if not holds:
             raise Over
 
     async def expect_soon(self, rule: str, condition: Callable[[], object], within: float = TRAVEL_S) -> None:
         """Wait for news, which takes so long in a calm mesh."""
         begun = now()
-        while not condition() and now() < begun + within + (0 if is_calm(begun, self.admin) else _DETOUR_S):
+        while not condition() and now() < begun + within + self._detour_since(begun):
             await asyncio.sleep(within / 20)
         self.expect(rule, condition(), f"line {condition.__code__.co_firstlineno}, since {begun:.3f}")
+
+    def _detour_since(self, begun: float) -> float:
+        return _DETOUR_S if self.needed and not is_calm(begun, self.admin) else 0.0
 
     # -- steps
 

@@ -16,6 +16,7 @@ from tests.sim.mesh.judge.records import Operation, Script, now
 from tests.sim.mesh.judge.removals import RemovalRules
 from tests.sim.mesh.program.app import App, Step
 from tests.sim.mesh.program.guests import Visit
+from tests.sim.mesh.program.outings import OUTINGS
 from tests.sim.mesh.program.staffing import Staffing
 from tests.sim.mesh.program.subject import Subject, Work, fault
 from tests.sim.mesh.program.visits import VISITS
@@ -41,6 +42,7 @@ class Members(Subject):
         self.staffing = Staffing(program, self.rules)
         self._views: dict[App, View] = {}
         self._visits = self.dice.sample(VISITS, len(VISITS))
+        self._outings = self.dice.sample(OUTINGS, len(OUTINGS))
         self._turn, self._is_replacing = asyncio.Lock(), False
         self._affairs: list[asyncio.Task[None]] = []
         self._reactions_due = 0
@@ -157,7 +159,11 @@ class Members(Subject):
 
     @Work(2, chance=1, times=4)
     async def visit(self, step: Step) -> None:
-        self._begin_affair(partial(Visit(self.program, self._visits.pop()).play, self._turn))
+        self._begin_affair(partial(Visit(self.program, self._visits.pop()).play_in_team, self._turn))
+
+    @Work(chance=1, times=2)
+    async def outing(self, step: Step) -> None:
+        self._begin_affair(Visit(self.program, self._outings.pop()).play)
 
     @Work(chance=1, nests=True, times=80)
     async def set_presence(self, step: Step) -> None:
@@ -186,7 +192,7 @@ class Members(Subject):
                 acts += ("remove", host.app.name, {}), ("revoke", host.ticket, {})
         self._judge(app, judge_forbidden(await Act(step, *step.dice.choice(acts)).do()))
 
-    @Work(0.2, chance=0.8)
+    @Work(0.2, chance=0.8, times=30)
     async def get_stats(self, step: Step) -> None:
         if step.app.is_running:
             self._judge(step.app, self._views[step.app].judge_stats(step.mesh.get_stats()))

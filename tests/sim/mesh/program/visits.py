@@ -7,6 +7,7 @@ import math
 from typing import Any
 
 from peercore.errors import InvalidTicket, NotPermitted, RpcError
+from tests.sim.mesh.judge.members import SCORE_HALF_LIFE_S
 from tests.sim.mesh.judge.records import now
 from tests.sim.mesh.program.guests import Guest, Visit
 
@@ -182,11 +183,14 @@ async def partners(visit: Visit) -> None:
     await asyncio.sleep(1)
     await other.kill()
     error = await lost
-    with one.loop.entered():
-        score = one.mesh.members[other.name].score
+    score = one.mesh.members[other.name].score
     visit.insist("score", math.isclose(score, _SCORE_AFTER_A_LOSS, abs_tol=0.02), score, error)
+    lost_at = now()
     await visit.start(None, other, coupling_half_life=half_life)
     check_coupling(other, one)
+    await asyncio.sleep(3)
+    left = (1 - score) * 0.5 ** ((now() - lost_at) / SCORE_HALF_LIFE_S)
+    visit.insist("score", math.isclose(1 - one.mesh.members[other.name].score, left, abs_tol=1e-4), left)
 
 
 VISITS = counted_ticket, dead_tickets, removed_member, runs_of_a_name, fleet, admins_apart, void_admission, partners
