@@ -199,9 +199,10 @@ class CallRules(Rules):
         for call in (each for each in self.calls if each.to is None):
             before, last[call.app, call.agent] = last.get((call.app, call.agent)), None
             if call.runs and (best := self._best_providers(call)):
-                last[call.app, call.agent] = choice = best, call.runs[0].app
-                yield "call-choice", call.runs[0].app in best, call, *best
-                if len(best) > 1 and before and before[0] == best:
+                choice = best, call.runs[0].app
+                last[call.app, call.agent] = None if call.prefer else choice
+                yield "call-choice", call.runs[0].app in best, call, *best, *call.beside
+                if len(best) > 1 and not call.prefer and before and before[0] == best:
                     yield "call-turns", choice != before, call
 
     def _best_providers(self, call: Call) -> list[App]:
@@ -217,7 +218,8 @@ class CallRules(Rules):
             app: self._offers_all_along(call.app, app, call.agent, call.begun, call.runs[0].begun) for app in apps
         }
         # A stream is a running call only from its first read until its last item has arrived.
-        is_load_known = all(each.runs and not each.is_stream for each in call.beside) and not call.is_stream
+        is_load_known = not any(each.is_stream for each in (call, *call.beside))
+        is_load_known &= all(each.runs and each.runs[0].begun < call.begun for each in call.beside)
         providers = [app for app, state in states.items() if state]
         if None in states.values() or not is_load_known or any(app.peer_id not in call.standing for app in providers):
             return []
