@@ -489,7 +489,7 @@ class Groups(Protocol):
                 group_id, wanted = fields(content, bytes, [str])
                 if (session := self._session_of(group_id)) is None or peer not in session.replica.roles:
                     raise GroupError("only members are told addresses")
-                return self._presence.records_of(session.replica.roles.keys() & wanted)
+                return self._presence.records_of(filter(self._may_return, session.replica.roles.keys() & wanted))
             if kind != "sync":
                 raise GroupError(f"it does not know the request {kind!r:.50}: upgrade its peercore")
             request = Request.read(content)
@@ -532,6 +532,10 @@ class Groups(Protocol):
             self._counts["refused"] += 1
             return str(error)
         return ""
+
+    def _may_return(self, peer_id: str) -> bool:
+        """Return whether others should look for an absent peer. A plain node may keep its key without a directory."""
+        return True
 
     def _may_forward(self, group_id: bytes, sender: str, target: str) -> bool:
         if (group := self.get(group_id.hex())) is None:

@@ -37,6 +37,10 @@ class MeshGroups(Groups):
             for join in self._joins if is_removed else ():
                 join.end_with(NotPermitted(REMOVED))
 
+    def _may_return(self, peer_id: str) -> bool:
+        # The record of a run without a folder would bring it back into the lists of those who have forgotten it.
+        return (member := self._mesh_members.get(peer_id)) is not None and (member.is_lasting or member.is_living)
+
     async def _join(self, token: str, invitation: Invitation, timeout: float, end: float) -> Group:
         self._joins.add(interruption := Interruption())  # the request to the inviter would last until the timeout
         try:

@@ -80,6 +80,8 @@ class Subscription:
     def _push(self, messages: list[TopicMessage], delivery: Delivery, now: float) -> None:
         if (delivery.retained and not delivery.is_missed) != (delivery.published < self._began):
             return
+        if self._began <= delivery.served_until:
+            return
         size = len(messages) * (delivery.size // len(delivery.messages) + _MESSAGE_BYTES)
         self._queue.append((messages, size))
         self._backlog.add(size, delivery.stream, now)

@@ -30,6 +30,14 @@ class Delivery(NamedTuple):
     published: float
     retained: bool = False  # True: for subscriptions that began after `published`; False: for the others
     is_missed: bool = False  # a retained message for those others, whose batch has not come, or not last
+    served_until: float = -math.inf  # subscriptions that began until then have it already
+
+
+class _Outdated(NamedTuple):
+    """The subscriptions that began `until` then were left with a replaced value of a topic."""
+
+    until: float
+    last: Record
 
 
 class Unpacker:
@@ -50,7 +58,7 @@ class Unpacker:
         self._earlier: list[Entry] = []
         self._earlier_bytes = 0
         self._awaited: dict[str, Record] = {}  # by topic: retained messages that have come before their batches
-        self._outdated: dict[str, float] = {}  # by topic: `published` of a replaced value that was delivered last
+        self._outdated: dict[str, _Outdated] = {}  # by topic
 
     def on_subscribe(self, now: float) -> None:
         """Note that a subscription is about to begin."""
@@ -87,8 +95,6 @@ class Unpacker:
                     if stored and stored.signature == record.signature:
                         published = stored.live_until  # a subscription gets it either as retained or live
                         stored.is_delivered = True
-                    elif stored and stored.is_own and sender == self._identity.peer_id:
-                        published = min(published, stored.published)  # it was replaced before its batch was made
                     elif (channel := self._channels.get(sender)) and record.topic in channel.topics:
                         # Its publisher has yet to learn what it must outbid, and may leave at our acknowledgement.
                         self._send_record_first(channel, record.topic, entry.arrived)
@@ -122,6 +128,11 @@ class Unpacker:
         if peer_id_of(public_key) != peer_id and not record.is_authentic():
             raise InvalidFrame("a retained message is not signed by its publisher")
         if self._merge(record, now, pending_since):
+            if (outdated := self._outdated.get(record.topic)) and record.repeats(outdated.last):
+                # Its publisher has raised its stamp, so no other batch will bring it.
+                del self._outdated[record.topic]
+                self._awaited.pop(record.topic, None)
+                self._correct(record, record.live_until, served_until=outdated.last.published)
             for other, channel in self._channels.items():
                 if other != peer_id:
                     channel.topics[record.topic] = None
@@ -166,19 +177,25 @@ class Unpacker:
         node has made the earlier message look younger.
         """
         if record.repeats(stored):
-            if published >= self._outdated.get(record.topic, math.inf):
-                del self._outdated[record.topic]
+            if outdated := self._outdated.pop(record.topic, None):
+                self._correct(record, outdated.until, served_until=published)
         elif stored:
             has_come = stored.is_late or stored.is_delivered or stored.live_until < published
             if has_come or stored.public_key != record.public_key:
-                self._outdated[record.topic] = max(published, self._outdated.get(record.topic, published))
+                before = self._outdated.get(record.topic)
+                self._outdated[record.topic] = _Outdated(max(published, before.until) if before else published, record)
 
     def _correct_outdated(self) -> None:
         """Repeat the retained messages after which subscribers have got an older one."""
         for topic in [each for each in self._outdated if each not in self._awaited]:
-            published = self._outdated.pop(topic)
+            outdated = self._outdated.pop(topic)
             if stored := self._retained.records.get(topic):
-                self._deliver(retained_delivery(stored)._replace(published=published, is_missed=True))
+                self._correct(stored, outdated.until)
+
+    def _correct(self, record: Record, until: float, served_until: float = -math.inf) -> None:
+        if served_until < until:
+            delivery = retained_delivery(record)
+            self._deliver(delivery._replace(published=until, is_missed=True, served_until=served_until))
 
     def _merge(self, record: Record, now: float, pending_since: float = math.inf) -> bool:
         delivery, last = retained_delivery(record), self._retained.records.get(record.topic)

@@ -271,3 +271,15 @@ async def test_a_void_member_delivers_its_stored_messages_when_it_has_joined_aga
     box = await team.restart("box", join=await boss.invite())
     await delivered(await box.groups.get(group_id).send("back"))
     assert got == ["stored", "back"]
+
+
+@simulated
+async def test_a_group_brings_no_forgotten_member_back_into_the_mesh(team):
+    ann = await team.start("ann", create=True)
+    bea, visitor = await team.join(ann, "bea"), await team.join(ann, "visitor", folder=None)
+    await ann.groups.create("team", ["bea", "visitor"])
+    await team.kill(visitor)
+    await asyncio.sleep(90)
+    bea = await team.restart(bea)
+    await asyncio.sleep(5)
+    assert set(ann.members) == set(bea.members) == {"ann", "bea"}

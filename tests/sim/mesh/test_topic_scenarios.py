@@ -83,3 +83,19 @@ async def test_a_publisher_gets_its_own_retained_messages_of_one_batch_once(team
     await asyncio.gather(*(topics.publish("t", number, retain=True) for number in range(2)))
     await asyncio.sleep(5)
     assert got == [0, 1]
+
+
+@simulated
+async def test_a_retained_message_whose_stamp_is_raised_comes_once(team):
+    ann = await team.start("ann", create=True)
+    bea, got = await team.join(ann, "bea"), []
+    await ann.topics.subscribe("t", lambda message: got.append(message.payload))
+    await bea.topics.publish("t", "hello", qos=1)
+    team.step_clock(ann, 60)
+    with team.network.cut("bea"):
+        await asyncio.sleep(20)
+        await ann.topics.publish("t", "earlier", retain=True)
+        await asyncio.sleep(3)
+        await bea.topics.publish("t", "later", retain=True)
+    await asyncio.sleep(200)
+    assert got == ["hello", "earlier", "later"]

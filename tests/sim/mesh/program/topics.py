@@ -119,7 +119,10 @@ class Topics(Subject):
     @Work(1, chance=0.9, nests=True)
     async def subscribe(self, step: Step) -> None:
         own = [each for each in self.rules.listeners if each.app is step.app and each.has_succeeded]
-        if len(own := [each for each in own if each.cancelled_at == math.inf]) >= _MAX_LISTENERS:
+        if (
+            len(own := [each for each in own if each.cancelled_at == math.inf and each.filter in FILTERS])
+            >= _MAX_LISTENERS
+        ):
             await self.cancel(step.dice.choice(own[1:]))
         if step.dice.random() < 0.3:  # which is still in the publisher's batch when the subscription begins
             await self.send(Publication(step, "doors/front"))
