@@ -1,10 +1,12 @@
-"""Spaces when a member is removed, returns or is renamed, and when it runs a later release."""
+"""Spaces when a member is removed, returns or is renamed, has a full disk, or runs a later release."""
 
 import asyncio
+import sqlite3
+from contextlib import closing
 
 import pytest
 
-from peercore.errors import NotPermitted
+from peercore.errors import EventsPruned, NotPermitted
 from peercore.mesh.ticket import Ticket
 from tests.sim.mesh.removals import assert_refused, box_on_a_stale_ticket, make_void, tell_of_removal
 from tests.sim.mesh.scenario import simulated, until
@@ -180,6 +182,23 @@ async def test_what_a_later_release_adds_is_skipped_and_costs_no_score(team):
         channel.tell(peer_id, tag, *notice)
     channel.tell(peer_id, "request", "no number")
     await until(lambda: boss.get_stats()["spaces_invalid"] == 5)
+
+
+@simulated
+async def test_a_consumer_on_a_full_disk_is_told_of_pruned_events_once(team):
+    ann = await team.start("ann", create=True)
+    space = await ann.space("plan", keep=10)
+    await space.append("note", "read")
+    await anext(reader := space.events(consumer="clerk"))
+    await space.append("note", "missed")
+    await asyncio.sleep(15)
+    await space.append("note", "left")
+    with closing(sqlite3.connect(team.folder(ann) / "spaces/spaces.db")) as database:
+        database.execute("PRAGMA wal_checkpoint(TRUNCATE)")  # or a small write would still fit into the log
+    team.disk(ann).is_full = True
+    with pytest.raises(EventsPruned):
+        await anext(reader)
+    assert (await anext(reader)).payload == "left"
 
 
 # -- whom a sync reaches
