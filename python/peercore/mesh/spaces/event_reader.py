@@ -126,6 +126,7 @@ class EventReader:
         self._ready: deque[Event] = deque()
         self._refilling = asyncio.Lock()
         self._is_closed = False
+        self._reported: tuple[bytes, int] | None = None  # the last loss, since a full disk cannot note it
 
     def __aiter__(self) -> EventReader:
         return self
@@ -156,7 +157,8 @@ class EventReader:
             return
         after, changed = self._place, self._log.changed
         loss, piece = await self._log.query(lambda store: (self._loss(store, after), store.after(after)))
-        if loss:
+        if loss and loss[0] != self._reported:
+            self._reported = loss[0]
             raise self._report(*loss[0])
         if piece:
             self._ready.extend(self._filter.apply(events_after(self._log.frame, piece, after)))
@@ -177,7 +179,7 @@ class EventReader:
         return [] if self._consumer is None else store.run(query, self._consumer, after)
 
     def _report(self, missed: bytes, gap: int) -> EventsPruned:
-        # The write is not awaited, since a cancellation would swallow the error. If it fails, the error comes again.
+        # The write is not awaited, since a cancellation would swallow the error. If it fails, later readers raise it.
         query = f"UPDATE event_consumers SET missed = ifnull(nullif(missed, ?3), x''), gap = max(gap, ?4) {_CONSUMER}"
         noted = self._log.query(lambda store: store.run(query, self._consumer, missed, gap))
         noted.add_done_callback(lambda _: noted.cancelled() or noted.exception())
