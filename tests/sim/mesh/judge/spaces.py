@@ -73,7 +73,8 @@ class SpaceRules(Rules):
         yield "space-private", all(map(room.lists, names)), sync, names
         yield "sync-names", names == sorted(set(names)), sync, names
         for copy in self._reachable(sync):
-            yield "sync-names", copy.app.mesh.name in names, sync, names, copy
+            if copy.app.host.seat.listens or own.is_held_since(sync.begun - SPREAD_S):  # or it has yet to dial
+                yield "sync-names", copy.app.mesh.name in names, sync, names, copy
         for name in names:
             named = [each for each in others if each.may_be_held and name in (each.app.name, each.app.mesh.name)]
             is_starting = any(not host.app.peer_id for host in self.program.hosts)

@@ -143,6 +143,7 @@ class SpaceUser:
                 app.check_alive()
                 reading.take(event)
         except (NodeClosed, NotPermitted) as error:
+            app.check_alive()
             reading.error, reading.ended = error, now()
             del self._rules.followers[self.copy]
         finally:

@@ -67,10 +67,7 @@ class Spaces(Subject):
         return {"space_quota": self.quotas[app]}
 
     async def after_start(self, app: App) -> None:
-        """The other copies stay unopened until some work needs them."""
-        rooms = [each for each in self._rooms_of(app) if app.dice.random() < (0.2 if app.host.seat.is_hub else 0.6)]
-        for room in rooms:
-            app.spawn(self._use(Step(app), room))
+        self._open_some(app)
 
     async def prepare(self) -> None:
         """Chance seldom brings this subject's faults, so a run with faults begins with them."""
@@ -83,11 +80,24 @@ class Spaces(Subject):
                 await story(6 * self.dice.random())
             await asyncio.sleep(max(recovered_at(each) for each in program.faults if each.ended < now()) - now())
 
+    async def before_rest(self) -> None:
+        for app in self.program.present():
+            self._open_some(app)
+        await asyncio.sleep(0.01)
+
+    def _open_some(self, app: App) -> None:
+        """The other copies stay unopened until some work needs them."""
+        for room in self._rooms_of(app):
+            if app.dice.random() < (0.2 if app.host.seat.is_hub else 2 / len(self.program.plan.seats)):
+                app.spawn(self._use(Step(app), room))
+
     def _rooms_of(self, app: App) -> list[Room]:
         return [room for room in self.rules.rooms if room.lists(app.mesh.name)]
 
     async def _use(self, step: Step, room: Room | None = None) -> SpaceUser | None:
-        """Return a user of some space, or None if it cannot be opened."""
+        """Return a user of a space, or None. Large teams leave out much work, since each copy pays for all of it."""
+        if not (room or self.program.receiver or step.dice.random() < (3 / len(self.program.plan.seats)) ** 2):
+            return None
         room = room or step.dice.choice([self._plan, self._feed, *self._rooms_of(step.app)])
         if (copy := room.copy_of(step.app)).space is None:
             is_new_feed = room is self._feed and not copy.uses["open"]
@@ -122,7 +132,7 @@ class Spaces(Subject):
             if step.dice.random() < 0.3:
                 await user.flush()
 
-    @Work(0.4, chance=0.8)
+    @Work(0.4, chance=0.8, times=8)
     async def contend(self, step: Step) -> None:
         """Let several members change one key before they can hear of each other."""
 
@@ -182,10 +192,20 @@ class Spaces(Subject):
 
     @Work(1.5, chance=0.9)
     async def consume(self, step: Step) -> None:
-        if user := await self._use(step, step.dice.choice((self._plan, self._feed))):
+        if user := await self._use(step):
             await user.read(*step.dice.choices(_CONSUMERS, (4, 1, 1)), step.dice.choice((3, math.inf)))
 
-    @Work(0.1)
+    @Work(0.3, chance=0.9, times=3)
+    async def fall_behind(self, step: Step) -> None:
+        """Let a consumer pause for longer than its member keeps events."""
+        await self._open(step, self._feed, keep := min(_KEEPS))
+        if user := await self._use(step, self._feed):
+            for pause_s in (0, 1.5 * keep):
+                await user.append()
+                await asyncio.sleep(pause_s)
+                await user.read(Query(consumer="slow"))
+
+    @Work(0.2)
     async def change_keep(self, step: Step) -> None:
         await self._open(step, self._feed, step.dice.choice(_KEEPS))
 
