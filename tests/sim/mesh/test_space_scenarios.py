@@ -222,6 +222,27 @@ async def test_sync_names_the_members_that_it_has_reached_also_through_others(te
         assert await asyncio.wait_for(space.sync(), 60) == []
 
 
+@simulated
+async def test_a_sync_passes_over_a_member_whose_handlers_have_ended(team):
+    async def clean_up_slowly(change):
+        try:
+            await asyncio.sleep(60)
+        finally:
+            cancelled.append(change)
+            await asyncio.sleep(0.5)
+
+    ann, cancelled = await team.start("ann", create=True), []
+    ben = await team.join(ann, "ben")
+    space = await ann.space("plan")
+    (await synced(ben, "plan")).on_change(clean_up_slowly)
+    await write(space, "early")
+    stopping = asyncio.create_task(ben.stop())
+    await until(lambda: cancelled)
+    space.map("notes")["late"] = True
+    assert await space.sync() == []
+    await stopping
+
+
 @pytest.mark.parametrize("fault", ["stop", "kill", "restart", "one way", "reset"])
 @simulated
 async def test_a_sync_ends_whatever_happens_to_its_partner(team, fault):

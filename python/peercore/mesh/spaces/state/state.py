@@ -11,6 +11,7 @@ from typing import Any, TypeVar
 from peercore import cbor
 from peercore._core import DotStore, StateBatch
 from peercore.base import clock, randomness
+from peercore.mesh.spaces.channel import Gone
 from peercore.mesh.spaces.part import Behind, Frame, Source
 from peercore.mesh.spaces.state import encoding
 from peercore.mesh.spaces.state.changes import Change, EncodedChange, Subscription, logger
@@ -218,7 +219,7 @@ class State:
         pull = Pull(self._frame.space_id, self._store, source)
         if deltas := await pull.fetch():
             if self._is_too_late():
-                raise ConnectionError("this member is stopping")
+                raise Gone("this member is stopping")
             changes = self._prepare_merge()
             self._store.merge(deltas, now_ms(), changes)
             self._on_changed(changes)
