@@ -48,11 +48,14 @@ def history_of(copy: Copy) -> dict[Append, Event]:
 
 def judge_history(copy: Copy, history: dict[Append, Event]) -> Iterator[Finding]:
     """Judge the order, the forks and the age of what a copy holds now."""
-    by_number, passed, early = defaultdict(set), set(), []
+    by_number, passed, parents, early = defaultdict(set), set(), set(), []
+    whole_since = copy.room.pruned_until()
     for append, event in history.items():
         by_number[append.app.peer_id, event.seq].add(event)
-        early += [append] if append in passed else []
+        early += [append] if append in passed and whole_since < append.begun else []
         passed |= append.follows
+        early += [append] if event.id in parents else []
+        parents.update(event.parents)
     yield "event-order", not early, copy, *early[:3]
     forks, listed = {frozenset(each) for each in by_number.values() if len(each) > 1}, copy.space.forks()
     if forks or listed:

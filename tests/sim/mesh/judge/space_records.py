@@ -122,12 +122,13 @@ class Copy:
 
 
 class Use(Operation):
-    """One use of a copy. may_pass_quota: what it adds may not have fitted."""
+    """One use of a copy. may_pass_quota: what it adds may not have fitted. living: as its member saw the others."""
 
     def __init__(self, step: Step, copy: Copy, verb: str, length: int = 0) -> None:
         step.app.check_alive()
         super().__init__(step, f"{verb} in {copy.room}", length=length)
         self.copy, self.verb, self.was_removed, self.may_pass_quota = copy, verb, step.mesh.is_removed, False
+        self.living = {each.peer_id for each in step.mesh.members.values() if each.is_living}
         copy.uses[verb].append(self)
 
     @property

@@ -15,7 +15,8 @@ from tests.sim.mesh.judge.space_records import Copy, Entry, Write
 MAP, SET, COUNTER = "map", "set", "counter"
 """The types, and also the names of the three collections to which all members write."""
 KEYS = "a", "b", "c"
-_CLOCK_TICK_S, _DEFAULT_GRACE_S = 0.002, 2.0
+_CLOCK_TICK_S, _DEFAULT_GRACE_S = 0.002, 5.0
+_UNHANDLED = "on_change has not handled"
 
 Content = dict[tuple[str, str, str | None], Any]
 """Values by type, name and key."""
@@ -110,13 +111,16 @@ class Watcher:
         app = self.copy.app
         if app.ended_by == STOP and self.until == math.inf:
             grace = _DEFAULT_GRACE_S if app.host.seat.grace is None else app.host.seat.grace
-            is_out_of_time = app.stopping_at + grace < app.ended_at and app.has_logged("on_change", app.stopping_at)
+            is_out_of_time = app.stopping_at + grace < app.ended_at and app.has_logged(_UNHANDLED, app.stopping_at)
             yield "change-at-stop", not (unheard := self._unheard()) or is_out_of_time, self, *unheard
+
+    def _has_skipped(self) -> bool:
+        return self.copy.app.mesh._spaces.get_stats()["changes_skipped"] > 0
 
     def _unheard(self) -> list[Write]:
         """Return its own member's writes that it still lacks. Those of others may have been merged on their way."""
         app, writes = self.copy.app, self.copy.room.writes
-        own = [] if self.may_skip else writes[MAP, app] + writes[SET, app]
+        own = [] if self.may_skip and self._has_skipped() else writes[MAP, app] + writes[SET, app]
         return [each for each in own if self.since < each.begun < app.stopping_at and each not in self.heard]
 
 

@@ -95,7 +95,8 @@ class SpaceRules(Rules):
             and not between(host, copy.app.host, since, until)
             and not hits(copy.app.host, DISK_WAITS, since - DISK_RETRY_S, until)
         ]
-        return [each for each in copies if _can_link(each, use.copy)] if use.copy in copies else []
+        living = use.living if use.copy in copies else ()
+        return [each for each in copies if _can_link(each, use.copy) and each.app.peer_id in living]
 
     def _present(self, room: Room) -> list[Copy]:
         apps = [app for app in self.program.present() if app.removed_at == math.inf]
