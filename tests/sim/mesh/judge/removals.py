@@ -70,7 +70,8 @@ class RemovalRules(Rules):
         for operation in self.program.operations.values() if self.acts else ():
             sender = operation.app
             if sender.removed_at < operation.begun or self.learned[sender]:
-                across = [run for run in operation.runs if self._is_across(operation, run)]
+                # A space's change is passed on by any member that has taken it before it knew of the removal.
+                across = [run for run in operation.runs if run.kind != "change" and self._is_across(operation, run)]
                 yield "removal-parts", not across, *across
 
     def _is_across(self, operation: Operation, run: Run) -> bool:

@@ -43,6 +43,8 @@ _SMALL_LIMITS = (
 """Some seeds use these, since the real ones would take too much work to reach."""
 _CONSUMERS = Query(consumer="all"), Query("inbox", consumer="mine"), Query("outbox", KINDS[0], consumer="sent")
 _KEEPS = 3.0, 3.0, 15.0, math.inf
+_MAX_LOAD = 22
+"""Pieces of work a second, times the pairs of members that compare their copies after each."""
 
 
 class Spaces(Subject):
@@ -95,8 +97,9 @@ class Spaces(Subject):
         return [room for room in self.rules.rooms if room.lists(app.mesh.name)]
 
     async def _use(self, step: Step, room: Room | None = None) -> SpaceUser | None:
-        """Return a user of a space, or None. Large teams leave out much work, since each copy pays for all of it."""
-        if not (room or self.program.receiver or step.dice.random() < (3 / len(self.program.plan.seats)) ** 2):
+        """Return a user of a space, or None. Without `room`, it leaves out the work that would pass `_MAX_LOAD`."""
+        share = _MAX_LOAD / (self.program.plan.pace * len(self.program.plan.seats) ** 2)
+        if not (room or self.program.receiver or step.dice.random() < share):
             return None
         room = room or step.dice.choice([self._plan, self._feed, *self._rooms_of(step.app)])
         if (copy := room.copy_of(step.app)).space is None:
