@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -18,7 +18,7 @@ from tests.sim.mesh.judge.mail import MailRules
 from tests.sim.mesh.judge.mail_records import HANDLER, TRAVEL_S, CatchUp, Message
 from tests.sim.mesh.judge.records import Operation, Provoked, Run, Script, now
 from tests.sim.mesh.program.app import App, Step
-from tests.sim.mesh.program.subject import Subject, Work, fault
+from tests.sim.mesh.program.subject import Subject, Work
 
 if TYPE_CHECKING:
     from tests.sim.mesh.program.program import Program
@@ -36,6 +36,7 @@ class Mail(Subject):
         super().__init__(program)
         post = self._post = self.rules.post
         self._late_types = ["late-0"]
+        self._stories: list[asyncio.Task[None]] = []
         if self.dice.random() < 0.4:
             post.max_messages = route.DEFAULT_MAX_MESSAGES = _BURST - 5
         elif self.dice.random() < 0.4:
@@ -51,6 +52,7 @@ class Mail(Subject):
             await self.catch_up(Step(app))
 
     async def before_rest(self) -> None:
+        await asyncio.gather(*self._stories)
         for app in self.program.present():
             if self.dice.random() < 0.7:
                 app.spawn(self.set_handlers(Step(app)))
@@ -169,13 +171,20 @@ class Mail(Subject):
             self._post.catch_ups.append(operation)
             await step.mesh.catch_up(operation.timeout)
 
-    # -- faults
+    # -- work that ends processes
 
-    @fault
-    async def deadly_message(self, _: float) -> None:
+    @Work(0.5, chance=0.35, times=1)
+    async def send_deadly(self, _: Step) -> None:
+        self._stories.append(self.program.spawn(self._send_deadly()))
+
+    @Work(0.5, chance=0.8, times=1)
+    async def run_briefly(self, _: Step) -> None:
+        self._stories.append(self.program.spawn(self._run_briefly()))
+
+    async def _send_deadly(self) -> None:
         """Send a message that kills its handler's process a few times or always, and a slow one to run beside it."""
         apps = [app for app in self.program.present() if app.host.folder]
-        if len(apps) < 2 or len(self._post.killers) > 5:
+        if len(apps) < 2:
             return
         sender, to = self.dice.sample(apps, 2)
         deadly = Message(Step(sender), to, "async", Script(0.5))
@@ -186,16 +195,15 @@ class Mail(Subject):
         await asyncio.sleep(_DEADLY_S)
         deadly.kills = 0
 
-    @fault
-    async def short_runs(self, _: float) -> None:
+    async def _run_briefly(self) -> None:
         """Let a program without a folder run a few times. It writes to a member that is down, and gets mail itself."""
         program, apps = self.program, self.program.present()
         passing = [app.host for app in apps if not app.host.folder]
         plain = [app for app in apps if app.host.folder and not (app.host.seat.is_hub or app.host is program.hosts[0])]
-        if not (passing and plain):
+        if not passing:
             return
-        host, to = self.dice.choice(passing), self.dice.choice(plain)
-        with to.host.kept_down(STOP):
+        host, to = self.dice.choice(passing), self.dice.choice(plain or apps)
+        with to.host.kept_down(STOP) if plain else nullcontext():
             for seconds in (1.0, 0.3, 0.0):
                 await asyncio.sleep(4)
                 if (app := host.app).is_running:
