@@ -1,7 +1,6 @@
 """Spaces as a whole, between members on loopback."""
 
 import asyncio
-import math
 import resource
 import shutil
 from pathlib import Path
@@ -68,15 +67,6 @@ async def test_changes_pass_through_a_member_in_between(meshes, size):
     assert (changes[0].author, changes[0].value) == ("ben", bytes(size))
 
 
-async def test_a_space_is_served_without_being_opened(meshes):
-    ann, ben = await team(meshes, "ben")
-    await write(await ann.space("plan"), "ann")
-    await ann.stop()
-    await meshes.start("ann")
-    await until(lambda: ben.members["ann"].is_living)
-    assert contents(await synced(ben)) == written_by("ann")
-
-
 async def test_a_hub_keeps_what_is_open_to_it_and_nothing_else(meshes):
     hub = await meshes.found("hub", hub=True)
     ann = await meshes.join(hub, "ann")
@@ -90,13 +80,6 @@ async def test_a_hub_keeps_what_is_open_to_it_and_nothing_else(meshes):
     assert contents(await synced(ben)) == contents(await synced(ben, members=["hub", "ann"])) == written_by("ann")
     assert contents(await synced(ben, members=["ann"])) == written_by()
     assert hub.get_stats()["spaces_held"] == 2
-
-
-async def test_a_later_hub_takes_a_copy(meshes):
-    ann = await meshes.found("ann")
-    await write(await ann.space("plan"), "ann")
-    hub = await meshes.join(ann, "hub", hub=True)
-    await until(lambda: hub.get_stats()["spaces_events_stored"])
 
 
 async def test_an_outsider_neither_reads_nor_writes_a_private_space(meshes):
@@ -154,24 +137,6 @@ async def test_a_void_admission_does_not_pass_for_a_member(meshes):
     assert replica.name_of(key) == f"ben-{other.node.peer_id[:12]}"
 
 
-async def test_a_restored_folder_loses_nothing(meshes, tmp_path):
-    ann, ben = await team(meshes, "ben")
-    await ben.space("plan")
-    await ben.stop()
-    shutil.copytree(tmp_path / "ben", tmp_path / "backup")
-    for folder in ("ben", "backup"):
-        await ann.stop()
-        ben = await meshes.start(folder)
-        await write(space := await ben.space("plan"), folder)
-        space.counter("n").add(1)
-        await ann.start()
-        await until(lambda: ann.members["ben"].is_living)
-        copy = await synced(ann)
-        assert contents(copy) == contents(space)
-        await ben.stop()
-    assert (sorted(copy.map("notes")), copy.counter("n").value, len(copy.forks())) == (["backup", "ben"], 2, 1)
-
-
 async def test_a_newcomer_gets_from_one_what_another_has_pruned(meshes):
     ann, ben, cat = await team(meshes, "ben", "cat")
     await write(await ann.space("plan"), "ann")
@@ -180,18 +145,6 @@ async def test_a_newcomer_gets_from_one_what_another_has_pruned(meshes):
     space = await cat.space("plan")
     await space._replica.exchange.pull(ben.node.peer_id, 1)
     assert [each.payload for each in space.history()] == ["ann"]
-
-
-async def test_the_folder_remembers_keep(meshes):
-    ann = await meshes.found("ann")
-    for name, keep in [("short", 0.01), ("long", 0.01), ("long", math.inf)]:
-        await ann.space(name, keep=keep)
-    await ann.stop()
-    await ann.start()
-    await write(long := await ann.space("long"), "ann")
-    await write(short := await ann.space("short"), "ann")
-    await until(lambda: not short.history())
-    assert long.history()
 
 
 async def test_the_quota_stops_only_the_writer(meshes):

@@ -75,6 +75,7 @@ class Watcher:
         self.copy, self.since, self.until = copy, now(), math.inf
         self.mirror, self.heard = content_of(copy.space), set[Write]()
         self.too_old: set[Entry] = set()
+        self.busy_until = 0.0
         self.is_busy = self.has_raised = self.may_skip = False
         for each in received_by(copy) if is_first else ():
             if isinstance(each, Write) and (copy.former is None or copy.former.app.ended_at < each.begun):
@@ -111,7 +112,7 @@ class Watcher:
         app = self.copy.app
         if app.ended_by == STOP and self.until == math.inf:
             grace = _DEFAULT_GRACE_S if app.host.seat.grace is None else app.host.seat.grace
-            is_out_of_time = app.stopping_at + grace < app.ended_at and app.has_logged(_UNHANDLED, app.stopping_at)
+            is_out_of_time = app.stopping_at + grace < self.busy_until and app.has_logged(_UNHANDLED, app.stopping_at)
             yield "change-at-stop", not (unheard := self._unheard()) or is_out_of_time, self, *unheard
 
     def _has_skipped(self) -> bool:

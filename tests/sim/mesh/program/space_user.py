@@ -117,7 +117,7 @@ class SpaceUser:
                     with app.running(write, "change") as run:
                         await app.perform(run)
                 finally:
-                    watcher.is_busy = False
+                    watcher.is_busy, watcher.busy_until = False, now()
 
         app, watcher = self._app, Watcher(self.copy, is_first=is_first)
         watcher.may_skip = self._subject.has_small_limits

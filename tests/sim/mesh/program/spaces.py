@@ -6,6 +6,7 @@ import asyncio
 import math
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -43,6 +44,8 @@ _SMALL_LIMITS = (
 """Some seeds use these, since the real ones would take too much work to reach."""
 _CONSUMERS = Query(consumer="all"), Query("inbox", consumer="mine"), Query("outbox", KINDS[0], consumer="sent")
 _KEEPS = 3.0, 3.0, 15.0, math.inf
+_ENDINGS = "stop", "stop with a backlog", "crash after a flush", "crash after a save"
+_UNOPENED_S = 15.0
 _MAX_LOAD = 22
 """Pieces of work a second, times the pairs of members that compare their copies after each."""
 
@@ -58,6 +61,7 @@ class Spaces(Subject):
         super().__init__(program)
         self._plan, self._feed = self.rules.rooms = [Room("plan"), Room("feed")]
         self.quotas: dict[App, int] = {}
+        self._only_serving: set[App] = set()  # the lives that open no space for now
         self.has_small_limits = self.dice.random() < 0.4
         for limit in _SMALL_LIMITS if self.has_small_limits else ():
             setattr(*limit)
@@ -69,6 +73,10 @@ class Spaces(Subject):
         return {"space_quota": self.quotas[app]}
 
     async def after_start(self, app: App) -> None:
+        if app.number and app.dice.random() < 0.3:
+            self._only_serving.add(app)
+            await asyncio.sleep(_UNOPENED_S)
+            self._only_serving.remove(app)
         self._open_some(app)
 
     async def prepare(self) -> None:
@@ -78,7 +86,7 @@ class Spaces(Subject):
         names = [*dict.fromkeys(app.name for app in apps)]
         self.rules.rooms += [Room("plan", names[:count]) for count in (2, 3) if count <= len(names)]
         if program.plan.faults and "spaces.write" in program.plan.work:
-            for story in self.dice.sample((self.restart_alone, self.restart_alone, self.fork, self.fill_disk), 3):
+            for story in (self.restart_alone, self.dice.choice((self.fork, self.fill_disk))):
                 await story(6 * self.dice.random())
             await asyncio.sleep(max(recovered_at(each) for each in program.faults if each.ended < now()) - now())
 
@@ -99,7 +107,8 @@ class Spaces(Subject):
     async def _use(self, step: Step, room: Room | None = None) -> SpaceUser | None:
         """Return a user of a space, or None. Without `room`, it leaves out the work that would pass `_MAX_LOAD`."""
         share = _MAX_LOAD / (self.program.plan.pace * len(self.program.plan.seats) ** 2)
-        if not (room or self.program.receiver or step.dice.random() < share):
+        is_wanted = step.dice.random() < share and step.app not in self._only_serving
+        if not (room or self.program.receiver or is_wanted):
             return None
         room = room or step.dice.choice([self._plan, self._feed, *self._rooms_of(step.app)])
         if (copy := room.copy_of(step.app)).space is None:
@@ -228,24 +237,13 @@ class Spaces(Subject):
 
     @fault
     async def restart_alone(self, seconds: float) -> None:
-        """Let a member end with changes that no other has, so that only its disk can bring them back."""
-
-        async def write_and_end(user: SpaceUser) -> None:
-            await _leave_traces(user)
-            for _ in range(3):  # which leaves a backlog for a stop
-                write = user.write()
-                write.script, write.handler_host = Script(seconds / 8), host
-            if how != STOP:
-                await (user.flush() if self.dice.random() < 0.6 else asyncio.sleep(0.4))
-            user.step.app.check_alive()
-            host.end(how)
-
-        how = self.dice.choice((STOP, STOP, KILL, POWER))
+        """Let a member end in several ways with changes that no other has, so that only its disk has them."""
         if host := self._host_without(CUT):
             with self._cut(host):
-                await self._do(host, write_and_end)
-                await asyncio.gather(*(self._do(each, _leave_traces) for each in self._few_and(host)))
-                await asyncio.sleep(seconds)
+                for ending in self.dice.sample(_ENDINGS, 3):
+                    await self._do(host, partial(_write_and_end, ending))
+                writers = self.dice.choice(([host], self._few_and(host)))
+                await asyncio.gather(*(self._do(each, _leave_traces) for each in writers))
             await self._do(host, SpaceUser.sync)
 
     @fault
@@ -270,9 +268,11 @@ class Spaces(Subject):
 
     @fault
     async def fill_disk(self, seconds: float) -> None:
-        """Let a member and others write while its disk is full."""
+        """Let a member and others write while its disk is full, and while it has events to prune."""
         if host := self._host_without(FULL_DISK):
+            host.app.spawn(self.fall_behind(Step(host.app)))
             with self.program.faults.lasting(FULL_DISK, host):
+                await asyncio.sleep(0.5)
                 host.disk.is_full = True
                 await asyncio.gather(*(self._do(each, _leave_traces) for each in self._few_and(host)))
                 await self._do(host, SpaceUser.flush)
@@ -303,6 +303,19 @@ class Spaces(Subject):
         await self.program.until(lambda: host.app.is_running or now() > end, f"{host} runs")
         if host.app.is_running:
             await self.program.run_on(host.app, do(host.app))
+
+
+async def _write_and_end(ending: str, user: SpaceUser) -> None:
+    app, dice = user.step.app, user.step.dice
+    await user.append()
+    script = Script(dice.choice((0.2, 1.0, 3.0)) if ending == "stop with a backlog" else 0)
+    for key in KEYS:
+        write = user.write(key=key, deletes=dice.random() < 0.3)
+        write.script, write.handler_host = script, app.host
+    if ending.startswith("crash"):
+        await (user.flush() if ending == "crash after a flush" else asyncio.sleep(0.4))
+    app.check_alive()
+    app.host.end(dice.choice((KILL, POWER)) if ending.startswith("crash") else STOP)
 
 
 async def _leave_traces(user: SpaceUser) -> None:
