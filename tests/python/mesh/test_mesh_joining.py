@@ -137,16 +137,6 @@ async def test_who_may_invite_and_remove(meshes):
     await until(lambda: list(plain.members) == ["plain", "second", "server"])
 
 
-async def test_a_member_that_was_away_accepts_a_newcomer_with_nobody_else_up(meshes):
-    server = await meshes.found()
-    await (await meshes.join(server, "away")).stop()
-    new = await meshes.join(server, "new", listen=None)
-    await server.stop()
-    (await meshes.start("away")).register_agent("echo", echo)
-    await sees(new, "away")
-    assert await new.call("away:echo", "m", [1]) == [1]
-
-
 async def test_an_admin_without_a_folder_stays_listed_and_can_be_removed_with_its_tickets(meshes):
     server = await meshes.found(hub=True)
     async with Mesh(None, join=await server.invite("admin", admin=True), listen=None) as admin:
@@ -163,12 +153,3 @@ async def test_an_admin_without_a_folder_stays_listed_and_can_be_removed_with_it
 async def test_a_join_works_over_other_transports(meshes, tmp_path_factory, listen):
     server = await meshes.found(listen=listen.format(tmp_path_factory.mktemp("u")))
     assert (await meshes.join(server, "laptop", listen=None)).members["server"].status == "alive"
-
-
-@pytest.mark.slow
-async def test_a_member_without_a_folder_is_forgotten(meshes):
-    server = await meshes.found()
-    async with Mesh(None, join=await server.invite("caller"), listen=None):
-        assert "caller" in server.members
-    await until(lambda: "caller" not in server.members)
-    await until(lambda: len(server._roster.statements) == 1)

@@ -161,7 +161,7 @@ class Members(Subject):
     async def visit(self, step: Step) -> None:
         self._begin_affair(partial(Visit(self.program, self._visits.pop()).play_in_team, self._turn))
 
-    @Work(chance=1, times=2)
+    @Work(chance=1, times=3)
     async def outing(self, step: Step) -> None:
         self._begin_affair(Visit(self.program, self._outings.pop()).play)
 

@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from pathlib import Path
 from typing import Any
 
+from tests.sim.mesh.judge.members import SCORE_HALF_LIFE_S
 from tests.sim.mesh.judge.records import now
 from tests.sim.mesh.program.guests import Guest, Visit
+
+_COUPLING_STEP, _SCORE_AFTER_A_LOSS = 0.05, 0.7
 
 
 async def _found(visit: Visit) -> tuple[Guest, str]:
@@ -122,4 +126,61 @@ async def restored_inviter(visit: Visit) -> None:
     await visit.refuse(single, "used up")
 
 
-OUTINGS = statuses, moves, stale_inviter, restored_inviter
+async def hearsay(visit: Visit) -> None:
+    """A guest that the remover cannot reach hears of a removal at once, and keeps it through a loss of power."""
+    founder, ticket = await _found(visit)
+    _, far, removed = [await visit.start(ticket, visit.guest(has_folder=True)) for _ in range(3)]
+    await asyncio.sleep(3 + visit.dice.random())
+    with visit.program.network.dropping([founder.name], [far.name]):
+        await visit.act("remove", removed.name, by=founder)
+        await visit.expect_soon("removal-spreads", lambda: removed.name not in far.mesh.members, 0.1)
+    await asyncio.sleep(0.1)
+    await far.kill(loses_power=True)
+    with visit.apart(far, removed):
+        await visit.start(None, far)
+        visit.insist("removal-lasts", removed.name not in far.mesh.members)
+
+
+async def partners(visit: Visit) -> None:
+    """Two guests work only with each other, so their coupling and their scores can be worked out."""
+
+    async def wait(method: str, params: Any) -> None:
+        await asyncio.sleep(params[0])
+
+    def check_coupling(guest: Guest, other: Guest) -> None:
+        full = 1 - (1 - _COUPLING_STEP) ** (calls + 1)
+        least, most = (full * 0.5 ** ((now() - at) / half_life) for at in (begun, ended))
+        with guest.loop.entered():
+            found = guest.mesh.coupling(other.name)
+        visit.insist("coupling", least * 0.99 < found < most * 1.01, guest.name, least, found, most)
+
+    (_, ticket), half_life, calls = await _found(visit), visit.dice.choice((20, 60)), visit.dice.randint(1, 4)
+    one, other = [await visit.start(ticket, visit.guest(has_folder=True), coupling_half_life=half_life) for _ in "ab"]
+    with other.loop.entered():
+        other.mesh.register_agent("wait", wait)
+        other.mesh.on("note", lambda message: None)
+    await other.do(other.mesh.set_presence(is_ready=True))
+    await visit.expect_soon("presence-arrives", lambda: getattr(one.mesh.members.get(other.name), "presence", None))
+    begun, target = now(), f"{other.name}:wait"
+    errors = [await one.do(one.mesh.call(target, "work", [0])) for _ in range(calls)]
+    errors.append(await one.do(one.mesh.send(other.name, "note")))
+    visit.expect("call-succeeds", not any(errors), errors)
+    ended = now()
+    await asyncio.sleep(3)
+    check_coupling(one, other)
+    check_coupling(other, one)
+    lost = asyncio.ensure_future(one.do(one.mesh.call(target, "work", [10])))
+    await asyncio.sleep(1)
+    await other.kill()
+    error = await lost
+    score = one.mesh.members[other.name].score
+    visit.insist("score", math.isclose(score, _SCORE_AFTER_A_LOSS, abs_tol=0.02), score, error)
+    lost_at = now()
+    await visit.start(None, other, coupling_half_life=half_life)
+    check_coupling(other, one)
+    await asyncio.sleep(3)
+    left = (1 - score) * 0.5 ** ((now() - lost_at) / SCORE_HALF_LIFE_S)
+    visit.insist("score", math.isclose(1 - one.mesh.members[other.name].score, left, abs_tol=1e-4), left)
+
+
+OUTINGS = hearsay, partners, statuses, moves, stale_inviter, restored_inviter
