@@ -83,10 +83,19 @@ def between(one: Host, other: Host, since: float, until: float, kinds: Collectio
         each
         for host, far in ((one, other), (other, one))
         for each in hits(host, kinds, since - _RETRY_S, until)
-        if since <= recovered_at(each)
+        if (since <= recovered_at(each) or _needs_a_retry(each, far))
         and (each.others is None or far in each.others)
         and (one is not other or each.kind in DOWN + STILL)
     ]
+
+
+def _needs_a_retry(fault: Fault, far: Host) -> bool:
+    """A member that only dials finds a restarted one at its next retry, unless a third member tells it."""
+    if far.seat.listens or far is fault.host or fault.kind not in DOWN:
+        return False
+    thirds = (host for host in far.program.hosts if host not in (far, fault.host) and host.removed_at > fault.ended)
+    since, until = fault.ended - _RETRY_S, fault.ended + _NEWS_S
+    return all(host.faults[0].begun > until or hits(host, (STOP, KILL, POWER, *APART), since, until) for host in thirds)
 
 
 def recovered_at(fault: Fault) -> float:

@@ -99,7 +99,9 @@ class View:
             yield "status-living", member and member.is_living
             since = now() - _SILENT_S
             if member and not hits(host, (*APART, RESET), since, now()) and is_calm(since, host):
-                yield "status-living", member.status == "alive"
+                # A link can break while a guest comes or goes, but such a suspicion is refuted at once.
+                before, _ = self._seen.get(other.peer_id, (member, 1))
+                yield "status-living", "alive" in (before.status, member.status)
             set_at, presence = self._views[other].presences[-1]
             if member and (other is app or must_know(app, host, set_at)):
                 yield "presence-arrives", member.presence == presence

@@ -31,7 +31,10 @@ def is_calm(since: float, but_for: Host) -> bool:
 
 def is_in_touch(app: App, source: Host, since: float) -> bool:
     """Return whether a life has been running, and nothing but a host's own end has kept it from that host."""
-    return not (between(app.host, app.host, since, now(), DOWN) or between(app.host, source, since, now(), APART))
+    return all(
+        each.kind in DOWN and each.host is not app.host and (app.host.seat.listens or each.ended > now())
+        for each in between(app.host, source, since, now())
+    )
 
 
 def must_know(app: App, source: Host, happened_at: float, within: float = TRAVEL_S) -> bool:
