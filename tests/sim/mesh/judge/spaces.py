@@ -44,6 +44,11 @@ class SpaceRules(Rules):
 
     # -- on the spot
 
+    def judge_started(self, app: App) -> Iterator[Finding]:
+        """Judge that a member serves its copies before its program opens any."""
+        due = [room for room in self.rooms if room.copy_of(app).is_held_since(app.begun_at)]
+        yield "space-held", app.mesh.get_stats()["spaces_held"] >= len(due), f"{app} has started", *due
+
     def judge_opened(self, copy: Copy) -> Iterator[Finding]:
         """Judge what a program finds: all that was saved, and all that has come while the space was not open."""
         room, history, since = copy.room, history_of(copy), copy.pruned_until()

@@ -15,7 +15,7 @@ from peercore.mesh.spaces.state import changes, snapshots, state, storage
 from tests.sim.mesh.judge.faults import CUT, FULL_DISK, KILL, POWER, RESTORE, STOP, hits, recovered_at
 from tests.sim.mesh.judge.records import Script, now
 from tests.sim.mesh.judge.space_events import Query, history_of, judge_history
-from tests.sim.mesh.judge.space_records import Opening, Room
+from tests.sim.mesh.judge.space_records import Copy, Opening, Room
 from tests.sim.mesh.judge.space_state import KEYS, MAP, SET
 from tests.sim.mesh.judge.spaces import SpaceRules
 from tests.sim.mesh.program.app import App, Step
@@ -73,6 +73,8 @@ class Spaces(Subject):
         return {"space_quota": self.quotas[app]}
 
     async def after_start(self, app: App) -> None:
+        if app.is_running:
+            self.program.judge.take(self.rules.judge_started(app))
         if app.number and app.dice.random() < 0.3:
             self._only_serving.add(app)
             await asyncio.sleep(_UNOPENED_S)
@@ -130,6 +132,14 @@ class Spaces(Subject):
                 user.watch(is_first=True, is_plain=True)
                 user.watch(is_first=True, is_plain=False)
                 app.spawn(user.follow())
+                self._sync_with_newcomer(copy)
+
+    def _sync_with_newcomer(self, copy: Copy) -> None:
+        """Among members in step, news would hide a `sync` that does not wait for the other side."""
+        others = [each for each in copy.room.copies.values() if each.is_open and each.has.keys() - copy.has]
+        if others and self.dice.random() < 0.5:
+            other = self.dice.choice(others)
+            other.app.spawn(SpaceUser(self, Step(other.app), other).sync())
 
     # -- work
 
