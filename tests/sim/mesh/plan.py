@@ -21,18 +21,16 @@ FIXED_SEEDS = 1, 2, 3, 4, 5, 6, 7
 class Plan:
     """work, faults: the weight of each kind. pace: pieces of work a second, of all members together.
 
-    fault_every_s: the mean time between two faults. absences: how often a sender is kept away after each round.
+    fault_every_s: the mean time between two faults. absences: how often a sender is kept away afterwards.
     """
 
     seed: int
     seats: tuple[Seat, ...]
     work: dict[str, float]
     faults: dict[str, float]
-    pace: float = 3.0
-    fault_every_s: float = 10.0
-    rounds: int = 1
-    round_s: float = 70.0
-    absences: int = 0
+    pace: float
+    fault_every_s: float
+    absences: int
 
     @classmethod
     def draw(cls, seed: int, only: Collection[str] = (), without: Collection[str] = ()) -> Plan:
@@ -56,7 +54,7 @@ class Plan:
         faults = {name: 1.0 for name in possible if name in only} or faults
         pace, every_s = round(2 * 2.5 ** dice.random(), 1), round(4 * 4 ** dice.random())
         absences = 0 if "absence" in without or not faults else 2
-        return cls(seed, draw_seats(random.Random(f"{seed} seats")), work, faults, pace, every_s, absences=absences)
+        return cls(seed, draw_seats(random.Random(f"{seed} seats")), work, faults, pace, every_s, absences)
 
     def __str__(self) -> str:
         return (

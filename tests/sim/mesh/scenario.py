@@ -210,6 +210,13 @@ class Team:
         records = (record for host, record in self._records if who is None or host == _host_of(who))
         return [record.getMessage() for record in records if record.levelno >= level]
 
+    def forget(self) -> None:
+        """Free the log and the disks' copies of files, before memory is measured."""
+        self._records.clear()
+        self._world.events.clear()
+        for process in self._processes.values():
+            process.disk.forget()
+
     def _process(self, who: Any) -> _Process:
         return self._processes[_host_of(who)]
 

@@ -1,4 +1,4 @@
-"""One run of a plan: rounds of work and faults, with a rest after each, and the judge's verdict."""
+"""One run of a plan: work under faults, a rest, absent senders, calm work, and the judge's verdict."""
 
 from __future__ import annotations
 
@@ -28,8 +28,8 @@ from tests.sim.mesh.trouble import Trouble
 from tests.sim.mesh.world import ORIGIN, World
 
 _COLLECT_EVERY_S = 120.0
-_CALM_S = 10.0
-"""Of work without faults, before and after those of each round."""
+_TROUBLE_S, _CALM_S = 70.0, 10.0
+"""Of work while faults begin, and of work without faults before and after that."""
 _REST_S = 150.0
 """Within it, the mesh must have come to rest."""
 
@@ -93,29 +93,24 @@ class Simulation(logging.Handler):
         await self._recover()
         for subject in program.subjects.values():
             await subject.prepare()
-        for _ in range(plan.rounds):
-            working = program.spawn(program.keep_working())
-            await asyncio.sleep(_CALM_S)
-            await trouble.bring(plan.round_s)
-            working.cancel()
+        working = program.spawn(program.keep_working())
+        await asyncio.sleep(_CALM_S)
+        await trouble.bring(_TROUBLE_S)
+        working.cancel()
+        await self._rest()
+        for _ in range(plan.absences if any(WORK[kind].lasts for kind in plan.work) else 0):
+            await trouble.keep_a_sender_away(self._rest)
             await self._rest()
-            for _ in range(plan.absences if any(WORK[kind].lasts for kind in plan.work) else 0):
-                await trouble.keep_a_sender_away(self._rest)
-                await self._rest()
-            working = program.spawn(program.keep_working())
-            await asyncio.sleep(_CALM_S)
-            working.cancel()
-            await self._rest()
-            self.after_round()
+        working = program.spawn(program.keep_working())
+        await asyncio.sleep(_CALM_S)
+        working.cancel()
+        await self._rest()
         for host in program.hosts:
             host.retire()
         await program.until(lambda: not any(host.is_running for host in program.hosts), "all have stopped")
         for subject in program.subjects.values():
             self._judge.take(subject.rules.in_hindsight())
         gc.collect()  # which reports the exceptions that nobody has retrieved
-
-    def after_round(self) -> None:
-        """Called at the last rest of each round."""
 
     async def _recover(self) -> None:
         """Wait until no fault that has ended excuses anything any more."""
