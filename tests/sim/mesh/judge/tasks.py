@@ -187,7 +187,8 @@ class TaskRules(Rules):
             yield "job-repeat", seen.text in fresh, request, job
 
     def _judge_queue(self, queue: list[Job]) -> Iterator[Finding]:
-        if not all(len(job.attempts) == 1 and job.has_succeeded and not job.repeats for job in queue):
+        queue = [job for job in queue if len(job.attempts) == 1 and job.has_succeeded and not job.repeats]
+        if len(queue) < 5:
             return
         runs = sorted((job.attempts[0].run for job in queue), key=lambda run: run.begun)
         since, until, worker = queue[0].begun, runs[-1].begun, runs[0].app
@@ -197,7 +198,7 @@ class TaskRules(Rules):
             one, other = earlier.operation, later.operation
             if other.stored_at + 1 < earlier.begun:
                 yield "job-priority", one.options["priority"] <= other.options["priority"], one, other
-        if not any(hits(host, DOWN + APART, since, until) for host in self.program.hosts):
+        if not any(hits(host, APART, since, until) for host in self.program.hosts):
             # Pings would keep a queue going too, but only at one job a second.
             ends = [each.run.ended for each in self.jobs.attempts[worker] if each.job.kind == queue[0].kind]
             gaps = [run.begun - max(end for end in ends if end < run.begun) for run in runs[1:]]

@@ -124,6 +124,8 @@ class JobClient:
             return app.check("job-wait-ends", False, job, f"{app} has stopped, and still waits")
         finally:
             self._jobs.waits.remove(wait)
+        if app is job.app and self._jobs.losses(job) and not (job.outcomes or self._jobs.has_moved(job)):
+            app.check("job-stored-again", f"has lost the job {job.key!r}" not in str(ending), job)
         outcome = see(app, job, ending)
         app.check("job-status", handle.status == outcome.status and (handle.progress == 1) == (not outcome.type), job)
         if request:

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
-from tests.sim.mesh.judge.faults import KILL, STOP, hits
+from tests.sim.mesh.judge.faults import KILL, STOP
 from tests.sim.mesh.judge.jobs import (
     EXITS,
     FAILOVER,
@@ -23,7 +23,7 @@ from tests.sim.mesh.judge.jobs import (
     Service,
 )
 from tests.sim.mesh.judge.judge import is_own_doing
-from tests.sim.mesh.judge.records import Operation, Script, now
+from tests.sim.mesh.judge.records import Operation, Script
 from tests.sim.mesh.judge.tasks import TaskRules
 from tests.sim.mesh.program import task_classes
 from tests.sim.mesh.program.app import App, Step
@@ -39,11 +39,12 @@ if TYPE_CHECKING:
 _KINDS = "Chore", "Errand", "Bill"
 _MISHAPS = {RAISES: 30, EXITS: 1, OVERFLOWS: 1, RETURNS_JUNK: 1}
 _DEFAULTS = {"concurrency": 1, "grace": 30}
+_DATABASE_FAULTS = NO_DATABASE, FAILOVER, None, None
 _LOOK_S = 0.5
 
 
 class Tasks(Subject):
-    """Most lives serve most classes. broken: those on which every attempt fails."""
+    """Most hosts serve most classes. broken: the lives on which every attempt fails."""
 
     name, make_rules = "tasks", TaskRules
     moments = "job stored", "task begins", "task ends", "hook begins", "job ended"
@@ -54,7 +55,9 @@ class Tasks(Subject):
         task_classes.install()
         self.jobs, self._client, self._server = self.rules.jobs, JobClient(self.rules), JobServer(self.rules.jobs)
         self.broken: set[App] = set()
+        self._staged: list[asyncio.Task[None]] = []
         self._share = self.dice.choice((0, 0.9))
+        self._database_faults = self.dice.sample(_DATABASE_FAULTS, len(_DATABASE_FAULTS))
 
     def options(self, app: App) -> dict[str, Any]:
         if app.number == 0 and app.dice.random() < self._share:
@@ -66,8 +69,9 @@ class Tasks(Subject):
     def before_start(self, app: App) -> None:
         if app.dice.random() < 0.1:
             self.broken.add(app)
-        for kind in _KINDS if app.dice.random() < 0.9 else ():
-            if app.dice.random() < 0.85:
+        dice = self.program.world.dice(f"classes of {app.host}")  # the same in each life
+        for kind in _KINDS if dice.random() < 0.9 else ():
+            if dice.random() < 0.85:
                 self._serve(app, kind)
 
     async def after_start(self, app: App) -> None:
@@ -80,10 +84,8 @@ class Tasks(Subject):
         self.program.spawn(self._watch_deadlines())
 
     async def before_rest(self) -> None:
-        def is_cut() -> bool:
-            return any(hits(host, (NO_DATABASE, FAILOVER), now() - 1, now()) for host in self.program.hosts)
-
-        await self.program.until(lambda: not is_cut(), "the database is back")
+        while self._staged:
+            await self._staged.pop()
         for app in self.program.present():
             if app.is_running:
                 await self.program.run_on(app, self._follow_the_rest(app))
@@ -209,9 +211,11 @@ class Tasks(Subject):
     async def map(self, step: Step) -> None:
         dice, kind = step.dice, step.dice.choice(("Chore", "Chore", "Errand"))
         self._serve(step.app, kind)
-        jobs = [Job(step, kind, Script(dice.choice((0, 0.1, 0.5, 4))), retries=1) for _ in range(8)]
-        dice.choice(jobs).mishaps = [RAISES] * dice.choice((1, 2))
-        await self._client.map(step, jobs, window=dice.choice((1, 3, 256)), leaves_after=dice.choice((2, 9, 9)))
+        # A map that ends early leaves slow jobs behind.
+        seconds, end = [dice.random() ** 3 for _ in range(4)], dice.choice(("complete", "failed", "left"))
+        jobs = [Job(step, kind, Script(each), retries=1) for each in seconds + [0 if end == "complete" else 10] * 2]
+        jobs[3].mishaps = [RAISES] * (2 if end == "failed" else 1)
+        await self._client.map(step, jobs, dice.choice((2, 3, 256)), leaves_after=4 if end == "left" else 99)
 
     # -- what chance would rarely bring about
 
@@ -240,13 +244,15 @@ class Tasks(Subject):
 
     @Work(0.2, chance=0.5, times=1)
     async def reach_the_limits(self, step: Step) -> None:
-        jobs = [Job(step, "Chore", Script(), retries=2) for _ in range(4)]
+        """Four of the largest results are too much for one job's inputs, and for one worker to hold."""
+        where = [self._worker_of(step, "Chore").name]
+        jobs = [Job(step, "Chore", Script(), where=where) for _ in range(4)]
         jobs[0].length, jobs[0].key = MAX_FIELDS - 100, jobs[0].id.ljust(200, "x")
         for job in jobs:
             job.result_length = MAX_RESULT - 100
         stored = [*(await self._client.submit_all(jobs)).items()]
         for count in (3, 4):
-            await self._client.submit(Job(step, "Chore", Script()), dict(stored[:count]))
+            await self._client.submit(Job(step, "Chore", Script(), where=where), dict(stored[:count]))
         for text, key in (("x" * MAX_FIELDS, None), (UUID(int=1), None), ("", "x" * 201), ("", "\n")):
             with (refused := Operation(step, "invalid job")).attempt():
                 await step.mesh.tasks.submit(Errand({"text": text}, False), id=key)
@@ -262,12 +268,13 @@ class Tasks(Subject):
             with worker.loop.entered():
                 self._serve(worker, "Novelty")
 
-    @Work(0.1, chance=0.5, times=1)
+    @Work(0.2, chance=0.5, times=1)
     async def kill_workers(self, step: Step) -> None:
-        others = [app.name for app in self.program.present() if app is not step.app]
-        job = Job(step, "Chore", Script(1.0), where=others if others and step.dice.random() < 0.7 else [step.app.name])
-        job.mishaps = [KILLS] * step.dice.choice((2, 5, 5))
-        await self._client.submit(job)
+        """Submit a job that kills its workers, and one that only runs beside it."""
+        where = [self._worker_of(step, "Chore").name for _ in range(step.dice.choice((1, 1, 3)))]
+        jobs = [Job(step, "Chore", Script(seconds), where=where) for seconds in (1, 2)]
+        jobs[0].mishaps = [KILLS] * 5
+        await self._client.submit_all(jobs)
 
     @Work(0.1, chance=0.3, times=1)
     async def kill_the_submitter(self, step: Step) -> None:
@@ -275,24 +282,29 @@ class Tasks(Subject):
         job.hook, job.hook_kills = Script(0.5), True
         await self._client.submit(job)
 
-    @Work(0.3, chance=0.8, times=3)
+    @Work(0.3, chance=0.8, times=len(_DATABASE_FAULTS))
     async def meet_a_fault(self, step: Step) -> None:
         """Submit jobs that are done, running and waiting when their submitter, a worker or the database goes."""
         if not self.program.plan.faults or not step.app.is_running:
             return
         dice, host = step.dice, step.app.host
-        kind = dice.choice((STOP, KILL, *((NO_DATABASE, FAILOVER) if host in self.jobs.sharing else ())))
+        kind = (host in self.jobs.sharing and self._database_faults.pop()) or dice.choice((STOP, KILL))
         if kind == FAILOVER:
-            self.program.spawn(self._server.fail_over(self._sharing(), 2.0, 1.0))
+            self._staged.append(self.program.spawn(self._server.fail_over(self._sharing(), 2.0, 1.0)))
         jobs = [Job(step, "Chore", Script(seconds)) for seconds in (0, 1.5, 3, 8)]
         jobs += [Job(step, "Chore", Script(), delay=39 if kind == NO_DATABASE else 6) for _ in range(2)]
         await self._client.submit_all(jobs)
-        await asyncio.sleep(dice.random())
         step.app.check_alive()
         if kind == NO_DATABASE:
-            self.program.spawn(self._server.cut([host], 42.0))
-        elif kind != FAILOVER and (app := dice.choice([step.app, *(run.app for run in jobs[2].runs)])).is_running:
-            app.host.end(kind)
+            self._staged.append(self.program.spawn(self._server.cut([host], 42.0)))
+        elif kind != FAILOVER:
+            self._staged.append(self.program.spawn(self._interrupt(jobs[2], kind)))
+
+    async def _interrupt(self, job: Job, how: str) -> None:
+        """End a job's submitter or its worker soon, perhaps for long enough that a takeover follows."""
+        await asyncio.sleep(self.dice.random() ** 2)
+        with self.dice.choice([job.app, job.app, *(run.app for run in job.runs)]).host.kept_down(how):
+            await asyncio.sleep(self.dice.choice((0, 6, 6)))
 
     @fault
     async def cut_the_database(self, seconds: float) -> None:
