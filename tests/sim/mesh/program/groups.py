@@ -107,6 +107,7 @@ class Groups(Subject):
     async def make(self, change: Change) -> None:
         app, chat = change.app, change.chat
         group = app.mesh.groups.get(chat.group_id)
+        key = group and group._session.log._key  # no honest program could tell that a removed member still has it
         with change.attempt():
             chat.changes.append(change)
             if change.is_join:
@@ -123,6 +124,8 @@ class Groups(Subject):
         change.after = group.members if group else {}
         if change.has_succeeded and not change.is_join:
             self._check_spread(change)
+            if not change.role:
+                app.check("group-new-key", group._session.log._key != key, change)
         app.moment("group changed")
 
     def _check_spread(self, change: Change) -> None:
