@@ -88,14 +88,12 @@ async def test_a_publisher_gets_its_own_retained_messages_of_one_batch_once(team
 @simulated
 async def test_a_retained_message_whose_stamp_is_raised_comes_once(team):
     ann = await team.start("ann", create=True)
-    bea, got = await team.join(ann, "bea"), []
+    newcomer, got = await team.join(ann, "newcomer"), []
+    await asyncio.sleep(1.5)
+    await ann.topics.publish("t", "no newcomer any more", qos=1)
     await ann.topics.subscribe("t", lambda message: got.append(message.payload))
-    await bea.topics.publish("t", "hello", qos=1)
     team.step_clock(ann, 60)
-    with team.network.cut("bea"):
-        await asyncio.sleep(20)
-        await ann.topics.publish("t", "earlier", retain=True)
-        await asyncio.sleep(3)
-        await bea.topics.publish("t", "later", retain=True)
+    await ann.topics.publish("t", "earlier", retain=True)
+    await newcomer.topics.publish("t", "later", retain=True)  # the two cross
     await asyncio.sleep(200)
-    assert got == ["hello", "earlier", "later"]
+    assert got == ["earlier", "later"]
