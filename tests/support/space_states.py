@@ -46,6 +46,8 @@ class Frame:
 class Source:
     """Counts the bytes of a pull. Each response passes through `on_response`."""
 
+    is_for_sync = False
+
     def __init__(self, state, on_response=lambda response: response):
         self.state, self.on_response, self.bytes = state, on_response, 0
 

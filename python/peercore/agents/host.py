@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import os
 import sys
 from collections.abc import Callable, Iterable
@@ -60,6 +61,9 @@ class Host(Protocol):
         for agent in self._agents.values():
             self._run(agent)
         self._announce()
+        if self._runs and self._server.gate.is_starting:
+            self._starts_until = math.inf
+            self.spawn(self._expect_tools_after_start())
 
     def on_stop(self) -> None:
         """Forget the agents' tasks, which end with the node."""
@@ -142,6 +146,13 @@ class Host(Protocol):
     def _run(self, agent: Agent) -> None:
         agent.started = asyncio.Event()
         self._runs[agent] = self._server.spawn(agent.run())
+        self._expect_tools()
+
+    async def _expect_tools_after_start(self) -> None:
+        await self._server.gate.until_started()  # no lifespan begins earlier
+        self._expect_tools()
+
+    def _expect_tools(self) -> None:
         self._starts_until = clock.monotonic() + START_WAIT_S
         self.call_later(START_WAIT_S + 0.1, self._announce_soon)  # so that nobody goes on waiting for one that hangs
         self._announce_soon()

@@ -19,6 +19,7 @@ from peercore.agents.rpc import Interrupted, RpcError
 from peercore.base import clock
 from peercore.base.task_group import TaskGroup
 from peercore.node.errors import NodeError
+from peercore.node.gate import work_for
 
 ITEMS, BYTES, END, READ = range(6, 10)
 """Kinds of frames, after those of sessions."""
@@ -59,7 +60,7 @@ class Writer:
     async def run(self, items: AsyncGenerator[Any, None], shares_frames: bool) -> None:
         """Send all items, and return or raise the generator's error once they have arrived."""
         # In a task of its own, so that a generator which swallows its cancellation cannot pass for a complete one.
-        pump = asyncio.create_task(self._pump(items, shares_frames))
+        pump = asyncio.create_task(self._pump(items, shares_frames, asyncio.current_task()))
         try:
             await asyncio.wait([pump])
             self._flush()
@@ -83,7 +84,8 @@ class Writer:
         self._has_receipt |= kind == END
         self._changed.set()
 
-    async def _pump(self, items: AsyncGenerator[Any, None], shares_frames: bool) -> None:
+    async def _pump(self, items: AsyncGenerator[Any, None], shares_frames: bool, call: object) -> None:
+        work_for(call)
         batch, encode, now = self._batch, cbor.encode, clock.monotonic
         room, slice_end = 0, 0.0
         async with aclosing(items):

@@ -26,7 +26,7 @@ from peercore.base.eager_task import start_eagerly
 from peercore.base.extras import needs_extra
 from peercore.base.loop_thread import user_errors
 from peercore.base.waiting import is_set_within, wait_for
-from peercore.node.gate import Gate
+from peercore.node.gate import Gate, awaited_by, work_for
 
 with needs_extra("mcp", "MCP (Python 3.11 or later)"):
     import anyio.to_thread
@@ -170,7 +170,8 @@ class McpAgent(Agent):
         context: Any = _CallContext()
         scope, outcome = anyio.CancelScope(), asyncio.get_running_loop().create_future()
 
-        async def respond() -> None:
+        async def respond(call: object) -> None:
+            work_for(call)
             try:
                 with self._worker_threads(), scope:
                     result = await serve_one(
@@ -188,7 +189,7 @@ class McpAgent(Agent):
                 outcome.cancel()  # unless it is done: the tool has awaited something that was cancelled
 
         # A task of its own, as asyncio's cancellation would break anyio's shields and not reach a tool's thread.
-        work = start_eagerly(respond())
+        work = start_eagerly(respond(asyncio.current_task()))
         try:
             return await outcome
         except asyncio.CancelledError:
@@ -200,6 +201,8 @@ class McpAgent(Agent):
     async def serve(self, session: Session) -> None:
         """Run the SDK's own loop, in the protocol that the client opens with."""
         state, streams = await self._lifespan_state(), _ServerStreams(session, self._roots)
+        own_id = anyio.get_current_task().id  # the SDK starts a task for each request
+        awaited_by.set(lambda: anyio.get_current_task().parent_id == own_id and session)
         with self._worker_threads():
             await serve_dual_era_loop(self._lowlevel, streams, streams, lifespan_state=state)
 
@@ -213,7 +216,7 @@ class McpAgent(Agent):
     @contextmanager
     def _worker_threads(self) -> Iterator[None]:
         """Add threads for the caller: tools that are not async share anyio's 40, which one peer could use up."""
-        limiter, key = self._threads, (caller(), served_depth.get())
+        limiter, key = self._threads, (caller(), served_depth())
         if key not in self._work_by_caller:
             limiter.total_tokens += self._max_calls
         self._work_by_caller[key] += 1

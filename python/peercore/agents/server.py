@@ -15,7 +15,7 @@ from peercore.agents.agent import Agent
 from peercore.agents.items import END, READ, Reader, Writer
 from peercore.agents.rpc import Interrupted, Refused
 from peercore.agents.session import Session
-from peercore.agents.slots import LONG_WAIT_S, MAX_CALLS, MAX_SESSIONS, Quota, read_depth, served_depth
+from peercore.agents.slots import LONG_WAIT_S, MAX_CALLS, MAX_SESSIONS, Quota, read_depth, served, served_depth
 from peercore.agents.stream import CANCEL, CLOSE, LEAVE, MESSAGE, FrameSender, Stream, StreamClosed
 from peercore.agents.traces import rpc_span, with_context
 from peercore.base import randomness, tracing
@@ -101,7 +101,7 @@ class Server(Protocol):
         self._sessions: dict[Session, Caller] = {}
         self._loop: asyncio.AbstractEventLoop | None = None
         self._own = Caller(node.peer_id, Quota(1 << 30))
-        self._own.quota.free_sessions = 1 << 30
+        self._own.quota.free_sessions = self._own.quota.free_listens = 1 << 30
         self.claim(rpc.HELLO, self._on_hello)
         self.claim(rpc.CALL, self._on_call)
         self.claim(rpc.STREAM, partial(self._on_call, is_stream=True))
@@ -137,7 +137,7 @@ class Server(Protocol):
         """Return a session with a local agent. Raises Refused."""
         await self.gate.until_started()
         near, far = Stream.pair()
-        self._start_session(self._own, id(far), name, far, served_depth.get())
+        self._start_session(self._own, id(far), name, far, served_depth())
         return near
 
     # -- callers
@@ -220,13 +220,14 @@ class Server(Protocol):
     def close_idle_sessions(self) -> None:
         """Let the clients of other nodes keep their next request for another provider."""
         for session, caller in list(self._sessions.items()):
-            if caller is not self._own and not session.is_busy:
+            if caller is not self._own and not session.count_calls():
                 session.close(f"the node {self.name} was stopped")
 
     def is_busy(self) -> bool:
         """Return whether a call or a session's request runs, apart from those that stop the mesh."""
-        has_calls = any(agent.work - self.gate.stoppers for agent in self.agents.values())
-        return has_calls or any(session.is_busy for session in self._sessions)
+        held_up = self.gate.held_up
+        has_calls = any(agent.work.difference(self.gate.stoppers, held_up) for agent in self.agents.values())
+        return has_calls or any(session.count_calls() > held_up[session] for session in self._sessions)
 
     def on_start(self) -> None:
         """The agents may start later than the node."""
@@ -307,7 +308,7 @@ class Server(Protocol):
             caller.writers[key] = writer
         if (depth or writer is not None) and request is not None:
             quota = self._quota_of(caller.peer_id, writer is not None, depth)
-            served_depth.set(depth)
+            served.set((depth, weakref.ref(task)))
         try:
             if (size := len(name) + len(method)) > _MAX_NAMES:
                 raise Refused(
@@ -399,7 +400,8 @@ class Server(Protocol):
 
         async def serve() -> None:
             current_caller.set(caller.peer_id)
-            served_depth.set(depth)
+            own_task: Any = asyncio.current_task()
+            served.set((depth, weakref.ref(own_task)))
             try:
                 await agent.serve(session)
             except StreamClosed:

@@ -7,8 +7,10 @@ from typing import Any
 
 from peercore.agents import rpc
 from peercore.agents.rpc import Interrupted, Refused, RpcError
-from peercore.agents.slots import Quota
+from peercore.agents.slots import MAX_LISTENS, Quota
 from peercore.agents.stream import Stream
+
+_LISTEN = "subscriptions/listen"
 
 
 class Session:
@@ -30,10 +32,9 @@ class Session:
         self._stream, self._quota, self._check, self._counts = stream, quota, check, counts
         self._running: dict[Any, str] = {}  # the method of each request
 
-    @property
-    def is_busy(self) -> bool:
-        """Whether a request runs that will end by itself, which a subscription does not."""
-        return any(method != "subscriptions/listen" for method in self._running.values())
+    def count_calls(self) -> int:
+        """Return how many requests run that will end by themselves, which a subscription does not."""
+        return sum(method != _LISTEN for method in self._running.values())
 
     async def receive(self) -> tuple[dict[str, Any], bytes]:
         """Return the next admitted message, parsed and as it came; refuse the others. Raises StreamClosed."""
@@ -89,13 +90,20 @@ class Session:
     def _admit(self, request_id: Any, method: str) -> None:
         if request_id in self._running:
             raise Refused(rpc.INVALID_REQUEST, f"a request with the id {request_id!r:.100} is running already")
-        if not self._quota.free_calls:  # waiting would hold up the cancellations and responses behind it
+        if method == _LISTEN:  # it would never give a call's slot back
+            if not self._quota.free_listens:
+                raise Refused(rpc.INTERNAL_ERROR, f"the caller has {MAX_LISTENS} subscriptions on this node: end one")
+            self._quota.free_listens -= 1
+        elif self._quota.free_calls:
+            self._quota.free_calls -= 1
+        else:  # waiting would hold up the cancellations and responses behind it
             raise self._quota.busy()
-        self._quota.free_calls -= 1
         self._running[request_id] = method
 
     def _release(self, request_id: Any, outcome: str = "calls_cancelled") -> None:
         if rpc.is_id(request_id) and request_id in self._running:
-            del self._running[request_id]
             self._counts[outcome] += 1
-            self._quota.end_call()
+            if self._running.pop(request_id) == _LISTEN:
+                self._quota.free_listens += 1
+            else:
+                self._quota.end_call()

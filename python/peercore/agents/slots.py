@@ -10,25 +10,36 @@ import asyncio
 from collections import OrderedDict
 from collections.abc import Callable
 from contextvars import ContextVar
+from typing import Any
+from weakref import ref
 
 from peercore.agents import rpc
 from peercore.agents.access import current_caller
 from peercore.agents.rpc import Refused
 from peercore.base import clock
 
-MAX_CALLS = MAX_SESSIONS = 100
+MAX_CALLS = MAX_SESSIONS = MAX_LISTENS = 100
 MAX_DEPTH = 8
 """All deeper calls share their slots, and so must not wait."""
 LONG_WAIT_S = 5.0
 _MAX_WAITING_BYTES = 64 << 20
 _WAITING_OVERHEAD = 8192  # a task and its frames
 
-served_depth: ContextVar[int] = ContextVar("peercore.agents.depth", default=0)
+served: ContextVar[tuple[int, ref[asyncio.Task[Any]]] | None] = ContextVar("peercore.agents.served", default=None)
+"""The depth and the task of the call or session to which the running code belongs."""
+
+
+def served_depth() -> int:
+    """Return the depth of the call that is served here.
+
+    One that has ended holds no slot. If it counted, agents that take turns in the background would get ever deeper.
+    """
+    return call[0] if (call := served.get()) and (task := call[1]()) and not task.done() else 0
 
 
 def next_depth() -> int:
     """Return the depth of a call that is made here."""
-    return 0 if current_caller.get() is None else served_depth.get() + 1
+    return 0 if current_caller.get() is None else served_depth() + 1
 
 
 def read_depth(value: object) -> int:
@@ -40,7 +51,7 @@ class Quota:
     """The slots of one peer at one depth. `asyncio.Semaphore` is too slow to pass for each call."""
 
     def __init__(self, limit: int = MAX_CALLS, depth: int = 0, on_long_wait: Callable[[], object] = bool) -> None:
-        self.free_calls, self.free_sessions = limit, MAX_SESSIONS
+        self.free_calls, self.free_sessions, self.free_listens = limit, MAX_SESSIONS, MAX_LISTENS
         self._limit, self._may_wait, self._on_long_wait = limit, depth <= MAX_DEPTH, on_long_wait
         self._waiters: OrderedDict[asyncio.Future[None], float] = OrderedDict()  # each with when its wait gets long
         self._waiting_bytes = 0

@@ -34,7 +34,7 @@ from peercore.mesh.statements import Admission, Invitation, KnownTicket, Removal
 from peercore.mesh.survey import Survey
 from peercore.mesh.ticket import Contacts, Ticket, contacts_for
 from peercore.node.errors import NodeClosed, UnknownPeer
-from peercore.node.gate import Stage
+from peercore.node.gate import Stage, awaited_by
 from peercore.node.node import Node
 
 _FIRST_EXCHANGE_S = 15.0
@@ -126,6 +126,9 @@ class Participant:
         if self._starting is not None:
             self._starting.end_with(NodeClosed("the mesh was stopped while it started"))
         if self.running:
+            if call := awaited_by.get()():  # this task ends with its agent, which must not cut the stop short
+                self._gate.held_up[call] += 1
+                return await asyncio.shield(self.stop())
             self._gate.stoppers.add(asyncio.current_task())
         async with self._changing:
             if self._exit is not None:

@@ -16,13 +16,25 @@ closed    is left with its sender  is cancelled                      the member 
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
+from contextvars import ContextVar
 from enum import Enum
 from typing import Any, NamedTuple
+from weakref import ref
 
 from peercore.base import clock
 
 _POLL_S = 0.01
+
+awaited_by: ContextVar[Callable[[], object]] = ContextVar("peercore.awaited_by", default=bool)
+"""Returns the call or session that awaits the current task, if any. Generators and MCP tools run in such tasks."""
+
+
+def work_for(call: object) -> None:
+    """Note that a call awaits the current task. It need not await the tasks that this one starts."""
+    own = ref(asyncio.current_task())
+    awaited_by.set(lambda: asyncio.current_task() is own() and call)
 
 
 class Stage(Enum):
@@ -50,6 +62,8 @@ class Gate:
     def __init__(self) -> None:
         self.stoppers: set[asyncio.Task[Any] | None] = set()
         """The tasks that have called `stop` since the start. They are neither waited for nor cancelled."""
+        self.held_up: Counter[object] = Counter()
+        """The calls and sessions whose generators or tools await `stop`. They are cancelled without a wait."""
         self._changed = asyncio.Event()
         self.enter(Stage.OPEN)
 
@@ -61,6 +75,7 @@ class Gate:
         self.takes_more = stage not in (Stage.FINISHING, Stage.CLOSED)
         if self.is_starting:
             self.stoppers.clear()
+            self.held_up.clear()
         changed, self._changed = self._changed, asyncio.Event()
         changed.set()
 

@@ -159,6 +159,61 @@ async def test_changes_are_worked_off_at_a_stop_and_the_rest_is_counted(team, gr
     assert [f" {left} changes" in text for text in team.logged("bob", logging.WARNING)] == [True] * bool(left)
 
 
+@simulated
+async def test_steady_writes_neither_hold_up_a_stop_nor_get_lost_in_it(team):
+    async def write():
+        for number in range(30):
+            story.space.map("map")[str(number)] = number
+            await asyncio.sleep(0.1)
+
+    await (story := Story(team, "change", lambda _: asyncio.sleep(0.4))).begin()
+    writing = asyncio.ensure_future(write())
+    await asyncio.sleep(0.35)
+    await story.bob.stop()
+    assert not writing.done()
+    await writing
+    await story.bob.start()
+    (await story.bob.space("watched")).on_change(lambda _: story.steps.append("done"))
+    await until(lambda: story.steps.count("done") == 30)
+
+
+@simulated
+async def test_a_handler_that_is_behind_at_a_stop_can_still_sync(team):
+    async def code(bob):
+        await asyncio.sleep(1)
+        story.space.map("map").setdefault("late", 1)
+        space = await bob.space("watched")
+        seen.append((await space.sync(), "late" in space.map("map")))
+
+    seen = []
+    await (story := Story(team, "change", code)).begin()
+    story.space.map("map").update(first=1, second=2)
+    await until(lambda: story.steps)
+    await story.bob.stop()
+    assert seen == [(["ann"], True)] * 3
+
+
+@simulated
+async def test_a_founder_without_a_folder_runs_the_hook_of_a_job_that_ends_during_its_stop(team):
+    class Slow(Task):
+        async def process(self):
+            await asyncio.sleep(1)
+            return 7
+
+        def success(self, result):
+            results.append(result)
+
+    results = []
+    ann = await team.start("ann", create=True, folder=None)
+    (await team.join(ann, "bob")).tasks.serve(Slow)
+    ann.register_agent("busy", lambda *_: asyncio.sleep(1.8))
+    await ann.tasks.submit(Slow())
+    call = asyncio.ensure_future(ann.call("busy", "go"))
+    await asyncio.sleep(0.1)
+    await asyncio.gather(ann.stop(), call)
+    assert results == [7]
+
+
 async def start_bouncers(team, pause_s):
     """Each member's agent calls the other's, until the number in the params is used up."""
 
@@ -182,6 +237,25 @@ async def test_calls_that_call_back_end_at_any_depth(team):
     assert await ann.call("bob:bounce", "go", [12]) == 0
     with pytest.raises(RpcError, match="max_calls: a call that is more than 8 calls deep"):
         await ann.call("bob:bounce", "go", [13])
+
+
+@simulated
+async def test_agents_that_take_turns_in_the_background_get_no_deeper(team):
+    def play(member, other):
+        async def move():
+            await asyncio.gather(*(member.call(f"{other}:slow", "go") for _ in range(3)))
+            if len(moves) < 12:
+                await member.call(f"{other}:turn", "go")
+
+        member.register_agent("slow", lambda *_: asyncio.sleep(0.1))
+        member.register_agent("turn", lambda *_: moves.append(asyncio.ensure_future(move())))
+
+    moves = []
+    play(ann := await team.start("ann", create=True, max_calls=2), "bob")
+    play(await team.join(ann, "bob", max_calls=2), "ann")
+    await ann.call("bob:turn", "go")
+    await asyncio.sleep(5)
+    assert [each.exception() for each in moves] == [None] * 12
 
 
 @pytest.mark.parametrize(("pause_s", "is_logged"), [(4, False), (6, True)])

@@ -168,7 +168,7 @@ class Inbox:
             for item in items:
                 if self._crashes.counts:
                     await self._wait_for_turn(batch, item)
-                if batch.is_given_up or not (self._is_open and self._gate.takes_more) or self._members.own.is_removed:
+                if batch.is_given_up or not self._takes_from(batch.sender) or self._members.own.is_removed:
                     return ["invalid", "the receiver is stopping, or has a newer offer"]
                 if batch.skipped_in not in (None, self.epoch):
                     return ["rewind", self.epoch]
@@ -180,6 +180,13 @@ class Inbox:
                     await asyncio.sleep(0)
                     pause_at = clock.monotonic() + _SLICE_S
         return None
+
+    def _takes_from(self, sender: str) -> bool:
+        return self._is_open and (self._gate.takes_more or (self._cannot_wait(sender) and not self._gate.is_closed))
+
+    def _cannot_wait(self, sender: str) -> bool:
+        """Without a folder, what running code sends to its own member cannot wait for the next start."""
+        return sender == self._members.own.peer_id and not self._store.has_folder
 
     async def _wait_for_turn(self, batch: _Batch, item: Any) -> None:
         """Let a letter that has met several crashes run alone, so that the next one is blamed on no other letter."""
@@ -273,7 +280,7 @@ class Inbox:
             except user_errors():
                 self._counts["handlers_failed"] += 1
                 logger.exception("The handler of %.300r failed", message)
-                if await self._gate.postpones():
+                if not self._cannot_wait(sender) and await self._gate.postpones():
                     self._warn("This member was stopping when its handler failed, so %.300r will come again", message)
                     raise asyncio.CancelledError from None
             self._counts["received"] += 1

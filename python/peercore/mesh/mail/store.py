@@ -54,7 +54,7 @@ class Store:
     """
 
     def __init__(self, folder: Path | None) -> None:
-        self._folder = folder
+        self._folder, self.has_folder = folder, folder is not None
         self._database = Database(folder and folder / _FILE, _VERSION, _TABLES)
         self.clock = AgeClock(self._database.transact, "mail")  # on which letters expire
         self._is_open = self._is_connected = self._is_migrated = self._has_barrier = self._is_failing = False

@@ -244,9 +244,9 @@ class Exchange:
 
     async def _pull_all(self, peer_id: str) -> None:
         for part in range(len(self._parts)):
-            await self.pull(peer_id, part)
+            await self.pull(peer_id, part, is_for_sync=True)
 
-    async def pull(self, peer_id: str, part: int, *, is_nested: bool = False) -> None:
+    async def pull(self, peer_id: str, part: int, *, is_nested: bool = False, is_for_sync: bool = False) -> None:
         """Fetch what a peer has more. Pulls take turns, or a newcomer would fetch everything from everybody."""
         summary = await self._channel.request(peer_id, self._tag, "summary", part)
         with ExitStack() as turn:
@@ -257,7 +257,9 @@ class Exchange:
                 # This is asked only with the turn, since the pull before may have brought everything.
                 if self._parts[part].lacks(summary):
                     self._replica.count("pulls")
-                    await self._parts[part].pull(_Source(self, self._replica, peer_id, part, turn, is_nested))
+                    source = _Source(self, self._replica, peer_id, part, turn, is_nested)
+                    source.is_for_sync = is_for_sync
+                    await self._parts[part].pull(source)
             except ValueError as error:
                 self._channel.on_invalid(peer_id, error)
             finally:
@@ -272,6 +274,8 @@ class _HasPrunedToo(Exception):
 
 class _Source:
     """The `Source` of one pull. It gives up its turn when the peer is slow to respond."""
+
+    is_for_sync = False
 
     def __init__(self, exchange: Exchange, replica: Copy, peer_id: str, part: int, turn: ExitStack, is_nested: bool):
         self._exchange, self._replica, self._peer_id = exchange, replica, peer_id

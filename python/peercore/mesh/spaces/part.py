@@ -27,6 +27,9 @@ MAX_MESSAGE_BYTES = 4 << 20
 class Source(Protocol):
     """The member from which a part pulls. Its calls raise ConnectionError when it has gone or failed."""
 
+    is_for_sync: bool
+    """Whether some member's `sync` waits for this pull."""
+
     async def request(self, request: Any) -> Any:
         """Return what its `Part.respond` returns, which is untrusted."""
 

@@ -33,11 +33,15 @@ class Hooks:
     """`save` stores a job whose hook is still due, and `on_settled` learns of a job whose hook has run."""
 
     def __init__(
-        self, host: Host, save: Callable[[JobState], asyncio.Future[bool]], on_settled: Callable[[JobState], None]
+        self,
+        host: Host,
+        save: Callable[[JobState], asyncio.Future[bool]],
+        on_settled: Callable[[JobState], None],
+        has_folder: bool,
     ) -> None:
         self._host, self._save, self._on_settled = host, save, on_settled
         self._tasks: set[asyncio.Task[object]] = set()
-        self._gate = host.node._gate
+        self._gate, self._has_folder = host.node._gate, has_folder
         self._held_up: set[asyncio.Task[object] | None] = set()  # those of the tasks that cannot begin their hooks
         self._counted: dict[JobState, None] = {}
         self._turn = asyncio.Lock()
@@ -45,7 +49,7 @@ class Hooks:
 
     def start(self, job: JobState, may_have_begun: bool) -> None:
         """Run a job's hook as soon as that is possible."""
-        if not self._gate.takes_more and self._host.members.own.is_lasting:
+        if not self._gate.takes_more and self._has_folder:
             return  # it stays due, for the next start
         self._tasks.add(task := asyncio.create_task(self._run(job, may_have_begun)))
         task.add_done_callback(self._tasks.discard)

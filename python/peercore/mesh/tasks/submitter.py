@@ -76,7 +76,7 @@ class Submitter:
         self.last_ended: deque[list[Any]] = deque(maxlen=_SUMMARIES_KEPT)
         self._selective: dict[JobState, None] = {}  # those with a function as `where`
         self._unsaved: dict[JobState, None] = {}  # changes that may be lost, and are saved in the next round
-        self.hooks = Hooks(host, self._save_hook_count, self._on_settled)
+        self.hooks = Hooks(host, self._save_hook_count, self._on_settled, store.folder is not None)
         self.blame = Blame(host, self._on_verdict)
         self._numbers, self._rounds = itertools.count(1), itertools.count(1)
         prefix = randomness.token(8).hex()

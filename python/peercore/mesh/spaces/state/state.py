@@ -43,6 +43,7 @@ class State:
         self._frame, self._writer = frame, start + frame.identity.public_key
         self._store = DotStore(frame.space_id, self._writer, frame.identity.sign)
         self._storage, self._snapshots = Storage(frame, self._store), Snapshots(self._store)
+        self._was_behind_at_stop = False
         self._subscriptions: list[Subscription] = []
         self.unheard = Unheard(budget or Budget())
         self._pending: dict[str, dict[str, bytes | None]] = {}
@@ -196,7 +197,7 @@ class State:
     def take(self, news: bytes) -> bool:
         """As `Part.take`."""
         batch = encoding.read_batch(news[:WRITER_BYTES], news[WRITER_BYTES:])
-        if batch.first < self._store.seen(batch.writer) or self._is_too_late():
+        if batch.first < self._store.seen(batch.writer) or self._is_too_late(False):
             return False
         encoding.check_batch(batch, self._frame.space_id)
         if not self._apply(batch):
@@ -218,7 +219,7 @@ class State:
         """As `Part.pull`."""
         pull = Pull(self._frame.space_id, self._store, source)
         if deltas := await pull.fetch():
-            if self._is_too_late():
+            if self._is_too_late(source.is_for_sync):
                 raise Gone("this member is stopping")
             changes = self._prepare_merge()
             self._store.merge(deltas, now_ms(), changes)
@@ -244,9 +245,12 @@ class State:
         while self._subscriptions:
             self._subscriptions.pop().cancel()
 
-    def _is_too_late(self) -> bool:
-        """A handler would never hear of a change that is merged now. After the next start it will."""
-        return self._frame.gate.is_closed and bool(self._subscriptions)
+    def _is_too_late(self, is_for_sync: bool) -> bool:
+        """A handler might never hear of a change that is merged now. After the next start it will."""
+        if (gate := self._frame.gate).takes_more or not self._subscriptions:
+            return False
+        self._was_behind_at_stop |= self.count_unhandled() > 0
+        return gate.is_closed or (self._was_behind_at_stop and not is_for_sync)
 
     def _apply(self, batch: StateBatch) -> bool:
         """Apply verified news, or keep it for later. Otherwise each pull under steady writes would end in a gap."""
