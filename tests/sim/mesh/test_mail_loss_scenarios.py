@@ -75,9 +75,13 @@ async def test_mail_without_a_handler_fills_the_quota_only_for_its_like(team, mo
     await ann.send("ben", "note", 4)
     assert notes == [0, 1, 2, 4]
     await asyncio.gather(*(ann.send("ben", "unknown") for _ in range(3)))
-    ben.on("stuck", lambda message: asyncio.sleep(100))
-    with pytest.raises(MailboxFull):
-        await ann.send("ben", "stuck")
+    ben.on("stuck", lambda message: asyncio.sleep(9))
+    for kind in ("stuck", "note"):
+        with pytest.raises(MailboxFull):
+            await ann.send("ben", kind)
+    await asyncio.sleep(1.1)
+    await ann.send("ben", "note", 5)
+    assert notes[4:] == [5]
 
 
 @simulated

@@ -428,3 +428,17 @@ async def test_a_removed_receiver_leaves_the_rest_of_its_batch(team):
     await asyncio.sleep(10)
     assert count(ben, "received") <= handled + 1
     assert isinstance((await sending)[-1], UnknownPeer)
+
+
+@simulated
+async def test_a_loss_of_power_repeats_nothing_that_was_handled_five_seconds_ago(team):
+    ann = await team.join(hub := await hub_and_absent_bob(team), "ann")
+    await send_all(ann, "bob", range(5))
+    await ann.stop()
+    got = collect(await team.restart("bob"))
+    await until(lambda: len(got) == 5)
+    await asyncio.gather(hub.stop(), asyncio.sleep(5.1))
+    await team.kill("bob", loses_power=True)
+    again, ann = collect(await team.restart("bob")), await team.restart(ann)
+    await until(lambda: not count(ann))
+    assert again == []

@@ -127,6 +127,7 @@ class Route:
         self._progress = 0  # grows whenever a letter gets further
         self._throttle = LogThrottle(3, 60.0)
         self._has_warned_of_heir = False
+        self._offer_over_quota: asyncio.Task[bool] | None = None  # the latest
 
     def adopt(self, entry: Stored) -> None:
         """Take over a letter that an earlier run has left."""
@@ -304,16 +305,16 @@ class Route:
                 return not verdicts
             return False
 
+        if self._offer_over_quota and not self._offer_over_quota.done():  # its handler is late, and holds this one up
+            return False
         backlog, own_id, verdicts = self.box.backlog, self._own_id, list[Any]()
         count = len(backlog.mails)
         while True:
             await poll_until(lambda: not (is_only_way() and backlog.waiting_from(own_id)))
             if not is_only_way():
                 return False
-            task = self._protocol.spawn(offer(self._order.skipped_in))
+            task = self._offer_over_quota = self._protocol.spawn(offer(self._order.skipped_in))
             await asyncio.wait([task], timeout=_RECEIVER_TIMEOUT_S + _HUB_TIMEOUT_S)
-            if task.cancel():  # or each call behind this one would wait as long
-                self._stall()
             if not task.done() or task.cancelled() or not task.result():
                 return verdicts == [True]
             self._advance()
