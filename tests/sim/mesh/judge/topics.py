@@ -44,6 +44,7 @@ class Publication(Operation):
         self.topic, self.qos, self.retain, self.deletes = topic, qos, retain, deletes
         self.result: bool | None = None
         self.actor: App | None = None
+        self.meets_guest = False  # which may have confirmed it, and keeps no records
 
 
 @dataclass
@@ -175,7 +176,7 @@ class TopicRules(Rules):
         if not publication.has_succeeded:
             return
         yield "topic-confirmed", (publication.result is None) == (publication.qos == 0), publication
-        if publication.result:
+        if publication.result and not publication.meets_guest:
             others = (each for host in self.program.hosts for each in host.lives if each is not app)
             yield "topic-confirmed", any(self._may_have(each, publication) for each in others), publication
         if self._meets_flood(publication) or hits(app.host, STILL, begun, ended):

@@ -63,6 +63,7 @@ class Topics(Subject):
         with publication.attempt():
             self.rules.publications[topic := publication.topic].append(publication)
             publication.result = await app.mesh.topics.publish(topic, payload, publication.qos, publication.retain)
+        publication.meets_guest = any(each.peer_id not in self.program.latest for each in app.mesh.members.values())
         app.moment("published")
 
     def _note(self, listener: Listener, message: TopicMessage) -> None:
