@@ -29,6 +29,8 @@ _DEADLINES_S = {
 _SILENT = kinds.CUT, *STILL
 _NOTICE_S = 15.0
 """Until a silent member is taken for dead even by one that hears from nobody else."""
+_REFUSAL_S = 5.0
+"""A worker that has refused a job is not asked again for so long, even if it serves another class by then."""
 _SUSPICION_S = 60.0
 """For so long after two faults, a job may be around that needs a worker for itself."""
 
@@ -164,6 +166,8 @@ class Deadlines:
 
     def _has_room(self, worker: App, job: Job) -> bool:
         working, service = [each.job for each in self._jobs.working(worker)], self._jobs.services[worker, job.kind]
+        if job.kind == "Bill" and now() < service.since + _REFUSAL_S:
+            return False
         recent = [each for each in self._program.faults if each.ended > now() - _SUSPICION_S]
         if working and sum(each.kind in (kinds.KILL, kinds.POWER, *APART) for each in recent) >= 2:
             return False

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections import defaultdict
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from tests.sim.mesh.judge import faults as kinds
@@ -39,6 +39,7 @@ class Service:
     grace: float
     allowed: list[str] | None = None
     is_outdated: bool = False
+    since: float = field(default_factory=now)
 
     def admits(self, app: App, worker: App) -> bool:
         return self.allowed is None or app.peer_id in (worker.peer_id, *self.allowed) or app.name in self.allowed

@@ -56,6 +56,7 @@ class Tasks(Subject):
         self.jobs, self._client, self._server = self.rules.jobs, JobClient(self.rules), JobServer(self.rules.jobs)
         self.broken: set[App] = set()
         self._staged: list[asyncio.Task[None]] = []
+        self._disposable: set[Job] = set()  # a cancellation or a repetition would hide what the others show
         self._share = self.dice.choice((0, 0.9))
         self._database_faults = self.dice.sample(_DATABASE_FAULTS, len(_DATABASE_FAULTS))
 
@@ -135,6 +136,8 @@ class Tasks(Subject):
         job.hook = Script.draw(step) if dice.random() < 0.5 else Script()
         failures = dice.choice((0, 0, 1, job.retries, job.retries + 1)) if job.retries else job.script.raises
         job.mishaps = dice.choices([*_MISHAPS], [*_MISHAPS.values()], k=failures)
+        if dice.random() < 0.6:
+            self._disposable.add(job)
         return job
 
     def _draw_where(self, step: Step) -> Any:
@@ -183,14 +186,14 @@ class Tasks(Subject):
 
     @Work(0.4, chance=0.8)
     async def cancel(self, step: Step) -> None:
-        job = self._pick(step, lambda job: not job.outcomes or step.dice.random() < 0.02)
+        job = self._pick(step, lambda job: job in self._disposable and (not job.outcomes or step.dice.random() < 0.05))
         if job and (handle := await self._client.get(step, job)):
             await self._client.cancel(step, job, handle)
 
     @Work(0.4, chance=0.8)
     async def repeat(self, step: Step) -> None:
         inputs = {each for job in self.jobs for each in job.after}
-        job = self._pick(step, lambda job: job not in inputs and not job.hook_kills)
+        job = self._pick(step, lambda job: job in self._disposable and job not in inputs)
         if job and self.jobs.knows(step.app, job.kind) and (handle := await self._client.get(step, job)):
             await self._client.repeat(step, job, handle)
 
