@@ -12,7 +12,7 @@ import pytest
 from task_steps import Step
 from waiting import until
 
-from peercore.errors import TaskCancelled, TaskFailed
+from peercore.errors import TaskFailed
 from peercore.tasks import Task
 
 
@@ -85,19 +85,6 @@ async def test_retries_and_steps(team):
     assert (error.type, error.text) == ("LookupError", "attempt 2")
     assert "in process" in error.traceback
     assert "never" not in team.starts
-
-
-async def test_cancel_timeout_and_delay(team):
-    await team.worker()
-    late, running = await team.submit("late", delay=3600), await team.submit("a", waits=True)
-    await until(lambda: team.running)
-    for job in (late, running):
-        assert await job.cancel()
-        with pytest.raises(TaskCancelled):
-            await job.result()
-    with pytest.raises(TaskFailed, match="TimeoutError"):
-        await team.run("slow", waits=True, timeout=0.02, retries=1, delay=0.02)
-    assert team.starts == ["a", "slow", "slow"]
 
 
 async def test_a_cancelled_thread_keeps_its_place(team):

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from tests.sim.mesh.judge.faults import APART, DOWN, REFUSE, STEP, STILL, between, hits, recovered_at
 from tests.sim.mesh.judge.jobs import ROLL_CALL_S, TIMES_OUT, TRAVEL_S, Attempt, Job, Jobs
 from tests.sim.mesh.judge.judge import Finding
-from tests.sim.mesh.judge.records import CANCELLED, KILLED, now
+from tests.sim.mesh.judge.records import CANCELLED, KILLED, Run, now
 
 _SURVIVED_S = 2.0
 """Nobody is taken for dead after a shorter silence."""
@@ -50,7 +50,17 @@ class AttemptRules:
     def count_deaths(self, job: Job) -> int:
         """Return how many workers have died while they had an attempt of this job."""
         runs = [(each.run, self._stored_by(each)) for each in job.attempts]
-        return len({run.app for run, stored_by in runs if run.app.is_killed and run.app.ended_at < stored_by})
+        dead = {run.app for run, stored_by in runs if run.app.is_killed and run.app.ended_at < stored_by}
+        # An attempt that was on its way to a dying worker shows only as a gap in the numbers.
+        numbers = {each.number for each in job.attempts}
+        others = [app for app, kind in self._jobs.services if kind == job.kind and app.is_killed and app not in dead]
+        unseen = sum(job.is_meant_for(app) and job.begun < app.ended_at < job.final_at for app in others)
+        return len(dead) + min(unseen, max(numbers, default=0) - len(numbers))
+
+    def beside(self, attempt: Attempt) -> list[Run]:
+        """Return the other attempts that its worker has run meanwhile."""
+        others = [each.run for each in self._jobs.attempts[attempt.run.app] if each is not attempt]
+        return [each for each in others if each.begun < attempt.run.ended and attempt.run.begun < each.ended]
 
     def _judge_end(self, attempt: Attempt, has_rival: bool) -> Iterator[Finding]:
         job, run, app = attempt.job, attempt.run, attempt.run.app
@@ -68,11 +78,8 @@ class AttemptRules:
     def _judge_after_deaths(self, job: Job) -> Iterator[Finding]:
         deaths = 0
         for attempt in job.attempts:
-            run = attempt.run
             if deaths >= 2 and not self._may_seem_dead(attempt):
-                others = [each.run for each in self._jobs.attempts[run.app] if each is not attempt]
-                beside = [each for each in others if each.begun < run.ended and run.begun < each.ended]
-                yield "job-alone", not beside, job, *beside
+                yield "job-alone", not (beside := self.beside(attempt)), job, *beside
                 yield "job-worker-died", deaths == 2, job
             deaths += self._is_evident_death(attempt)
 

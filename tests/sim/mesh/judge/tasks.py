@@ -104,15 +104,16 @@ class TaskRules(Rules):
             if self._judge_outcome(each, inherited, at)[1] or self._judge_outcome(each, outcome, at)[1]:
                 return "job-after", True
         if kind == KILLS:
-            return "job-worker-died", self._attempts.count_deaths(job) >= 3
+            was_alone = any(each.number >= 3 and not self._attempts.beside(each) for each in attempts)
+            return "job-worker-died", was_alone and self._attempts.count_deaths(job) >= 3
         if kind == "LookupError":
             return "job-kept", any(each < job.stored_at for each in self.jobs.losses(job))
         if text.startswith("the inputs take"):
             return "job-limits", sum(each.result_length + 100 for each in job.after) > MAX_INPUTS
         # What fails while its worker stops is handed back, and uses up no retry.
         failed = [each for each in attempts if each.failure and each.run.ended < each.run.app.stopping_at]
-        last = failed if len(failed) > job.retries else []
-        return "job-failure", any(e.failure == kind and (kind != RAISES or e.text[:MAX_ERROR] == text) for e in last)
+        is_its_own = any(each.failure == kind and (kind != RAISES or each.text[:MAX_ERROR] == text) for each in failed)
+        return "job-failure", is_its_own and len(failed) > job.retries
 
     # -- hooks and owners
 

@@ -291,7 +291,7 @@ class Tasks(Subject):
         if not self.program.plan.faults or not step.app.is_running:
             return
         dice, host = step.dice, step.app.host
-        kind = (host in self.jobs.sharing and self._database_faults.pop()) or dice.choice((STOP, KILL))
+        kind = (host in self.jobs.sharing and self._database_faults.pop()) or dice.choice((STOP, KILL, KILL))
         if kind == FAILOVER:
             self._staged.append(self.program.spawn(self._server.fail_over(self._sharing(), 2.0, 1.0)))
         jobs = [Job(step, "Chore", Script(seconds)) for seconds in (0, 1.5, 3, 8)]
@@ -301,13 +301,15 @@ class Tasks(Subject):
         if kind == NO_DATABASE:
             self._staged.append(self.program.spawn(self._server.cut([host], 42.0)))
         elif kind != FAILOVER:
-            self._staged.append(self.program.spawn(self._interrupt(jobs[2], kind)))
+            self._staged.append(self.program.spawn(self._interrupt(jobs, kind)))
 
-    async def _interrupt(self, job: Job, how: str) -> None:
-        """End a job's submitter or its worker soon, perhaps for long enough that a takeover follows."""
+    async def _interrupt(self, jobs: list[Job], how: str) -> None:
+        """End the submitter or a worker of some jobs soon, mostly for so long that others have to step in."""
         await asyncio.sleep(self.dice.random() ** 2)
-        with self.dice.choice([job.app, job.app, *(run.app for run in job.runs)]).host.kept_down(how):
-            await asyncio.sleep(self.dice.choice((0, 6, 6)))
+        workers = [run.app for job in jobs for run in job.runs if run.outcome is None and run.app is not job.app]
+        app = self.dice.choice([jobs[0].app, *workers[:1]])
+        with app.host.kept_down(how):
+            await asyncio.sleep(12 if app in workers else self.dice.choice((0, 6, 6)))
 
     @fault
     async def cut_the_database(self, seconds: float) -> None:
