@@ -287,11 +287,11 @@ class Tasks(Subject):
 
     @Work(0.3, chance=0.8, times=len(_DATABASE_FAULTS))
     async def meet_a_fault(self, step: Step) -> None:
-        """Submit jobs that are done, running and waiting when their submitter, a worker or the database goes."""
+        """Submit jobs that are done, running and waiting when their submitter or the database goes."""
         if not self.program.plan.faults or not step.app.is_running:
             return
         dice, host = step.dice, step.app.host
-        kind = (host in self.jobs.sharing and self._database_faults.pop()) or dice.choice((STOP, KILL, KILL))
+        kind = (host in self.jobs.sharing and self._database_faults.pop()) or dice.choice((STOP, KILL))
         if kind == FAILOVER:
             self._staged.append(self.program.spawn(self._server.fail_over(self._sharing(), 2.0, 1.0)))
         jobs = [Job(step, "Chore", Script(seconds)) for seconds in (0, 1.5, 3, 8)]
@@ -301,15 +301,28 @@ class Tasks(Subject):
         if kind == NO_DATABASE:
             self._staged.append(self.program.spawn(self._server.cut([host], 42.0)))
         elif kind != FAILOVER:
-            self._staged.append(self.program.spawn(self._interrupt(jobs, kind)))
+            self._take_down(host, kind, dice.random() ** 2, dice.choice((0, 6, 6)))
 
-    async def _interrupt(self, jobs: list[Job], how: str) -> None:
-        """End the submitter or a worker of some jobs soon, mostly for so long that others have to step in."""
-        await asyncio.sleep(self.dice.random() ** 2)
-        workers = [run.app for job in jobs for run in job.runs if run.outcome is None and run.app is not job.app]
-        app = self.dice.choice([jobs[0].app, *workers[:1]])
-        with app.host.kept_down(how):
-            await asyncio.sleep(12 if app in workers else self.dice.choice((0, 6, 6)))
+    @Work(0.5, chance=0.7, times=1)
+    async def lose_a_worker(self, step: Step) -> None:
+        """Kill one of the two workers of some jobs, and keep it away until the other should have them."""
+        workers = [
+            app for app in self.program.present() if (app, "Chore") in self.jobs.services and app is not step.app
+        ]
+        if workers and self.program.plan.faults:
+            worker = step.dice.choice(workers)
+            self._serve(step.app, "Chore")
+            self._take_down(worker.host, KILL, after_s=1, seconds=12)
+            where = [worker.name, step.app.name]
+            await self._client.submit_all([Job(step, "Chore", Script(2.0), where=where) for _ in range(4)])
+
+    def _take_down(self, host: Host, how: str, after_s: float, seconds: float) -> None:
+        async def take_down() -> None:
+            await asyncio.sleep(after_s)
+            with host.kept_down(how):
+                await asyncio.sleep(seconds)
+
+        self._staged.append(self.program.spawn(take_down()))
 
     @fault
     async def cut_the_database(self, seconds: float) -> None:
