@@ -49,6 +49,77 @@ BREAKS = {
     "handlers-begin-during-the-start": Break(
         "node/gate.py", "while self.is_starting:", "while False:", ("mail", "stop")
     ),
+    "a-changed-record-is-not-newer": Break(
+        "members/driver.py", "self._version += 1", "self._version = 1", ("members", "stop")
+    ),
+    "removals-do-not-spread": Break("mesh/roster_sync.py", "[0][:_BATCH])\n", "[0][:0])\n", ("members", "stop")),
+    "removals-wait-for-a-tick": Break(
+        "mesh/roster_sync.py", "if is_removal and self.running:", "if False:", ("members", "stop")
+    ),
+    "removals-are-not-saved": Break(
+        "mesh/roster_sync.py", "await self._folder.add_statements(new)", "pass", ("members", "stop")
+    ),
+    "removed-members-keep-their-links": Break(
+        "mesh/guard.py", "self.node.remove_peer(peer_id)", "pass", ("members", "stop")
+    ),
+    "tickets-have-one-use-more": Break(
+        "mesh/uses.py", ">= (invitation.uses or 0)", "> (invitation.uses or 0)", ("members", "stop")
+    ),
+    "a-wish-gets-a-guarded-name": Break("mesh/door.py", "guarded | held", "held", ("members", "stop")),
+    "a-name-is-not-removed-between-runs": Break(
+        "mesh/participant.py", "if revoke and is_of_runs", "if False", ("members", "stop")
+    ),
+    "a-survey-is-ignored": Break("mesh/participant.py", "return known + await", "return await", ("members", "stop")),
+    "coupling-is-not-saved": Break("mesh/coupling.py", "[1, clock.wall(), values]", "[]", ("members", "stop")),
+    "mail-never-uses-a-hub": Break("mesh/mail/route.py", "if hub != self._receiver]", "if False]", ("mail",)),
+    "mail-is-handled-again": Break("mesh/mail/store.py", "self._guard.has_seen(sender, serial)", "False", ("mail",)),
+    "newest-mail-goes-first": Break(
+        "mesh/mail/order.py", "self._backlog.waiting_from(lane)", "[*self._backlog.waiting_from(lane)][::-1]", ("mail",)
+    ),
+    "stored-mail-is-not-found": Break("mesh/mail/mail.py", "for entry in entries:", "for entry in ():", ("mail",)),
+    "deadly-mail-returns-for-ever": Break(
+        "mesh/mail/crashes.py", "self._follows_crash = was_in_use", "pass", ("mail",)
+    ),
+    "skipped-mail-blocks-the-quota": Break(
+        "mesh/mail/route.py", "await self._offer_past_skipped(*letters[0])", "False", ("mail",)
+    ),
+    "catch-up-waits-for-no-mail": Break("mesh/wake/sleeper.py", "through is None", "True", ("mail",)),
+    "groups-keep-no-copies": Break(
+        "groups/copies.py", "if len(self.members) <= (header.author in self.members):", "if True:", ("groups", "kill")
+    ),
+    "groups-forget-their-positions": Break(
+        "groups/handling.py", "if self._store is not None:", "if False:", ("groups", "kill", "stop")
+    ),
+    "groups-reverse-a-batch": Break(
+        "groups/handling.py", " in messages:\n", " in messages[::-1]:\n", ("groups", "cut")
+    ),
+    "topics-repair-nothing": Break(
+        "topics/broadcast.py", "if entry.batch.first >= fields[1]:", "if False:", ("topics", "cut")
+    ),
+    "older-retained-messages-win": Break(
+        "topics/retained.py", ".signature) > (last", ".signature) < (last", ("topics",)
+    ),
+    "private-spaces-are-open-to-all": Break(
+        "mesh/spaces/definition.py", "self.members is None or name in self.members", "True", ("spaces",)
+    ),
+    "sync-does-nothing": Break(
+        "mesh/spaces/space.py", "self._spaces.names_of(await self._replica.sync())", "[]", ("spaces",)
+    ),
+    "spaces-compare-no-digests": Break("mesh/spaces/exchange.py", "if own != other:", "if False:", ("spaces",)),
+    "consumers-forget-their-place": Break("mesh/spaces/event_reader.py", "AND acked < ?3", "AND 0", ("spaces",)),
+    "every-job-runs-twice": Break(
+        "mesh/tasks/submitter.py", 'elif status == "done" or', 'elif (status == "done" and key[2] > 1) or', ("tasks",)
+    ),
+    "after-is-ignored": Break(
+        "mesh/tasks/tasks.py", "inputs = () if after == () else", "inputs = () if True else", ("tasks",)
+    ),
+    "stored-jobs-are-not-resumed": Break(
+        "mesh/tasks/recovery.py", "self._adopted[job] = job.number", "pass", ("tasks",)
+    ),
+    "jobs-stay-with-a-lost-worker": Break(
+        "mesh/tasks/dispatcher.py", "for job in self._submitter.running_at(peer_id):", "for job in ():", ("tasks",)
+    ),
+    "commits-are-not-synced": Break("base/database.py", "synchronous = FULL", "synchronous = OFF", ("spaces", "power")),
 }
 
 

@@ -13,7 +13,8 @@ PROMISES = Path(__file__).parent / "judge/promises.md"
 
 def rules() -> list[str]:
     """Return the names in the table of promises."""
-    return re.findall(r"(?m)^\| `([a-z-]+)` \|", PROMISES.read_text())
+    first_cells = re.findall(r"(?m)^\| (`[a-z-]+`.*?) \|", PROMISES.read_text())
+    return re.findall(r"[a-z-]+", " ".join(first_cells))
 
 
 def gaps(judged: Counter[str], used: Counter[str]) -> list[str]:

@@ -22,7 +22,19 @@ _CLASSES = {"Mesh": Mesh, "Items": Items} | {
 }
 _IN_A_MESH = {"Groups": MeshGroups, "Topics": MeshTopics}
 
-LEFT_OUT: dict[str, str] = {}
+_REASONS = {
+    "The SDKs of MCP and A2A need threads, and their own clocks and randomness.": (
+        *("Mesh.mcp_transport", "Mesh.a2a_card", "Mesh.a2a_factory", "Mesh.register_agent(roots=)"),
+    ),
+    "It needs real HTTP.": ("Mesh.asgi_app", "Mesh(wake=)", "Mesh(push_origins=)"),
+    "No seed would repeat the timing of a child process.": ("Mesh.load_config", "Tasks.serve(processes=)"),
+    "Only the mesh and its node call it.": (
+        *("Groups.attach", "Groups.detach", "Groups.find_addresses", "Groups.on_link", "Groups.on_start"),
+        *("Groups.on_stop", "Topics.on_link", "Topics.on_start", "Topics.on_stop"),
+        *("Tasks.start", "Tasks.begin_stop", "Tasks.stop", "Tasks.overview"),
+    ),
+}
+LEFT_OUT = {name: reason for reason, names in _REASONS.items() for name in names}
 """What no seed uses, with the reason. A method stands for its options too."""
 
 
