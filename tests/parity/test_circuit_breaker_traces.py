@@ -10,6 +10,7 @@ from collections.abc import Coroutine
 from typing import Any
 from unittest import mock
 
+import pytest
 from connection_pool_sides import BASELINE, NATIVE_V1_2, side
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -41,6 +42,7 @@ def shown(breaker: Any) -> list[Any]:
     return [breaker.state.value, *(getattr(breaker, name) for name in SHOWN)]
 
 
+@pytest.mark.integration
 @settings(max_examples=400)
 @given(
     parameters=st.tuples(st.integers(0, 4), st.sampled_from([0.0, 1.0, 2.0]), st.integers(0, 4)),

@@ -87,6 +87,7 @@ def test_functions(entry: tuple[Service, Method], implementation: str) -> None:
     assert inspect.iscoroutinefunction(getattr(service.module(implementation), function.name)) is function.is_async
 
 
+@pytest.mark.integration
 @per_class("entry")
 def test_mocks_made_from_the_class(entry: tuple[Service, Class], implementation: str) -> None:
     service, class_ = entry

@@ -35,6 +35,7 @@ STEPS = st.one_of(
 TRACES = st.lists(STEPS, min_size=1, max_size=60)
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("name", [NATIVE, NATIVE_V1_2])
 @settings(max_examples=80)
 @given(default=CONFIGS, trace=TRACES)

@@ -167,6 +167,7 @@ async def test_a_repeated_call_does_not_run_again_even_after_a_restart(start_nod
     assert (statuses, probe.calls) == ([rpc.RESULT, rpc.STALE, rpc.STALE], ["m"])
 
 
+@pytest.mark.integration
 async def test_a_call_ends_with_its_node_and_goes_to_no_other(start_node, probe):
     near = await start_node(give_up_after=0.5)
     async with process(*node_command(seeds=[near.address])) as child:

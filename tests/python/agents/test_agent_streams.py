@@ -95,6 +95,7 @@ async def test_a_session_outlives_damaged_messages(start_node, seed):
         assert "result" in response
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("seed", range(5))
 def test_only_a_refusal_among_damaged_responses_says_that_the_call_has_not_run(seed):
     choose, error = random.Random(seed), {"code": 1, "message": "m", "data": {"may_have_run": False}}
@@ -109,6 +110,7 @@ def test_only_a_refusal_among_damaged_responses_says_that_the_call_has_not_run(s
             assert response[0] == rpc.REFUSED
 
 
+@pytest.mark.integration
 def test_the_limit_counts_text_as_utf8():
     text = "é" * (7 << 20)
     assert rpc.decode(rpc.encode([text])) == [text]

@@ -14,6 +14,8 @@ import pytest
 from peercore import Identity, Node, cbor
 from peercore.agents import rpc, texts
 
+pytestmark = pytest.mark.integration
+
 LONG = 'a "long" line\n' * 300
 
 

@@ -10,6 +10,8 @@ from agent_mesh import damaged
 from peercore.agents import RpcError, rpc
 from peercore.agents.host_session import MAX_WAIT_S, HostSession
 
+pytestmark = pytest.mark.integration
+
 SUBSCRIPTION = {"_meta": {"io.modelcontextprotocol/subscriptionId": "l"}}
 LISTEN = {"id": "l", "method": "subscriptions/listen", "params": {"notifications": {"toolsListChanged": True}}}
 ACKNOWLEDGED = {"method": "notifications/subscriptions/acknowledged", "params": SUBSCRIPTION}

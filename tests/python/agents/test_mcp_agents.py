@@ -33,6 +33,7 @@ async def text_of(client, tool, **arguments):
     return (await client.call_tool(tool, arguments)).content[0].text
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("mode", ["auto", "legacy"])
 @pytest.mark.parametrize("kind", ["a", pytest.param("stdio", marks=pytest.mark.slow)])
 async def test_the_client_works_as_if_connected_directly(pair, kind, mode):

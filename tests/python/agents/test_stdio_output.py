@@ -52,6 +52,7 @@ def test_messages_are_found_however_they_are_separated(form):
     assert [(each.message, each.is_certain) for each in outputs] == [(response(1), True), (response(2), True)]
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("seed", range(5))
 def test_a_damaged_line_costs_no_other_however_the_bytes_arrive(seed):
     chance = random.Random(seed)

@@ -101,6 +101,7 @@ async def test_each_priority_gets_about_twice_the_next() -> None:
         await left.stop(0)
 
 
+@pytest.mark.integration
 async def test_a_full_queue_holds_up_no_other_priority() -> None:
     async with pair(max_queue_bytes=100_000) as (left, right):
         got = collect(right)

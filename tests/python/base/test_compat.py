@@ -93,6 +93,7 @@ def test_run_gives_the_program_and_its_children_the_old_side(stack):
         assert done.stdout == "as in v1.2\n", done.stderr
 
 
+@pytest.mark.integration
 def test_the_variable_does_the_same_with_and_without_run(stack):
     environ = {children.COMPAT: "v1.2"}
     assert python("-m", "peercore", "run", "calls.py", cwd=stack, environ=environ).stdout == "as in v1.2\n"

@@ -5,6 +5,8 @@ from __future__ import annotations
 import pytest
 from stack_process import run_code
 
+pytestmark = pytest.mark.integration
+
 # In a daemon thread `work(begun)` sets `begun` and never returns.
 PROGRAM = """
 import asyncio, threading, time

@@ -34,6 +34,7 @@ def doctor_report(capsys, *arguments):
     return code, json.loads(capsys.readouterr().out)
 
 
+@pytest.mark.integration
 def test_doctor_reports_versions_and_native_paths(capsys, stack):
     code, report = doctor_report(capsys, str(stack))
     assert code == 0
@@ -51,6 +52,7 @@ def test_doctor_reports_versions_and_native_paths(capsys, stack):
     }
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("inside", ["", "services"])
 def test_doctor_says_what_the_overlay_would_replace(inside, capsys, stack):
     overlay = doctor_report(capsys, str(stack / inside))[1]["overlay"]
@@ -94,6 +96,7 @@ def test_doctor_says_what_the_overlay_would_replace(inside, capsys, stack):
     assert overlay["installed"] == {}
 
 
+@pytest.mark.integration
 def test_doctor_suggests_peer_messaging_to_a_stack_with_a_peer_service(capsys, stack):
     assert "--module peer_messaging" in doctor_report(capsys, str(stack))[1]["suggestions"][0]
     (stack / "services/peer_service.py").unlink()
@@ -147,6 +150,7 @@ def test_doctor_leaves_a_lone_bare_module_out(capsys, tmp_path):
     assert overlay["replaced"][0]["spellings"] == ["services.rate_limiter"]
 
 
+@pytest.mark.integration
 def test_doctor_prints_only_what_needs_action(capsys, stack):
     report = doctor_report(capsys, str(stack))[1]
     assert call("doctor", str(stack)) == 0
@@ -307,5 +311,6 @@ def test_the_installed_command_is_the_same_program():
     assert command.load() is cli.main
 
 
+@pytest.mark.integration
 def test_module_runs_as_a_program():
     assert python("-m", "peercore", "--version").stdout.strip() == peercore.__version__

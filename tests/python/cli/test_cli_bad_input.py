@@ -30,6 +30,8 @@ from peercore.bench import environment
 from peercore.bench.report import Report, Row, Section
 from peercore.bench.rounds import Spread
 
+pytestmark = pytest.mark.integration
+
 NO_MESH = ["--home", "missing"]
 FOUND = ["--create", "--listen", "tcp://127.0.0.1:0", *NO_MESH]
 NOWHERE = "tcp://127.0.0.1:1"

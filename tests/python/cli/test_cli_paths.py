@@ -11,6 +11,8 @@ import pytest
 
 from peercore import Identity, cli
 
+pytestmark = pytest.mark.integration
+
 
 @pytest.fixture
 def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:

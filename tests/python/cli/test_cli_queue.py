@@ -59,6 +59,7 @@ def test_ls_as_json_has_every_column_as_stored(capsys, file):
     }  # fmt: skip
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(
     ("options", "expected"),
     [
@@ -227,6 +228,7 @@ def test_the_default_file_is_the_services_own(capsys, tmp_path, monkeypatch):
         assert call(*arguments) == 0
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("command", [*READING, ["purge", "--all"], ["replay", "--all"]], ids=" ".join)
 @pytest.mark.parametrize("kind", ["folder", "text", "foreign", "newer", "truncated"])
 def test_what_is_no_queue_file_is_refused_and_left_alone(kind, command, capsys, tmp_path):

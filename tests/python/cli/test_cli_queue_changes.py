@@ -232,6 +232,7 @@ def test_import_refuses_other_content_under_a_known_id(options, capsys, file, tm
     assert rows(copy) == before
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(
     "wrong",
     [
@@ -281,6 +282,7 @@ def test_import_of_a_missing_file_fails_and_makes_no_queue(capsys, tmp_path):
     assert not (tmp_path / "new.db").exists()
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(
     "odd",
     [
@@ -323,6 +325,7 @@ TYPED = {"message_id": "m", "sender_id": "alice", "recipient_id": "bob", "messag
 NOON = "2031-01-31 12:00:00+00:00"
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(
     ("column", "typed", "stored"),
     [
@@ -359,6 +362,7 @@ def test_import_gives_columns_that_are_left_out_their_defaults(tmp_path):
     assert rows(tmp_path / "queue.db", columns) == [(5, "pending", 0, 5, 19, None)]
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(
     ("column", "typed"),
     [
@@ -389,6 +393,7 @@ def test_import_refuses_a_value_with_its_line_and_takes_nothing(capsys, tmp_path
     assert not (tmp_path / "queue.db").exists()
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-be"])
 @pytest.mark.parametrize("form", ["lines", "array", "indented"])
 def test_import_reads_files_as_editors_and_tools_save_them(tmp_path, monkeypatch, encoding, form):

@@ -111,6 +111,7 @@ def test_a_reader_that_has_seen_enough_is_no_failure(tmp_path):
             assert (process.stderr.read(), process.wait(60)) == (b"", 0)
 
 
+@pytest.mark.integration
 def test_a_full_disk_below_the_output_is_a_failure(tmp_path):
     path = mixed_file(tmp_path / "queue.db")
     with open("/dev/full", "w") as full:

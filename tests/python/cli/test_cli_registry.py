@@ -223,6 +223,7 @@ def test_the_default_file_is_the_services_own(capsys, tmp_path, monkeypatch):
     assert call("show", "a") == 0
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(
     ("content", "said"),
     [
@@ -400,6 +401,7 @@ def test_watch_clears_a_terminal_only(tmp_path):
     assert "\x1b" not in Stage(path, terminal=True, as_json=True).printed[0]
 
 
+@pytest.mark.integration
 def test_watch_ends_when_its_reader_leaves(file):
     command = [sys.executable, "-m", "peercore", "registry", "watch", str(file), "--interval", "3600"]
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as process:

@@ -12,6 +12,8 @@ from stack_process import copy_stack
 from peercore.cli import doctor, usage
 from peercore.overlay import catalog
 
+pytestmark = pytest.mark.integration
+
 BASELINE = Path(__file__).parents[3] / "benchmarks/baseline"
 EXTENSION = """
 Gone = Sliding = sliding = a = Nothing = None
@@ -95,7 +97,6 @@ def test_warnings_about_test_files_are_summed_up(stack: Path, file: str) -> None
     assert report["verdict"] == before["verdict"]
 
 
-@pytest.mark.integration
 def test_what_the_stack_needs_may_be_missing_here(stack: Path) -> None:
     code = "import sys; sys.modules['fastapi'] = None; from peercore import cli; "
     code += "sys.exit(cli.main(['doctor', '.', '--verbose']))"
@@ -116,7 +117,6 @@ def test_what_is_replaced_on_request_is_no_failure(stack: Path) -> None:
     assert warning.endswith("does not fit: the native module has no _retry_loop (more.py:4)")
 
 
-@pytest.mark.integration
 @pytest.mark.parametrize(
     ("text", "missing"),
     [
@@ -144,7 +144,6 @@ def test_what_is_missing_is_named_with_its_place(stack: Path, text: str, missing
     assert report["verdict"] == "FAILED: rate_limiter does not fit."
 
 
-@pytest.mark.integration
 def test_a_name_that_the_stacks_own_module_lacks_too_is_a_warning(stack: Path) -> None:
     (stack / "services/chunked_transfer.py").write_text("class ChunkManager:\n  def f(self):\n    ChunkStore = 1\n")
     (stack / "more.py").write_text("from services.chunked_transfer import ChunkManager, ChunkStore\n")
@@ -189,7 +188,6 @@ def module_of(name, package="services"):
 """
 
 
-@pytest.mark.integration
 @pytest.mark.parametrize(
     "text",
     [
@@ -244,7 +242,6 @@ def test_what_cannot_be_resolved_is_a_warning_with_its_place(stack: Path, text: 
     assert told.startswith(warning)
 
 
-@pytest.mark.integration
 @pytest.mark.parametrize(
     "text",
     [
@@ -301,7 +298,6 @@ def test_relative_imports_count_inside_the_package_only(stack: Path) -> None:
     assert [use.file for use in fits(stack)["rate_limiter"].missing] == ["services/near.py"]
 
 
-@pytest.mark.integration
 def test_a_path_with_a_step_back_names_the_same_stack(stack: Path) -> None:
     extend_limiter(stack)
     (stack / "services/near.py").write_text("from .rate_limiter import Nothing\n")

@@ -307,6 +307,7 @@ def test_a_node_that_cannot_be_asked_is_noticed():
         cluster.fetch_listing(port)
 
 
+@pytest.mark.integration
 def test_a_node_that_fails_is_noticed(tmp_path):
     with (
         spawned(Stage(tmp_path, print), "north", "node", "{}") as node,

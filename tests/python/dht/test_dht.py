@@ -48,6 +48,7 @@ async def test_values_keep_their_type_both_ways_whoever_seeds(host: str, seed: s
         assert await ours.get("missing") is None
 
 
+@pytest.mark.integration
 async def test_every_node_of_a_mixed_network_reads_what_any_wrote() -> None:
     async with network() as net:
         nodes = [await (net.plain() if index % 3 == 1 else net.ours()) for index in range(36)]

@@ -10,6 +10,8 @@ from peercore.agents.rpc import Refused, RpcError
 from peercore.mesh.gateway.catalog_index import Index
 from peercore.mesh.gateway.listing import Listing, read_list
 
+pytestmark = pytest.mark.integration
+
 WORDS = st.sampled_from(["a", "b", "a_a", "a_b", "a.b", "ü", "x" * 70, "x" * 71])
 URIS = st.sets(st.sampled_from(["", "x:/", "x:/a", "x:/a/b", "y:a", "peercore://a/a/x:/"]))
 

@@ -139,6 +139,7 @@ async def test_it_can_be_mounted_but_only_on_the_meshs_loop(mesh):
     assert await asyncio.to_thread(asyncio.run, statuses()) == [200, 401, 503]
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(
     ("prefix", "root_path", "written"),
     [
@@ -205,6 +206,7 @@ async def test_up_prints_its_link_and_stops_quietly_with_a_stream_open(tmp_path,
             await up.wait()
 
 
+@pytest.mark.integration
 async def test_a_removal_ends_streams_and_calls_with_its_reason(mesh, meshes):
     async def endless(method, params):
         has_begun.set()

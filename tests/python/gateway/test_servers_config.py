@@ -99,6 +99,7 @@ def test_an_argument_may_begin_with_the_home_folder(tmp_path, monkeypatch):
     assert read_config(path)[0]["a"].command == ["x", "/me/a", "~root"]
 
 
+@pytest.mark.integration
 def test_damage_raises_only_value_errors(tmp_path):
     rng, path = random.Random(1), tmp_path / "c"
     for _ in range(300):

@@ -26,6 +26,8 @@ from waiting import until
 from peercore import Mesh
 from peercore.agents import RpcError
 
+pytestmark = pytest.mark.integration
+
 ADD = {"name": "add", "arguments": {"a": 1, "b": 2}}
 
 
@@ -127,7 +129,6 @@ async def test_an_a2a_agent_streams(meshes):
     await handler.aclose()
 
 
-@pytest.mark.integration
 async def test_a_gateway_of_the_same_mesh_needs_allow(meshes):
     (mesh := await meshes.found()).register_agent("own", make_server([]), allow=[])
     async with serving(mesh) as http:

@@ -1,8 +1,11 @@
 """Tasks, presence, a space and the gateway in one mesh, behind a hub."""
 
+import pytest
 from gateways import mcp_client, serving
 
 from peercore.tasks import Task
+
+pytestmark = pytest.mark.integration
 
 
 class Remember(Task):

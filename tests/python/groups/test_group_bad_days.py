@@ -28,6 +28,8 @@ from peercore.groups.delivery import Contacts, Delivery
 from peercore.node.errors import LinkLost, VersionMismatch
 from tests.python.groups.members import delivered
 
+pytestmark = pytest.mark.integration
+
 ROOT = Path(__file__).parents[3]
 
 
@@ -262,7 +264,6 @@ async def test_an_owner_cannot_answer_its_removal_by_removing_its_remover(start,
     assert honest.id in cat.team.members
 
 
-@pytest.mark.integration
 @pytest.mark.parametrize("compact_after", [2, 1000])
 async def test_the_tokens_of_a_demoted_inviter_stay_ended(start, monkeypatch, compact_after):
     monkeypatch.setattr(history, "COMPACT_AFTER", compact_after)
@@ -436,7 +437,6 @@ async def test_a_member_that_joins_again_keeps_its_list_whatever_the_inviter_sen
     assert (await ann.groups.join(token)).members == {ann.id: "owner"}
 
 
-@pytest.mark.integration
 async def test_a_member_without_handlers_is_logged_once_and_only_if_that_lasts(start, caplog):
     ann = await start(1)
     team = await ann.create()

@@ -42,6 +42,7 @@ async def test_a_newcomer_finds_a_member_that_was_away_while_all_it_knew_have_go
     await until(lambda: ben.got == ["x"])
 
 
+@pytest.mark.integration
 async def test_a_member_that_cannot_be_dialled_is_asked_to_dial(start):
     others, last = [await start(number) for number in range(1, 11)], await start(11, listen=None)
     await last.groups.join((await others[0].create(*others[1:])).invite())

@@ -21,6 +21,8 @@ from peercore.sealing import unseal
 from peercore.signed import Forged
 from tests.python.groups.members import sign
 
+pytestmark = pytest.mark.integration
+
 
 class Member:
     """A replica, driven as a session drives it."""
@@ -319,7 +321,6 @@ def mutated(value, chance):
     return chance.choice([None, True, 0, 1, -1, 2**63 - 1, 2**64, 1.5, "", "owner", b"", bytes(32), [], [[]], {}])
 
 
-@pytest.mark.integration
 @pytest.mark.parametrize("seed", range(3))
 def test_every_decoder_refuses_damage_that_has_a_good_signature(seed):
     chance, (ann, ben, cat) = random.Random(seed), group_of(3)

@@ -17,6 +17,8 @@ from peercore.services import dht
 from peercore.services.dht_node import KBucket, NodeID, NodeInfo, RoutingTable, ValueEntry
 from peercore.services.kademlia_dht import PeerInfo
 
+pytestmark = pytest.mark.integration
+
 SAMPLES = Path(__file__).parents[2] / "data/http_dht"
 
 

@@ -97,6 +97,7 @@ def any_post(request, post):
         yield post
 
 
+@pytest.mark.integration
 async def test_messages_wait_sealed_over_a_restart_arrive_in_order_and_are_deleted(any_post):
     post = any_post
     payloads = ["secret", bytes(5 << 20), *range(30), {1: b"\0"}]

@@ -75,6 +75,7 @@ def test_a_file_of_version_1_becomes_the_kept_one_of_version_2(tmp_path):
     assert seen(kept, [1]) == {1}
 
 
+@pytest.mark.integration
 def test_a_damaged_file_is_refused_by_name_or_works(tmp_path):
     chance, path, refusals = random.Random(2), tmp_path / "file", []
     for _ in range(1000):

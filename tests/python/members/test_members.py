@@ -95,6 +95,7 @@ async def test_a_stopped_node_is_collected():
     await until(lambda: gc.collect() >= 0 and members() is None)
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("listen", [LOOPBACK, ""])
 async def test_a_killed_member_is_dead_at_once_if_its_address_refuses(start, listen):
     seed = await start()

@@ -68,6 +68,7 @@ async def test_a_hub_relays_though_its_outside_address_does_not_work_from_inside
         assert await reaches(await meshes.join(hub, "guest", listen=None), echoing(hidden))
 
 
+@pytest.mark.integration
 async def test_the_two_nearest_living_hubs_are_chosen_and_jitter_changes_nothing(meshes, monkeypatch):
     async def measure(addresses):
         measured.append(addresses)

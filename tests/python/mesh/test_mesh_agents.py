@@ -87,6 +87,7 @@ async def test_providers_are_preferred_by_score_then_region_then_load(meshes):
     assert probes["far"].calls == ["where", "score"]
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("allow", ["phone", ["phone"], lambda name: name == "phone"], ids=["one", "list", "function"])
 async def test_allow_takes_names_and_a_refused_call_goes_to_the_next(pair, meshes, allow):
     laptop, server, probe = pair

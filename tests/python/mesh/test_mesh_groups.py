@@ -27,6 +27,7 @@ async def team_of_three(meshes):
     return server, ann, ben, team
 
 
+@pytest.mark.integration
 async def test_a_group_and_its_messages_outlive_a_restart_of_all(meshes):
     server, ann, ben, team = await team_of_three(meshes)
     await asyncio.gather(server.stop(), ben.stop())

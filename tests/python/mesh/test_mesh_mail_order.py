@@ -8,6 +8,8 @@ import pytest
 from peercore.mailbox.backlog import Backlog, Mail
 from peercore.mesh.mail.order import Order
 
+pytestmark = pytest.mark.integration
+
 
 class Holder:
     def __init__(self, name):

@@ -8,6 +8,8 @@ from waiting import until
 from peercore.errors import RpcError, UnknownPeer
 from peercore.mesh.coupling import Strength
 
+pytestmark = pytest.mark.integration
+
 
 def after(successes):
     return pytest.approx(1 - 0.95**successes, rel=0.01)
@@ -28,7 +30,6 @@ async def team(meshes):
     return ann, ben, cat
 
 
-@pytest.mark.integration
 async def test_presence_is_read_heard_and_routed_by(team):
     (ann, ben, _), heard = team, []
     ann.on_member(lambda member: heard.append(member.presence))
@@ -53,7 +54,6 @@ async def test_refused_presence_changes_nothing(meshes):
     assert ann.members["ann"].presence.keys() == {"a", "d"}
 
 
-@pytest.mark.integration
 async def test_successes_count_at_both_ends_and_choose_the_provider(team):
     ann, ben, _ = team
     await ann.call("ben:who", "name")

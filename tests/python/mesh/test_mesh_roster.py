@@ -18,6 +18,8 @@ from peercore.mesh.statements import Admission, Application, Invitation, Removal
 from peercore.mesh.ticket import Ticket
 from peercore.signed import Format
 
+pytestmark = pytest.mark.integration
+
 OLD_ADMISSION = Format("mesh admission", 1, (bytes, bytes, str, int))
 OLD_REMOVAL = Format("mesh removal", 1, (bytes, str, [bytes], [bytes]))
 

@@ -61,6 +61,7 @@ class Endless:
             self.open -= 1
 
 
+@pytest.mark.integration
 async def test_items_of_all_kinds_and_sizes_arrive_in_order(pair):
     reader, server = pair
     items = [None, b"", bytes(16 * MIB), "é" * MIB, {1: {2}}, datetime.now(timezone.utc), bytes(60_001), *range(5000)]
@@ -89,6 +90,7 @@ async def test_an_item_waits_for_no_later_one_and_is_sent_as_it_was(pair):
     assert seen == [[reader.node.peer_id, number] for number in range(6)]
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(
     ("last", "code", "text"),
     [
@@ -107,6 +109,7 @@ async def test_an_error_follows_the_items_before_it(pair, last, code, text):
     assert (items, error.code, text in error.message) == ([bytes(MIB), 1, 2], code, True)
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("method", ["run", "wait"])
 async def test_each_way_of_leaving_closes_the_generator(pair, method):
     reader, server = pair
@@ -161,6 +164,7 @@ async def test_a_generator_that_swallows_its_cancellation_does_not_end_the_strea
     assert (items, "was stopped" in error.message) == ([], True)
 
 
+@pytest.mark.integration
 async def test_slow_readers_slow_their_generators_and_no_call(pair):
     reader, server = pair
     server.register_agent("large", large := Endless(bytes(MIB)))

@@ -79,6 +79,7 @@ async def test_behind_nginx_below_a_path_idle_links_stay_and_mail_waits(meshes, 
         await until(lambda: got == ["kept"])
 
 
+@pytest.mark.integration
 async def test_a_mesh_in_an_office_outlasts_a_restart_of_its_proxy(meshes, proxy):
     inside = free_address()
     hub = await found_behind(meshes, inside, inside.replace("127.0.0.1", "hub.test"))

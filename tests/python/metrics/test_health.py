@@ -250,6 +250,7 @@ async def test_calls_to_agents_are_counted_and_many_failures_degrade():
         assert made == {"peers": 1, "calls_made": 4, "calls_made_failed": 3}
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(
     ("name", "counter"),
     [

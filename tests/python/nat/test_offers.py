@@ -14,6 +14,8 @@ from hypothesis import strategies as st
 from peercore.node.nat.offers import Offer, UdpOffer, read_offer, tcp_targets, udp_targets, write_offer
 from peercore.node.nat.relay_client import IpPort, Observation
 
+pytestmark = pytest.mark.integration
+
 at = IpPort.parse
 SAMPLE = json.loads((Path(__file__).parents[2] / "data/relay/offer.json").read_text())
 SEEN = Observation(at("192.168.1.2:40000"), at("198.51.100.1:7500"), at("203.0.113.2:40000"), 0.025)

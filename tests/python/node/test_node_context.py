@@ -15,6 +15,8 @@ from waiting import until
 
 from peercore import Node
 
+pytestmark = pytest.mark.integration
+
 user = ContextVar("user", default="nobody")
 
 

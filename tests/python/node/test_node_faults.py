@@ -84,6 +84,7 @@ async def test_a_thousand_half_open_handshakes_cost_little_and_time_out():
         assert right.get_stats()["connections"] <= 2
 
 
+@pytest.mark.integration
 @pytest.mark.rss
 async def test_what_a_large_message_was_written_in_is_given_back():
     async with pair() as (left, right):

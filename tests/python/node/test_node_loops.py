@@ -20,6 +20,8 @@ from waiting import until
 from peercore import Node
 from peercore.node import errors
 
+pytestmark = pytest.mark.integration
+
 
 def run_uvloop(main: Coroutine[Any, Any, Any]) -> Any:
     loop = uvloop.new_event_loop()

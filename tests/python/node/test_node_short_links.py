@@ -14,6 +14,8 @@ from waiting import until
 from peercore import Node
 from peercore.node import errors
 
+pytestmark = pytest.mark.integration
+
 AT_A_TIME = 20
 OTHERS = 60
 """Who comes and goes, again and again: more than the node remembers."""

@@ -171,6 +171,7 @@ asyncio.run(main())
 """
 
 
+@pytest.mark.integration
 def test_a_chain_of_relays_forwards_while_their_process_holds_the_gil():
     libc = ctypes.PyDLL(None)  # its calls keep the GIL
     with (

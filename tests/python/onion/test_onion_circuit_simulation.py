@@ -24,6 +24,8 @@ from peercore.onion.circuit import CELL, Circuit
 from peercore.onion.circuits import ID_BYTES
 from tests.data.onion import make_vectors
 
+pytestmark = pytest.mark.integration
+
 RELAYS, HOSTILE, MORTAL = 14, 4, 5
 ENDS, CIRCUITS, MESSAGES = 4, 8, 50
 SECONDS = 60.0

@@ -32,6 +32,7 @@ def carriers(nodes: list[Node]) -> list[Node]:
     return [node for node in nodes if node.get_stats()["circuits_carried"]]
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("hops", range(1, 6))
 async def test_messages_and_answers_cross_any_number_of_relays(hops: int) -> None:
     async with network(7) as nodes:

@@ -18,6 +18,8 @@ from peercore.onion.cards import PREFIX, RELAY, Card, write_card
 from peercore.onion.directory import Directory
 from peercore.services.distributed_registry import DistributedRegistry
 
+pytestmark = pytest.mark.integration
+
 NOW = 1_000_000.0
 OWN, TARGET = identity(100).peer_id, identity(101).peer_id
 

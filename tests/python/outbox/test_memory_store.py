@@ -8,6 +8,8 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 from peercore.outbox.memory import Entry, MemoryStore
 from peercore.outbox.store import SendResult
 
+pytestmark = pytest.mark.integration
+
 ME, OTHER = object(), object()
 DELIVERED, FAILED = SendResult(), SendResult("refused")
 

@@ -35,6 +35,7 @@ IMPORT_FORMS = {
 }
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("form", IMPORT_FORMS)
 def test_every_import_form_gives_the_native_module(form, both):
     code = f"""

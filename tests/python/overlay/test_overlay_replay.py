@@ -246,6 +246,7 @@ def both(tmp_path):
     return [stack, stack / "services"]
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("name", ["services.crypto", "crypto"])
 @pytest.mark.parametrize("arguments", [(), ("all",), ("replay_protection",)])
 def test_it_is_part_of_all_and_survives_a_reload(name, arguments, both):

@@ -60,6 +60,7 @@ FORMS = {
 }
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("form", FORMS)
 def test_same_as_python_itself(form, programs):
     arguments = FORMS[form]

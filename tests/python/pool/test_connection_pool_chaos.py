@@ -198,6 +198,7 @@ def hasty(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(attempts, "UPLOAD_BUFFER", 0)
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("make_loop", LOOPS, ids=["asyncio", "uvloop"])
 @pytest.mark.parametrize("directly", [False, pytest.param(True, marks=pytest.mark.slow)])
 def test_storms(make_loop: Callable[[], asyncio.AbstractEventLoop], directly: bool) -> None:

@@ -131,6 +131,7 @@ async def seen(opening: Awaitable[Any]) -> dict[str, Any]:
 # -- redirects and cookies
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("status", [301, 302, 303, 307, 308])
 async def test_redirects_of_every_method(url: str, status: int) -> None:
     async def scenario(sending: Send) -> Any:

@@ -159,6 +159,7 @@ def test_stopped_from_another_thread(run: Any) -> None:
         assert len(pool._sessions) == 0
 
 
+@pytest.mark.integration
 @RUNNERS
 def test_unregistered_from_another_thread_under_tasks_that_cancel_each_other(run: Any) -> None:
     """As those of a TaskGroup do: the first that is told cancels requests that are not told yet."""
@@ -334,6 +335,7 @@ WORKS = {
 }
 
 
+@pytest.mark.integration
 @RUNNERS
 @pytest.mark.parametrize("name", WORKS)
 def test_cancelled_at_every_step(run: Any, name: str) -> None:

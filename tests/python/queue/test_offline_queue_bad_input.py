@@ -337,6 +337,7 @@ FULL_DISK = """
 """
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("mode", ["delete", "wal"])
 def test_full_disk_is_an_error_and_nothing_more(queue_path, mode):
     code = FULL_DISK.replace("sys.argv[1]", repr(str(queue_path))).replace("sys.argv[2]", repr(mode))

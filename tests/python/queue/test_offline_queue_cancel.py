@@ -90,6 +90,7 @@ def cancel_and_clean(folder, count, seed, **options):
     assert open_handle_count() <= handles
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("mode", ["delete", "wal"])
 def test_cancellations_leave_nothing_behind(tmp_path, mode):
     cancel_and_clean(tmp_path / "queue", 5_000, seed=1, journal_mode=mode)

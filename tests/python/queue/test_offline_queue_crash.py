@@ -57,6 +57,7 @@ def run_rounds(path, mode, rounds, seed):
     return len(acknowledged)
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("mode", ["delete", "wal"])
 def test_kill_9_loses_nothing_acknowledged(queue_path, mode):
     assert run_rounds(queue_path, mode, rounds=6, seed=1) > 100

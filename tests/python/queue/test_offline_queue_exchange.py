@@ -34,6 +34,7 @@ def test_messages_go_both_ways_while_both_are_alive(processes, queue_path, sides
     assert execute(queue_path, "PRAGMA integrity_check") == [("ok",)]
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("sides", PAIRS)
 def test_a_receiver_gets_what_a_sender_is_still_writing(processes, sides):
     sender, receiver = processes(*sides)
@@ -44,6 +45,7 @@ def test_a_receiver_gets_what_a_sender_is_still_writing(processes, sides):
     assert received == sender.result()
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("sides", PAIRS)
 def test_each_sees_what_the_other_changed(processes, queue_path, sides):
     first, second = processes(*sides)

@@ -179,6 +179,7 @@ def machine(request):
     return lambda: QueueMachine(new_schema(server))
 
 
+@pytest.mark.integration
 def test_queue_agrees_with_the_model(machine):
     run_state_machine_as_test(machine, settings=settings(max_examples=6, stateful_step_count=25))
 

@@ -28,6 +28,7 @@ def test_rss_is_flat_through_ever_new_keys():
     assert slope(work) < 4 << 20
 
 
+@pytest.mark.integration
 @pytest.mark.rss
 def test_rss_is_flat_through_coroutines_infos_and_configs():
     async def work(number):

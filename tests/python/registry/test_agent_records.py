@@ -3,6 +3,7 @@
 import json
 from datetime import timezone
 
+import pytest
 from agents import MOMENT, record
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -22,6 +23,7 @@ ALTERED_TIMES = st.builds(
 )
 
 
+@pytest.mark.integration
 @QUICK
 @given(JSON)
 def test_text_is_indented_as_json_dumps_does_it(value):

@@ -90,6 +90,7 @@ def expect_answers(registry):
     check(registry)
 
 
+@pytest.mark.integration
 @ROUNDS
 @given(messages=st.lists(st.tuples(SENDERS, MESSAGES), min_size=1, max_size=4))
 def test_messages_of_anything(messages):
@@ -109,6 +110,7 @@ def test_values_that_raise_when_they_are_looked_at(messages):
     expect_answers(registry)
 
 
+@pytest.mark.integration
 @ROUNDS
 @given(messages=st.lists(st.tuples(SENDERS, MESSAGES), min_size=1, max_size=4), seed=st.integers(0, 2**32))
 def test_values_that_change_the_registry_when_they_are_looked_at(messages, seed):
@@ -217,6 +219,7 @@ class Accepts:
         return self.Result
 
 
+@pytest.mark.integration
 @ROUNDS
 @given(messages=st.lists(st.tuples(SENDERS, MESSAGES), min_size=1, max_size=3), raising=st.booleans())
 def test_messages_of_anything_where_python_code_looks_at_them(messages, raising):

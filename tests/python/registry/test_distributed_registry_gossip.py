@@ -107,6 +107,7 @@ def test_more_differences_cost_in_proportion(large, differences):
     assert sketch_of(one) == sketch_of(other)
 
 
+@pytest.mark.integration
 def test_everything_goes_to_a_new_node_in_messages_of_bounded_size():
     made = acquainted("one", "other")
     one, other = made.nodes.values()

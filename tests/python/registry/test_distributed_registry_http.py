@@ -45,6 +45,7 @@ def test_changes_follow(start, sides):
     assert second.call("find", "cap") == ["x"]
 
 
+@pytest.mark.integration
 def test_a_withdrawal_reaches_everybody(start):
     ours, theirs, third = start(NATIVE, BASELINE, NATIVE)
     ours.call("register", "x", "http://x", ["cap"])
@@ -56,6 +57,7 @@ def test_a_withdrawal_reaches_everybody(start):
     assert third.call("find", "cap") == []
 
 
+@pytest.mark.integration
 def test_three_nodes_with_a_v1_2_one_between_agree(start):
     nodes = start(NATIVE, BASELINE, NATIVE)
     for node in nodes:

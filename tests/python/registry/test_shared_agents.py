@@ -339,6 +339,7 @@ def test_auto_save_can_be_patched(tmp_path):
     assert sorted(ids(other.list_all())) == ["loud", "quiet"]
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("seed", range(5))
 async def test_workers_agree_with_a_plain_model_whenever_they_save(tmp_path, caplog, seed):
     chance, clock, model = random.Random(seed), Clock(), {}

@@ -55,6 +55,7 @@ def test_rss_is_flat(way: str) -> None:
     assert slope(lambda number: asyncio.run(work(number))) < 1 << 20
 
 
+@pytest.mark.integration
 @pytest.mark.rss
 def test_failures_after_a_message_that_arrived_leave_nothing() -> None:
     router = router_for(SimpleNamespace(peers={}, send_message=lambda peer, *_: peer == "b"))

@@ -57,6 +57,7 @@ async def test_sync_exchanges_everything_right_after_opening(meshes):
         assert all(members[number].name in each.set("who") for each in spaces)
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("size", [10, 500_000])
 async def test_changes_pass_through_a_member_in_between(meshes, size):
     _, ben, cat = [await each.space("plan") for each in await team(meshes, "ben", "cat", listen=None)]
@@ -98,6 +99,7 @@ async def test_an_outsider_neither_reads_nor_writes_a_private_space(meshes):
     assert replica.name_of(cat.node.identity.public_key) is None
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("folder", ["ben", None])
 async def test_what_a_removed_member_wrote_stays_and_spreads(meshes, folder):
     ann = await meshes.found("ann")

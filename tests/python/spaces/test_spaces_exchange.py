@@ -13,6 +13,8 @@ from peercore.mesh.spaces.channel import Gone
 from peercore.mesh.spaces.exchange import Exchange
 from peercore.mesh.spaces.partners import choose
 
+pytestmark = pytest.mark.integration
+
 
 class Items(set):
     """A part that only grows."""

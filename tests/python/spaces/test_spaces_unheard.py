@@ -7,6 +7,8 @@ from waiting import SAFETY_S, until
 
 from peercore.mesh.spaces.state import unheard
 
+pytestmark = pytest.mark.integration
+
 
 def listen(space):
     heard = []
@@ -73,7 +75,6 @@ async def test_a_key_that_the_program_has_replaced_is_not_reported(meshes):
     assert heard == [("m", "new", 1, "ann")]
 
 
-@pytest.mark.integration
 async def test_the_kept_keys_are_bounded_and_a_loss_is_reported(meshes, caplog):
     keys = [f"{number:03}".ljust(64 << 10) for number in range(260)]
     ben, _ = await returned(meshes, lambda space: space.map("m").update(dict.fromkeys(keys, 1)))

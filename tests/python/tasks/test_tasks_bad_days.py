@@ -12,6 +12,8 @@ from peercore import Mesh, cbor
 from peercore.errors import NodeClosed, NotPermitted
 from peercore.tasks import Task
 
+pytestmark = pytest.mark.integration
+
 
 async def test_a_stopping_worker_finishes_what_it_can_and_hands_back_the_rest(team):
     first = await team.worker("first", concurrency=2, grace=0.2)

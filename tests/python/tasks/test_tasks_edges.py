@@ -19,6 +19,8 @@ from peercore.errors import TaskFailed
 from peercore.mesh.tasks import hooks, values
 from peercore.tasks import Task
 
+pytestmark = pytest.mark.integration
+
 LEAVES = st.none() | st.integers() | st.floats(allow_nan=False) | st.text() | st.binary()
 KEYS = st.text() | st.integers() | st.tuples(st.integers())
 VALUES = st.recursive(LEAVES, lambda inner: st.lists(inner) | st.dictionaries(KEYS, inner), max_leaves=12)
@@ -144,7 +146,6 @@ async def test_an_exit_in_a_subtask_fails_only_its_own_job(team, loop, start, en
             await bad.result()
 
 
-@pytest.mark.integration
 @pytest.mark.parametrize("loop", ["asyncio", "uvloop"])
 @pytest.mark.parametrize("handler", [None, signal.default_int_handler, lambda *_: sys.exit()])
 def test_an_interrupt_fails_a_job_unless_a_signal_has_raised_it(tmp_path, loop, handler):

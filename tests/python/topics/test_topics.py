@@ -223,6 +223,7 @@ async def test_a_full_store_refuses_new_topics_until_one_is_deleted(monkeypatch)
         await until(lambda: [each.topic for each in got] == ["b", "c"])
 
 
+@pytest.mark.integration
 async def test_a_will_is_published_for_a_killed_node_and_not_for_one_that_stops():
     async with member() as watcher:
         got = await collect(watcher, "gone")
@@ -297,6 +298,7 @@ async def test_a_message_is_delivered_only_once_its_handler_is_called(end):
     assert (sums(), subscription.dropped, len(got)) == ([1, 0, 9], 9, 1)
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(("others", "qos"), [(0, 0), (0, 1), (60, 1)])
 @pytest.mark.parametrize("offset_s", [-30, -1.7e9, 1e9])
 async def test_the_later_retained_message_wins_whatever_its_publishers_clock_says(offset_s, others, qos):

@@ -14,6 +14,8 @@ from peercore import Identity, cbor
 from peercore.topics import broadcast, channel, wire
 from peercore.topics.retained import Retained
 
+pytestmark = pytest.mark.integration
+
 SAMPLE = Path(__file__).parents[2] / "data/topics/frames_v2.cbor"
 GONE_SAMPLE = SAMPLE.with_name("gone_v2.cbor")
 SAMPLE_PEER = Identity.from_seed(bytes(32))
@@ -448,7 +450,6 @@ def test_damaged_bytes_on_a_link_are_refused_or_harmless(data):
     assert {message[1] for each in member.overlay.deliveries for message in each.messages} <= {"live", "kept", "will"}
 
 
-@pytest.mark.integration
 @settings(max_examples=200)
 @given(_VALUES)
 def test_whatever_a_publisher_signs_is_delivered_or_counted(message):

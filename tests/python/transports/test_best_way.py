@@ -9,6 +9,8 @@ from waiting import until
 
 from peercore import Node, Relay
 
+pytestmark = pytest.mark.integration
+
 
 async def test_the_best_scheme_is_used_in_whatever_order_they_come(tmp_path: Path) -> None:
     listen = ["memory://best", f"unix://{tmp_path}/s", "tcp://127.0.0.1:0"]

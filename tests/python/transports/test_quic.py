@@ -285,6 +285,7 @@ def test_a_token_expires() -> None:
     assert found == [b"first id", b"first id", None]
 
 
+@pytest.mark.integration
 @settings(max_examples=300)
 @given(st.integers(0, 255), st.binary(max_size=80), st.integers(0, 255))
 def test_any_header_is_read_or_refused(id_bytes: int, rest: bytes, filler: int) -> None:

@@ -23,6 +23,8 @@ from peercore import Node
 from peercore.bench.certificates import Authority
 from peercore.transports import websocket
 
+pytestmark = pytest.mark.integration
+
 
 @pytest.fixture
 async def left():
@@ -51,7 +53,6 @@ async def echoes(left, right, address):
     assert left.get_stats()["links_opened"] == 1
 
 
-@pytest.mark.integration
 @pytest.mark.parametrize(("scheme", "more"), [("wss", "proxy_http_version 1.1;"), ("ws", "")])
 async def test_through_nginx(left, right, scheme, more):
     with behind_nginx(right.addresses[0], more) as proxy:
@@ -60,7 +61,6 @@ async def test_through_nginx(left, right, scheme, more):
         )
 
 
-@pytest.mark.integration
 async def test_a_password_is_sent_to_the_proxy_and_shown_nowhere(left, right):
     with behind_nginx(right.addresses[0], "auth_basic agents; auth_basic_user_file {folder}/users;") as proxy:
         with pytest.raises(OSError, match="status 401") as refused:
@@ -79,7 +79,6 @@ async def test_pings_keep_an_idle_link_beyond_the_read_timeout_of_nginx(left, ri
         assert (left.get_stats()["links_lost"], list(left.links)) == (0, [right.peer_id])
 
 
-@pytest.mark.integration
 async def test_in_uvicorn_behind_nginx(left, right):
     async with in_uvicorn(right.asgi_app()) as url:
         with behind_nginx(url) as proxy:

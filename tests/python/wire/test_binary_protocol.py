@@ -65,6 +65,7 @@ def test_rare_values_have_the_bytes_of_cbor2(value):
     assert cbor2.dumps(value) + b"\x62ts" in ours.encode_simple(MessageType.DATA, value)
 
 
+@pytest.mark.integration
 def test_what_has_no_encoding_raises():
     itself = collections.deque()
     itself.append(itself)

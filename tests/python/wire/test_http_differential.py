@@ -17,6 +17,8 @@ from hypothesis import strategies as st
 from peercore.services.connection_pool import PooledConnectionManager
 from tests.servers.scripted import ScriptedServer, answer, json_answer, request, send
 
+pytestmark = pytest.mark.integration
+
 DIFFERENCES = {
     "another protocol than HTTP": rb"(RTSP|ICE)/",
     "aiohttp hands out the chunks undecoded": rb"(?i)chunked[ \r\n]*[\t,]|transfer-encoding[^\n]*\n[ \t]",
@@ -105,7 +107,6 @@ def mutated(draw: st.DrawFn) -> bytes:
     return data
 
 
-@pytest.mark.integration
 @settings(max_examples=200)
 @given(data=mutated(), head=st.booleans())
 def test_mutated_answers_are_not_read_otherwise(readers: dict[str, Reader], data: bytes, head: bool) -> None:

@@ -7,6 +7,8 @@ from yarl import URL
 
 from peercore._core import http_redirect, http_request_target
 
+pytestmark = pytest.mark.integration
+
 BASES = [
     "http://h",
     "http://h:8080/api",

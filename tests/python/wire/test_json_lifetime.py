@@ -12,6 +12,8 @@ from json_texts import mutated, outcome, python_reads, random_value
 
 from peercore._core import json_body, read_json
 
+pytestmark = pytest.mark.integration
+
 GOOD = '{"a": [1, 2.5, "text", "é\\n", null, true, {"b": {}}, [], 1e400, 123456789012345678901], "k": "東"}'.encode()
 # Broken at every place, so every step is left with values in hand.
 BROKEN = [GOOD[:size] for size in range(len(GOOD))] + [GOOD[:size] + b"!" + GOOD[size:] for size in range(len(GOOD))]

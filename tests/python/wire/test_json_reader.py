@@ -90,6 +90,7 @@ BAD = [
 ]
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("text", [*GOOD, *BAD], ids=lambda text: ascii(text)[:40])
 @pytest.mark.parametrize("form", [str.encode, str], ids=["bytes", "str"])
 def test_every_kind_of_text(text: str, form: Callable[[str], bytes | str]) -> None:
@@ -128,6 +129,7 @@ def test_a_str_with_lone_surrogates_is_read() -> None:
     assert read_json('"\ud800"') == "\ud800"
 
 
+@pytest.mark.integration
 @settings(max_examples=60)
 @given(VALUES, st.booleans(), st.sampled_from([None, 0, "\t"]), st.booleans())
 def test_what_dumps_writes_comes_back(value: object, ascii_only: bool, indent: int | str | None, tight: bool) -> None:
@@ -207,6 +209,7 @@ def aiohttp_reads(body: bytes) -> object:
     return python_reads(stripped) if stripped else None
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(
     "inside", ["", "{}", '[1, "é"]', "oops", "[1,]", '"a\x0b"', "\ufeff1", "\xa0", "\x1c1", "\x851"]
 )
@@ -236,6 +239,7 @@ def hop_message(text: bytes) -> object:
     return data
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(
     "form", [b'{"n": {"payload": 0}, "payload": %s, "z": 1}', b'{"payload": 1, "payload" : %s }', b"%s"]
 )

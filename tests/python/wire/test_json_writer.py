@@ -122,6 +122,7 @@ def test_every_kind_of_value(value: object) -> None:
     assert outcome(json_body, value) == outcome(dumped, value)
 
 
+@pytest.mark.integration
 @settings(max_examples=80)
 @given(VALUES | ODD_KEYED)
 def test_values_of_every_shape(value: object) -> None:

@@ -15,6 +15,8 @@ from peercore.mesh.wake import sleeper
 from peercore.mesh.wake.subscription import REQUEST_TYPE
 from tests.sim.mesh.scenario import Event, simulated, until
 
+pytestmark = pytest.mark.integration
+
 
 def collect(mesh, message_type="note"):
     got = []

@@ -10,6 +10,8 @@ from peercore.agents.directory import PROPAGATION_S
 from peercore.members import Members
 from tests.sim.mesh.scenario import simulated, until
 
+pytestmark = pytest.mark.integration
+
 
 class BareNode:
     def __init__(self, folder, listen):

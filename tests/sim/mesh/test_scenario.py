@@ -8,6 +8,8 @@ import pytest
 from peercore.base import clock
 from tests.sim.mesh.scenario import Event, simulated, until
 
+pytestmark = pytest.mark.integration
+
 
 async def wrong_answer(team):
     hub = await team.start("hub", create=True, hub=True)

@@ -136,6 +136,7 @@ STORIES = {
 }
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(("story", "fault"), STORIES.values(), ids=STORIES)
 def test_a_story_balances_or_its_fault_is_named(story, fault):
     found = "\n".join(ledger_of(story).faults())

@@ -11,6 +11,8 @@ import pytest
 from peercore.mesh.spaces.part import Behind
 from peercore.mesh.spaces.state import snapshots, state, storage
 
+pytestmark = pytest.mark.integration
+
 
 class Operation(NamedTuple):
     time: float

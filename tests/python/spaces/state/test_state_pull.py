@@ -11,6 +11,8 @@ from peercore import _core, cbor
 from peercore.mesh.spaces.part import MAX_MESSAGE_BYTES, Behind
 from peercore.mesh.spaces.state import snapshots
 
+pytestmark = pytest.mark.integration
+
 
 def damaged(value, chance):
     """Return a CBOR value with one random fault."""
