@@ -8,19 +8,31 @@ import sys
 import pytest
 from waiting import until
 
+from peercore.mesh.mail.crashes import Crashes
+
 pytestmark = pytest.mark.slow
 
 PROGRAM = """
-import asyncio, itertools, os, sys
+import asyncio, itertools, os, signal, sys
 from peercore import Mesh
 
 def note(number):
     os.write(1, b"%d\\n" % number)  # A kill can come between the two writes of an unbuffered print.
 
+async def leave():
+    sys.exit(3)
+
+async def wait_for_signal(message):
+    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, sys.exit, 4)
+    signal.raise_signal(signal.SIGTERM)
+    await asyncio.Event().wait()
+
 async def main(folder, ticket, role):
     mesh = Mesh(folder, join=ticket, listen="tcp://127.0.0.1:0", hub=role == "hub")
     mesh.on("note", lambda message: note(message.payload))
     mesh.on("exit", lambda message: sys.exit(3))
+    mesh.on("exit in a task", lambda message: asyncio.gather(leave()))
+    mesh.on("signal", wait_for_signal)
     async with mesh:
         for number in itertools.count() if role == "sender" else ():
             await mesh.send("server", "note", number)
@@ -77,9 +89,18 @@ async def test_a_receiver_that_freezes_and_is_killed_repeats_at_most_one_message
     assert len(child.numbers()) <= 101
 
 
-async def test_a_message_whose_handler_exits_is_skipped_after_five_runs(child):
+async def test_an_exit_at_a_signal_is_no_crash_of_the_running_handler(child):
     await child.start("receiver")
-    await asyncio.gather(child.server.send("child", "exit"), child.server.send("child", "note", 1))
+    await child.server.send("child", "signal")
+    assert await asyncio.wait_for(child.process.wait(), 60) == 4
+    (crashes := Crashes(child.root / "child/mail")).open(lambda key: False)
+    assert not crashes.counts
+
+
+@pytest.mark.parametrize("kind", ["exit", "exit in a task"])
+async def test_a_message_whose_handler_exits_is_skipped_after_five_runs(child, kind):
+    await child.start("receiver")
+    await asyncio.gather(child.server.send("child", kind), child.server.send("child", "note", 1))
     for _ in range(5):
         assert await asyncio.wait_for(child.process.wait(), 60) == 3
         await child.spawn("receiver")

@@ -49,6 +49,20 @@ async def test_a_deadly_message_is_skipped_until_its_count_is_deleted(team, slow
 
 
 @simulated
+async def test_a_deadly_message_is_skipped_if_its_handler_is_set_after_other_mail_has_come(team):
+    hub, runs = await hub_and_absent_bob(team), []
+    await hub.send("bob", "deadly")
+    for _ in range(7):
+        await hub.send("bob", "note")
+        bob = await start_bob(team, [], note=0)
+        await until(lambda: count(hub) == 1)
+        bob.on("deadly", lambda message: runs.append(message.id) or asyncio.sleep(50))
+        await asyncio.sleep(10)
+        await team.kill("bob")
+    assert len(runs) == 6
+
+
+@simulated
 async def test_a_cancellation_at_a_stop_is_no_crash(team):
     hub, runs = await hub_and_absent_bob(team), []
     await hub.send("bob", "slow")

@@ -2,11 +2,15 @@
 
 A dying process writes nothing, so a crash is counted before the handler runs, and taken back if it does not come. That
 costs a synced write. So it is done only after a run that has crashed, and only for each sender's first letter, which is
-the one that the crash can have cut short.
+the one that the crash can have cut short. A new handler begins a new epoch, in which another letter may be the first.
 """
 
 from __future__ import annotations
 
+import asyncio
+import inspect
+import sys
+import traceback
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
@@ -21,6 +25,16 @@ FILE, _VERSION = "crashes.cbor", 1
 _MAX_SENDERS = 1000  # whose first letters one run counts
 
 
+def _exit_of_a_task() -> SystemExit | None:
+    """Return the exit after which `asyncio.run` is cancelling all tasks. One from a signal handler is a stop instead.
+
+    Only a callback of the loop sees it, since a cancelled task is handling an exception of its own.
+    """
+    _, error, trace = sys.exc_info()
+    is_of_task = any(frame.f_code.co_flags & inspect.CO_COROUTINE for frame, _ in traceback.walk_tb(trace))
+    return error if isinstance(error, SystemExit) and is_of_task else None
+
+
 class Crashes:
     """`counts` has the crashes by the id of a letter, including one in advance for those that are `running`."""
 
@@ -28,7 +42,7 @@ class Crashes:
         self.counts: dict[str, int] = {}
         self.running: set[str] = set()
         self._path = folder and folder / FILE
-        self._senders: set[str] = set()
+        self._senders: set[tuple[str, bytes]] = set()  # each with the epoch of its counted letter
         self._follows_crash = self._is_in_use = False
 
     def open(self, is_handled: Callable[[str], bool]) -> None:
@@ -47,11 +61,11 @@ class Crashes:
             self._is_in_use = False
             self._save()
 
-    def before_handler(self, sender: str, message_id: str) -> None:
+    def before_handler(self, sender: str, epoch: bytes, message_id: str) -> None:
         """Leave what the next run needs if this handler ends the process."""
-        is_first = self._follows_crash and sender not in self._senders and len(self._senders) < _MAX_SENDERS
+        is_first = self._follows_crash and (sender, epoch) not in self._senders and len(self._senders) < _MAX_SENDERS
         if is_first or message_id in self.counts:
-            self._senders.add(sender)
+            self._senders.add((sender, epoch))
             self.running.add(message_id)
             self.counts[message_id] = self.counts.get(message_id, 0) + 1
         elif self._is_in_use:
@@ -69,6 +83,12 @@ class Crashes:
         else:
             self.take_back({message_id})
         self.running.discard(message_id)
+
+    def after_cancellation(self, message_id: str) -> None:
+        """Settle the count of a cancelled handler, which may have called `sys.exit` in a task of its own."""
+        asyncio.get_running_loop().call_soon(
+            lambda: self.after_handler(message_id, _exit_of_a_task() or asyncio.CancelledError())
+        )
 
     def take_back(self, message_ids: set[str]) -> None:
         """Undo `before_handler` for letters that are not handled yet."""

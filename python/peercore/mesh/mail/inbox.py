@@ -269,7 +269,7 @@ class Inbox:
         assert sender not in self._running, "the letters of one sender are handled one at a time"
         _HANDLER.set(task := asyncio.current_task())
         self._running[sender] = task, batch
-        self._crashes.before_handler(sender, message.id)
+        self._crashes.before_handler(sender, self.epoch, message.id)
         try:
             try:
                 if (result := handler(message)) is not None and inspect.isawaitable(result):
@@ -289,6 +289,9 @@ class Inbox:
                 await self._store.flush()
             if self._crashes.counts:
                 self._crashes.after_handler(message.id, None)
+        except asyncio.CancelledError:
+            self._crashes.after_cancellation(message.id)
+            raise
         except BaseException as error:
             self._crashes.after_handler(message.id, error)
             raise
