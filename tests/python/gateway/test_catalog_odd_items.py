@@ -27,6 +27,11 @@ WHOLE = {
     "resourceTemplates": COMMON | {"annotations": ANNOTATIONS, "mimeType": "text/plain"},
 }
 ODD = [None, True, False, -1, 1.5, "", "2026-02-30T10:00:00Z", "2026-02-28T10:00:00", [], {}, {"$ref": "#/$defs/no"}]
+FOREIGN = [
+    *({"pattern": each} for each in (r"(?P<a>x)", r"(?i)a", r"\d\-\d", r"[\w-.]", r"\Aa\Z", "^{.*}$", "[[:alpha:]]")),
+    *({"nullable": True}, {"exclusiveMinimum": True}, {"id": "a"}, {"enum": []}, {"additionalProperties": []}),
+    {"patternProperties": {"(?i)a": {"type": "string"}}},
+]
 SERVER = """
 import json, sys
 result = json.load(open(sys.argv[1])) | {"protocolVersion": "2025-11-25", "capabilities": {"tools": {}}}
@@ -86,6 +91,19 @@ async def read(kind, item):
 @pytest.mark.parametrize("kind", WHOLE)
 async def test_an_item_that_fits_is_passed_on_whole(kind):
     assert await read(kind, item := named(WHOLE[kind], "a")) == ([item], [])
+
+
+@pytest.mark.parametrize("schema", FOREIGN, ids=str)
+async def test_an_output_schema_of_another_dialect_is_left_out(schema):
+    (tool,), (warning,) = await read("tools", named({"outputSchema": SCHEMA | {"properties": {"q": schema}}}, "a"))
+    assert "outputSchema" not in tool
+    assert warning.startswith("the outputSchema of")
+
+
+@pytest.mark.parametrize("pattern", [r"^[\w.-]+@[-\w]+\.\p{L}{2,}$", r"(?!x)(?<a>[a\-z]|\/)*?\b"])
+async def test_a_pattern_that_javascript_reads_stays(pattern):
+    item = named(TOOL | {"outputSchema": SCHEMA | {"properties": {"id": {"pattern": pattern}}}}, "a")
+    assert await read("tools", item) == ([item], [])
 
 
 async def test_what_only_the_python_client_takes_is_rewritten():

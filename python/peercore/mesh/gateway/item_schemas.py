@@ -36,6 +36,32 @@ SHAPES: dict[str, dict[str, Any]] = {
 }
 """Of the members of each list's items."""
 
+# The usual part of JavaScript's regular expressions with the flag `u`, which is stricter than most other dialects.
+_ESCAPE = r"\\(?:[\^$\\.*+?()\[\]{}|/fnrtv]|x[0-9a-fA-F]{2}|u[0-9a-fA-F]{4})"
+_SET = r"\\(?:[dDsSwW]|[pP]\{[A-Z][a-z]?\})"
+_CLASS = rf"\[(?:[^\\\]]|\\-|{_ESCAPE}|(?<![^\[^\\]-){_SET}(?!-[^\]]))*\]"  # a set is no end of a range
+_ATOM = rf"(?:[^\^$\\*+?(\[\]{{}}|]|{_ESCAPE}|{_SET}|{_CLASS})(?:(?:[*+?]|\{{[0-9]+(?:,[0-9]*)?\}})\??)?"
+_PATTERN = re.compile(rf"(?:{_ATOM}|[\^$|]|\\[bB]|\((?:\?(?::|<?[=!]|<\w+>))?)*")
+_MAX_PATTERN_LENGTH = 10_000
+_BOUNDS = ("minimum", "maximum", "exclusiveMinimum", "exclusiveMaximum", "multipleOf")
+_SIZES = ("minLength", "maxLength", "minItems", "maxItems", "minProperties", "maxProperties")
+_NESTED: dict[str, Any] = {
+    **dict.fromkeys(("additionalProperties", "propertyNames", "contains", "not", "if", "then", "else"), _SUBSCHEMA),
+    **dict.fromkeys(("allOf", "anyOf", "oneOf"), list),
+    "items": lambda value: type(value) in (dict, list, bool),
+}
+_KEYWORDS: dict[str, Any] = {
+    **_NESTED,
+    **dict.fromkeys(_BOUNDS + _SIZES, lambda value: type(value) in (int, float)),
+    "type": lambda value: all(each in _JSON_TYPES for each in _as_list(value)),
+    "pattern": lambda value: type(value) is str and len(value) <= _MAX_PATTERN_LENGTH and _PATTERN.fullmatch(value),
+    "enum": lambda value: type(value) is list and value,
+    "id": lambda value: False,  # draft 4's name for `$id`
+    "required": list,
+    "format": str,
+    "uniqueItems": bool,
+}
+
 
 def fitted(value: Any, shape: Any, path: str) -> Any:
     """Return a value in the form that both clients accept. Raises ValueError if it has none.
@@ -62,12 +88,15 @@ def check_compilable(root: dict[str, Any]) -> None:
     while schemas:
         if not isinstance(schema := schemas.pop(), dict):
             continue
-        fitted(_as_list(schema.get("type", [])), [lambda value: value in _JSON_TYPES], "type")
-        fitted(schema.get("required", []), list, "required")
+        for key, value in schema.items():
+            fitted(value, _KEYWORDS.get(key), key)
+        if "nullable" in schema and "type" not in schema:
+            raise ValueError("nullable needs a type")
         fitted(schema.get("$ref", "#"), lambda value: type(value) is str and not _dangles(value, root), "$ref")
         for key in ("properties", "patternProperties", "$defs", "definitions"):
             schemas += fitted(schema.get(key, {}), {_OTHERS: _SUBSCHEMA}, key).values()
-        for key in ("items", "additionalProperties", "allOf", "anyOf", "oneOf", "not"):
+        fitted([*schema.get("patternProperties", ())], [_KEYWORDS["pattern"]], "patternProperties")
+        for key in _NESTED:
             schemas += _as_list(schema.get(key))
 
 
