@@ -66,12 +66,21 @@ async def office(meshes, monkeypatch, kind, host, no_proxy=""):
         ("localhost", "", "direct"),
         ("wiki.test", "other.test wiki.test", "direct"),  # httpx itself splits only at commas
         ("wiki.test", "other.test", "proxy"),
+        ("wiki.test", "fd00::/8", "proxy"),
+        ("wiki.test", "[::1]", "proxy"),
     ],
 )
 async def test_the_proxy_is_skipped_where_links_skip_it(meshes, monkeypatch, kind, host, no_proxy, way):
     async with office(meshes, monkeypatch, kind, host, no_proxy) as (mesh, _, ways):
         assert await mesh.call("a", *CALLS[kind])
         assert ways == {way}
+
+
+async def test_a_proxy_that_cannot_be_used_is_named_as_the_cause(meshes, monkeypatch, kind):
+    monkeypatch.setenv("ALL_PROXY", "socks://127.0.0.1:1")
+    async with office(meshes, monkeypatch, kind, "wiki.test") as (mesh, _, _):
+        with pytest.raises(RpcError, match="cannot start: Unknown scheme for proxy"):
+            await mesh.call("a", *CALLS[kind])
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "wiki.test"], ids=["server", "proxy"])

@@ -54,7 +54,7 @@ class _Client(httpx.AsyncClient):
 class HttpA2aAgent(A2aAgent):
     """Passes each request on. Calls go to the origin of the entry's URL, whichever host the card names."""
 
-    _http: _Client
+    _http: _Client | None = None
 
     def __init__(self, name: str, entry: Entry, mask: Mask, node_name: Callable[[], str]) -> None:
         super().__init__(name, None, node_name)
@@ -63,7 +63,13 @@ class HttpA2aAgent(A2aAgent):
 
     async def run(self) -> None:
         """Hold the pool of connections, and ask for the card until it comes."""
-        async with _Client(**client_options(httpx, self._entry)) as self._http:
+        try:
+            self._http = _Client(**client_options(httpx, self._entry))
+        except (ValueError, ImportError, OSError, httpx.InvalidURL) as error:  # of the environment's proxy or CA file
+            self.set_failure(self._mask(str(error)))
+            self.set_tools([])
+            return
+        async with self._http:
             self._http.entry = self._entry
             async for _ in Attempts(_PAUSE_S, _MAX_RETRY_DELAY_S):
                 with suppress(Refused):
@@ -83,6 +89,8 @@ class HttpA2aAgent(A2aAgent):
         return made
 
     async def _card(self) -> AgentCard:
+        if self._http is None:
+            raise Refused(rpc.INTERNAL_ERROR, f"the agent {self.name!r} cannot start: {self.failure}")
         url = self._url._replace(path=self._url.path.removesuffix(_CARD_PATH).rstrip("/") + _CARD_PATH)
         try:
             response = await wait_for(self._http.get(url.geturl()), self._entry.start_timeout or START_TIMEOUT_S)

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import re
 import socket
 from contextlib import suppress
 from typing import Any
+from urllib.request import getproxies
 
 from peercore.base.url import parse_url
 from peercore.mesh.servers.config import Entry
@@ -22,10 +24,22 @@ def client_options(library: Any, entry: Entry) -> dict[str, Any]:
         "headers": entry.headers,
         "timeout": library.Timeout(None, connect=_CONNECT_TIMEOUT_S),
         "limits": limits,
-        # A client takes the environment's proxies only if it is given no transport.
-        "transport": library.AsyncHTTPTransport(limits=limits) if _skips_proxy(library, entry.url) else None,
+        "transport": _transport(library, entry.url, limits),
         "event_hooks": {"request": [_watch_connections]},
     }
+
+
+def _transport(library: Any, url: str, limits: Any) -> Any:
+    """Return None to let the client take its proxy from the environment."""
+    if _skips_proxy(library, url):
+        return library.AsyncHTTPTransport(limits=limits)
+    proxies = getproxies()
+    if re.search(r"\[|::\w*/", proxies.get("no", "")):  # httpx raises for [::1] or fd00::/8 in NO_PROXY
+        proxy = proxies.get(url.partition(":")[0].lower()) or proxies.get("all")
+        return library.AsyncHTTPTransport(
+            limits=limits, proxy=f"http://{proxy}" if proxy and "://" not in proxy else proxy
+        )
+    return None
 
 
 def _skips_proxy(library: Any, text: str) -> bool:
