@@ -269,8 +269,8 @@ class Server(Protocol):
         if len(payload) == 6:
             (token, number, name, method, body, reads_texts), trace, depth = payload, None, 0
         else:
-            token, number, name, method, body, reads_texts, trace, depth = [*payload, None, None, None][:8]
-            depth = read_depth(depth)
+            token, number, name, method, body, reads_texts, trace, stated = [*payload, None, None, None][:8]
+            depth = read_depth(stated)
         if type(name) is type(method) is str and type(body) is bytes:
             caller = self._callers.get(message.sender)
             if caller is not None and caller.token == token and type(number) is int and caller.is_new(number):

@@ -42,7 +42,7 @@ BREAKS = {
     "a-call-that-may-have-run-is-repeated": Break(
         "agents/balancer.py", "except Refused as", "except Refused.__base__ as", ("calls", "kill")
     ),
-    "calls-carry-no-depth": Break("agents/server.py", "depth = read_depth(depth)", "depth = 0", ("calls",)),
+    "calls-carry-no-depth": Break("agents/server.py", "depth = read_depth(stated)", "depth = 0", ("calls",)),
     "a-stop-waits-for-no-handler": Break(
         "mesh/mesh.py", "await self._gate.finish(kinds, deadline)", "pass", ("calls", "stop")
     ),

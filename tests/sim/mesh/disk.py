@@ -44,7 +44,10 @@ class Disk:
         self._written_back = {name: path.read_bytes() for name, path in self._files_at_risk(folder).items()}
 
     def forget(self) -> None:
-        """Free the simulator's copies of the files. Afterwards it cannot simulate a loss of power."""
+        """Free the simulator's copies of the files, and SQLite's caches. A loss of power cannot follow."""
+        for connection in self._connections.values():
+            with suppress(sqlite3.ProgrammingError):  # it is closed
+                connection.execute("PRAGMA shrink_memory")
         self._synced.clear()
         self._written_back.clear()
 

@@ -13,8 +13,11 @@ from tests.sim.mesh.trouble import Trouble
 WORK = {name: kind for subject in SUBJECTS.values() for name, kind in subject.kinds_of_work().items()}
 FAULTS = [*Trouble.KINDS, *(name for subject in SUBJECTS.values() for name in subject.kinds_of_faults())]
 
-FIXED_SEEDS = 1, 2, 3, 4, 5, 6, 7
-"""Those of the tests, and of `make sim`."""
+FIXED_SEEDS = (
+    *(1039, 1052, 1048, 1044, 1057, 1014, 1025, 1024, 1017, 1038, 1015, 1036, 1027, 1007),
+    *(1003, 1033, 1056, 1043, 1026, 1041, 1029, 1020),
+)
+"""Those of `make sim`. They were picked from a search to give each rule several cases at little cost."""
 
 
 @dataclass(frozen=True)
