@@ -28,7 +28,7 @@ from peercore.agents.traces import take_pending_context, with_context
 from peercore.base.task_group import TaskGroup
 from peercore.mesh.agents import MeshAgents
 from peercore.mesh.gateway.catalog_index import Index, Source
-from peercore.mesh.gateway.listing import CHANGES, LISTS, MAX_LIST_BYTES, MESH_KEY, Json
+from peercore.mesh.gateway.listing import CHANGES, LISTS, MAX_LIST_BYTES, MESH_KEY, Json, Listing
 from peercore.mesh.gateway.session_lists import SessionLists
 from peercore.mesh.gateway.upstream import Upstream
 

@@ -62,13 +62,14 @@ class Mail(Protocol):
         hubs: Hubs,
         folder: Path | None,
         is_hub: bool,
-        visitors: Visitors,
+        visitors: Visitors | None = None,
     ) -> None:
         super().__init__(node)
         self.members, self.has_disk = member_list, folder is not None
         self._counts = Counter(dict.fromkeys(_COUNTERS.split(), 0))
         self._store, self._visitors, self._is_hub = Store(folder), visitors, is_hub
-        visitors.correspondents = self._correspondents
+        if visitors is not None:
+            visitors.correspondents = self._correspondents
         self.inbox = Inbox(self, member_list, self._store, Crashes(folder), self._counts)
         self.on_stored: Callable[[str], object] = lambda receiver: None
         self._writes, channel = TaskGroup(), Channel(self, member_list, self.inbox)
@@ -247,7 +248,8 @@ class Mail(Protocol):
     async def _keep_receivers(self) -> None:
         """Let the next run know the names of receivers that the mesh forgets."""
         with suppress(OSError):
-            await self._visitors.keep(self._receivers() if self.has_disk else ())
+            if self._visitors and self.has_disk:
+                await self._visitors.keep(self._receivers())
 
     def _receivers(self) -> set[str]:
         return {receiver for receiver, route in self._routes.items() if route.box.backlog.mails}
@@ -264,12 +266,15 @@ class Mail(Protocol):
 
     def _lane_of(self, sender: str) -> str:
         """The runs of one name share a lane, which keeps their letters in order."""
-        return sender if sender == self.node.peer_id else self._visitors.name_of(sender) or sender
+        return sender if sender == self.node.peer_id else self._name_of_run(sender)
+
+    def _name_of_run(self, peer_id: str) -> str:
+        return (self._visitors and self._visitors.name_of(peer_id)) or peer_id
 
     def _route(self, receiver: str) -> Route:
         if receiver not in self._routes:
             box, member = Box(self._store, receiver, self._counts, self._lane_of), self.members.get(receiver)
-            box.name = member.name if member else self._visitors.name_of(receiver) or receiver
+            box.name = member.name if member else self._name_of_run(receiver)
             self._routes[receiver] = Route(self._holder, receiver, box)
         return self._routes[receiver]
 
@@ -344,7 +349,8 @@ class Mail(Protocol):
 
     async def _hold(self, sender: str, receiver: str, letters: list[tuple[Serial, bytes]]) -> list[Held]:
         try:
-            await self._visitors.keep([sender])
+            if self._visitors is not None:
+                await self._visitors.keep([sender])
         except OSError as error:  # its text names the file, which is for the operator only
             logger.warning("Mail of %s cannot be stored: %s", sender, error)
             raise (MailboxFull if is_full(error) else MailboxError)("the hub cannot write to its folder") from error
