@@ -99,6 +99,16 @@ async def test_mail_without_a_handler_fills_the_quota_only_for_its_like(team, mo
 
 
 @simulated
+async def test_a_message_passes_a_full_quota_after_smaller_ones_have_made_too_little_room(team, monkeypatch):
+    monkeypatch.setattr(route, "DEFAULT_MAX_BYTES", 50_000)
+    (ann, ben), sizes = await pair(team), []
+    ben.on("alarm", lambda message: sizes.append(len(message.payload)) or asyncio.sleep(0.5))
+    await ann.send("ben", "unknown", bytes(40_000))
+    await asyncio.gather(*(ann.send("ben", "alarm", bytes(size)) for size in (1, 2, 20_000)))
+    assert sizes == [1, 2, 20_000]
+
+
+@simulated
 async def test_a_send_between_two_runs_of_a_name_raises_unless_the_next_comes_at_once(team):
     hub = await team.start("hub", create=True, hub=True)
     cron = await team.start("cron", folder=None, join=await hub.invite("cron", uses=9), grace=1)

@@ -278,18 +278,25 @@ class Route:
         return not self.box.backlog.mails and self._is_reachable()
 
     async def _keep(self, letters: list[tuple[Serial, bytes]], overdue_at: list[float]) -> Sequence[_Send | None]:
-        try:
-            held = await self.store(self._own_id, letters)
-        except MailboxFull:
-            if await self._offer_past_skipped(*letters[0]):
-                return [None]
-            await self._ask_hubs_again()
-            held = await self.store(self._own_id, letters)
+        if (held := await self._store_or_offer(letters)) is None:
+            return [None]
         calls = list(map(_Send, held, overdue_at))
         self._sends.update((call.held.id, call) for call in calls)
         if self._removal_of(self._own_id):  # it has come while they were stored
             self.drop_removed()
         return calls
+
+    async def _store_or_offer(self, letters: list[tuple[Serial, bytes]]) -> list[Held] | None:
+        """Store the first own letters. Return None if there is no room, and the first is handled instead."""
+        while True:
+            with suppress(MailboxFull):
+                return await self.store(self._own_id, letters)
+            count = len(self.box.backlog.mails)
+            if await self._offer_past_skipped(*letters[0]):
+                return None
+            if len(self.box.backlog.mails) >= count:  # or some room has come, though perhaps too little
+                await self._ask_hubs_again()
+                return await self.store(self._own_id, letters)
 
     async def _offer_past_skipped(self, serial: Serial, sealed: bytes) -> bool:
         """Offer a letter for which there is no room, once no stored one is due. Return whether it is handled."""
