@@ -13,8 +13,8 @@ from tests.sim.mesh.disk import WRITEBACK_S
 from tests.sim.mesh.judge.calm import Calm
 from tests.sim.mesh.judge.faults import FULL_DISK, POWER, RESTORE, hits
 from tests.sim.mesh.judge.group_lists import HINDRANCES, MEMBER, VIEWER, Chat, is_excused, rank
-from tests.sim.mesh.judge.judge import Finding, Rules, is_of_a_full_disk, judge_period, was_postponed
-from tests.sim.mesh.judge.records import RAISED, RETURNED, Operation, Run, Script, now
+from tests.sim.mesh.judge.judge import Finding, Rules, has_counts, is_of_a_full_disk, judge_period, was_postponed
+from tests.sim.mesh.judge.records import CANCELLED, RAISED, RETURNED, Operation, Run, Script, now
 
 if TYPE_CHECKING:
     from tests.sim.mesh.program.app import App, Step
@@ -135,7 +135,8 @@ class GroupRules(Rules):
             if not self.program.plan.faults and len(present) == len(self.program.latest):
                 expected["copies_bytes"] = 0
         stats = app.mesh.groups.get_stats()
-        yield "group-stats", expected.items() <= stats.items(), app, expected, stats
+        cancelled = sum(each.app is app and each.outcome == CANCELLED for each in messages)
+        yield "group-stats", has_counts(stats, expected, sent=cancelled), app, expected, stats
 
     def in_hindsight(self) -> Iterator[Finding]:
         calm = Calm(self.program.hosts, HINDRANCES)

@@ -12,6 +12,7 @@ from tests.sim.mesh.judge.records import CANCELLED, RAISED, Operation, Run, now
 
 if TYPE_CHECKING:
     from tests.sim.mesh.program.app import App
+    from tests.sim.mesh.program.host import Host
     from tests.sim.mesh.program.program import Program
     from tests.sim.mesh.world import World
 
@@ -89,10 +90,19 @@ def judge_period(rule: str, run: Run, default_s: float) -> Iterator[Finding]:
         yield rule, run.outcome != CANCELLED or run.ended > run.app.stopping_at + seconds - 0.01, run
 
 
-def is_of_a_full_disk(operation: Operation) -> bool:
-    """Return whether an error says that the disk is full, and it was. SQLite may call that an I/O error."""
+def is_of_a_full_disk(operation: Operation, partners: Iterable[Host] = ()) -> bool:
+    """Return whether an error says that a disk is full, and it was. SQLite may call that an I/O error.
+
+    partners: the hosts with which it syncs. It shares the failure of an exchange that was already under way.
+    """
     says_so = any(words in str(operation.error) for words in ("disk is full", "disk I/O error"))
-    return says_so and bool(hits(operation.app.host, [FULL_DISK], operation.begun, operation.ended))
+    since = {operation.app.host: operation.begun} | dict.fromkeys(partners, operation.begun - 1)
+    return says_so and any(hits(host, [FULL_DISK], at, operation.ended) for host, at in since.items())
+
+
+def has_counts(stats: dict[str, int], expected: dict[str, int], **doubts: int) -> bool:
+    """Compare counters. doubts: by how much each may be higher, since a cancelled call may still have had effect."""
+    return all(0 <= stats[name] - count <= doubts.get(name, 0) for name, count in expected.items())
 
 
 def _describe(thing: object) -> str:

@@ -122,7 +122,8 @@ def _should_be_handled(post: Post, message: Message) -> bool:
 def judge_catch_up(post: Post, call: CatchUp) -> Iterator[Finding]:
     """Judge a call of `catch_up` that has ended. Programs make it straight after their start."""
     app, begun, ended = call.app, call.begun, call.ended
-    if app.removed_at < ended or is_own_doing(call) or is_of_a_full_disk(call):
+    partners = post.program.hosts if "spaces.db" in str(call.error) else ()
+    if app.removed_at < ended or is_own_doing(call) or is_of_a_full_disk(call, partners):
         return
     hubs = [hub for hub in post.hubs() if hub is not app.host and hub.lives[0].begun_at < ended]
     is_calm = bool(hubs) and not any(

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING
 
 from peercore.errors import NotPermitted
-from tests.sim.mesh.judge.faults import FULL_DISK, between, hits
+from tests.sim.mesh.judge.faults import between, hits
 from tests.sim.mesh.judge.judge import Finding, Rules, is_of_a_full_disk, is_own_doing
 from tests.sim.mesh.judge.records import now
 from tests.sim.mesh.judge.space_events import Reading, history_of, judge_appends, judge_history
@@ -211,7 +211,7 @@ class SpaceRules(Rules):
             return use.may_pass_quota
         if use.verb == "sync" and isinstance(error, OSError) and "disk" in says:
             holders = [app.host for app, copy in use.copy.room.copies.items() if copy.may_be_held]
-            return any(hits(host, [FULL_DISK], use.begun - 1, use.ended) for host in holders)
+            return is_of_a_full_disk(use, holders)
         return is_own_doing(use) or (isinstance(error, OSError) and use.verb != "write" and is_of_a_full_disk(use))
 
 

@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING
 
 from tests.sim.mesh.judge.calm import Calm
 from tests.sim.mesh.judge.faults import APART, STEP, STILL, hits
-from tests.sim.mesh.judge.judge import Finding, Rules, is_own_doing, judge_period
-from tests.sim.mesh.judge.records import RAISED, Operation, Script, now
+from tests.sim.mesh.judge.judge import Finding, Rules, has_counts, is_own_doing, judge_period
+from tests.sim.mesh.judge.records import CANCELLED, RAISED, Operation, Script, now
 
 if TYPE_CHECKING:
     from peercore.topics import Subscription
@@ -128,7 +128,9 @@ class TopicRules(Rules):
             }
             if Calm(self.program.hosts).lasts(app.started_at + _REPAIR_S, now()) and not self.floods:
                 expected["lost"] = 0
-            yield "topic-stats", expected.items() <= stats.items(), app, expected, stats
+            cancelled = [each.qos for each in made if each.outcome == CANCELLED]
+            is_right = has_counts(stats, expected, published=len(cancelled), unconfirmed=sum(cancelled))
+            yield "topic-stats", is_right, app, expected, stats
 
     def _judge_current(self, topic: str, value: Publication | None, present: list[App]) -> Iterator[Finding]:
         """Nothing that a running member has seen may be later than the value on which all have ended."""
