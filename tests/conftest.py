@@ -9,6 +9,7 @@ import os
 import signal
 import socket
 import subprocess
+import sys
 import tempfile
 from collections.abc import Generator, Iterator
 from pathlib import Path
@@ -93,6 +94,13 @@ def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object
         if _NOT_QUICK.isdisjoint(marker.name for marker in item.iter_markers()):
             patch.setattr(subprocess.Popen, "__init__", checked)
         return (yield)
+
+
+def pytest_runtest_logfinish() -> None:
+    """End the timers of the registries that a test leaves behind, or they would save to a later test's failing disk."""
+    if background_saves := sys.modules.get("peercore.registry.background_saves"):
+        for saves in background_saves._all():
+            saves._timer = None
 
 
 @pytest.fixture(scope="module", autouse=True)
