@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from tests.sim.mesh.judge.records import now
@@ -17,12 +17,12 @@ if TYPE_CHECKING:
 JOIN, STOP, KILL, POWER, MOVE, RESTORE = "join", "stop", "kill", "power", "move", "restore"
 FREEZE, SUSPEND, CUT, PARTITION, ONE_WAY = "freeze", "suspend", "cut", "partition", "one-way"
 RESET, REFUSE, SLOW_LINE, LOSSY_LINE = "reset", "refuse", "slow", "lossy"
-FULL_DISK, SLOW_DISK, STEP = "full-disk", "slow-disk", "step"
+FULL_DISK, SLOW_DISK, STEP, SPLIT = "full-disk", "slow-disk", "step", "split"
 
 DOWN = JOIN, STOP, KILL, POWER
 """Each lasts from the beginning of a life's end until the next life has started."""
 STILL = FREEZE, SUSPEND
-APART = *STILL, CUT, PARTITION, ONE_WAY, REFUSE, SLOW_LINE, LOSSY_LINE, MOVE
+APART = *STILL, CUT, PARTITION, ONE_WAY, REFUSE, SLOW_LINE, LOSSY_LINE, MOVE, SPLIT
 """These keep running members from each other. A reset does not, since a link resumes on its next connection."""
 
 _NEWS_S = 3.0
@@ -40,7 +40,6 @@ class Fault:
     begun: float
     ended: float = math.inf
     others: Collection[Host] | None = None
-    gaps: dict[Host, Fault] = field(default_factory=dict)  # those that `_as_strangers` has worked out
 
     def __str__(self) -> str:
         others = "" if self.others is None else f" from {' '.join(map(str, self.others))}"
@@ -80,14 +79,6 @@ def hits(host: Host, kinds: Collection[str], since: float, until: float) -> list
 
 def between(one: Host, other: Host, since: float, until: float, kinds: Collection[str] = DOWN + APART) -> list[Fault]:
     """Return the faults that can have kept two hosts from each other then, counting the time to recover from each."""
-    faults = _directly_between(one, other, since, until, kinds)
-    if PARTITION in kinds and one is not other:
-        gaps = *_as_strangers(one, other), *_as_strangers(other, one)
-        faults += [each for each in gaps if each.begun <= until and since <= each.ended]
-    return faults
-
-
-def _directly_between(one: Host, other: Host, since: float, until: float, kinds: Collection[str]) -> list[Fault]:
     return [
         each
         for host, far in ((one, other), (other, one))
@@ -96,35 +87,6 @@ def _directly_between(one: Host, other: Host, since: float, until: float, kinds:
         and (each.others is None or far in each.others)
         and (one is not other or each.kind in DOWN + STILL)
     ]
-
-
-def _as_strangers(host: Host, far: Host) -> Iterator[Fault]:
-    """Yield a partition for each time that a host has had a new key or address, of which nobody could tell `far`."""
-    if far.folder and far.seat.listens:  # a newcomer gets the address of such a member even while that is absent
-        return
-    for fault in host.faults:
-        is_arrival = fault.kind in (JOIN, MOVE) or (fault.kind in DOWN and not host.folder)
-        if is_arrival and fault.ended < math.inf:
-            if (gap := fault.gaps.get(far)) is None or gap.ended == math.inf:
-                gap = fault.gaps[far] = _until_introduced(host, far, fault.ended)
-            if gap.begun < gap.ended:
-                yield gap
-
-
-def _until_introduced(host: Host, far: Host, arrived_at: float) -> Fault:
-    """It lasts from when two hosts could reach each other until a third member has reached them both."""
-
-    def is_in_touch(one: Host, other: Host, at: float) -> bool:
-        return one.faults[0].begun < at < one.removed_at and not _directly_between(one, other, at, at, DOWN + APART)
-
-    if not hits(far, DOWN + APART, arrived_at - _RETRY_S, arrived_at + _NEWS_S) or far.removed_at < arrived_at:
-        return Fault(PARTITION, host, arrived_at, arrived_at)
-    thirds = [each for each in host.program.hosts if each not in (host, far)]
-    recoveries = {at for each in host.program.faults for at in (each.ended + _NEWS_S, each.ended + _RETRY_S)}
-    times = sorted(at + 1e-6 for at in recoveries if arrived_at < at < now())
-    begun = next((at for at in times if is_in_touch(host, far, at)), math.inf)
-    ends = (at for at in times for each in thirds if is_in_touch(each, host, at) and is_in_touch(each, far, at))
-    return Fault(PARTITION, host, begun, next(ends, math.inf), [far])
 
 
 def _needs_a_retry(fault: Fault, far: Host) -> bool:

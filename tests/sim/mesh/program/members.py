@@ -14,6 +14,7 @@ from tests.sim.mesh.judge.judge import Finding, is_own_doing
 from tests.sim.mesh.judge.members import View
 from tests.sim.mesh.judge.records import Operation, Script, now
 from tests.sim.mesh.judge.removals import RemovalRules
+from tests.sim.mesh.judge.splits import note_splits
 from tests.sim.mesh.program.app import App, Step
 from tests.sim.mesh.program.guests import Visit
 from tests.sim.mesh.program.outings import OUTINGS
@@ -97,6 +98,7 @@ class Members(Subject):
     async def after_start(self, app: App) -> None:
         self.staffing.find_void()
         while app.is_running:
+            note_splits(self.program)
             self._judge(app, self.rules.judge_list(app))
             if app.removed_at > now():
                 self._judge(app, self._views[app].judge_list())

@@ -1,0 +1,76 @@
+"""Faults of third members can keep two members apart that could reach each other. Such a split is a fault too."""
+
+from __future__ import annotations
+
+import itertools
+import math
+from typing import TYPE_CHECKING
+
+from tests.sim.mesh.judge.faults import APART, DOWN, SPLIT, between
+from tests.sim.mesh.judge.news import DETOUR_S
+from tests.sim.mesh.judge.records import now
+
+if TYPE_CHECKING:
+    from tests.sim.mesh.program.app import App
+    from tests.sim.mesh.program.program import Program
+
+_CAUSES = {*DOWN, *APART} - {SPLIT}
+
+
+def note_splits(program: Program) -> None:
+    """Begin and end splits. It looks into the membership, since `mesh.members` shows no neighbours or addresses."""
+    sides = _sides_of(program.present())
+    pairs = [
+        pair
+        for one, other in itertools.combinations(sides, 2)
+        if other not in sides[one] and (_lack_a_go_between(one, other) or _need_new_neighbours(one, other))
+        for pair in itertools.permutations((one.host, other.host))
+    ]
+    for fault in program.faults:
+        if fault.kind == SPLIT and fault.ended == math.inf:
+            if (pair := (fault.host, *fault.others)) in pairs:
+                pairs.remove(pair)
+            else:
+                program.faults.end(fault)
+    for host, far in pairs:
+        program.faults.begin(SPLIT, host, [far])
+
+
+def _sides_of(apps: list[App]) -> dict[App, set[App]]:
+    """Return for each life those that its news can reach from neighbour to neighbour."""
+
+    def tells(app: App, other: App) -> bool:
+        passes = not app.loop.is_frozen and app.program.network.passes(app.host.name, other.host.name)
+        return passes and other.peer_id in app.mesh._membership.neighbours
+
+    sides = {app: {app} for app in apps}
+    for one, other in itertools.combinations(apps, 2):
+        if other not in sides[one] and tells(one, other) and tells(other, one):
+            sides |= dict.fromkeys(side := sides[one] | sides[other], side)
+    return sides
+
+
+def _need_new_neighbours(one: App, other: App) -> bool:
+    """Return whether a third member has only just failed them."""
+    thirds = [host for host in one.program.hosts if host not in (one.host, other.host)]
+    losses = [each.begun for host in thirds for each in host.faults if each.kind in _CAUSES]
+    is_recent = any(now() - DETOUR_S < at < now() for at in (*losses, *(host.removed_at for host in thirds)))
+    return is_recent and not between(one.host, other.host, now(), now(), _CAUSES)
+
+
+def _lack_a_go_between(one: App, other: App) -> bool:
+    """Return whether neither has the other's address, and no third member can tell them."""
+
+    def reaches(third: App, app: App) -> bool:
+        return not (_are_strangers(third, app) or between(third.host, app.host, now(), now(), APART))
+
+    thirds = one.program.present()
+    return _are_strangers(one, other) and not any(reaches(each, one) and reaches(each, other) for each in thirds)
+
+
+def _are_strangers(one: App, other: App) -> bool:
+    def can_dial(app: App, far: App) -> bool:
+        entry = app.mesh._membership.get(far.peer_id)
+        return bool(entry and entry.addresses) and entry.addresses == far.mesh._membership.own.addresses
+
+    return not (can_dial(one, other) or can_dial(other, one))
