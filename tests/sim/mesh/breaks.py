@@ -73,6 +73,9 @@ BREAKS = {
     "coupling-is-not-saved": Break("mesh/coupling.py", "[1, clock.wall(), values]", "[]", ("members", "stop")),
     "mail-never-uses-a-hub": Break("mesh/mail/route.py", "if hub != self._receiver]", "if False]", ("mail",)),
     "mail-is-handled-again": Break("mesh/mail/store.py", "self._guard.has_seen(sender, serial)", "False", ("mail",)),
+    "marks-of-mail-are-not-synced": Break(
+        "mesh/mail/mail.py", "await self._store.maintain()", "pass", ("mail", "stop")
+    ),
     "newest-mail-goes-first": Break(
         "mesh/mail/order.py", "self._backlog.waiting_from(lane)", "[*self._backlog.waiting_from(lane)][::-1]", ("mail",)
     ),

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import itertools
 import logging
 import os
 import re
@@ -21,8 +22,9 @@ from peercore.mesh.tasks import wire as task_wire
 from tests.sim.mesh import disk, surface
 from tests.sim.mesh.judge.faults import APART, DOWN, recovered_at
 from tests.sim.mesh.judge.judge import Finding, Judge
-from tests.sim.mesh.judge.records import Provoked, now
+from tests.sim.mesh.judge.records import Provoked, Script, now
 from tests.sim.mesh.plan import WORK, Plan
+from tests.sim.mesh.program.app import Step
 from tests.sim.mesh.program.program import Program
 from tests.sim.mesh.trouble import Trouble
 from tests.sim.mesh.world import ORIGIN, World
@@ -32,6 +34,8 @@ _TROUBLE_S, _CALM_S = 70.0, 10.0
 """Of work while faults begin, and of work without faults before and after that."""
 _REST_S = 150.0
 """Within it, the mesh must have come to rest."""
+_ALL_PERIODS_S, _LEAVING_S = 18.0, 2.0
+"""Without `grace`, a stop waits at most the first for handlers. Without a fault, its other steps take the second."""
 
 
 @dataclass
@@ -93,6 +97,9 @@ class Simulation(logging.Handler):
         await self._recover()
         for subject in program.subjects.values():
             await subject.prepare()
+        for subject in program.subjects.values() if plan.faults else ():
+            await subject.drill()
+            await self._recover()
         working = program.spawn(program.keep_working())
         await asyncio.sleep(_CALM_S)
         await trouble.bring(_TROUBLE_S)
@@ -105,12 +112,29 @@ class Simulation(logging.Handler):
         await asyncio.sleep(_CALM_S)
         working.cancel()
         await self._rest()
-        for host in program.hosts:
-            host.retire()
-        await program.until(lambda: not any(host.is_running for host in program.hosts), "all have stopped")
+        await self._stop_all()
         for subject in program.subjects.values():
             self._judge.take(subject.rules.in_hindsight())
         gc.collect()  # which reports the exceptions that nobody has retrieved
+
+    async def _stop_all(self) -> None:
+        """Stop the members under code that outlasts every period. The one that has set it off stops last."""
+        program, dice, apps = self.program, self.world.dice("last stop"), self.program.present()
+        last, *others = dice.sample(apps, len(apps))
+        for subject, has_grace in itertools.product(program.subjects.values(), (False, True)):
+            # Not on all of them, since a stop that waits for one kind of code gives the other kinds time too.
+            if fitting := [app for app in others if (app.host.seat.grace is not None) == has_grace]:
+                last.spawn(subject.occupy(Step(last), dice.choice(fitting), Script(2 * _ALL_PERIODS_S)))
+        await asyncio.sleep(1)
+        for host in program.hosts:
+            if host is not last.host:
+                host.retire()
+        await program.until(lambda: all(app.ended_at < now() for app in others), "the others have stopped")
+        last.host.retire()
+        await program.until(lambda: not any(host.is_running for host in program.hosts), "all have stopped")
+        for app in apps:
+            seconds, period = app.ended_at - app.stopping_at, app.host.seat.grace or _ALL_PERIODS_S
+            app.check("stop-in-time", seconds < period + _LEAVING_S, f"{app} has needed {seconds:.3f} s")
 
     async def _recover(self) -> None:
         """Wait until no fault that has ended excuses anything any more."""
@@ -127,6 +151,7 @@ class Simulation(logging.Handler):
 
     async def _rest(self) -> None:
         self.world.note("the mesh comes to rest")
+        await self.program.finish_stories()
         await self._recover()
         for subject in self.program.subjects.values():
             await subject.before_rest()

@@ -91,7 +91,7 @@ class CallRules(Rules):
 
     def __init__(self, program: Program) -> None:
         super().__init__(program)
-        self.max_calls = program.world.dice("max_calls").choice((100, 100, 12))
+        self.max_calls = program.world.dice("max_calls").choice((100, 12, 12, 12))
         self.calls: list[Call] = []
         self.offers: defaultdict[tuple[App, str], list[Offer]] = defaultdict(list)
         self.searches: list[tuple[App, str, float, float, list[str]]] = []

@@ -169,8 +169,8 @@ class Chat(Operation):
             yield "group-list", role in possible or is_out, self.describe(app), possible, *changes[-4:]
 
     def in_hindsight(self) -> Iterator[Finding]:
+        yield "group-succeeds", not self.error or is_excused(self), self
         if self.error:
-            yield "group-succeeds", is_excused(self), self
             yield "group-no-effect", not (self.group_id and is_of_a_full_disk(self)), self
         for each in self.changes:
             if each.has_succeeded or (each.error and not is_excused(each)):

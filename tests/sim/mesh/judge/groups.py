@@ -203,6 +203,8 @@ class GroupRules(Rules):
             elif seen and not hits(message.app.host, [RESTORE], message.begun, run.begun):
                 yield "group-order", (previous := next(reversed(seen))).begun < message.begun, previous, run
             seen[message] = run
+        if len(seen) == len(runs):
+            yield "group-once", True
 
 
 def _may_be_undone(run: Run) -> bool:

@@ -180,6 +180,8 @@ class Deadlines:
     def _judge_owner(self, job: Job, well: list[App]) -> Iterator[Finding]:
         owner = self._program.latest.get(self._jobs.tenures(job)[-1][1])
         is_down = owner is None or (owner.ended_at < now() and not (owner.host.folder and owner.host.is_running))
+        if owner in well and owner.peer_id == job.app.peer_id and self._jobs.has_moved(job):
+            yield "takeover-ends", True, job
         for heir in (app for app in self.heirs_of(job) if app in well and app is not owner):
             if is_down or hits(owner.host, _SILENT, now(), now()) or heir.mesh.members.is_removed(owner.peer_id):
                 yield "takeover-of-the-gone", False, job, heir

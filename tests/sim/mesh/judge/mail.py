@@ -20,7 +20,8 @@ if TYPE_CHECKING:
     from tests.sim.mesh.program.app import App
     from tests.sim.mesh.program.program import Program
 
-_DEFAULT_GRACE_S, _UNSYNCED_S, _COMMIT_S = 5.0, 5.2, 0.1
+UNSYNCED_S = 5.2
+_DEFAULT_GRACE_S, _COMMIT_S = 5.0, 0.1
 _WARNING_S, _WARNINGS_A_MINUTE = 12.0, 10
 
 
@@ -59,8 +60,8 @@ class MailRules(Rules):
         for message in post.messages:
             app = present.get(message.receiver)
             if app and message.handled_at < math.inf and not hits(app.host, [RESTORE, POWER], message.begun, now()):
-                continue
-            if app and post.handler_since(app, message) < math.inf and not post.may_be_skipped(message):
+                yield "mail-arrives", True
+            elif app and post.handler_since(app, message) < math.inf and not post.may_be_skipped(message):
                 is_owed = message.has_succeeded and not post.may_be_dropped(message, now())
                 is_kept = message.app.peer_id in present and not post.is_undone(message)
                 if is_owed and (is_kept or (are_hubs_up and post.is_at_a_hub(message, now()))):
@@ -124,10 +125,10 @@ class MailRules(Rules):
             return True
         for life in host.lives[app.number : until.number]:
             since, end = max(run.ended, life.started_at), life.ended_at
-            starts = (since, end - _UNSYNCED_S) if since + _UNSYNCED_S < end else ()
-            if any(not hits(host, STILL + BAD_DISK, at, at + _UNSYNCED_S) for at in starts):
+            starts = (since, end - UNSYNCED_S) if since + UNSYNCED_S < end else ()
+            if any(not hits(host, STILL + BAD_DISK, at, at + UNSYNCED_S) for at in starts):
                 return False
-            if life.ended_by == POWER or hits(host, [FULL_DISK], end - _UNSYNCED_S, end):
+            if life.ended_by == POWER or hits(host, [FULL_DISK], end - UNSYNCED_S, end):
                 return True
         return False
 
@@ -138,19 +139,19 @@ class MailRules(Rules):
             is_excused = post.may_be_skipped(each) or post.may_be_dropped(each, run.begun) or post.is_undone(each)
             return post.handler_since(run.app, each) < run.begun and not is_excused
 
+        def is_at_each_hub(each: Message) -> bool:
+            has_two = not each.to.host.seat.is_hub and len(post.willing_hubs(each, each.ended + TRAVEL_S)) == 2
+            return each.hubs == message.hubs and (len(each.hubs) == 1 or has_two) and post.is_at_a_hub(each, run.begun)
+
         post, sender = self.post, message.app
         overtaken = [*filter(is_overtaken, post.beside(message))]
         yield "mail-order", not overtaken, message, *overtaken[:2]
-        if not sender.host.folder and sender.ended_at < run.app.begun_at and len(post.hubs()) == 1:
+        if not sender.host.folder and sender.ended_at < run.app.begun_at:
             for each in post.by_host[run.app.host]:
                 is_of_name = each.app.name == sender.name and each.app.host is sender.host and each.app is not sender
-                if is_of_name and each.begun < message.begun < each.handled_at and post.is_at_a_hub(each, run.begun):
-                    yield (
-                        "mail-order-of-runs",
-                        each.receiver != message.receiver or not is_overtaken(each),
-                        message,
-                        each,
-                    )
+                is_earlier = each.receiver == message.receiver and each.begun < message.begun < each.handled_at
+                if is_of_name and is_earlier and is_at_each_hub(each):
+                    yield "mail-order-of-runs", not is_overtaken(each), message, each
 
     def _judge_delay(self, message: Message) -> Iterator[Finding]:
         """Stored mail goes on soon after the last thing that has held it up."""

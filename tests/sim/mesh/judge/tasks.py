@@ -25,8 +25,8 @@ from tests.sim.mesh.judge.jobs import (
     Jobs,
     Outcome,
 )
-from tests.sim.mesh.judge.judge import Finding, Rules, is_of_a_full_disk, is_own_doing, was_postponed
-from tests.sim.mesh.judge.records import CANCELLED, KILLED, RAISED, RETURNED, Operation, Run, now
+from tests.sim.mesh.judge.judge import Finding, Rules, is_of_a_full_disk, is_own_doing, judge_period, was_postponed
+from tests.sim.mesh.judge.records import KILLED, RAISED, RETURNED, Operation, Run, now
 
 if TYPE_CHECKING:
     from tests.sim.mesh.program.app import App, Step
@@ -127,9 +127,8 @@ class TaskRules(Rules):
             yield "hook-on-owner", run.app.peer_id in (app.peer_id for app in self.jobs.owners(job, 0, run.begun)), job
             if run.outcome == RAISED and run.ended < min(run.app.removed_at, run.app.stopping_at):
                 yield "hook-error-logged", run.app.has_logged(f"job {job.key!r} failed", run.ended, logging.ERROR), job
-            if run.outcome == CANCELLED and run.begun < run.app.stopping_at and run.ended < run.app.removed_at:
-                grace = max(_HOOK_GRACE_S, run.app.host.seat.grace or 0)
-                yield "hook-grace", run.ended > run.app.stopping_at + grace - 0.001, job
+            if run.begun < run.app.stopping_at and run.ended < run.app.removed_at:
+                yield from judge_period("hook-grace", run, _HOOK_GRACE_S)
 
     def _is_hook_stored(self, job: Job, run: Run) -> bool:
         """Return whether a hook has finished, and its member has had the time to store that."""

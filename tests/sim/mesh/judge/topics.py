@@ -157,9 +157,8 @@ class TopicRules(Rules):
         for publication in itertools.chain(*self.publications.values()):
             yield from self._judge_call(publication, calm)
         for listener in self.listeners:
-            if listener.error:
-                yield "topic-succeeds", is_own_doing(listener), listener
-            elif listener.has_succeeded:
+            yield "topic-succeeds", not listener.error or is_own_doing(listener), listener
+            if listener.has_succeeded:
                 yield from self._judge_arrivals(listener)
                 for topic in (each for each in listener.topics if each in TOPICS):
                     yield from self._judge_first_value(listener, topic, calm)
@@ -173,8 +172,7 @@ class TopicRules(Rules):
             yield from judge_period("topic-grace", run, 1.0)
             if run.outcome == RAISED and run.ended + _AT_ONCE_S < end_of(run.app):
                 yield "topic-error-logged", run.app.has_logged("The handler of TopicMessage"), run
-        if publication.error:
-            yield "topic-succeeds", is_own_doing(publication), publication
+        yield "topic-succeeds", not publication.error or is_own_doing(publication), publication
         if not publication.has_succeeded:
             return
         yield "topic-confirmed", (publication.result is None) == (publication.qos == 0), publication

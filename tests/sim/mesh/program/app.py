@@ -49,6 +49,10 @@ class Step:
         wanted = [each for each in known if each.host is program.receiver and not self.run]
         return self.dice.choice(wanted or known or [self.app])
 
+    def other(self) -> App:
+        """Return another running life, or this one if there is none."""
+        return self.dice.choice([app for app in self.app.program.present() if app is not self.app] or [self.app])
+
     def length(self, longest: int) -> int:
         """Return the length of a payload. Most are short."""
         return int(longest ** self.dice.random() ** 3)

@@ -10,6 +10,7 @@ from typing import Any
 from peercore.agents import caller
 from peercore.errors import RpcError
 from tests.sim.mesh.judge.calls import OWN_CODE, Call, CallRules, Offer
+from tests.sim.mesh.judge.faults import KILL
 from tests.sim.mesh.judge.records import Provoked, Script, now
 from tests.sim.mesh.program.app import App, Step
 from tests.sim.mesh.program.subject import Subject, Work
@@ -33,6 +34,12 @@ class Calls(Subject):
         self._offer(app, "echo", self._respond)
         self._offer(app, "flow", self._yield_items)
         self._offer(app, "vault", self._respond, allow).allowed = list(chosen) if callable(allow) else allow
+
+    async def occupy(self, step: Step, app: App, script: Script) -> None:
+        step.app.spawn(self._call(Call(step, "echo", app, script)))
+        await self.program.until(lambda: not app.is_running, f"{app} stops")
+        await asyncio.sleep(0.1)
+        await self._call(Call(step, "echo", app, Script()))
 
     def _offer(self, app: App, name: str, agent: Any, allow: Any = None) -> Offer:
         app.mesh.register_agent(name, partial(agent, app), [f"can-{name}"], allow=allow)
@@ -111,9 +118,9 @@ class Calls(Subject):
         call.leaves_after = dice.choice((None, None, None, None, 1, 3))
         await self._stream(call)
 
-    @Work(0.2, chance=0.3, times=1)
+    @Work(1, chance=0.7, times=1)
     async def read_slowly(self, step: Step) -> None:
-        call = Call(step, "flow", step.peer(), Script())
+        call = Call(step, "flow", step.other(), Script())
         call.item_lengths = [250_000] * 28
         await self._stream(call, pause_s=3.0)
 
@@ -122,13 +129,20 @@ class Calls(Subject):
         for _ in range(4):
             await self._call(Call(step, "echo", None, Script()))
 
-    @Work(0.2, chance=0.4, times=2)
+    @Work(1, chance=0.8, times=2)
     async def burst(self, step: Step) -> None:
-        to, (agent, make) = step.peer(), step.dice.choice((("echo", self._call), ("flow", self._stream)))
+        to, (agent, make) = step.other(), step.dice.choice((("echo", self._call), ("flow", self._stream)))
         for _ in range(self.rules.max_calls + 10):
             call = Call(step, agent, to, Script(seconds=1.0))
             call.calls_back = 2
             step.app.spawn(make(call))
+
+    @Work(1, chance=0.8, times=1)
+    async def lose_a_provider(self, step: Step) -> None:
+        """It stays down for longer than the call may last, since its next life would end the call too."""
+        if self.program.plan.faults:
+            (to := step.other()).host.take_down(KILL, after_s=0.5, seconds=5)
+            await self._call(Call(step, "echo", to, Script(2.0)))
 
     @Work(0.4, nests=True)
     async def register(self, step: Step) -> None:

@@ -32,7 +32,7 @@ class GroupDrills:
         drills = [self._end_tokens, self._try_roles, self._fill_the_backlog]
         drills += [self._cross, self._pass_on_copies] if self._program.plan.faults else []
         for drill in drills:
-            if 3 <= len(apps := cast(self._groups)) <= MAX_TEAM and self._dice.random() < 0.5:
+            if 3 <= len(apps := cast(self._groups)) <= MAX_TEAM and (self._dice.random() < 0.5 or drill == self._cross):
                 self._chat = Chat(Step(apps[0]), apps[:3])
                 self._chat.is_for_work = False
                 await self._program.run_on(apps[0], self._groups.found(self._chat))
@@ -102,14 +102,14 @@ class GroupDrills:
         """An admin that is cut off makes a change, and an owner makes one that overrules it."""
         await self._give(absent, owner, OWNER)
         await self._give(owner, absent, ADMIN)
-        for attempted, target, role, expected in ((ADMIN, third, VIEWER, VIEWER), (None, absent, MEMBER, VIEWER)):
-            async with away(absent):
-                await self._give(absent, third, attempted)
-                await self._give(owner, target, role)
-            await asyncio.sleep(12)
-            for app in (absent, owner, third):
-                holds = self._chat.roles_at(app).get(third.peer_id) == expected
-                app.check("group-crossed-changes", holds, self._chat.describe(app), *self._chat.changes[-2:])
+        attempted, target, role = self._dice.choice(((ADMIN, third, VIEWER), (None, absent, MEMBER)))
+        async with away(absent):
+            await self._give(absent, third, attempted)
+            await self._give(owner, target, role)
+        await asyncio.sleep(12)
+        for app in (absent, owner, third):
+            holds = self._chat.roles_at(app).get(third.peer_id) == (role if target is third else MEMBER)
+            app.check("group-crossed-changes", holds, self._chat.describe(app), *self._chat.changes[-2:])
 
     async def _pass_on_copies(self, absent: App, holder: App, sender: App) -> None:
         """The only member with copies restarts before it can pass them on."""

@@ -57,6 +57,10 @@ class Groups(Subject):
             await self.program.run_on(owner, self.found(chat))
             await self.program.run_on(owner, self.make(Change(Step(owner), chat, admin.peer_id, ADMIN)))
 
+    async def occupy(self, step: Step, _: App, script: Script) -> None:
+        if chat := self._pick(step):
+            await self.post(Message(step, chat, script))
+
     # -- receiving
 
     def _set_handler(self, app: App) -> None:
@@ -150,8 +154,9 @@ class Groups(Subject):
         app = message.app
         with (wait := Operation(message.step, f"wait for the receipt of {message.id}")).attempt():
             status = await message.receipt.wait(timeout)
+        app.check("group-succeeds", not wait.error or is_own_doing(wait), wait)
         if wait.error:
-            return app.check("group-succeeds", is_own_doing(wait), wait)
+            return
         message.chat.reckon()
         self.program.judge.take(message.judge_status(status))
         end = wait.begun + (math.inf if timeout is None else timeout)

@@ -75,6 +75,16 @@ class Host(Process):
         self._holds -= 1
         self._changed.set()
 
+    def take_down(self, how: str, after_s: float, seconds: float) -> None:
+        """Have it `kept_down` soon, for a piece of work that needs this fault."""
+
+        async def story() -> None:
+            await asyncio.sleep(after_s)
+            with self.kept_down(how):
+                await asyncio.sleep(seconds)
+
+        self.program.stage(story())
+
     def retire(self) -> None:
         """Stop for good."""
         self.is_retired = True

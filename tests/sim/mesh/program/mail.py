@@ -12,13 +12,15 @@ from typing import TYPE_CHECKING
 from peercore.errors import MessageTooLarge, UnknownPeer
 from peercore.mailbox.envelope import MailMessage
 from peercore.mesh.mail import route
-from tests.sim.mesh.judge.faults import KILL, STOP
+from tests.sim.mesh.judge.faults import KILL, POWER, STOP
 from tests.sim.mesh.judge.judge import is_own_doing
-from tests.sim.mesh.judge.mail import MailRules
+from tests.sim.mesh.judge.mail import UNSYNCED_S, MailRules
 from tests.sim.mesh.judge.mail_records import HANDLER, TRAVEL_S, CatchUp, Message
 from tests.sim.mesh.judge.records import Operation, Provoked, Run, Script, now
 from tests.sim.mesh.program.app import App, Step
+from tests.sim.mesh.program.drills import cast
 from tests.sim.mesh.program.subject import Subject, Work
+from tests.sim.mesh.seats import NAMED
 
 if TYPE_CHECKING:
     from tests.sim.mesh.program.program import Program
@@ -36,7 +38,6 @@ class Mail(Subject):
         super().__init__(program)
         post = self._post = self.rules.post
         self._late_types = ["late-0"]
-        self._stories: list[asyncio.Task[None]] = []
         if self.dice.random() < 0.4:
             post.max_messages = route.DEFAULT_MAX_MESSAGES = _BURST - 5
         elif self.dice.random() < 0.4:
@@ -51,8 +52,27 @@ class Mail(Subject):
         if app.number and app.dice.random() < 0.7:
             await self.catch_up(Step(app))
 
+    async def drill(self) -> None:
+        """A receiver loses power when its mark is due on the disk, and the sender has not heard of the handler's end.
+
+        Other work would hide a missing sync, since a member also writes its marks when it has delivered stored mail.
+        """
+        sender, to, *_ = cast(self)
+        # The first mark of a life is synced at once.
+        for seconds in (0, 4):
+            await self.program.run_on(
+                sender, self._send(message := Message(Step(sender), to, "async", Script(seconds)))
+            )
+        with sender.host.kept_down(KILL):
+            await self.program.until(lambda: message.handled_at < now(), f"{message} is handled")
+            await asyncio.sleep(UNSYNCED_S + 0.01)
+            to.host.end(POWER)
+            await asyncio.sleep(0.5)
+
+    async def occupy(self, step: Step, app: App, script: Script) -> None:
+        await self._send(Message(step, app, "async", script))
+
     async def before_rest(self) -> None:
-        await asyncio.gather(*self._stories)
         for app in self.program.present():
             if self.dice.random() < 0.7:
                 app.spawn(self.set_handlers(Step(app)))
@@ -175,11 +195,11 @@ class Mail(Subject):
 
     @Work(0.5, chance=0.35, times=1)
     async def send_deadly(self, _: Step) -> None:
-        self._stories.append(self.program.spawn(self._send_deadly()))
+        self.program.stage(self._send_deadly())
 
-    @Work(0.5, chance=0.8, times=1)
+    @Work(5, chance=1, times=1)
     async def run_briefly(self, _: Step) -> None:
-        self._stories.append(self.program.spawn(self._run_briefly()))
+        self.program.stage(self._run_briefly())
 
     async def _send_deadly(self) -> None:
         """Send a message that kills its handler's process a few times or always, and a slow one to run beside it."""
@@ -199,15 +219,19 @@ class Mail(Subject):
         """Let a program without a folder run a few times. It writes to a member that is down, and gets mail itself."""
         program, apps = self.program, self.program.present()
         passing = [app.host for app in apps if not app.host.folder]
-        plain = [app for app in apps if app.host.folder and not (app.host.seat.is_hub or app.host is program.hosts[0])]
         if not passing:
             return
-        host, to = self.dice.choice(passing), self.dice.choice(plain or apps)
-        with to.host.kept_down(STOP) if plain else nullcontext():
-            for seconds in (1.0, 0.3, 0.0):
-                await asyncio.sleep(4)
+        host = self.dice.choice([each for each in passing if each.seat.ticket == NAMED] or passing)
+        # The founder has to admit each run, and a hub has to keep its mail.
+        spare = [app for app in apps if app.host.folder and app.host is not program.hosts[0]]
+        spare = [app for app in spare if [app.host] != self._post.hubs()]
+        to = self.dice.choice(spare or apps)
+        with to.host.kept_down(STOP) if spare else nullcontext():
+            for pause_s, seconds in ((0.5, 1.0), (4, 0.3), (4, 0.0)):
+                await asyncio.sleep(pause_s)
                 if (app := host.app).is_running:
                     await program.run_on(app, self._send(Message(Step(app), to, "async", Script(seconds))))
+                    await asyncio.sleep(TRAVEL_S + 0.1 if len(self._post.hubs()) > 1 else 0)  # for the second copy
                     with host.kept_down(self.dice.choice((STOP, STOP, KILL))):
                         await asyncio.sleep(1)
                         for other in program.present()[:1]:

@@ -40,6 +40,7 @@ class Program:
         self.aims: dict[str, Callable[[Host], None]] = {}
         self.receiver: Host | None = None
         self._tasks: set[asyncio.Task[None]] = set()
+        self._stories: list[asyncio.Task[None]] = []
         self._dice = world.dice("work")
         names = {"members", *(kind.partition(".")[0] for kind in (*plan.work, *plan.faults))}
         self.subjects = {name: subject(self) for name, subject in SUBJECTS.items() if name in names}
@@ -105,6 +106,14 @@ class Program:
         self._tasks.discard(task)
         if not task.cancelled() and (error := task.exception()):
             self.judge.wrong("".join(traceback.format_exception(error, limit=-8)))
+
+    def stage(self, story: Coroutine[Any, Any, None]) -> None:
+        """`spawn` something that must be over before the next rest."""
+        self._stories.append(self.spawn(story))
+
+    async def finish_stories(self) -> None:
+        while self._stories:
+            await self._stories.pop()
 
     async def run_on(self, app: App, work: Coroutine[Any, Any, Any]) -> Any:
         """Return the result of something that a running life does, or None if that life ends first."""

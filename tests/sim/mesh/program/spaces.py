@@ -238,9 +238,9 @@ class Spaces(Subject):
                 user.write()
             await user.sync()
 
-    @Work(0.2, times=1)
+    @Work(1, chance=0.9, times=1)
     async def pass_limits(self, step: Step) -> None:
-        if user := await self._use(step):
+        if user := await self._use(step, self._plan):
             await user.pass_limits()
 
     # -- faults

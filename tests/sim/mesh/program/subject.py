@@ -7,9 +7,10 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, ClassVar
 
 from tests.sim.mesh.judge.judge import Rules
+from tests.sim.mesh.judge.records import Script
 
 if TYPE_CHECKING:
-    from tests.sim.mesh.program.app import App
+    from tests.sim.mesh.program.app import App, Step
     from tests.sim.mesh.program.program import Program
 
 
@@ -69,6 +70,12 @@ class Subject:
 
     async def prepare(self) -> None:
         """Called once outside all members, when the first team has joined and before any work."""
+
+    async def drill(self) -> None:
+        """Called after each subject's `prepare` in a run with faults, for drills that end lives."""
+
+    async def occupy(self, step: Step, app: App, script: Script) -> None:
+        """Have code of this subject follow a script on another life, which will stop a second later."""
 
     async def before_rest(self) -> None:
         """Called outside all members before each rest, to end what the work has held up on purpose."""

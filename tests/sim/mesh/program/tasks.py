@@ -11,11 +11,9 @@ from uuid import UUID
 from tests.sim.mesh.judge.faults import KILL, STOP
 from tests.sim.mesh.judge.jobs import (
     EXITS,
-    FAILOVER,
     KILLS,
     MAX_FIELDS,
     MAX_RESULT,
-    NO_DATABASE,
     OVERFLOWS,
     RAISES,
     RETURNS_JUNK,
@@ -27,7 +25,9 @@ from tests.sim.mesh.judge.records import Operation, Script
 from tests.sim.mesh.judge.tasks import TaskRules
 from tests.sim.mesh.program import task_classes
 from tests.sim.mesh.program.app import App, Step
+from tests.sim.mesh.program.drills import cast
 from tests.sim.mesh.program.job_client import JobClient
+from tests.sim.mesh.program.job_drills import JobDrills, jobs_in_each_state
 from tests.sim.mesh.program.job_server import URL, JobServer
 from tests.sim.mesh.program.subject import Subject, Work, fault
 from tests.sim.mesh.program.task_classes import CLASSES, Errand, OutdatedBill
@@ -39,7 +39,6 @@ if TYPE_CHECKING:
 _KINDS = "Chore", "Errand", "Bill"
 _MISHAPS = {RAISES: 30, EXITS: 1, OVERFLOWS: 1, RETURNS_JUNK: 1}
 _DEFAULTS = {"concurrency": 1, "grace": 30}
-_DATABASE_FAULTS = NO_DATABASE, FAILOVER, None, None
 _LOOK_S = 0.5
 
 
@@ -55,10 +54,8 @@ class Tasks(Subject):
         task_classes.install()
         self.jobs, self._client, self._server = self.rules.jobs, JobClient(self.rules), JobServer(self.rules.jobs)
         self.broken: set[App] = set()
-        self._staged: list[asyncio.Task[None]] = []
         self._disposable: set[Job] = set()  # a cancellation or a repetition would hide what the others show
         self._share = self.dice.choice((0, 0.9))
-        self._database_faults = self.dice.sample(_DATABASE_FAULTS, len(_DATABASE_FAULTS))
 
     def options(self, app: App) -> dict[str, Any]:
         if app.number == 0 and app.dice.random() < self._share:
@@ -84,9 +81,20 @@ class Tasks(Subject):
     async def prepare(self) -> None:
         self.program.spawn(self._watch_deadlines())
 
+    async def drill(self) -> None:
+        if len(apps := [app for app in cast(self) if app.host in self.jobs.sharing]) > 1:
+            await JobDrills(self.jobs, self._client, self._server).run(apps)
+
+    async def occupy(self, _: Step, app: App, script: Script) -> None:
+        async def end_a_job() -> None:
+            job = Job(step := Step(app), "Chore", Script(), delay=60)
+            job.hook = script
+            if handle := await self._client.submit(job):
+                await self._client.cancel(step, job, handle)
+
+        app.spawn(end_a_job())
+
     async def before_rest(self) -> None:
-        while self._staged:
-            await self._staged.pop()
         for app in self.program.present():
             if app.is_running:
                 await self.program.run_on(app, self._follow_the_rest(app))
@@ -285,23 +293,14 @@ class Tasks(Subject):
         job.hook, job.hook_kills = Script(0.5), True
         await self._client.submit(job)
 
-    @Work(0.3, chance=0.8, times=len(_DATABASE_FAULTS))
+    @Work(0.3, chance=0.8, times=3)
     async def meet_a_fault(self, step: Step) -> None:
-        """Submit jobs that are done, running and waiting when their submitter or the database goes."""
-        if not self.program.plan.faults or not step.app.is_running:
-            return
-        dice, host = step.dice, step.app.host
-        kind = (host in self.jobs.sharing and self._database_faults.pop()) or dice.choice((STOP, KILL))
-        if kind == FAILOVER:
-            self._staged.append(self.program.spawn(self._server.fail_over(self._sharing(), 2.0, 1.0)))
-        jobs = [Job(step, "Chore", Script(seconds)) for seconds in (0, 1.5, 3, 8)]
-        jobs += [Job(step, "Chore", Script(), delay=39 if kind == NO_DATABASE else 6) for _ in range(2)]
-        await self._client.submit_all(jobs)
-        step.app.check_alive()
-        if kind == NO_DATABASE:
-            self._staged.append(self.program.spawn(self._server.cut([host], 42.0)))
-        elif kind != FAILOVER:
-            self._take_down(host, kind, dice.random() ** 2, dice.choice((0, 6, 6)))
+        if self.program.plan.faults and step.app.is_running:
+            await self._client.submit_all(jobs_in_each_state(step, delay=6))
+            step.app.check_alive()
+            step.app.host.take_down(
+                step.dice.choice((STOP, KILL)), step.dice.random() ** 2, step.dice.choice((0, 6, 6))
+            )
 
     @Work(0.5, chance=0.7, times=1)
     async def lose_a_worker(self, step: Step) -> None:
@@ -312,17 +311,9 @@ class Tasks(Subject):
         if workers and self.program.plan.faults:
             worker = step.dice.choice(workers)
             self._serve(step.app, "Chore")
-            self._take_down(worker.host, KILL, after_s=1, seconds=12)
+            worker.host.take_down(KILL, after_s=1, seconds=12)
             where = [worker.name, step.app.name]
             await self._client.submit_all([Job(step, "Chore", Script(2.0), where=where) for _ in range(4)])
-
-    def _take_down(self, host: Host, how: str, after_s: float, seconds: float) -> None:
-        async def take_down() -> None:
-            await asyncio.sleep(after_s)
-            with host.kept_down(how):
-                await asyncio.sleep(seconds)
-
-        self._staged.append(self.program.spawn(take_down()))
 
     @fault
     async def cut_the_database(self, seconds: float) -> None:

@@ -45,6 +45,10 @@ class Topics(Subject):
         await asyncio.sleep(app.dice.choice((0, 0, 0, 2.5)))
         await self.listen(Listener(Step(app), "#"))
 
+    async def occupy(self, step: Step, _: App, script: Script) -> None:
+        (publication := Publication(step, "doors")).script = script
+        await self.send(publication)
+
     async def listen(self, listener: Listener, hold: Hold | None = None) -> None:
         """Subscribe. hold: what an async handler waits for in each call."""
         app = listener.app
