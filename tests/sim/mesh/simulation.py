@@ -30,7 +30,7 @@ from tests.sim.mesh.trouble import Trouble
 from tests.sim.mesh.world import ORIGIN, World
 
 _COLLECT_EVERY_S = 120.0
-_TROUBLE_S, _CALM_S = 70.0, 10.0
+_TROUBLE_S, _CALM_S, _AFTERMATH_S = 65.0, 10.0, 5.0
 """Of work while faults begin, and of work without faults before and after that."""
 _REST_S = 150.0
 """Within it, the mesh must have come to rest."""
@@ -109,7 +109,7 @@ class Simulation(logging.Handler):
             await trouble.keep_a_sender_away(self._rest)
             await self._rest()
         working = program.spawn(program.keep_working())
-        await asyncio.sleep(_CALM_S)
+        await asyncio.sleep(_AFTERMATH_S)
         working.cancel()
         await self._rest()
         await self._stop_all()

@@ -25,8 +25,10 @@ class JobDrills:
     async def run(self, apps: list[App]) -> None:
         """apps: all that share the store, those with a folder first."""
         await self._fail_over(apps)
-        drills = [self._leave_and_return(apps[0]), *map(self._lose_the_database, apps[2:3])]
-        await asyncio.gather(*drills)
+        leaving = self._program.spawn(self._leave_and_return(apps[0]))
+        if len(apps) == 2:  # each is the other's only heir
+            await leaving
+        await asyncio.gather(leaving, self._lose_the_database(apps[-1]))
 
     async def _submit(self, app: App, delay: float) -> Job:
         await self._program.run_on(app, self._client.submit_all(jobs := jobs_in_each_state(Step(app), delay)))

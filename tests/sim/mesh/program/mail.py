@@ -53,21 +53,10 @@ class Mail(Subject):
             await self.catch_up(Step(app))
 
     async def drill(self) -> None:
-        """A receiver loses power when its mark is due on the disk, and the sender has not heard of the handler's end.
-
-        Other work would hide a missing sync, since a member also writes its marks when it has delivered stored mail.
-        """
-        sender, to, *_ = cast(self)
-        # The first mark of a life is synced at once.
-        for seconds in (0, 4):
-            await self.program.run_on(
-                sender, self._send(message := Message(Step(sender), to, "async", Script(seconds)))
-            )
-        with sender.host.kept_down(KILL):
-            await self.program.until(lambda: message.handled_at < now(), f"{message} is handled")
-            await asyncio.sleep(UNSYNCED_S + 0.01)
-            to.host.end(POWER)
-            await asyncio.sleep(0.5)
+        if self._post.hubs():
+            await self._run_briefly()
+            await self.program.until(lambda: all(host.app.is_running for host in self.program.team()), "all are back")
+        await self._lose_power()
 
     async def occupy(self, step: Step, app: App, script: Script) -> None:
         await self._send(Message(step, app, "async", script))
@@ -197,7 +186,7 @@ class Mail(Subject):
     async def send_deadly(self, _: Step) -> None:
         self.program.stage(self._send_deadly())
 
-    @Work(5, chance=1, times=1)
+    @Work(0.5, times=1)
     async def run_briefly(self, _: Step) -> None:
         self.program.stage(self._run_briefly())
 
@@ -214,6 +203,23 @@ class Mail(Subject):
             message.app.spawn(self._send(message))
         await asyncio.sleep(_DEADLY_S)
         deadly.kills = 0
+
+    async def _lose_power(self) -> None:
+        """A receiver loses power when its mark is due on the disk, and the sender has not heard of the handler's end.
+
+        Other work would hide a missing sync, since a member also writes its marks when it has delivered stored mail.
+        """
+        sender, to, *_ = cast(self)
+        # The first mark of a life is synced at once.
+        for seconds in (0, 4):
+            await self.program.run_on(
+                sender, self._send(message := Message(Step(sender), to, "async", Script(seconds)))
+            )
+        with sender.host.kept_down(KILL):
+            await self.program.until(lambda: message.handled_at < now(), f"{message} is handled")
+            await asyncio.sleep(UNSYNCED_S + 0.01)
+            to.host.end(POWER)
+            await asyncio.sleep(0.5)
 
     async def _run_briefly(self) -> None:
         """Let a program without a folder run a few times. It writes to a member that is down, and gets mail itself."""

@@ -45,8 +45,9 @@ class Topics(Subject):
         await asyncio.sleep(app.dice.choice((0, 0, 0, 2.5)))
         await self.listen(Listener(Step(app), "#"))
 
-    async def occupy(self, step: Step, _: App, script: Script) -> None:
-        (publication := Publication(step, "doors")).script = script
+    async def occupy(self, step: Step, app: App, script: Script) -> None:
+        await self.program.run_on(app, self.listen(Listener(Step(app), "$own/#", is_plain=False)))
+        (publication := Publication(step, "$own/front")).script = script
         await self.send(publication)
 
     async def listen(self, listener: Listener, hold: Hold | None = None) -> None:
