@@ -6,7 +6,7 @@ from contextlib import suppress
 
 import pytest
 
-from peercore.errors import RpcError
+from peercore.errors import NodeClosed, RpcError
 from peercore.tasks import Task
 from tests.sim.mesh.scenario import simulated, until
 
@@ -212,6 +212,16 @@ async def test_a_founder_without_a_folder_runs_the_hook_of_a_job_that_ends_durin
     await asyncio.sleep(0.1)
     await asyncio.gather(ann.stop(), call)
     assert results == [7]
+
+
+@simulated
+async def test_a_stop_ends_the_wait_for_a_name(team):
+    ann = await team.start("ann", create=True)
+    sending = asyncio.ensure_future(ann.send("nobody", "note"))
+    await asyncio.sleep(0.1)
+    await ann.stop()
+    with pytest.raises(NodeClosed):
+        await asyncio.wait_for(sending, 0.1)
 
 
 async def start_bouncers(team, pause_s):

@@ -172,8 +172,9 @@ class Mail(Protocol):
         self._refresh()
 
     def on_stop(self) -> None:
-        """Stop following the member list."""
+        """Stop following the member list, and end the waits for a name."""
         self._unwatch()
+        self._wake_searches()
 
     def on_link(self, peer_id: str, up: bool) -> None:
         """As `Protocol.on_link`."""
@@ -210,9 +211,13 @@ class Mail(Protocol):
         """A peer id means one key, which comes back if the same `Mesh` starts again."""
         return name != member.peer_id and self.members.is_past_run(member)
 
-    def _on_member(self, member: Member) -> None:
-        self._news.set()
+    def _wake_searches(self) -> None:
+        if not self.has_outlived_its_loop:
+            self._news.set()
         self._news = asyncio.Event()
+
+    def _on_member(self, member: Member) -> None:
+        self._wake_searches()
         if self.members.is_removed(member.peer_id):
             for route in self._routes.values():
                 route.drop_removed()
