@@ -12,6 +12,7 @@ from tests.sim.mesh.judge.mail_records import BAD_DISK, RETRY_S, TRAVEL_S, Catch
 
 _HANDLER_S, _HUB_S, _NEWS_S = 3.0, 5.0, 2.0
 """How long `send` waits for the handler, for a hub, and for a name."""
+_BYTES_A_ROUND_TRIP = 50_000
 
 
 def judge_send(post: Post, message: Message) -> Iterator[Finding]:
@@ -43,11 +44,25 @@ def _meets_no_obstacle(post: Post, message: Message) -> bool:
     )
 
 
+def _time_in_line(post: Post, message: Message) -> float:
+    """Return how long the earlier messages can take on the line. Past a full quota, each travels alone."""
+    ahead = [
+        each
+        for each in post.beside(message)
+        if each.begun < message.begun
+        and (message.begun < each.ended or message.begun < each.handled_at < message.ended)
+    ]
+    round_trips = sum(each.length for each in ahead) / _BYTES_A_ROUND_TRIP
+    if ahead and post.may_be_full(message.app.host, message):
+        round_trips += len(ahead)
+    return round_trips * 2.6 * (message.app.host.usual_line.delay_s + message.to.host.usual_line.delay_s)
+
+
 def _judge_wait(post: Post, message: Message) -> Iterator[Finding]:
     host, begun, ended = message.app.host, message.begun, message.ended
-    is_clear = _meets_no_obstacle(post, message)
+    is_clear, travel_s = _meets_no_obstacle(post, message), TRAVEL_S + _time_in_line(post, message)
     if is_clear and not post.may_hurry(message):
-        yield "mail-prompt", message.runs and message.runs[0].begun < begun + TRAVEL_S, message
+        yield "mail-prompt", message.runs and message.runs[0].begun < begun + travel_s, message
         yield "send-waits", ended > min(message.handled_at, begun + _HANDLER_S - TRAVEL_S / 3), message
     if not host.folder or hits(host, STILL + BAD_DISK, begun - RETRY_S, ended) or post.may_be_full(host, message):
         return
@@ -62,7 +77,7 @@ def _judge_wait(post: Post, message: Message) -> Iterator[Finding]:
         due = max(due, begun + _HANDLER_S)  # that one cuts the first offer short, whose verdicts are lost
     if due != message.handled_at and post.hubs() and not post.willing_hubs(message, ended):
         due += _HUB_S
-    yield "send-returns", ended < due + TRAVEL_S, message
+    yield "send-returns", ended < due + travel_s, message
 
 
 def _judge_storage(post: Post, message: Message) -> Iterator[Finding]:
