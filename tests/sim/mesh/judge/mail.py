@@ -74,8 +74,11 @@ class MailRules(Rules):
             yield "mail-copies-go", waiting <= most, f"{app} holds {waiting} messages, and at most {most} can wait"
 
     def _must_be_dropped(self, message: Message) -> bool:
-        if message.removed_at < now() or message.to.host.folder:
-            return message.removed_at < now()
+        # The removal of one run of a program without a folder can leave its earlier runs alone.
+        ends, present = (message.app.peer_id, message.receiver), self.program.present()
+        is_removed = any(app.mesh.members.is_removed(each) for app in present for each in ends)
+        if is_removed or message.to.host.folder:
+            return is_removed
         has_stepped = any(fault.kind == STEP for fault in self.program.faults)
         return message.ended + 2 * self.post.expiry_s < now() and not has_stepped  # a hub counts from its own copy
 
