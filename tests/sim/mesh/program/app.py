@@ -71,7 +71,7 @@ class App:
         self.dice = self.program.world.dice(f"{self}")
         self.name = self.peer_id = self.ended_by = ""
         self.begun_at, self.started_at, self.stopping_at, self.ended_at = now(), math.inf, math.inf, math.inf
-        self.void_at = math.inf
+        self.void_at, self.start_failed_at = math.inf, 0.0
         self.under_way: dict[Span, None] = {}
         self.log: list[tuple[float, int, str]] = []
         self._tasks: set[asyncio.Task[None]] = set()

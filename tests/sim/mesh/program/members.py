@@ -86,6 +86,7 @@ class Members(Subject):
             try:
                 await app.mesh.start()
             except Exception as error:
+                app.start_failed_at = now()
                 self._judge(app, judge_failed_start(app, ticket, begun, error))
                 await asyncio.sleep(1)
                 if not app.ended_by and (
