@@ -24,7 +24,7 @@ _NOT_ALLOWED, _NOT_FOUND, _INTERNAL = -32600, -32601, -32603
 _DEFAULT_GRACE_S, _AFTER_A_KILL_S, _SURVIVED_S = 2.0, 3.0, 7.0
 _TRAVEL_S = 1.0
 """A message needs less on lines without a fault, even if it has to make a link first."""
-_MAX_UNREAD_BYTES, _LOW_SCORE = 5 << 20, 0.6
+_MAX_UNREAD_BYTES, _LOW_SCORE, _LAST_CHOICE_S = 5 << 20, 0.6, 15.0
 
 
 @dataclass
@@ -222,6 +222,8 @@ class CallRules(Rules):
         is_load_known &= all(each.runs and each.runs[0].begun < call.begun for each in call.beside)
         providers = [app for app, state in states.items() if state]
         if None in states.values() or not is_load_known or any(app.peer_id not in call.standing for app in providers):
+            return []
+        if any(between(call.app.host, app.host, call.begun - _LAST_CHOICE_S, call.begun, APART) for app in providers):
             return []
         return [app for app in providers if rank(app) == min(map(rank, providers))]
 
