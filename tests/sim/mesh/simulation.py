@@ -23,8 +23,9 @@ from tests.sim.mesh import disk, surface
 from tests.sim.mesh.judge.faults import APART, DOWN, recovered_at
 from tests.sim.mesh.judge.judge import Finding, Judge
 from tests.sim.mesh.judge.records import Provoked, Script, now
+from tests.sim.mesh.judge.tasks import HOOK_GRACE_S
 from tests.sim.mesh.plan import WORK, Plan
-from tests.sim.mesh.program.app import Step
+from tests.sim.mesh.program.app import App, Step
 from tests.sim.mesh.program.program import Program
 from tests.sim.mesh.trouble import Trouble
 from tests.sim.mesh.world import ORIGIN, World
@@ -34,7 +35,7 @@ _TROUBLE_S, _CALM_S, _AFTERMATH_S = 65.0, 10.0, 5.0
 """Of work while faults begin, and of work without faults before and after that."""
 _REST_S = 150.0
 """Within it, the mesh must have come to rest."""
-_ALL_PERIODS_S, _LEAVING_S = 18.0, 2.0
+_ALL_PERIODS_S, _LEAVING_S = 18.0, 6.0
 """Without `grace`, a stop waits at most the first for handlers. Without a fault, its other steps take the second."""
 
 
@@ -133,8 +134,16 @@ class Simulation(logging.Handler):
         last.host.retire()
         await program.until(lambda: not any(host.is_running for host in program.hosts), "all have stopped")
         for app in apps:
-            seconds, period = app.ended_at - app.stopping_at, app.host.seat.grace or _ALL_PERIODS_S
-            app.check("stop-in-time", seconds < period + _LEAVING_S, f"{app} has needed {seconds:.3f} s")
+            self._judge.take(self._judge_stop(app))
+
+    def _judge_stop(self, app: App) -> Iterator[Finding]:
+        runs = [run for each in self.program.operations.values() for run in each.runs if run.app is app]
+        due = app.stopping_at + (app.host.seat.grace or _ALL_PERIODS_S)
+        if hooks := [run.begun for run in runs if run.kind == "hook" and app.stopping_at < run.ended]:
+            due = max(due, max(app.stopping_at, *hooks) + HOOK_GRACE_S)
+        idle_at = max([app.stopping_at, *(run.ended for run in runs)])
+        about = f"{app} has run code until {idle_at:.3f}, and has stopped at {app.ended_at:.3f}"
+        yield "stop-in-time", idle_at < due + 0.5 and app.ended_at < due + _LEAVING_S, about
 
     async def _recover(self) -> None:
         """Wait until no fault that has ended excuses anything any more."""

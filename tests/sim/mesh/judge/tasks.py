@@ -32,7 +32,8 @@ if TYPE_CHECKING:
     from tests.sim.mesh.program.app import App, Step
     from tests.sim.mesh.program.program import Program
 
-_HOOK_STARTS, _HOOK_GRACE_S, _SILENT_S = 4, 2.0, 29.0
+HOOK_GRACE_S = 2.0
+_HOOK_STARTS, _SILENT_S = 4, 29.0
 
 
 class Request(Operation):
@@ -128,7 +129,7 @@ class TaskRules(Rules):
             if run.outcome == RAISED and run.ended < min(run.app.removed_at, run.app.stopping_at):
                 yield "hook-error-logged", run.app.has_logged(f"job {job.key!r} failed", run.ended, logging.ERROR), job
             if run.begun < run.app.stopping_at and run.ended < run.app.removed_at:
-                yield from judge_period("hook-grace", run, _HOOK_GRACE_S)
+                yield from judge_period("hook-grace", run, HOOK_GRACE_S)
 
     def _is_hook_stored(self, job: Job, run: Run) -> bool:
         """Return whether a hook has finished, and its member has had the time to store that."""
