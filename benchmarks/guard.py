@@ -49,7 +49,11 @@ _METHODS = (
     "MultiHopRouter: send_message",
 )
 _REQUEST, _POST = "Node: request over TCP on loopback", "Node: post over TCP on loopback"
-_MESH = {"Mesh: call, 64 at once": (pair.call, 10_000), "Mesh: task, 64 at once": (pair.task, 1000)}
+_MESH = {
+    "Mesh: call, 64 at once": (pair.call, 10_000),
+    "Mesh: send, 64 at once": (pair.mail, 5000),
+    "Mesh: task, 64 at once": (pair.task, 1000),
+}
 _TOPIC = "Mesh: a topic's message"
 ROWS = (*_METHODS, _REQUEST, _POST, *_MESH, _TOPIC)
 

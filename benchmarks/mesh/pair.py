@@ -34,6 +34,12 @@ async def call(mesh: Mesh, number: int) -> int:
     return int(await mesh.call("server:adder", "increment", {"number": number}))
 
 
+async def mail(mesh: Mesh, number: int) -> int:
+    """Have the other member handle a message, which has no result to check."""
+    await mesh.send("server", "note", _PAYLOAD)
+    return number + 1
+
+
 async def task(mesh: Mesh, number: int) -> int:
     """Have the other member's worker add 1."""
     return int(await (await mesh.tasks.submit(Increment(number=number))).result())
@@ -75,6 +81,7 @@ async def time_each(work: Work, count: int, disk: Path) -> float:
     with TemporaryDirectory(dir=disk) as folder:
         async with Mesh(f"{folder}/server", create=True, name="server", **_OPTIONS) as server:
             server.register_agent("adder", _increment)
+            server.on("note", lambda message: None)
             server.tasks.serve(Increment, concurrency=_AT_ONCE)
             async with Mesh(f"{folder}/client", join=await server.invite(), **_OPTIONS) as client:
                 await repeat(10)
