@@ -113,6 +113,9 @@ BREAKS = {
     "every-job-runs-twice": Break(
         "mesh/tasks/submitter.py", 'elif status == "done" or', 'elif (status == "done" and key[2] > 1) or', ("tasks",)
     ),
+    "priorities-are-reversed": Break(
+        "mesh/tasks/backlog.py", " job.spec.priority,", " -job.spec.priority,", ("tasks",)
+    ),
     "after-is-ignored": Break(
         "mesh/tasks/tasks.py", "inputs = () if after == () else", "inputs = () if True else", ("tasks",)
     ),

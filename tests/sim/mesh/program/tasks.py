@@ -239,7 +239,9 @@ class Tasks(Subject):
             where = [dice.choice((worker.name, worker.peer_id))]
             queue.append(Job(step, "Errand", Script(0.02), priority=priority, where=where))
         self.rules.queues.append(queue)
-        await self._client.submit_all(queue)
+        await self._client.submit(queue[0])
+        await asyncio.sleep(0.4)  # so that the first takes the slot even if priorities do not work
+        await self._client.submit_all(queue[1:])
 
     @Work(0.4, times=2)
     async def fill_a_worker(self, step: Step) -> None:
