@@ -18,6 +18,7 @@ if TYPE_CHECKING:
     from tests.sim.mesh.program.program import Program
 
 _SAVE_S = 0.3
+_PASSED_ON = "topic handler", "group handler", "change"
 
 
 class RemovalRules(Rules):
@@ -70,8 +71,7 @@ class RemovalRules(Rules):
         for operation in self.program.operations.values() if self.acts else ():
             sender = operation.app
             if sender.removed_at < operation.begun or self.learned[sender]:
-                # A space's change is passed on by any member that has taken it before it knew of the removal.
-                across = [run for run in operation.runs if run.kind != "change" and self._is_across(operation, run)]
+                across = [run for run in operation.runs if self._is_across(operation, run)]
                 yield "removal-parts", not across, *across
 
     def _is_across(self, operation: Operation, run: Run) -> bool:
@@ -81,12 +81,14 @@ class RemovalRules(Rules):
         sender, receiver = operation.app, run.app
         if sender.host is receiver.host:
             return False
-        if knew(receiver, sender) or knew(sender, sender) or knew(receiver, receiver):
+        if knew(sender, sender) or knew(receiver, receiver):
             return True
-        # A member that has not heard of the removal may still pass something on to the removed one.
-        lives = (app for host in self.program.hosts if host is not receiver.host for app in host.lives)
-        others = (app for app in lives if app.begun_at < run.begun and operation.begun < app.ended_at)
-        return knew(sender, receiver) and all(knew(app, receiver) for app in others)
+        # A member that has not heard of the removal may still pass something on.
+        lives = (app for host in self.program.hosts if host not in (sender.host, receiver.host) for app in host.lives)
+        thirds = [app for app in lives if app.begun_at < run.begun and operation.begun < app.ended_at]
+        if knew(receiver, sender):
+            return run.kind not in _PASSED_ON or all(knew(app, sender) for app in thirds)
+        return all(knew(app, receiver) for app in (sender, *thirds))
 
     def _done(self) -> list[Act]:
         return [act for act in self.acts if act.has_succeeded and act.target]
