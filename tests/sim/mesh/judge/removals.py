@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 from tests.sim.mesh.judge.faults import FULL_DISK, RESTORE, SLOW_DISK, STILL, between, hits
+from tests.sim.mesh.judge.jobs import Job
 from tests.sim.mesh.judge.judge import Finding, Rules
 from tests.sim.mesh.judge.news import DETOUR_S, TRAVEL_S
 from tests.sim.mesh.judge.records import Operation, Run, now
@@ -83,6 +84,8 @@ class RemovalRules(Rules):
             return False
         if knew(sender, sender) or knew(receiver, receiver):
             return True
+        if isinstance(operation, Job) and self.program.subjects["tasks"].jobs.has_moved(operation):
+            return False  # it has come from its new owner
         # A member that has not heard of the removal may still pass something on.
         lives = (app for host in self.program.hosts if host not in (sender.host, receiver.host) for app in host.lives)
         thirds = [app for app in lives if app.begun_at < run.begun and operation.begun < app.ended_at]
