@@ -64,6 +64,8 @@ class Copy:
     async def flush(self):
         pass
 
+    connect = flush
+
     def reserve(self, peer_id, tag, size):
         return self.network.rng.random() >= self.network.congestion
 

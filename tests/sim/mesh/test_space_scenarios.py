@@ -263,3 +263,17 @@ async def test_a_sync_ends_whatever_happens_to_its_partner(team, fault):
         if fault == "restart":
             await team.restart(ben)
         assert await asyncio.wait_for(syncing, 60) in ([], ["ben"])
+
+
+@pytest.mark.parametrize("options", [{}, {"listen": None}])
+@pytest.mark.parametrize("reset_after_s", [None, 0.08])
+@simulated
+async def test_a_sync_outlasts_a_reset_of_its_connection(team, options, reset_after_s):
+    ann = await team.start("ann", create=True)
+    spaces = [await synced(each, "plan") for each in (ann, await team.join(ann, "ben", **options))]
+    with team.slow("ben", delay_s=0.05):
+        syncs = asyncio.gather(*(each.sync() for each in spaces))
+        if reset_after_s:
+            await asyncio.sleep(reset_after_s)
+        team.network.reset("ann")
+        assert await syncs == [["ben"], ["ann"]]

@@ -24,7 +24,7 @@ WINDOW_BYTES = 8 << 20
 """So much news may be on its way to one peer."""
 _MAX_ENVELOPE_BYTES = 128 << 10
 _MAX_REQUESTS = 16_384
-_TIMEOUT_S = 120.0
+_TIMEOUT_S, _RELINK_S = 120.0, 2.0
 
 
 class Gone(ConnectionError):
@@ -36,6 +36,7 @@ class _Peer:
     requests: dict[int, asyncio.Future[Any]] = field(default_factory=dict)
     unconfirmed_bytes: int = 0
     is_confirming: bool = False
+    is_relinking: bool = False
     responding: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(4))
 
 
@@ -86,7 +87,7 @@ class Channel:
         response = requests[number] = asyncio.get_running_loop().create_future()
         try:
             self._stream.post(peer_id, ["request", number, request], tag or _tag_in(request))
-            self.check_link(peer_id)
+            self._check_link(peer_id)
             await asyncio.wait([response], timeout=None if may_last else _TIMEOUT_S)
         except NodeError as error:
             raise Gone(str(error)) from error
@@ -105,9 +106,20 @@ class Channel:
             await self._stream.drain(peer_id)
             return await respond()
 
-    def check_link(self, peer_id: str) -> None:
-        """Fail the requests to a peer if it has no link and a dial fails. A link that comes back has lost nothing."""
-        if peer_id in self._peers and self._peers[peer_id].requests:
+    def on_link_lost(self, peer_id: str) -> None:
+        """Give a link time to come back, which loses nothing. Until the node redials, it calls the peer unreachable."""
+
+        def check() -> None:
+            peer.is_relinking = False
+            self._check_link(peer_id)
+
+        if self._protocol.running and not (peer := self._peers[peer_id]).is_relinking:
+            peer.is_relinking = True
+            self._protocol.call_later(_RELINK_S, check)
+
+    def _check_link(self, peer_id: str) -> None:
+        """Fail the requests to a peer if it has no link and a dial fails."""
+        if (peer := self._peers.get(peer_id)) and peer.requests and not peer.is_relinking:
             try:
                 self._protocol.if_unreachable(peer_id, partial(self.forget, peer_id))
             except NodeError:

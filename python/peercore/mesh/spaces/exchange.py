@@ -101,6 +101,8 @@ class Exchange:
         self._waves.append(wave := wave or randomness.token(8))
         with suppress(OSError):  # what is not on disk can still be sent
             await self._replica.flush()
+        if not told:  # only now, since a link may have broken during the flush
+            await self._replica.connect()
         receivers, told = self._remaining(told)
         syncs = [self._sync_with(peer_id, wave, told) for peer_id in receivers]
         reached: set[str] = set()

@@ -95,7 +95,7 @@ class Partners(Protocol):
             self._unreachable.discard(peer_id)
         else:
             self._linked.discard(peer_id)
-            self._channel.check_link(peer_id)
+            self._channel.on_link_lost(peer_id)
         self._refresh(peer_id)
 
     def announce(self, new: list[Replica]) -> None:

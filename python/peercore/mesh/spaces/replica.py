@@ -91,8 +91,6 @@ class Replica:
     async def sync(self) -> set[str]:
         """As `Space.sync`, but return peer ids."""
         self.check_member()
-        await self.connect()
-        self.check_member()
         try:
             reached = await self.exchange.sync()
         except ConnectionError:
