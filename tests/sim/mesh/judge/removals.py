@@ -82,7 +82,8 @@ class RemovalRules(Rules):
         sender, receiver = operation.app, run.app
         if sender.host is receiver.host:
             return False
-        if knew(sender, sender) or knew(receiver, receiver):
+        # A removed member's subscriptions stay, since a void admission can be renewed.
+        if knew(sender, sender) or (knew(receiver, receiver) and run.kind != "topic handler"):
             return True
         if isinstance(operation, Job) and self.program.subjects["tasks"].jobs.has_moved(operation):
             return False  # it has come from its new owner
