@@ -72,6 +72,9 @@ BREAKS = {
     "a-survey-is-ignored": Break("mesh/participant.py", "return known + await", "return await", ("members", "stop")),
     "coupling-is-not-saved": Break("mesh/coupling.py", "[1, clock.wall(), values]", "[]", ("members", "stop")),
     "mail-never-uses-a-hub": Break("mesh/mail/route.py", "if hub != self._receiver]", "if False]", ("mail",)),
+    "a-kill-loses-the-marks-of-mail": Break(
+        "mesh/mail/journal.py", "if version == _VERSION]", "if False]", ("mail", "stop")
+    ),
     "mail-is-handled-again": Break("mesh/mail/store.py", "self._guard.has_seen(sender, serial)", "False", ("mail",)),
     "marks-of-mail-are-not-synced": Break(
         "mesh/mail/mail.py", "await self._store.maintain()", "pass", ("mail", "stop")

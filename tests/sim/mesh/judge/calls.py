@@ -156,7 +156,8 @@ class CallRules(Rules):
             yield "stream-pauses", ahead * call.item_lengths[0] < _MAX_UNREAD_BYTES, call
         if call.was_given_up and call.ended < run.ended and not between(call.app.host, host, call.begun, run.ended):
             yield "call-cancels", run.ended < call.ended + _TRAVEL_S, call
-        is_gone = run.outcome == KILLED and run.app.ended_by == KILL and host.seat.listens and not call.is_stream
+        refuses = host.seat.listens and not host.seat.advertises  # its inner address gives no response
+        is_gone = run.outcome == KILLED and run.app.ended_by == KILL and refuses and not call.is_stream
         if is_gone and not between(call.app.host, host, call.begun, call.ended, APART):
             yield "call-notices-kill", call.ended < run.ended + _AFTER_A_KILL_S + _TRAVEL_S, call
 

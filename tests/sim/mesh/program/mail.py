@@ -56,7 +56,7 @@ class Mail(Subject):
         if self._post.hubs():
             await self._run_briefly()
             await self.program.until(lambda: all(host.app.is_running for host in self.program.team()), "all are back")
-        await self._lose_power()
+        await self._crash_unheard(*self.dice.choice(((POWER, UNSYNCED_S + 0.01), (KILL, 0.2))))
 
     async def occupy(self, step: Step, app: App, script: Script) -> None:
         await self._send(Message(step, app, "async", script))
@@ -204,8 +204,8 @@ class Mail(Subject):
         await asyncio.sleep(_DEADLY_S)
         deadly.kills = 0
 
-    async def _lose_power(self) -> None:
-        """A receiver loses power when its mark is due on the disk, and the sender has not heard of the handler's end.
+    async def _crash_unheard(self, how: str, after_s: float) -> None:
+        """A receiver crashes as soon as its mark must outlast that, and the sender has not heard of the handler's end.
 
         Other work would hide a missing sync, since a member also writes its marks when it has delivered stored mail.
         """
@@ -217,8 +217,8 @@ class Mail(Subject):
             )
         with sender.host.kept_down(KILL):
             await self.program.until(lambda: message.handled_at < now(), f"{message} is handled")
-            await asyncio.sleep(UNSYNCED_S + 0.01)
-            to.host.end(POWER)
+            await asyncio.sleep(after_s)
+            to.host.end(how)
             await asyncio.sleep(0.5)
 
     async def _run_briefly(self) -> None:
