@@ -11,6 +11,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
 from typing import Any
+from weakref import WeakSet
 
 from peercore.base.fork import reset_after_fork
 from peercore.base.logs import get_logger
@@ -20,15 +21,13 @@ logger = get_logger("peercore.mesh")
 
 _inherited: list[object] = []
 """In the child of a fork, the parent's tasks. If they were collected, their clean-up would act on shared files."""
-
-
-class _Thread(threading.Thread):
-    """That of a `LoopThread`."""
+_threads: WeakSet[threading.Thread] = WeakSet()
+"""Those of all `LoopThread`s. A subclass could not mark them, since gevent may replace the class after the import."""
 
 
 def user_errors(*more: type[BaseException]) -> tuple[type[BaseException], ...]:
     """Return what to catch around the application's code. On a `LoopThread` an exit is a failure like any other."""
-    can_exit = not isinstance(threading.current_thread(), _Thread)
+    can_exit = threading.current_thread() not in _threads
     return (Exception, *more) if can_exit else (Exception, SystemExit, KeyboardInterrupt, *more)
 
 
@@ -76,7 +75,8 @@ class LoopThread:
         self._failure: Exception | None = None
         self._loop = asyncio.new_event_loop()
         self._loop.set_default_executor(_Executor(thread_name_prefix=name))
-        self._thread = _Thread(target=self._serve, name=name, daemon=True)
+        self._thread = threading.Thread(target=self._serve, name=name, daemon=True)
+        _threads.add(self._thread)
         self._thread.start()
         reset_after_fork(self, lambda own: _inherited.append((own, asyncio.all_tasks(own._loop))))
 
