@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 from peercore.errors import InvalidTicket, NodeClosed, NotPermitted, UnknownPeer
 from tests.sim.mesh.judge.faults import APART, DOWN, FULL_DISK, POWER, RESET, SLOW_DISK, STILL, between, hits
 from tests.sim.mesh.judge.judge import Finding, is_of_a_full_disk, is_own_doing
-from tests.sim.mesh.judge.news import DETOUR_S, TRAVEL_S, is_calm
+from tests.sim.mesh.judge.news import DETOUR_S, TRAVEL_S, is_calm, remembers_address
 from tests.sim.mesh.judge.records import Operation, now
 from tests.sim.mesh.seats import FLEET
 
@@ -121,7 +121,8 @@ def judge_start(app: App, ticket: Ticket | None, name: str, begun: float) -> Ite
     is_sound = not hits(host, (*APART, RESET, SLOW_DISK), begun - DETOUR_S, now())
     if is_sound and is_calm(begun, host) and all(each.app in others for each in app.program.team() if each is not host):
         living = {each.peer_id for each in mesh.members.values() if each.is_living}
-        yield "start-meets-all", living.issuperset(each.peer_id for each in others), about
+        if not (app.number and host.folder) or any(remembers_address(app, each.host) for each in others):
+            yield "start-meets-all", living.issuperset(each.peer_id for each in others), about
         if not (ticket and hits(ticket.admitters[0], [SLOW_DISK], begun, now())):
             yield "start-meets-all", now() < begun + _CALM_START_S, about
 

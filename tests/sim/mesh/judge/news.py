@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from tests.sim.mesh.judge.faults import APART, DOWN, RESET, between, recovered_at
+from tests.sim.mesh.judge.faults import APART, DOWN, JOIN, MOVE, RESET, between, hits, recovered_at
 from tests.sim.mesh.judge.records import now
 
 if TYPE_CHECKING:
@@ -27,6 +27,12 @@ def is_calm(since: float, but_for: Host) -> bool:
         return any(each.kind in (*APART, RESET) and since < recovered_at(each) for each in host.faults)
 
     return not any(stirs(host) for host in but_for.program.hosts if host is not but_for)
+
+
+def remembers_address(app: App, host: Host) -> bool:
+    """Return whether a restarted member's folder says where to dial a host. Otherwise it has to be found."""
+    away_since = max((each.ended_at for each in app.host.lives[: app.number] if each.peer_id), default=now())
+    return bool(host.folder) and host.seat.listens and not hits(host, (JOIN, MOVE), away_since - TRAVEL_S, now())
 
 
 def is_in_touch(app: App, source: Host, since: float) -> bool:

@@ -7,7 +7,7 @@ import math
 from typing import TYPE_CHECKING
 
 from tests.sim.mesh.judge.faults import APART, DOWN, SPLIT, between
-from tests.sim.mesh.judge.news import DETOUR_S
+from tests.sim.mesh.judge.news import DETOUR_S, remembers_address
 from tests.sim.mesh.judge.records import now
 
 if TYPE_CHECKING:
@@ -23,7 +23,11 @@ def note_splits(program: Program) -> None:
     pairs = [
         pair
         for one, other in itertools.combinations(sides, 2)
-        if other not in sides[one] and (_lack_a_go_between(one, other) or _need_new_neighbours(one, other))
+        if other not in sides[one]
+        if _lack_a_go_between(one, other)
+        or _need_new_neighbours(one, other)
+        or _waits_to_be_found(one, sides[other])
+        or _waits_to_be_found(other, sides[one])
         for pair in itertools.permutations((one.host, other.host))
     ]
     for fault in program.faults:
@@ -56,6 +60,12 @@ def _need_new_neighbours(one: App, other: App) -> bool:
     losses = [each.begun for host in thirds for each in host.faults if each.kind in _CAUSES]
     is_recent = any(now() - DETOUR_S < at < now() for at in (*losses, *(host.removed_at for host in thirds)))
     return is_recent and not between(one.host, other.host, now(), now(), _CAUSES)
+
+
+def _waits_to_be_found(app: App, side: set[App]) -> bool:
+    """Return whether a restarted member can dial none of some others, which have company and so retry it seldom."""
+    has_restarted = bool(app.number and app.host.folder) and now() < app.started_at + DETOUR_S
+    return has_restarted and len(side) > 1 and not any(remembers_address(app, each.host) for each in side)
 
 
 def _lack_a_go_between(one: App, other: App) -> bool:
