@@ -63,6 +63,7 @@ class Span:
         self.app, self.begun, self.ended = app, math.inf, math.inf
         self.outcome: str | None = None
         self.error: BaseException | None = None
+        self.pauses_until = 0.0  # meanwhile the program sleeps, and does not wait for the mesh
 
     @contextmanager
     def recording(self) -> Iterator[None]:

@@ -182,7 +182,8 @@ class App:
         await self.mesh.stop()
         self.ended_at = min(self.ended_at, now())
         await asyncio.sleep(_LINGER_S)
-        self.check("stop-ends-all", not self.under_way, f"{self} has stopped", *self.under_way)
+        waiting = [each for each in self.under_way if each.pauses_until < self.ended_at]
+        self.check("stop-ends-all", not waiting, f"{self} has stopped", *waiting)
         while self._tasks:
             for task in self._tasks:
                 task.cancel()

@@ -99,6 +99,7 @@ class Calls(Subject):
                         await items.aclose()
                     break
                 if pause_s and len(call.read) == 1:
+                    call.pauses_until = now() + pause_s
                     await asyncio.sleep(pause_s)
 
     @Work(4, chance=1, nests=True)
