@@ -198,6 +198,10 @@ class Client(Protocol):
         if self.refusal:
             raise Refused(rpc.INVALID_REQUEST, self.refusal)
 
+    def has_given_up(self) -> bool:
+        """Return whether it is of no use to wait for another node, because of a `refusal` or this member's stop."""
+        return bool(self.refusal) or self.node._gate.is_closed
+
     def is_stopping(self, node_id: str) -> bool:
         """Return whether the link to a node leads to a process that has said that it stops."""
         return node_id in self._callees and self._callees[node_id].is_stopping
@@ -322,8 +326,8 @@ class Client(Protocol):
 
     async def _greeted(self, node_id: str) -> _Callee:
         if self._absence(node_id):  # it may just have restarted, or this node has
-            await wait_until(lambda: self.refusal or not self._members.is_joining, _JOIN_WAIT_S)
-            await wait_until(lambda: self.refusal or not self._absence(node_id))
+            await wait_until(lambda: self.has_given_up() or not self._members.is_joining, _JOIN_WAIT_S)
+            await wait_until(lambda: self.has_given_up() or not self._absence(node_id))
             self.check()
             if absence := self._absence(node_id):
                 raise absence

@@ -103,7 +103,7 @@ class Agents(Protocol):
         """Wait briefly for a condition, and for longer while this node joins or an agent of any node starts."""
 
         def is_over() -> object:
-            return self.client.refusal or condition()
+            return self.client.has_given_up() or condition()
 
         def is_settled() -> object:
             return is_over() or not (self.members.is_joining or self.directory.starting)

@@ -215,13 +215,15 @@ async def test_a_founder_without_a_folder_runs_the_hook_of_a_job_that_ends_durin
 
 
 @simulated
-async def test_a_stop_ends_the_wait_for_a_name(team):
+async def test_a_stop_ends_the_waits_for_names_and_providers(team):
     ann = await team.start("ann", create=True)
-    sending = asyncio.ensure_future(ann.send("nobody", "note"))
+    await (await team.join(ann, "bob")).stop()
+    await until(lambda: ann.members["bob"].status == "left")
+    waits = ann.send("nobody", "note"), ann.call("nothing", "go"), ann.call("bob:agent", "go")
+    errors = asyncio.gather(*waits, return_exceptions=True)
     await asyncio.sleep(0.1)
     await ann.stop()
-    with pytest.raises(NodeClosed):
-        await asyncio.wait_for(sending, 0.1)
+    assert all(isinstance(each, NodeClosed | RpcError) for each in await asyncio.wait_for(errors, 0.1))
 
 
 async def start_bouncers(team, pause_s):
