@@ -31,7 +31,8 @@ def test_a_seed_passes(seed):
 
 @pytest.mark.integration
 def test_a_seed_replays_in_another_folder_whatever_has_run_before(tmp_path):
-    options = "--jobs", 1, "--only", "mail", "spaces", "tasks", "full-disk", "kill"  # such errors name their files
+    # The errors of a full disk name their files, and those of tasks have tracebacks.
+    options = "--jobs", 1, "--only", "spaces", "tasks", "full-disk", "--without", "absence"
     first, second = digests(1, 2, *options)
     (tmp_path / "tests").symlink_to(ROOT / "tests")
     assert digests(2, *options, cwd=tmp_path, PYTHONMALLOC="malloc") == [second]  # objects get other addresses
