@@ -44,10 +44,7 @@ class Disk:
         self._written_back = {name: path.read_bytes() for name, path in self._files_at_risk(folder).items()}
 
     def forget(self) -> None:
-        """Free the simulator's copies of the files, and SQLite's caches. A loss of power cannot follow."""
-        for connection in self._connections.values():
-            with suppress(sqlite3.ProgrammingError):  # it is closed
-                connection.execute("PRAGMA shrink_memory")
+        """Free the simulator's copies of the files. Afterwards it cannot simulate a loss of power."""
         self._synced.clear()
         self._written_back.clear()
 

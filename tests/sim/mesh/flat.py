@@ -116,10 +116,12 @@ async def _play_round(team: Team, members: list[Any], dice: random.Random, done:
     await asyncio.gather(*under_way)
 
 
-def _measure(team: Team, done: Counter[str]) -> dict[str, float]:
+def _measure(team: Team, members: list[Any], done: Counter[str]) -> dict[str, float]:
     team.forget()
     gc.collect()
-    figures = Counter(python_blocks=sys.getallocatedblocks(), heap_kib=heap_bytes() / 1024)
+    # The links' pools keep the buffers of their busiest moment, up to a limit. The soak leaves them out too.
+    pooled = sum(member.node.get_stats()["memory_bytes"] for member in members)
+    figures = Counter(python_blocks=sys.getallocatedblocks(), heap_kib=(heap_bytes() - pooled) / 1024)
     for folder in map(team.folder, _NAMES):
         figures.update(rows_in(folder), files_mib=sum(files_in(folder).values()) / 2**20)
     causes = Counter(events=done["event"] * len(_NAMES), jobs=done["job"])
@@ -136,7 +138,7 @@ async def _play(team: Team) -> None:
     for _ in range(_ROUNDS):
         await _play_round(team, members, dice, done)
         await asyncio.sleep(_REST_S)
-        rests.append((done.total(), _measure(team, done)))
+        rests.append((done.total(), _measure(team, members, done)))
     operations, figures = zip(*rests[_WARM_UP_ROUNDS:], strict=True)
     for name in figures[-1]:
         if slope := statistics.linear_regression(operations, [each[name] for each in figures]).slope:
