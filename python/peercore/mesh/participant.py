@@ -25,7 +25,6 @@ from peercore.mesh.errors import InvalidTicket
 from peercore.mesh.folder import Folder
 from peercore.mesh.guard import Guard
 from peercore.mesh.knocking import Knocker
-from peercore.mesh.mail.retirement import warning_about_mail_at
 from peercore.mesh.member_list import REMOVED, SECTION, UNDERSTOOD, Member, MemberList, logger
 from peercore.mesh.names import check_name, host_name
 from peercore.mesh.roster import Roster
@@ -428,6 +427,8 @@ class Participant:
         OSError
             The removal is in force, but this member could not write it to its disk.
         """
+        from peercore.mesh.mail.retirement import warning_about_mail_at  # a command that only calls needs no mail
+
         self.node._check_loop()
         self._check_running()
         check_text(name=name)
