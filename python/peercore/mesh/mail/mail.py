@@ -85,7 +85,8 @@ class Mail(Protocol):
     async def send(self, name: str, message_type: str, payload: Any = None) -> None:
         """As `Mesh.send`."""
         self.node._check_loop()
-        check_text(name=name, message_type=message_type)
+        if not type(name) is type(message_type) is str:
+            check_text(name=name, message_type=message_type)
         encoded = cbor.encode(payload)
         is_plain = self.running and not self._searches and not self.members.own.is_removed
         if not (is_plain and (member := self.members.get(name)) and member.status != "left"):
