@@ -25,9 +25,8 @@ _SOURCE_TIMEOUT_S = 5.0  # while one member brings an author's messages, the oth
 class Intake:
     """What the receiving sides of all groups share: the program's handler, the limits on memory, and the counters."""
 
-    call_handler: Callable[
-        [bytes, str, bytes], Awaitable[bool]
-    ]  # with group, sender and payload; False if it stays due
+    call_handler: Callable[[bytes, str, bytes], Awaitable[bool]]
+    """Gets the group, the sender and the encoded payload. It returns False if the message stays due."""
     on_copies_added: Callable[[int], None]  # with their bytes
     has_room_for_parts: Callable[[], bool]
     counts: Counter[str]
