@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import threading
+import time
 from types import TracebackType
+
+_POLL_S = 0.001
 
 
 class MarkedLock:
@@ -16,32 +19,45 @@ class MarkedLock:
     def __init__(self) -> None:
         self._lock, self._get_ident = threading.RLock(), threading.get_ident
         self._marked: set[int] = set()  # threads inside
-        self.entries: list[bool] = []
-        """One for each time that the holder has taken the lock: whether that entry has set the mark."""
+        self.entries: list[int | None] = []
+        """One for each time that the holder has taken the lock: the mark that this entry has set, if any."""
 
     def mine(self) -> bool:
         """Whether this thread is inside."""
         return threading.get_ident() in self._marked
 
     def __enter__(self) -> None:
-        if self._get_ident is not threading.get_ident and not self._marked:
-            # gevent has patched `threading` since. The old lock would let in all greenlets of a thread at once.
-            self._lock, self._get_ident = threading.RLock(), threading.get_ident
         thread = threading.get_ident()
         outermost = thread not in self._marked
         try:
             self._marked.add(thread)
-            self._lock.acquire()
+            if self._get_ident is threading.get_ident:
+                self._lock.acquire()
+            else:
+                self._poll(outermost)
         except BaseException:  # Ctrl-C while it waits
             if outermost:
                 self._marked.discard(thread)
             raise
-        self.entries.append(outermost)
+        self.entries.append(thread if outermost else None)
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        outermost = self.entries.pop()
+        mark = self.entries.pop()  # the patch may have changed this thread's id meanwhile
         self._lock.release()
-        if outermost:
-            self._marked.discard(threading.get_ident())
+        if mark is not None:
+            self._marked.discard(mark)
+
+    def _poll(self, outermost: bool) -> None:
+        """Take the lock after gevent's patch, since when it would let in all greenlets of a thread at once.
+
+        A lock of gevent's cannot replace it: a thread from before the patch would deadlock with the greenlets.
+        """
+        while True:
+            if self._lock.acquire(blocking=False):
+                # An entry with this thread's old id is the caller's own, from before the patch.
+                if not (outermost and self.entries and self.entries[0] != self._get_ident()):
+                    return
+                self._lock.release()
+            time.sleep(_POLL_S)

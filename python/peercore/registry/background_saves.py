@@ -111,18 +111,19 @@ class BackgroundSaves:
             self._timer = object()
             try:
                 # Under gevent the timer is a greenlet that outlives a fork, which `threading` could not cope with.
-                _thread.start_new_thread(self._run_timer, (self._timer,))
+                _thread.start_new_thread(self._run_timer, (self._timer, time.sleep))
             except RuntimeError:  # the interpreter is ending, or there are too many threads
                 self._timer = None
         return self._timer is not None
 
-    def _run_timer(self, timer: object) -> None:
+    def _run_timer(self, timer: object, sleep: Callable[[float], None]) -> None:
         """Save what is due until nothing waits. The interpreter does not wait for this thread: the exit hook saves.
 
         It starts no other thread. If gevent has patched them since, that would be a greenlet which ends with this one.
+        It keeps the `sleep` of its start, because gevent's would make a second hub, which can deadlock with the first.
         """
         while self._timer is timer:
-            time.sleep(self._interval())
+            sleep(self._interval())
             if self._timer is not timer:  # this is a forked child
                 return
             if self._is_overdue() or self._has_heartbeats() or self._waits_for_room():

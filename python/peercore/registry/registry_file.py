@@ -307,7 +307,8 @@ class RegistryFile:
         now = time.monotonic()
         break_left = self._released_at + _BREAK_S - now
         if break_left <= 0 or now > self._turn_ends:
-            time.sleep(max(0, break_left))
+            if break_left > 0:
+                time.sleep(break_left)
             self._turn_ends = now + _TURN_S
         if _wait_for_lock(self._lock_fd, self._lock_path):
             self._turn_ends = 0.0

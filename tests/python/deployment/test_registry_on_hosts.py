@@ -82,12 +82,52 @@ def test_saves_go_on_if_the_timer_was_started_before_the_patch(tmp_path):
         registry = ServiceRegistry(".")
         add(registry, "a")
         before = saved()
-        import gevent.monkey
+        import gevent.hub, gevent.monkey
+        hubs, make_hub = [], gevent.hub.Hub.__init__
+        gevent.hub.Hub.__init__ = lambda hub: hubs.append(hub) or make_hub(hub)
         registry.heartbeat("a")
         gevent.monkey.patch_all(ssl=False)
         while saved() == before:
             time.sleep(0.01)
         assert asyncio.run(registry.register_async("b", "B", None, []))
+        assert len(hubs) == 1  # one in the timer's thread can deadlock with this one over an import
+        """,
+        tmp_path,
+    )
+
+
+def test_a_greenlet_waits_for_a_save_during_which_the_patch_came(tmp_path):
+    run(
+        """
+        registry = ServiceRegistry(".")
+        add(registry, "a")
+        import gevent.monkey
+        table, sleep, steps = registry._saves._table, time.sleep, []
+
+        def held_save():  # by the timer, which needs the table's lock next
+            del table.save
+            steps.append("saving")
+            while "asked" not in steps:
+                sleep(0.01)
+            sleep(0.1)
+            with table.lock:
+                steps.append("went on")
+            table.save()
+
+        def hold_table():
+            with table.lock:
+                time.sleep(0.3)
+
+        table.save = held_save
+        registry.heartbeat("a")
+        while not steps:
+            sleep(0.01)
+        gevent.monkey.patch_all(ssl=False)
+        holder = gevent.spawn(hold_table)
+        time.sleep(0.01)
+        steps.append("asked")
+        assert registry._saves.save_now() and steps[-1] == "went on"
+        holder.get()
         """,
         tmp_path,
     )
