@@ -5,8 +5,11 @@ import ctypes
 import socket
 import struct
 from contextlib import asynccontextmanager
+from types import SimpleNamespace
 from urllib.parse import urlsplit
 
+import httpx
+import httpx2
 import pytest
 from a2a.server.request_handlers import DefaultRequestHandler
 from a2a.server.routes import create_agent_card_routes, create_jsonrpc_routes
@@ -68,6 +71,7 @@ async def office(meshes, monkeypatch, kind, host, no_proxy=""):
         ("wiki.test", "other.test", "proxy"),
         ("wiki.test", "fd00::/8", "proxy"),
         ("wiki.test", "[::1]", "proxy"),
+        ("wiki.test", "fd00:0:0:1:0:0:0:0/64", "proxy"),
     ],
 )
 async def test_the_proxy_is_skipped_where_links_skip_it(meshes, monkeypatch, kind, host, no_proxy, way):
@@ -83,18 +87,46 @@ async def test_a_proxy_that_cannot_be_used_is_named_as_the_cause(meshes, monkeyp
             await mesh.call("a", *CALLS[kind])
 
 
+def drop_all(transport):
+    connection = transport.get_extra_info("socket")
+    connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 1)  # the request has arrived
+    connection.setsockopt(socket.SOL_SOCKET, SO_ATTACH_FILTER, struct.pack("HP", 1, ctypes.addressof(DROP_ALL)))
+
+
+def shorten_timeouts(monkeypatch):
+    short = {option: 2000 if option == socket.TCP_USER_TIMEOUT else 1 for option in http_transport._KEEP_ALIVE}
+    monkeypatch.setattr(http_transport, "_KEEP_ALIVE", short)
+
+
+async def test_a_request_on_a_kept_connection_fails_if_the_machine_has_vanished(monkeypatch, kind):
+    async def respond(reader, writer):
+        await reader.readuntil(b"\r\n\r\n")
+        writer.write(b"HTTP/1.1 204 No Content\r\n\r\n")
+        writers.append(writer)
+
+    shorten_timeouts(monkeypatch)
+    library, writers = httpx2 if kind == "http" else httpx, []
+    async with await asyncio.start_server(respond, "127.0.0.1") as server:
+        entry = SimpleNamespace(url=f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}", headers={})
+        options = http_transport.client_options(library, entry)
+        async with library.AsyncClient(**options) as client:
+            await client.get(entry.url)
+            drop_all(writers[0])
+            with pytest.raises(library.TransportError):
+                await asyncio.wait_for(client.get(entry.url), SAFETY_S)
+        writers[0].close()
+
+
 @pytest.mark.parametrize("host", ["127.0.0.1", "wiki.test"], ids=["server", "proxy"])
 async def test_a_call_fails_when_the_machine_vanishes(meshes, monkeypatch, kind, host):
     async def vanish(scope, receive, send):
-        connection = scope["transport"].get_extra_info("socket")
-        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 1)  # the request has arrived
-        connection.setsockopt(socket.SOL_SOCKET, SO_ATTACH_FILTER, struct.pack("HP", 1, ctypes.addressof(DROP_ALL)))
+        drop_all(scope["transport"])
         has_vanished.set()
         while (await receive())["type"] != "http.disconnect":
             pass
 
     has_vanished = asyncio.Event()
-    monkeypatch.setattr(http_transport, "_KEEP_ALIVE", dict.fromkeys(http_transport._KEEP_ALIVE, 1))
+    shorten_timeouts(monkeypatch)
     async with office(meshes, monkeypatch, kind, host) as (mesh, server, _):
         server.faults[CALLS[kind][0]] = [vanish]
         with pytest.raises(RpcError, match="has failed") as failure:

@@ -13,8 +13,11 @@ from peercore.mesh.servers.config import Entry
 from peercore.transports.web_proxy import is_excluded
 
 _CONNECT_TIMEOUT_S = 10.0
-_KEEP_ALIVE = {socket.TCP_KEEPIDLE: 60, socket.TCP_KEEPINTVL: 10, socket.TCP_KEEPCNT: 6}
-"""A call may take any time, so only these probes tell a slow server from a machine that has vanished."""
+_KEEP_ALIVE = {socket.TCP_KEEPIDLE: 60, socket.TCP_KEEPINTVL: 10, socket.TCP_USER_TIMEOUT: 120_000}
+"""A call may take any time, so only these probes tell a slow server from a machine that has vanished.
+
+The timeout, in milliseconds, also ends the wait for a request to be acknowledged, during which no probes are sent.
+"""
 
 
 def client_options(library: Any, entry: Entry) -> dict[str, Any]:
@@ -34,7 +37,7 @@ def _transport(library: Any, url: str, limits: Any) -> Any:
     if _skips_proxy(library, url):
         return library.AsyncHTTPTransport(limits=limits)
     proxies = getproxies()
-    if re.search(r"\[|::\w*/", proxies.get("no", "")):  # httpx raises for [::1] or fd00::/8 in NO_PROXY
+    if re.search(r"\[|:\w*:", proxies.get("no", "")):  # httpx raises for [::1] or fd00::/8 in NO_PROXY
         proxy = proxies.get(url.partition(":")[0].lower()) or proxies.get("all")
         return library.AsyncHTTPTransport(
             limits=limits, proxy=f"http://{proxy}" if proxy and "://" not in proxy else proxy
