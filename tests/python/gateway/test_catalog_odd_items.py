@@ -30,6 +30,7 @@ ODD = [None, True, False, -1, 1.5, "", "2026-02-30T10:00:00Z", "2026-02-28T10:00
 FOREIGN = [
     *({"pattern": each} for each in (r"(?P<a>x)", r"(?i)a", r"\d\-\d", r"[\w-.]", r"\Aa\Z", "^{.*}$", "[[:alpha:]]")),
     *({"nullable": True}, {"exclusiveMinimum": True}, {"id": "a"}, {"enum": []}, {"additionalProperties": []}),
+    {"pattern": "^[a-z0-9_-.]+$"},
     {"patternProperties": {"(?i)a": {"type": "string"}}},
 ]
 SERVER = """
@@ -104,6 +105,11 @@ async def test_an_output_schema_of_another_dialect_is_left_out(schema):
 async def test_a_pattern_that_javascript_reads_stays(pattern):
     item = named(TOOL | {"outputSchema": SCHEMA | {"properties": {"id": {"pattern": pattern}}}}, "a")
     assert await read("tools", item) == ([item], [])
+
+
+async def test_half_an_emoji_is_replaced():
+    (tool,), warnings = await read("tools", named(TOOL | {"description": "Smiles \ud83d"}, "a"))
+    assert (tool["description"], warnings) == ("Smiles \ufffd", [])
 
 
 async def test_what_only_the_python_client_takes_is_rewritten():

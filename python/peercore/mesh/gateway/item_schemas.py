@@ -54,7 +54,7 @@ _KEYWORDS: dict[str, Any] = {
     **_NESTED,
     **dict.fromkeys(_BOUNDS + _SIZES, lambda value: type(value) in (int, float)),
     "type": lambda value: all(each in _JSON_TYPES for each in _as_list(value)),
-    "pattern": lambda value: type(value) is str and len(value) <= _MAX_PATTERN_LENGTH and _PATTERN.fullmatch(value),
+    "pattern": lambda value: type(value) is str and _is_pattern(value),
     "enum": lambda value: type(value) is list and value,
     "id": lambda value: False,  # draft 4's name for `$id`
     "required": list,
@@ -98,6 +98,13 @@ def check_compilable(root: dict[str, Any]) -> None:
         fitted([*schema.get("patternProperties", ())], [_KEYWORDS["pattern"]], "patternProperties")
         for key in _NESTED:
             schemas += _as_list(schema.get(key))
+
+
+def _is_pattern(text: str) -> bool:
+    if len(text) > _MAX_PATTERN_LENGTH or not _PATTERN.fullmatch(text):
+        return False
+    classes = (each.removeprefix("^") for each in re.findall(r"\\.|\[((?:\\.|[^\\\]])*)\]", text))
+    return all(first <= last for each in classes for first, last in re.findall(rf"{_ESCAPE}|\\.|(.)-([^\\])", each))
 
 
 def _dangles(reference: str, found: Any) -> bool:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+import re
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from typing import Any
@@ -36,6 +38,7 @@ _TYPES: dict[str, type] = {
     "size": int,
 }
 _ESSENTIAL = ("inputSchema", "arguments")
+_SURROGATE = re.compile("[\ud800-\udfff]")  # JavaScript leaves one when it cuts a text inside an emoji
 
 
 @dataclass
@@ -100,6 +103,8 @@ def _repaired(kind: str, item: Any) -> Json | None:
     """Return an item without its malformed members. For one of those, a client refuses the list of the whole mesh."""
     if not isinstance(item, dict) or not all(isinstance(item.get(key), str) for key in ("name", _KEYS[kind])):
         return None
+    text, count = _SURROGATE.subn("\ufffd", json.dumps(item, ensure_ascii=False))
+    item = json.loads(text) if count else item
     repaired: Json = {key: value for key, value in item.items() if isinstance(value, _TYPES.get(key, object))}
     if kind == "tools":
         schema = repaired.get("inputSchema", {}) | {"type": "object"}
