@@ -28,10 +28,10 @@ class _End(NamedTuple):
 
 
 class Jobs:
-    """is_disturbed: whether any of some members had a fault between two times. kills: of members, so far."""
+    """is_disturbed: whether any of some members had a fault between two times. kills: the times of all kills."""
 
     def __init__(self, is_disturbed: Callable[[list[str], float, float], bool]) -> None:
-        self.kills = 0
+        self.kills: list[float] = []
         self._is_disturbed = is_disturbed
         self._begun: dict[str, float] = {}
         self._crashes: Counter[str] = Counter()
@@ -53,15 +53,16 @@ class Jobs:
         """Yield a line for each broken promise."""
         for job, ends in self._ends.items():
             for end in ends:
-                if not self._may_end(job, end.outcome):
-                    causes = f"{self.kills} kills of members and {self._crashes[job]} crashes of its own"
+                kills = sum(self._begun.get(job, end.at) < at < end.at for at in self.kills)
+                if not self._may_end(job, end.outcome, kills):
+                    causes = f"{kills} kills of members and {self._crashes[job]} crashes of its own"
                     yield f"job {job} has failed with {end.outcome} after {causes}: {end.why}"
             if Id.read(job).sender in SHARERS:
                 yield from self._faults_of_sharing(job, sorted(ends))
 
-    def _may_end(self, job: str, outcome: str) -> bool:
+    def _may_end(self, job: str, outcome: str, kills: int) -> bool:
         if outcome == "WorkerDied":  # no fault keeps a worker silent for five minutes
-            return self.kills >= _DEATHS_UNTIL_BLAMED
+            return kills >= _DEATHS_UNTIL_BLAMED
         return outcome == DONE or (outcome == "ProcessDied" and self._crashes[job] > RETRIES)
 
     def _faults_of_sharing(self, job: str, ends: list[_End]) -> Iterator[str]:

@@ -109,9 +109,9 @@ class MeshLedger(Ledger):
         """Enter the time of a fault."""
         self._windows[member].append((begun, ended + RECOVERY_S))
 
-    def crash(self, member: str, life: int) -> None:
-        """Enter that a life was killed, once its whole journal is in."""
-        self._jobs.kills += 1
+    def crash(self, member: str, life: int, at: float = 0.0) -> None:
+        """Enter when a life was killed, once its whole journal is in."""
+        self._jobs.kills.append(at)
         self._repeats[member].crash(life)
 
     def open_jobs_of(self, member: str) -> list[str]:
@@ -145,7 +145,7 @@ class MeshLedger(Ledger):
             self._begun[way, message_id] = self._active_until[agent, life] = float(more[0])
             if way not in _TO_MANY:
                 super().note(agent, life, SENDING, way, message_id, more[1])
-            if way == SHARED:
+            if way in (TASK, SHARED):
                 self._jobs.begin(message_id, float(more[0]))
             if way in (CALL, TOOL, SHARED):
                 self._calls[way, message_id] = _Call(more[1], float(more[0]))

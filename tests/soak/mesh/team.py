@@ -218,9 +218,10 @@ class Team:
             await self._return(seat)
 
     async def _end_life(self, kind: str, member: Process) -> None:
+        at = time.monotonic()
         await (member.kill() if kind == KILL else member.stop())
         if kind == KILL:
-            self._ledger.crash(member.name, member.task.life - 1)
+            self._ledger.crash(member.name, member.task.life - 1, at)
 
     async def _return(self, seat: str) -> None:
         async with AsyncExitStack() as stack:
