@@ -29,7 +29,7 @@ _END = object()
 class Agent:
     """Base of the kinds of agents."""
 
-    kind = "function"
+    kind, has_lifespan = "function", False
     mask = Mask(())
     """Has the secrets that the agent was given."""
     may_yield = must_yield = False

@@ -23,13 +23,14 @@ from peercore.base import clock
 from peercore.base.options import read_flag
 from peercore.base.paths import user_path
 from peercore.base.task_group import TaskGroup
+from peercore.base.waiting import is_set_within
 from peercore.members import Members
 from peercore.node.gate import Handlers
 from peercore.node.protocol import Protocol
 
 NODE = "node"
 """The name under which a node responds itself."""
-START_WAIT_S = 5.0
+START_WAIT_S, _LIFESPANS_S = 5.0, 1.0
 _DRAIN_S = 2.0
 """For running calls, when their agent is withdrawn."""
 _IDLE_CHECK_S = 0.05
@@ -62,8 +63,15 @@ class Host(Protocol):
             self._run(agent)
         self._announce()
         if self._runs and self._server.gate.is_starting:
-            self._starts_until = math.inf
-            self.spawn(self._expect_tools_after_start())
+            self._starts_until = math.inf  # until `prepare`
+
+    async def prepare(self) -> None:
+        """Give the lifespans, which begin now, a moment to open what handlers and the main program may need."""
+        if self._runs:
+            self._expect_tools()
+        end = clock.monotonic() + _LIFESPANS_S
+        for agent in [each for each in self._runs if each.has_lifespan]:
+            await is_set_within(agent.started, end - clock.monotonic())
 
     def on_stop(self) -> None:
         """Forget the agents' tasks, which end with the node."""
@@ -81,7 +89,7 @@ class Host(Protocol):
 
     def handlers(self) -> Handlers:
         """Return the running calls and requests, for a mesh that stops."""
-        return Handlers(_DRAIN_S, has_more=self._server.is_busy)
+        return Handlers("calls", _DRAIN_S, has_more=self._server.is_busy)
 
     async def close(self) -> None:
         """Withdraw the agents, and end all processes. Running calls get two seconds, unless the gate has closed."""
@@ -146,10 +154,6 @@ class Host(Protocol):
     def _run(self, agent: Agent) -> None:
         agent.started = asyncio.Event()
         self._runs[agent] = self._server.spawn(agent.run())
-        self._expect_tools()
-
-    async def _expect_tools_after_start(self) -> None:
-        await self._server.gate.until_started()  # no lifespan begins earlier
         self._expect_tools()
 
     def _expect_tools(self) -> None:

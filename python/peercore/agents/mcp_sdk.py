@@ -98,7 +98,7 @@ _lifespans: WeakValueDictionary[object, _Lifespan] = WeakValueDictionary()  # by
 class McpAgent(Agent):
     """An MCP server in this process. Its calls and sessions share one run of its lifespan."""
 
-    kind = "mcp"
+    kind, has_lifespan = "mcp", True
     _lifespan: _Lifespan
     _threads: anyio.CapacityLimiter
 
@@ -113,7 +113,7 @@ class McpAgent(Agent):
 
     async def run(self) -> None:
         """Hold the lifespan, and follow the server's tools."""
-        await self._gate.until_started()  # a lifespan may use the mesh
+        await self._gate.until_parts_work()  # a lifespan may use the mesh
         if self._gate.is_closed:
             return
         lifespan = _lifespans.get(key := (self._lowlevel, asyncio.get_running_loop()))

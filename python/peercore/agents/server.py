@@ -448,5 +448,6 @@ class Server(Protocol):
                 elif caller and kind == LEAVE and value == caller.nonce:
                     self.drop(link)
                 # A cancellation may overtake a large call, which then is no longer new.
-                elif caller and kind == CANCEL and not caller.is_new(number) and (task := caller.calls.get(number)):
-                    task.cancel()
+                elif caller and kind == CANCEL and not caller.is_new(number):
+                    if (task := caller.calls.get(number)) and task not in self.gate.stoppers:
+                        task.cancel()

@@ -350,7 +350,7 @@ class Groups(Protocol):
         await self._presence.save()
 
     def _handlers(self) -> Handlers:
-        return Handlers(SETTLE_S, self._handler_tasks)
+        return Handlers("handlers of groups", SETTLE_S, self._handler_tasks)
 
     def _handler_tasks(self) -> set[asyncio.Task[None]]:
         sessions = self._sessions() if self._intake.has_handler.is_set() else ()

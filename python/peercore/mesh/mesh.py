@@ -471,7 +471,7 @@ class Mesh(Participant):
         """
 
         async def call(member: Member) -> None:
-            await self._gate.until_started()
+            await self._gate.until_parts_work()
             if not self._gate.is_closed and (error := await call_hook(callback, member)):
                 logger.error("A callback of on_member failed", exc_info=error)
 
@@ -581,7 +581,8 @@ class Mesh(Participant):
         if self.node._has_outlived_its_loop():
             return await super()._end_user_code()
         kinds = [self.tasks._handlers(), self.mail._handlers(), self.groups._handlers(), self.topics._handlers()]
-        kinds += [self.agents.host.handlers(), self._spaces.handlers(), Handlers(_CALLBACKS_S, self._callbacks.others)]
+        kinds += [self.agents.host.handlers(), self._spaces.handlers()]
+        kinds.append(Handlers("callbacks of on_member", _CALLBACKS_S, self._callbacks.others))
         try:
             await self._let_finish(kinds)
         finally:
@@ -592,10 +593,10 @@ class Mesh(Participant):
 
     async def _let_finish(self, kinds: list[Handlers]) -> None:
         await self.tasks.begin_stop()
+        self._gate.enter(Stage.DRAINING)
         deadline = None
         if self._grace is not None:  # the period runs beside those of the tasks
             deadline = clock.monotonic() + self._grace
-            self._gate.enter(Stage.DRAINING)
             self.agents.host.drain()
         await self._servers.stop()
         await self._gateways.stop()

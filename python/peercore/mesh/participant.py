@@ -105,6 +105,10 @@ class Participant:
                     self._gate.enter(Stage.CLOSED)
                     await self._join_again()
                     await stack.aclose()
+                self._exit = stack  # so that it counts as running
+                self._gate.enter(Stage.PREPARING)
+                await asyncio.sleep(0)  # for the callbacks of `on_member` that have waited
+                await self.agents.host.prepare()
                 stack.push_async_callback(self._end_user_code)
                 self._exit = stack.pop_all()
             except asyncio.CancelledError:
@@ -112,6 +116,8 @@ class Participant:
                 raise
             finally:
                 self._starting = None
+                if self._exit is stack:
+                    self._exit = None
                 self._gate.enter(Stage.OPEN if self.running else Stage.CLOSED)
 
     async def stop(self) -> None:
@@ -439,8 +445,7 @@ class Participant:
         warning = await warning_about_mail_at(self.node, self.members.get(name))
         await self._catch_up()
         runs = self._runs_of(name, seen)
-        is_of_runs = all(roster.members[each].holder != each for each in runs)
-        named = roster.tickets_of_runs(name) if revoke and is_of_runs else []
+        named = roster.tickets_of_runs(name) if revoke else []
         if not (runs or named):
             raise UnknownPeer(f"the mesh has no member {name!r:.70}")
         tickets = [each for peer_id in runs for each in roster.tickets_of(peer_id)] if revoke else []

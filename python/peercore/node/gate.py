@@ -5,9 +5,10 @@ A mesh takes its node's gate through these stages. On a plain node the gate stay
 ========= ======================== ================================= ==================================================
 Stage     What arrives             What runs or waits in memory      It ends when
 ========= ======================== ================================= ==================================================
-starting  waits                    waits                             the start has succeeded or failed
-open      is taken                 runs                              a stop refuses anything
-draining  is taken, but for calls  runs                              the tasks have finished
+starting  waits                    waits                             all parts work, or the start has failed
+preparing waits                    lifespans and `on_member` run     the lifespans have begun, or a second is over
+open      is taken                 runs                              a stop begins
+draining  is taken, but for jobs   runs                              the tasks have finished
 finishing is left with its sender  runs, and may use the whole mesh  nothing runs any more, or the grace period is over
 closed    is left with its sender  is cancelled                      the member starts again
 ========= ======================== ================================= ==================================================
@@ -16,6 +17,7 @@ closed    is left with its sender  is cancelled                      the member 
 from __future__ import annotations
 
 import asyncio
+import math
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from contextvars import ContextVar
@@ -24,8 +26,11 @@ from typing import Any, NamedTuple
 from weakref import ref
 
 from peercore.base import clock
+from peercore.base.logs import get_logger
 
-_POLL_S = 0.01
+logger = get_logger("peercore.mesh")
+
+_POLL_S, _LONG_WAIT_S = 0.01, 10.0
 
 awaited_by: ContextVar[Callable[[], object]] = ContextVar("peercore.awaited_by", default=bool)
 """Returns the call or session that awaits the current task, if any. Generators and MCP tools run in such tasks."""
@@ -40,12 +45,13 @@ def work_for(call: object) -> None:
 class Stage(Enum):
     """See the table above."""
 
-    STARTING, OPEN, DRAINING, FINISHING, CLOSED = range(5)
+    STARTING, PREPARING, OPEN, DRAINING, FINISHING, CLOSED = range(6)
 
 
 class Handlers(NamedTuple):
     """One kind of the application's code, as a stop sees it."""
 
+    name: str
     period_s: float
     """How long a stop waits for this kind, unless the application has set a grace period."""
     tasks: Callable[[], Iterable[asyncio.Task[Any]]] = tuple
@@ -71,13 +77,18 @@ class Gate:
         """Go to a stage."""
         self._stage = stage
         # Plain attributes, since every call and every message reads one.
-        self.is_starting, self.is_closed = stage is Stage.STARTING, stage is Stage.CLOSED
+        self.is_starting, self.is_closed = stage in (Stage.STARTING, Stage.PREPARING), stage is Stage.CLOSED
         self.takes_more = stage not in (Stage.FINISHING, Stage.CLOSED)
         if self.is_starting:
             self.stoppers.clear()
             self.held_up.clear()
         changed, self._changed = self._changed, asyncio.Event()
         changed.set()
+
+    async def until_parts_work(self) -> None:
+        """As `until_started`, for code that prepares what handlers and the main program need."""
+        while self._stage is Stage.STARTING:
+            await self._changed.wait()
 
     async def until_started(self) -> None:
         """Wait while the member starts. The gate is closed afterwards if the start has failed."""
@@ -100,11 +111,15 @@ class Gate:
         """Take no more, and wait for the handlers: until the deadline, or else for each kind's period in turn."""
         self.enter(Stage.FINISHING)
         left = [kind.period_s if deadline is None else kind.least_s for kind in kinds]
+        log_at = clock.monotonic() + _LONG_WAIT_S
         # One handler can set off another of any kind, so all kinds are looked at again each time.
         while busy := [index for index, kind in enumerate(kinds) if self._tasks_of(kind) or kind.has_more()]:
             begun, owed = clock.monotonic(), [index for index in busy if left[index] > 0]
             if not owed and (deadline is None or begun >= deadline):
                 return
+            if begun >= log_at:
+                log_at, names = math.inf, " and ".join(kinds[index].name for index in busy)
+                logger.warning("This member's stop has waited for %g s, and %s are still running", _LONG_WAIT_S, names)
             await asyncio.sleep(_POLL_S)
             if owed:
                 left[owed[0]] -= clock.monotonic() - begun

@@ -240,7 +240,8 @@ class Topics(Protocol):
             await super().__aexit__(*exception)
 
     def _handlers(self) -> Handlers:
-        return Handlers(_GRACE_S, self._subscriptions.running.values, lambda: self._batch and self._subscriptions)
+        running = self._subscriptions.running.values
+        return Handlers("handlers of topics", _GRACE_S, running, lambda: self._batch and self._subscriptions)
 
     def on_start(self) -> None:
         """Begin a new stream, and tell the members."""

@@ -7,6 +7,7 @@ from contextlib import asynccontextmanager
 import pytest
 
 from peercore import Mesh
+from peercore.agents import host
 from peercore.base.waiting import poll_until
 from peercore.errors import RpcError
 
@@ -82,6 +83,37 @@ async def test_a_slow_start_does_not_use_up_the_wait_for_a_lifespan(monkeypatch)
     mesh.register_agent("agent", server_of(lambda: "done", lifespan=lifespan))
     async with mesh:
         assert await mesh.find_agents("tool") == [f"{mesh.name}:agent"]
+
+
+async def test_a_lifespan_can_use_the_mesh_and_begins_before_the_start_returns(tmp_path, monkeypatch):
+    @asynccontextmanager
+    async def lifespan(server):
+        await asyncio.sleep(0.02)
+        tickets.append(await mesh.invite())
+        yield
+
+    monkeypatch.setattr(host, "_LIFESPANS_S", SAFETY_NET_S)
+    mesh, tickets = Mesh(tmp_path, create=True, listen="tcp://127.0.0.1:0"), []
+    mesh.register_agent("agent", server_of(lambda: "done", lifespan=lifespan))
+    async with mesh:
+        assert tickets
+
+
+async def test_a_start_that_is_cancelled_during_a_lifespan_leaves_nothing_running(tmp_path, monkeypatch):
+    @asynccontextmanager
+    async def lifespan(server):
+        starting.cancel()
+        await asyncio.Event().wait()
+        yield
+
+    monkeypatch.setattr(host, "_LIFESPANS_S", SAFETY_NET_S)
+    mesh = Mesh(tmp_path, create=True, listen=None)
+    mesh.register_agent("agent", server_of(lambda: "done", lifespan=lifespan))
+    await asyncio.wait([starting := asyncio.create_task(mesh.start())])
+    assert starting.cancelled()
+    assert not mesh.running
+    async with Mesh(tmp_path, listen=None):  # the folder is free
+        pass
 
 
 async def test_a_subscription_takes_no_slot_of_a_call():

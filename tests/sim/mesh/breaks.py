@@ -67,7 +67,7 @@ BREAKS = {
     ),
     "a-wish-gets-a-guarded-name": Break("mesh/door.py", "guarded | held", "held", ("members", "stop")),
     "a-name-is-not-removed-between-runs": Break(
-        "mesh/participant.py", "if revoke and is_of_runs", "if False", ("members", "stop")
+        "mesh/participant.py", "tickets_of_runs(name) if revoke", "tickets_of_runs(name) if False", ("members", "stop")
     ),
     "a-survey-is-ignored": Break("mesh/participant.py", "return known + await", "return await", ("members", "stop")),
     "coupling-is-not-saved": Break("mesh/coupling.py", "[1, clock.wall(), values]", "[]", ("members", "stop")),

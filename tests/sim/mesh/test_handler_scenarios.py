@@ -147,6 +147,50 @@ async def test_work_that_a_stop_has_spoilt_comes_again(team, kind, ending):
     assert story.steps == ["begun", "begun", "done"]
 
 
+@pytest.mark.parametrize("kind", LASTING)
+@simulated
+async def test_work_that_fails_while_a_stop_waits_for_a_task_comes_again(team, kind):
+    class Slow(Task):
+        async def process(self):
+            await asyncio.sleep(10)
+
+    async def code(bob):
+        await asyncio.sleep(1)
+        await asyncio.wait_for((await bob.tasks.submit(Slow(), id="own")).result(), 15 if restarts else 2)
+
+    restarts = []
+    await (story := Story(team, kind, code)).begin()
+    story.bob.tasks.serve(Slow, concurrency=2)
+    await story.ann.tasks.submit(Slow())
+    await story.set_off()
+    restarts.append(await story.bob.stop())
+    assert len(team.errors) == 1
+    team.errors.clear()
+    await story.bob.start()
+    await asyncio.sleep(60)
+    assert story.steps == ["begun", "begun", "done"]
+
+
+@simulated
+async def test_a_caller_that_gives_up_does_not_cut_the_stop_of_its_agent_short(team):
+    await (story := Story(team, "mail", lambda _: asyncio.sleep(20), grace=30)).begin()
+    story.bob.register_agent("admin", lambda *_: story.bob.stop())
+    await story.set_off()
+    with pytest.raises(TimeoutError):
+        await story.ann.call("bob:admin", "stop", timeout=1)
+    await until(lambda: not story.bob.running, within=30)
+    assert story.steps == ["begun", "done"]
+    assert ["handlers of messages are still" in text for text in team.logged("bob", logging.WARNING)] == [True]
+
+
+@simulated
+async def test_on_member_has_had_the_members_when_the_start_returns(team):
+    ann, names = await team.start("ann", create=True), []
+    (bob := team.make("bob", join=await ann.invite())).on_member(lambda member: names.append(member.name))
+    await bob.start()
+    assert "ann" in names
+
+
 @pytest.mark.integration
 @pytest.mark.parametrize(("grace", "left"), [(30, 0), (4.5, 6)])
 @simulated

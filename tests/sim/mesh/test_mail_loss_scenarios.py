@@ -41,7 +41,7 @@ async def test_a_deadly_message_is_skipped_until_its_count_is_deleted(team, slow
         await bob.catch_up(300)
         await until(lambda: not count(ann))
         assert (runs.count("deadly"), runs.count("note"), count(hub)) == (6, 1, 1)
-        assert ["type='deadly'" in each for each in lines(team, bob, "has ended the process")] == [True] * starts
+        assert ["type='deadly'" in each for each in lines(team, bob, "the process has ended")] == [True] * starts
         await bob.stop()
     (team.folder(bob) / "mail/crashes.cbor").unlink()
     await bob.start()
@@ -70,6 +70,23 @@ async def test_a_cancellation_at_a_stop_is_no_crash(team):
         bob = await start_bob(team, runs, slow=50)
         await until(lambda number=number: len(runs) > number)
         await (bob.stop() if number else team.kill(bob))
+
+
+@simulated
+async def test_a_message_that_has_its_member_stopped_and_then_fails_is_skipped(team):
+    async def give_up(message):
+        stops.append(asyncio.ensure_future(bob.stop()))
+        await asyncio.sleep(0.1)
+        raise RuntimeError("fatal")
+
+    hub, stops = await hub_and_absent_bob(team), []
+    await hub.send("bob", "fatal")
+    for _ in range(6):
+        (bob := team.make("bob")).on("fatal", give_up)
+        await bob.start()
+        await asyncio.sleep(20)
+    assert (len(stops), len(team.errors), bob.running, count(hub)) == (5, 5, True, 1)
+    team.errors.clear()
 
 
 @pytest.mark.parametrize("restarted", [None, "ann", "ben"])

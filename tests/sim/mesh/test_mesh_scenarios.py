@@ -345,6 +345,17 @@ async def test_a_name_is_removed_between_its_runs_with_its_tickets_and_its_mail(
 
 
 @simulated
+async def test_the_removal_of_a_name_that_has_got_a_folder_revokes_the_ticket_of_its_runs(team):
+    boss = await team.start("boss", create=True)
+    await (await team.start("job", folder=None, join=(ticket := await boss.invite("job", uses=9)))).stop()
+    await asyncio.sleep(90)
+    assert (await team.start("settled", join=await boss.invite("job"))).name == "job"
+    await boss.remove("job")
+    with pytest.raises(InvalidTicket, match="revoked"):
+        await team.start("job", folder=None, join=ticket)
+
+
+@simulated
 async def test_the_removal_of_a_name_hits_a_run_that_was_only_cut_off(team):
     boss = await team.start("boss", create=True)
     job = await team.start("job", folder=None, join=await boss.invite("job", uses=9))

@@ -90,6 +90,12 @@ class Crashes:
             lambda: self.after_handler(message_id, _exit_of_a_task() or asyncio.CancelledError())
         )
 
+    def after_failure_at_stop(self, message_id: str) -> None:
+        """Count a letter that comes again. Its handler may have caused the stop, and would do so at every start."""
+        self.counts[message_id] = self.counts.get(message_id, 0) + (message_id not in self.running)
+        self.running.discard(message_id)
+        self._save()
+
     def take_back(self, message_ids: set[str]) -> None:
         """Undo `before_handler` for letters that are not handled yet."""
         for message_id in message_ids & self.running:

@@ -283,6 +283,7 @@ class Inbox:
                 logger.exception("The handler of %.300r failed", message)
                 if not self._cannot_wait(sender) and await self._gate.postpones():
                     self._warn("This member was stopping when its handler failed, so %.300r will come again", message)
+                    self._crashes.after_failure_at_stop(message.id)
                     raise asyncio.CancelledError from None
             self._counts["received"] += 1
             self.on_success(sender)
@@ -317,7 +318,7 @@ class Inbox:
         if message.id not in self._named:
             self._named.add(message.id)
             logger.error(
-                "The handler of %.500r has ended the process %d times, so the message is skipped. "
+                "%.500r is skipped, because the process has ended %d times under its handler. "
                 "To try it again, stop this member and delete mail/%s in its folder",
                 message,
                 MAX_CRASHES,

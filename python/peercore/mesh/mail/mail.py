@@ -136,7 +136,7 @@ class Mail(Protocol):
         await self.inbox.close(0.0 if self.node._gate.is_closed else _STOP_TIMEOUT_S)
 
     def _handlers(self) -> Handlers:
-        return Handlers(_STOP_TIMEOUT_S, self.inbox.running)
+        return Handlers("handlers of messages", _STOP_TIMEOUT_S, self.inbox.running)
 
     async def __aenter__(self: _Self) -> _Self:
         if self.running:

@@ -98,7 +98,12 @@ class Replicas(Protocol):
     def handlers(self) -> Handlers:
         """Return the handlers of changes, for a mesh that stops."""
         replicas, tasks = self._by_tag.values(), self._shared.handler_tasks
-        return Handlers(_GRACE_S, tasks.others, lambda: any(each.state.is_handler_due() for each in replicas))
+        return Handlers(
+            "handlers of on_change",
+            _GRACE_S,
+            tasks.others,
+            lambda: any(each.state.is_handler_due() for each in replicas),
+        )
 
     async def hold(self, definition: Definition) -> Replica:
         """Return the copy of a space, which may be new. Raises OSError, or ValueError if there are too many."""

@@ -56,7 +56,7 @@ class Hooks:
 
     def handlers(self) -> Handlers:
         """Return the running hooks, for a mesh that stops."""
-        return Handlers(GRACE_S, lambda: self._tasks - self._held_up, least_s=GRACE_S)
+        return Handlers("hooks", GRACE_S, lambda: self._tasks - self._held_up, least_s=GRACE_S)
 
     def cancel(self) -> None:
         """End the hooks. They stay due."""

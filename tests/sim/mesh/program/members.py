@@ -107,7 +107,8 @@ class Members(Subject):
 
     async def _react(self, app: App, member: Member) -> None:
         """Only some changes get a script, since a script may itself change a member."""
-        if self._reactions_due and not app.is_killed and app.dice.random() < (0.1 if member.presence else 0.5):
+        is_alive = app.started_at < now() and not app.is_killed
+        if self._reactions_due and is_alive and app.dice.random() < (0.1 if member.presence else 0.5):
             self._reactions_due -= 1
             change = Operation(step := Step(app), f"change of {member.name}", Script.draw(step))
             with change.recording(), app.running(change, "on_member") as run:
