@@ -38,32 +38,32 @@ def main() -> int:
     ):
         parser.add_argument(flag, nargs="+", choices=kinds, default=(), metavar="KIND", help=f"{meaning}: %(choices)s")
     parser.add_argument(
-        "--counts", action="store_true", help="show the cases of each rule, and the uses of each method"
+        "--counts", action="store_true", help="count the cases of rules, the uses of methods, and the faults"
     )
     parser.add_argument("--fail-fast", action="store_true", help="end after the first run that fails")
     options = parser.parse_args()
 
     seeds = itertools.chain(options.seeds or (() if options.seconds else FIXED_SEEDS), fresh_seeds(options.seconds))
     failed, runs, seconds, faults = [], 0, 0.0, 0
-    judged, used = Counter[str](), Counter(dict.fromkeys(surface.names(), 0))
+    judged, struck, used = Counter[str](), Counter[str](), Counter(dict.fromkeys(surface.names(), 0))
     for outcome in run_all((Plan.draw(seed, options.only, options.without) for seed in seeds), options.jobs):
         show(outcome, options.events)
         failed += [outcome.plan.seed] if outcome.problems else []
         runs, seconds, faults = runs + 1, seconds + outcome.seconds, faults + len(outcome.faults)
         judged.update(outcome.judged)
         used.update(outcome.used)
+        struck.update(outcome.struck)
         if failed and options.fail_fast:
             break
     if options.counts:
-        print(*(f"{count:8} {name}" for name, count in sorted({**judged, **used}.items())), sep="\n")
+        print(*(f"{count:8} {name}" for name, count in sorted({**judged, **used, **struck}.items())), sep="\n")
     if options.seconds:
         print(f"{runs} runs with {faults} faults in {seconds / 3600:.1f} simulated hours.")
     if failed:
         print("Failed seeds:", *failed)
     elif not (options.seeds or options.seconds or options.only or options.without):
-        print(
-            *(found := gaps(judged, used)) or [f"{len(judged)} rules have judged {judged.total():,} cases."], sep="\n"
-        )
+        found = gaps(judged, used, struck)
+        print(*found or [f"{len(judged)} rules have judged {judged.total():,} cases."], sep="\n")
         return bool(found)
     return bool(failed)
 

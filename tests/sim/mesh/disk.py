@@ -133,7 +133,7 @@ class _Thread:
 
 def install() -> None:
     """Route this process's use of files through the disk of whichever simulated process runs."""
-    connect = sqlite3.connect
+    connect, pwrite = sqlite3.connect, os.pwrite
 
     def connect_and_note(path: Any, **options: Any) -> sqlite3.Connection:
         connection = connect(path, **options)
@@ -143,13 +143,23 @@ def install() -> None:
 
     def note_sync(descriptor: int) -> None:
         if (path := Path(f"/proc/self/fd/{descriptor}")).is_file():
+            _check_room(path.stat().st_size > 0)  # only new files are synced, and get their room then
             running_loop().life.disk._synced[path.stat().st_ino] = path.read_bytes()
+
+    def write_at(descriptor: int, data: bytes, offset: int) -> int:
+        _check_room(offset + len(data) > os.fstat(descriptor).st_size)
+        return pwrite(descriptor, data, offset)
 
     def usage(path: object) -> SimpleNamespace:
         return SimpleNamespace(total=_SIZE, free=0 if running_loop().life.disk.is_full else _SIZE)
 
     database.SerialThread, sqlite3.connect, shutil.disk_usage = _Thread, connect_and_note, usage
-    os.fsync = os.fdatasync = note_sync
+    os.fsync, os.fdatasync, os.pwrite = note_sync, note_sync, write_at
+
+
+def _check_room(is_needed: bool) -> None:
+    if is_needed and running_loop().life.disk.is_full:
+        raise OSError(errno.ENOSPC, "the disk is full")
 
 
 _sqlite = ctypes.CDLL(_sqlite3.__file__)

@@ -1,4 +1,4 @@
-"""What some runs have left untried: methods and options that no program used, and rules that had no case."""
+"""What some runs have left untried: unused methods and options, rules without a case, and faults that never came."""
 
 from __future__ import annotations
 
@@ -7,8 +7,11 @@ from collections import Counter
 from pathlib import Path
 
 from tests.sim.mesh import surface
+from tests.sim.mesh.plan import FAULTS
+from tests.sim.mesh.program.subjects import SUBJECTS
 
 PROMISES = Path(__file__).parent / "judge/promises.md"
+MOMENTS = [name for subject in SUBJECTS.values() for name in subject.moments]
 
 
 def rules() -> list[str]:
@@ -17,8 +20,8 @@ def rules() -> list[str]:
     return re.findall(r"[a-z-]+", " ".join(first_cells))
 
 
-def gaps(judged: Counter[str], used: Counter[str]) -> list[str]:
-    """Compare the runs' counts with the table of promises, and with the public surface."""
+def gaps(judged: Counter[str], used: Counter[str], struck: Counter[str]) -> list[str]:
+    """Compare the runs' counts with the table of promises, the public surface, and the kinds of faults."""
     listed, names = rules(), surface.names()
     wanted = [name for name in names if surface.LEFT_OUT.keys().isdisjoint((name, name.partition("(")[0]))]
     return [
@@ -26,4 +29,6 @@ def gaps(judged: Counter[str], used: Counter[str]) -> list[str]:
         *(f"The rule {rule} is missing in {PROMISES.name}." for rule in judged if rule not in listed),
         *(f"No program has used {name}." for name in wanted if not used[name]),
         *(f"{name} need not be in LEFT_OUT." for name in surface.LEFT_OUT if used[name] or name not in names),
+        *(f"No fault of the kind {kind} has come." for kind in FAULTS if not struck[kind]),
+        *(f"No fault has come at the moment {moment!r}." for moment in MOMENTS if not struck[moment]),
     ]

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import faulthandler
 import gc
 import itertools
 import multiprocessing
 import os
+import resource
+import signal
 import sys
 from collections.abc import Iterable, Iterator
 from multiprocessing.connection import Connection, wait
@@ -14,6 +17,7 @@ from tests.sim.mesh.plan import Plan
 from tests.sim.mesh.simulation import Outcome, Simulation
 
 _PROBLEMS_SHOWN = 4
+_MAX_CPU_S = 300
 
 
 def fix_hashes() -> None:
@@ -46,6 +50,8 @@ def run_all(plans: Iterable[Plan], jobs: int) -> Iterator[Outcome]:
 
 
 def _run(plan: Plan, sender: Connection) -> None:
+    faulthandler.register(signal.SIGXCPU, chain=True)  # so that a busy loop shows its place
+    resource.setrlimit(resource.RLIMIT_CPU, (_MAX_CPU_S, resource.getrlimit(resource.RLIMIT_CPU)[1]))
     sender.send(Simulation(plan).run())
 
 

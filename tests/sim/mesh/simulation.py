@@ -44,6 +44,7 @@ class Outcome:
     """What is known after a run. seconds: simulated ones. events: the last of them.
 
     judged: the number of cases of each rule. used: how often the program has used each public method and option.
+    struck: as in `Program`.
     """
 
     plan: Plan
@@ -56,6 +57,7 @@ class Outcome:
     events: tuple[str, ...] = ()
     judged: Counter[str] = field(default_factory=Counter)
     used: Counter[str] = field(default_factory=Counter)
+    struck: Counter[str] = field(default_factory=Counter)
 
 
 class Simulation(logging.Handler):
@@ -86,8 +88,8 @@ class Simulation(logging.Handler):
                 judge.wrong(f"the run has ended early: {traceback.format_exc(limit=-8)}")
             os.chdir(home)
         figures = world.now - ORIGIN, time.process_time() - begun, len(self.program.operations)
-        story = tuple(map(str, self.program.faults)), tuple(world.events)
-        return Outcome(self._plan, judge.problems, world.digest(), *figures, *story, judge.judged, self._used)
+        story, struck = (tuple(map(str, self.program.faults)), tuple(world.events)), self.program.struck
+        return Outcome(self._plan, judge.problems, world.digest(), *figures, *story, judge.judged, self._used, struck)
 
     async def _direct(self, root: Path) -> None:
         plan = self._plan

@@ -22,7 +22,9 @@ _CLASSES = {"Mesh": Mesh, "Items": Items} | {
 }
 _IN_A_MESH = {"Groups": MeshGroups, "Topics": MeshTopics}
 
+_NODE_OPTIONS = "Mesh(**options)"
 _REASONS = {
+    "They belong to the node and its tests, and the judge's times rest on their defaults.": (_NODE_OPTIONS,),
     "The SDKs of MCP and A2A need threads, and their own clocks and randomness.": (
         *("Mesh.mcp_transport", "Mesh.a2a_card", "Mesh.a2a_factory", "Mesh.register_agent(roots=)"),
     ),
@@ -56,7 +58,7 @@ def _defaults(method: Any) -> dict[str, Any]:
 
 def names() -> list[str]:
     """Return the whole surface, as in ``Mesh.call`` and ``Mesh.call(timeout=)``."""
-    return [
+    return [_NODE_OPTIONS] + [
         name
         for title, *_, method in _methods()
         for name in (title, *(f"{title}({each}=)" for each in _defaults(method)))

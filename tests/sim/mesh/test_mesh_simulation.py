@@ -11,7 +11,7 @@ import pytest
 
 from tests.sim.mesh import surface
 from tests.sim.mesh.breaks import BREAKS, PACKAGE
-from tests.sim.mesh.gaps import PROMISES, gaps, rules
+from tests.sim.mesh.gaps import MOMENTS, PROMISES, gaps, rules
 from tests.sim.mesh.plan import FAULTS, FIXED_SEEDS, WORK, Plan
 
 ROOT = Path(__file__).parents[3]
@@ -45,12 +45,17 @@ def test_the_fixed_seeds_have_every_kind_of_work_and_of_fault():
     assert any(not plan.faults for plan in plans)
 
 
-def test_a_gap_in_the_work_or_the_rules_is_reported():
+def test_a_gap_in_the_work_the_rules_or_the_faults_is_reported():
     used = Counter(name for name in surface.names() if name not in surface.LEFT_OUT)
-    judged = Counter(rules())
-    assert gaps(judged, used) == []
-    del judged["call-once"], used["Mesh.call(timeout=)"]
-    assert gaps(judged, used) == ["The rule call-once has had no case.", "No program has used Mesh.call(timeout=)."]
+    judged, struck = Counter(rules()), Counter([*FAULTS, *MOMENTS])
+    assert gaps(judged, used, struck) == []
+    del judged["call-once"], used["Mesh.call(timeout=)"], struck["kill"], struck["agent"]
+    assert gaps(judged, used, struck) == [
+        "The rule call-once has had no case.",
+        "No program has used Mesh.call(timeout=).",
+        "No fault of the kind kill has come.",
+        "No fault has come at the moment 'agent'.",
+    ]
 
 
 def test_the_table_of_promises_names_tests_that_exist():

@@ -73,6 +73,7 @@ class Trouble:
         else:
             (stack := ExitStack()).enter_context(self._state(kind, host))
             rest = _close_after(seconds, stack)
+        self._program.struck[kind] += 1
         self._lasting.append(self._program.spawn(rest))
 
     def _state(self, kind: str, host: Host) -> AbstractContextManager[None]:

@@ -6,7 +6,7 @@ import itertools
 import math
 from collections.abc import Iterator
 
-from tests.sim.mesh.judge.faults import APART, DOWN, REFUSE, STEP, STILL, between, hits, recovered_at
+from tests.sim.mesh.judge.faults import APART, DOWN, STEP, STILL, between, hits, may_seem_dead, recovered_at
 from tests.sim.mesh.judge.jobs import ROLL_CALL_S, TIMES_OUT, TRAVEL_S, Attempt, Job, Jobs
 from tests.sim.mesh.judge.judge import Finding
 from tests.sim.mesh.judge.records import CANCELLED, KILLED, Run, now
@@ -115,9 +115,8 @@ class AttemptRules:
         app, since, until = attempt.run.app, attempt.run.begun, self._stored_by(attempt)
         for owner in self._jobs.owners(attempt.job, since, until):
             faults = between(owner.host, app.host, since, until, APART)
-            is_long = sum(each.ended - each.begun for each in faults) > _SURVIVED_S
             is_at_a_start = faults and hits(owner.host, DOWN, since - ROLL_CALL_S, until)
-            if is_long or is_at_a_start or any(each.kind == REFUSE for each in faults):
+            if is_at_a_start or may_seem_dead(owner.host, app.host, since, until, APART, _SURVIVED_S):
                 return True
             if owner.removed_at < until:
                 return True

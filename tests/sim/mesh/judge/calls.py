@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from peercore.errors import RpcError
-from tests.sim.mesh.judge.faults import APART, KILL, REFUSE, STILL, STOP, between, hits
+from tests.sim.mesh.judge.faults import APART, KILL, STILL, STOP, UNREACHABLE, between, hits, may_seem_dead
 from tests.sim.mesh.judge.judge import Finding, Rules, meets_own_stop
 from tests.sim.mesh.judge.records import CANCELLED, KILLED, RAISED, Operation, Run, Script, text_of
 
@@ -165,7 +165,6 @@ class CallRules(Rules):
         """Judge the failure of a call that has reached its agent."""
         app, offer = run.app, self._offer_at(run.app, call.agent, run.begun)
         faults = between(call.app.host, app.host, call.begun, call.ended, APART)
-        silence = sum(min(each.ended, call.ended) - each.begun for each in faults)
         if app.removed_at < call.ended or (app.is_killed and app.ended_at < call.ended):
             return
         if call.has_timed_out:
@@ -176,7 +175,7 @@ class CallRules(Rules):
             end = min(app.stopping_at + grace, offer.until + _DEFAULT_GRACE_S) if offer else leaves_at
             if not faults:  # a stream lasts until its last item has arrived
                 yield "call-grace", run.ended > end - (_TRAVEL_S if call.is_stream else 0.01), call
-        elif silence < _SURVIVED_S and not any(each.kind == REFUSE for each in faults):
+        elif not may_seem_dead(call.app.host, app.host, run.begun, call.ended, UNREACHABLE, _SURVIVED_S):
             yield "call-succeeds", False, call
 
     def _judge_refusal(self, call: Call) -> Iterator[Finding]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import math
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager
@@ -22,9 +23,11 @@ FULL_DISK, SLOW_DISK, STEP, SPLIT = "full-disk", "slow-disk", "step", "split"
 DOWN = JOIN, STOP, KILL, POWER
 """Each lasts from the beginning of a life's end until the next life has started."""
 STILL = FREEZE, SUSPEND
-APART = *STILL, CUT, PARTITION, ONE_WAY, REFUSE, SLOW_LINE, LOSSY_LINE, MOVE, SPLIT
+UNREACHABLE = *STILL, CUT, PARTITION, ONE_WAY, REFUSE, MOVE, SPLIT
+APART = *UNREACHABLE, SLOW_LINE, LOSSY_LINE
 """These keep running members from each other. A reset does not, since a link resumes on its next connection."""
 
+DISK_RETRY_S = 12.0
 _NEWS_S = 3.0
 """Until all have heard that a member has started, or that it lives after a short silence."""
 _UNNOTICED_S, _RETRY_S = 2.0, 20.0
@@ -87,6 +90,27 @@ def between(one: Host, other: Host, since: float, until: float, kinds: Collectio
         and (each.others is None or far in each.others)
         and (one is not other or each.kind in DOWN + STILL)
     ]
+
+
+def may_seem_dead(
+    one: Host, other: Host, since: float, until: float, kinds: Collection[str], survived_s: float
+) -> bool:
+    """Return whether two hosts that were in touch at `since` can have given each other up until then.
+
+    That takes a refusal, or faults of these kinds for longer than they survive. Overlapping ones count once.
+    """
+    faults = [each for each in between(one, other, since, until, kinds) if since - _NEWS_S <= each.ended]
+    silence = counted_until = 0.0
+    for fault in sorted(faults, key=lambda each: each.begun):
+        begun, counted_until = max(fault.begun, counted_until), max(min(fault.ended, until), counted_until)
+        silence += max(counted_until - begun, 0)
+    return silence > survived_s or any(each.kind == REFUSE for each in faults)
+
+
+def restarts_with_a_wrong_clock(host: Host, since: float = 0.0) -> bool:
+    """Return whether a step can have counted as time, which only one between two lives does."""
+    restarts = ((old, new) for old, new in itertools.pairwise(host.lives) if since < new.started_at)
+    return any(hits(host, [STEP], old.ended_at - DISK_RETRY_S, new.started_at) for old, new in restarts)
 
 
 def _needs_a_retry(fault: Fault, far: Host) -> bool:

@@ -45,7 +45,7 @@ class Message(Operation):
         return [run for run in self.runs if run.app.peer_id == peer]
 
     def is_handled_by(self, peer: str) -> bool:
-        return any(run.outcome in (RETURNED, RAISED) for run in self.runs_at(peer))
+        return any(run.outcome in (RETURNED, RAISED) and not was_postponed(run) for run in self.runs_at(peer))
 
     def may_fail_for(self, peer: str, until: float) -> bool:
         return (

@@ -79,7 +79,7 @@ class MailRules(Rules):
         is_removed = any(app.mesh.members.is_removed(each) for app in present for each in ends)
         if is_removed or message.to.host.folder:
             return is_removed
-        has_stepped = any(fault.kind == STEP for fault in self.program.faults)
+        has_stepped = any(hits(host, [STEP], 0, now()) for host in (message.app.host, *self.post.hubs()))
         return message.ended + 2 * self.post.expiry_s < now() and not has_stepped  # a hub counts from its own copy
 
     def in_hindsight(self) -> Iterator[Finding]:

@@ -6,7 +6,7 @@ import math
 from collections import defaultdict
 from typing import TYPE_CHECKING
 
-from tests.sim.mesh.judge.faults import FULL_DISK, RESTORE, SLOW_DISK, STEP, between, hits
+from tests.sim.mesh.judge.faults import FULL_DISK, RESTORE, SLOW_DISK, between, hits, restarts_with_a_wrong_clock
 from tests.sim.mesh.judge.judge import was_postponed
 from tests.sim.mesh.judge.records import KILLED, RAISED, RETURNED, Operation, Run, Script
 
@@ -24,10 +24,11 @@ _ENVELOPE_BYTES = 3000
 
 
 def _has_handled(run: Run) -> bool:
-    """Without a grace period, a member that stops takes mail as usual for as long as its tasks run."""
-    if run.outcome == RAISED and was_postponed(run):
-        return run.app.host.seat.grace is None and "tasks" in run.app.program.subjects
-    return run.outcome in (RETURNED, RAISED)
+    return run.outcome in (RETURNED, RAISED) and not was_postponed(run)
+
+
+def _counts_as_crash(run: Run) -> bool:
+    return run.outcome == KILLED or (run.outcome == RAISED and was_postponed(run))
 
 
 class Message(Operation):
@@ -127,13 +128,13 @@ class Post:
 
     def may_be_skipped(self, message: Message) -> bool:
         """Return whether it has crashed often enough, and not only beside a message that kills."""
-        crashes = [self.killers.get(run.app, message) for run in message.runs if run.outcome == KILLED]
+        crashes = [self.killers.get(run.app, message) for run in message.runs if _counts_as_crash(run)]
         return len(crashes) >= MAX_CRASHES and crashes[-1] is message
 
     def runs_one_alone(self, app: App, since: float, until: float) -> bool:
         """Return whether a message that has met two crashes may have held up a life's other mail."""
         for each in self.by_host[app.host]:
-            crashes = [run.ended for run in each.runs if run.outcome == KILLED]
+            crashes = [run.ended for run in each.runs if _counts_as_crash(run)]
             if len(crashes) > 1 and crashes[1] < until and since < each.runs[-1].ended:
                 return True
         return False
@@ -142,7 +143,9 @@ class Post:
         """Return whether a removal or its age may have ended a message."""
         if message.removed_at < at or message.to.host.folder:
             return message.removed_at < at
-        has_stepped = any(hits(host, [STEP], message.begun, at) for host in (message.app.host, *message.hubs))
+        has_stepped = any(
+            restarts_with_a_wrong_clock(host, message.begun) for host in (message.app.host, *message.hubs)
+        )
         return has_stepped or message.begun + self.expiry_s < at
 
     def is_undone(self, message: Message) -> bool:

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING, NamedTuple
 
 from peercore.spaces import Event
-from tests.sim.mesh.judge.faults import RESTORE, hits
+from tests.sim.mesh.judge.faults import RESTORE, hits, restarts_with_a_wrong_clock
 from tests.sim.mesh.judge.judge import Finding
 from tests.sim.mesh.judge.records import now
 from tests.sim.mesh.judge.space_records import DISK_WAITS, Append, Copy, Room, Use
@@ -61,7 +61,7 @@ def judge_history(copy: Copy, history: dict[Append, Event]) -> Iterator[Finding]
     if forks or listed:
         yield "event-forks", forks == set(map(frozenset, listed)), copy, forks, listed
     last = next((each for each in reversed(copy.uses["open"]) if each.keep is not None), None)
-    if last and last.is_on_disk and last.keep < math.inf and not copy.has_restarted_with_a_wrong_clock():
+    if last and last.is_on_disk and last.keep < math.inf and not restarts_with_a_wrong_clock(copy.app.host):
         round_begun = now() - last.keep / 4 - 1
         if max(last.ended, copy.opened_at) < round_begun and not hits(
             copy.app.host, DISK_WAITS, round_begun - 3, now()

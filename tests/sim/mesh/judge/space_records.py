@@ -8,14 +8,22 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 
 from peercore.spaces import Event, Space
-from tests.sim.mesh.judge.faults import FULL_DISK, RESTORE, SLOW_DISK, STEP, STILL, STOP, hits
+from tests.sim.mesh.judge.faults import (
+    DISK_RETRY_S,
+    FULL_DISK,
+    RESTORE,
+    SLOW_DISK,
+    STILL,
+    STOP,
+    hits,
+    restarts_with_a_wrong_clock,
+)
 from tests.sim.mesh.judge.records import Operation, Script, now
 
 if TYPE_CHECKING:
     from tests.sim.mesh.program.app import App, Step
 
 DISK_WAITS = FULL_DISK, SLOW_DISK, *STILL
-DISK_RETRY_S = 12.0
 """Within it, a member tries again what its disk has refused."""
 _SAVE_S = 0.3
 
@@ -90,15 +98,10 @@ class Copy:
         until, in_force_until = 0.0, now()
         for opening in reversed(self.uses["open"]):
             if opening.keep is not None:
-                is_early = opening.keep < math.inf and self.has_restarted_with_a_wrong_clock()
+                is_early = opening.keep < math.inf and restarts_with_a_wrong_clock(self.app.host)
                 until = max(until, in_force_until - (0 if is_early else opening.keep))
                 in_force_until = opening.ended if opening.is_on_disk else in_force_until
         return until
-
-    def has_restarted_with_a_wrong_clock(self) -> bool:
-        host = self.app.host
-        restarts = zip(host.lives, host.lives[1:], strict=False)
-        return any(hits(host, [STEP], old.ended_at - DISK_RETRY_S, new.started_at) for old, new in restarts)
 
     def _left_on_disk(self) -> dict[Entry, float]:
         restores = [each for each in self.app.host.faults if each.kind == RESTORE and each.ended < math.inf]

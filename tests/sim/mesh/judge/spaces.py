@@ -10,11 +10,11 @@ from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING
 
 from peercore.errors import NotPermitted
-from tests.sim.mesh.judge.faults import between, hits
+from tests.sim.mesh.judge.faults import DISK_RETRY_S, between, hits
 from tests.sim.mesh.judge.judge import Finding, Rules, is_of_a_full_disk, is_own_doing
 from tests.sim.mesh.judge.records import now
 from tests.sim.mesh.judge.space_events import Reading, history_of, judge_appends, judge_history
-from tests.sim.mesh.judge.space_records import DISK_RETRY_S, DISK_WAITS, Append, Copy, Entry, Room, Use, Write
+from tests.sim.mesh.judge.space_records import DISK_WAITS, Append, Copy, Entry, Room, Use, Write
 from tests.sim.mesh.judge.space_state import Watcher, content_of, differences, judge_values, received_by
 
 if TYPE_CHECKING:

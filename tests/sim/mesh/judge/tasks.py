@@ -66,7 +66,8 @@ class TaskRules(Rules):
         for job in self.jobs:
             if job.outcomes and job.kind != "Errand" and not self.jobs.losses(job) and self.deadlines.heirs_of(job):
                 since = max((each.begun for each in job.repeats if each.seen), default=0)
-                has_run = any(each.begun > since and each.outcome in (RETURNED, RAISED) for each in job.hooks)
+                ended = (each for each in job.hooks if each.outcome in (RETURNED, RAISED) and not was_postponed(each))
+                has_run = any(each.begun > since for each in ended)
                 yield "hook-runs", has_run or self._is_hook_given_up(job), job
         for app in present:
             stats = app.mesh.tasks.get_stats()

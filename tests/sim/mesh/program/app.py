@@ -111,6 +111,7 @@ class App:
     def moment(self, name: str) -> None:
         """Let a fault strike that is aimed at such a moment."""
         if self.is_running and (strike := self.program.aims.pop(name, None)):
+            self.program.struck[name] += 1
             strike(self.host)
         self.check_alive()
 

@@ -27,7 +27,8 @@ if TYPE_CHECKING:
 class Program:
     """hosts: all that there ever were. latest: the last life of each peer id. done: the pieces of work, by kind.
 
-    aims: by moment, the fault that waits for it. receiver: the absent host to which work should go at present.
+    aims: by moment, the fault that waits for it. struck: the faults that have come, by kind and by moment.
+    receiver: the absent host to which work should go at present.
     """
 
     def __init__(self, plan: Plan, world: World, judge: Judge, root: Path) -> None:
@@ -37,6 +38,7 @@ class Program:
         self.latest: dict[str, App] = {}
         self.operations: dict[str, Operation] = {}
         self.done: Counter[str] = Counter()
+        self.struck: Counter[str] = Counter()
         self.aims: dict[str, Callable[[Host], None]] = {}
         self.receiver: Host | None = None
         self._tasks: set[asyncio.Task[None]] = set()
