@@ -449,5 +449,6 @@ class Server(Protocol):
                     self.drop(link)
                 # A cancellation may overtake a large call, which then is no longer new.
                 elif caller and kind == CANCEL and not caller.is_new(number):
-                    if (task := caller.calls.get(number)) and task not in self.gate.stoppers:
+                    task = caller.calls.get(number)
+                    if task and task not in self.gate.stoppers:
                         task.cancel()
