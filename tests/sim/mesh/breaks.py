@@ -42,6 +42,15 @@ BREAKS = {
     "a-call-that-may-have-run-is-repeated": Break(
         "agents/balancer.py", "except Refused as", "except Refused.__base__ as", ("calls", "kill")
     ),
+    "a-new-link-leaves-the-deadline": Break(
+        "agents/server.py",
+        "caller.deadline.cancel()\n            if up:",
+        "pass\n            if up:",
+        ("calls", "reset"),
+    ),
+    "a-failure-at-a-stop-is-handled": Break(
+        "node/gate.py", "if self._stage is Stage.OPEN or", "if not self.is_closed or", ("mail", "stop")
+    ),
     "calls-carry-no-depth": Break("agents/server.py", "depth = read_depth(stated)", "depth = 0", ("calls",)),
     "a-stop-waits-for-no-handler": Break(
         "mesh/mesh.py", "await self._gate.finish(kinds, deadline)", "pass", ("calls", "stop")
@@ -112,6 +121,9 @@ BREAKS = {
         "mesh/spaces/space.py", "self._spaces.names_of(await self._replica.sync())", "[]", ("spaces",)
     ),
     "spaces-compare-no-digests": Break("mesh/spaces/exchange.py", "if own != other:", "if False:", ("spaces",)),
+    "a-failed-save-is-forgotten": Break(
+        "mesh/spaces/state/storage.py", "(self._unsaved | self._store", "({} | self._store", ("spaces", "kill")
+    ),
     "consumers-forget-their-place": Break("mesh/spaces/event_reader.py", "AND acked < ?3", "AND 0", ("spaces",)),
     "every-job-runs-twice": Break(
         "mesh/tasks/submitter.py", 'elif status == "done" or', 'elif (status == "done" and key[2] > 1) or', ("tasks",)
@@ -119,6 +131,7 @@ BREAKS = {
     "priorities-are-reversed": Break(
         "mesh/tasks/backlog.py", " job.spec.priority,", " -job.spec.priority,", ("tasks",)
     ),
+    "equal-needs-count-once": Break("mesh/tasks/room.py", "need * count", "need", ("tasks",)),
     "after-is-ignored": Break(
         "mesh/tasks/tasks.py", "inputs = () if after == () else", "inputs = () if True else", ("tasks",)
     ),

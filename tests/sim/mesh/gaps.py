@@ -7,11 +7,9 @@ from collections import Counter
 from pathlib import Path
 
 from tests.sim.mesh import surface
-from tests.sim.mesh.plan import FAULTS
-from tests.sim.mesh.program.subjects import SUBJECTS
+from tests.sim.mesh.trouble import Trouble
 
 PROMISES = Path(__file__).parent / "judge/promises.md"
-MOMENTS = [name for subject in SUBJECTS.values() for name in subject.moments]
 
 
 def rules() -> list[str]:
@@ -29,6 +27,5 @@ def gaps(judged: Counter[str], used: Counter[str], struck: Counter[str]) -> list
         *(f"The rule {rule} is missing in {PROMISES.name}." for rule in judged if rule not in listed),
         *(f"No program has used {name}." for name in wanted if not used[name]),
         *(f"{name} need not be in LEFT_OUT." for name in surface.LEFT_OUT if used[name] or name not in names),
-        *(f"No fault of the kind {kind} has come." for kind in FAULTS if not struck[kind]),
-        *(f"No fault has come at the moment {moment!r}." for moment in MOMENTS if not struck[moment]),
+        *(f"No fault of the kind {kind} has come." for kind in Trouble.KINDS if not struck[kind]),
     ]

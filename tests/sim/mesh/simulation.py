@@ -20,12 +20,13 @@ from types import SimpleNamespace
 
 from peercore.mesh.tasks import wire as task_wire
 from tests.sim.mesh import disk, surface
-from tests.sim.mesh.judge.faults import APART, DOWN, recovered_at
+from tests.sim.mesh.judge.faults import APART, DOWN, STOP, recovered_at
 from tests.sim.mesh.judge.judge import Finding, Judge
 from tests.sim.mesh.judge.records import Provoked, Script, now
 from tests.sim.mesh.judge.tasks import HOOK_GRACE_S
 from tests.sim.mesh.plan import WORK, Plan
 from tests.sim.mesh.program.app import App, Step
+from tests.sim.mesh.program.drills import cast
 from tests.sim.mesh.program.program import Program
 from tests.sim.mesh.trouble import Trouble
 from tests.sim.mesh.world import ORIGIN, World
@@ -103,6 +104,8 @@ class Simulation(logging.Handler):
         for subject in program.subjects.values() if plan.faults else ():
             await subject.drill()
             await self._recover()
+        if plan.faults:
+            await self._stop_under_failing_code()
         working = program.spawn(program.keep_working())
         await asyncio.sleep(_CALM_S)
         await trouble.bring(_TROUBLE_S)
@@ -119,6 +122,15 @@ class Simulation(logging.Handler):
         for subject in program.subjects.values():
             self._judge.take(subject.rules.in_hindsight())
         gc.collect()  # which reports the exceptions that nobody has retrieved
+
+    async def _stop_under_failing_code(self) -> None:
+        """Restart a member whose code of each subject raises half a second into the stop."""
+        app, sender, *_ = cast(self.program.members)
+        for subject in self.program.subjects.values():
+            sender.spawn(subject.occupy(Step(sender), app, Script(1.5, raises=True)))
+        await asyncio.sleep(1)
+        app.host.end(STOP)
+        await self._recover()
 
     async def _stop_all(self) -> None:
         """Stop the members under code that outlasts every period. The one that has set it off stops last."""

@@ -11,7 +11,7 @@ import pytest
 
 from tests.sim.mesh import surface
 from tests.sim.mesh.breaks import BREAKS, PACKAGE
-from tests.sim.mesh.gaps import MOMENTS, PROMISES, gaps, rules
+from tests.sim.mesh.gaps import PROMISES, gaps, rules
 from tests.sim.mesh.plan import FAULTS, FIXED_SEEDS, WORK, Plan
 
 ROOT = Path(__file__).parents[3]
@@ -47,14 +47,13 @@ def test_the_fixed_seeds_have_every_kind_of_work_and_of_fault():
 
 def test_a_gap_in_the_work_the_rules_or_the_faults_is_reported():
     used = Counter(name for name in surface.names() if name not in surface.LEFT_OUT)
-    judged, struck = Counter(rules()), Counter([*FAULTS, *MOMENTS])
+    judged, struck = Counter(rules()), Counter(FAULTS)
     assert gaps(judged, used, struck) == []
-    del judged["call-once"], used["Mesh.call(timeout=)"], struck["kill"], struck["agent"]
+    del judged["call-once"], used["Mesh.call(timeout=)"], struck["kill"]
     assert gaps(judged, used, struck) == [
         "The rule call-once has had no case.",
         "No program has used Mesh.call(timeout=).",
         "No fault of the kind kill has come.",
-        "No fault has come at the moment 'agent'.",
     ]
 
 

@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 from tests.sim.mesh.judge import faults as kinds
@@ -46,8 +47,8 @@ class Trouble:
         while plan.faults and now() + (pause := dice.expovariate(1 / plan.fault_every_s)) < end:
             await asyncio.sleep(pause)
             (kind,) = dice.choices([*plan.faults], weights)
-            if kind in self._AIMED and self._moments and dice.random() < 0.7:
-                self._aim(kind)
+            if kind in self._AIMED and (moments := self._free_moments()) and dice.random() < 0.7:
+                self._program.aims[dice.choice(moments)] = partial(self._strike, kind)
             else:
                 self._strike(kind, dice.choice(self._program.team()))
         await asyncio.sleep(end - now())
@@ -55,10 +56,11 @@ class Trouble:
         await asyncio.gather(*self._lasting)
         self._lasting.clear()
 
-    def _aim(self, kind: str) -> None:
-        aims = self._program.aims
-        free = [name for name in self._moments if name not in aims]  # a moment may never come in this run
-        aims[self._dice.choice(free or self._moments)] = lambda host: self._strike(kind, host)
+    def _free_moments(self) -> list[str]:
+        """Return those that this run's work brings about, and that have been hit least."""
+        program = self._program
+        free = [name for name in self._moments if program.moments[name] and name not in program.aims]
+        return [name for name in free if program.struck[name] == min(program.struck[each] for each in free)]
 
     def _strike(self, kind: str, host: Host) -> None:
         """Begin a fault at this instant, which may be in the middle of that host's code."""

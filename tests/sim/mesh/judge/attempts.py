@@ -108,7 +108,8 @@ class AttemptRules:
             is_unheard = self._jobs.is_hindered(attempt.job, app, run.ended, run.ended + TRAVEL_S)
             if is_unheard or not attempt.has_succeeded:
                 return True
-        return self._may_seem_dead(attempt)
+        owners = self._jobs.owners(attempt.job, run.begun, run.ended) if attempt.failure else ()
+        return any(each.is_killed and each.ended_at < stored_by for each in owners) or self._may_seem_dead(attempt)
 
     def _may_seem_dead(self, attempt: Attempt) -> bool:
         """Return whether an owner may have taken the worker for dead or removed while that had the attempt."""

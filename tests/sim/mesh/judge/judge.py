@@ -79,8 +79,8 @@ def meets_own_stop(operation: Operation) -> bool:
 
 
 def was_postponed(run: Run) -> bool:
-    """Return whether a handler's work may come again, because it has failed or was cancelled at its member's stop."""
-    return run.outcome in (RAISED, CANCELLED) and run.app.stopping_at < run.ended
+    """Return whether a handler's work stays due, because it has failed or was cancelled at its member's stop."""
+    return run.outcome in (RAISED, CANCELLED) and run.app.stop_called_at < run.ended
 
 
 def judge_period(rule: str, run: Run, default_s: float) -> Iterator[Finding]:

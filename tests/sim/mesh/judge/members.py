@@ -44,7 +44,7 @@ class View:
         about = f"{app} is told of {other}", member
         is_copy = member is not app.mesh.members.get(member.peer_id)
         yield "on-member", is_copy and not (member.is_living and member == last), *about
-        if member.is_removed:
+        if member.is_removed and app.removed_at > now():  # a removed hub may have admitted it a second time
             yield "removal-hits-no-other", other.removed_at < now() and member.status == "left", *about
         elif last and last.is_living and not member.is_living and min(app.removed_at, other.removed_at) > now():
             faults = between(app.host, other.host, now() - _SILENT_S, now())

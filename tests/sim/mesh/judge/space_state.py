@@ -77,7 +77,8 @@ class Watcher:
         self.too_old: set[Entry] = set()
         self.busy_until = 0.0
         self.is_busy = self.has_raised = self.may_skip = False
-        last_run_ended = max(copy.former.app.ended_at if copy.former else 0, copy.app.start_failed_at)
+        app = copy.app  # the life before it may have merged changes during a start that has failed
+        last_run_ended = max(app.host.lives[app.number - 1].ended_at if copy.former else 0, app.start_failed_at)
         for each in received_by(copy) if is_first else ():
             if isinstance(each, Write) and last_run_ended < each.begun:
                 self.mirror.pop((each.collection, each.collection, each.id), None)  # so it has to come as a change

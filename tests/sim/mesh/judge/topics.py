@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from tests.sim.mesh.judge.calm import Calm
-from tests.sim.mesh.judge.faults import APART, STEP, STILL, hits
+from tests.sim.mesh.judge.faults import APART, RESET, STEP, STILL, hits
 from tests.sim.mesh.judge.judge import Finding, Rules, has_counts, is_own_doing, judge_period
 from tests.sim.mesh.judge.records import CANCELLED, RAISED, Operation, Script, now
 
@@ -184,7 +184,9 @@ class TopicRules(Rules):
         # A member without a neighbour first waits for one.
         yield "topic-returns", ended - begun < _MAX_WAIT_S * (1 + publication.qos) + _TRAVEL_S, publication
         if calm.lasts(begun, ended) and ended < app.removed_at:
-            yield "topic-confirmed", publication.result is not False, publication
+            resets = (each for each in self.program.faults if each.kind == RESET)
+            is_redialling = any(begun - _TRAVEL_S < each.begun < ended for each in resets)
+            yield "topic-confirmed", publication.result is not False or is_redialling, publication
             yield "topic-returns", ended - begun < (_TRAVEL_S if publication.qos else _AT_ONCE_S), publication
 
     def _may_have(self, app: App, publication: Publication) -> bool:

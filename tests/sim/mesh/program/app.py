@@ -71,7 +71,7 @@ class App:
         self.dice = self.program.world.dice(f"{self}")
         self.name = self.peer_id = self.ended_by = ""
         self.begun_at, self.started_at, self.stopping_at, self.ended_at = now(), math.inf, math.inf, math.inf
-        self.void_at, self.start_failed_at = math.inf, 0.0
+        self.stop_called_at, self.void_at, self.start_failed_at = math.inf, math.inf, 0.0
         self.under_way: dict[Span, None] = {}
         self.log: list[tuple[float, int, str]] = []
         self._tasks: set[asyncio.Task[None]] = set()
@@ -110,6 +110,7 @@ class App:
 
     def moment(self, name: str) -> None:
         """Let a fault strike that is aimed at such a moment."""
+        self.program.moments[name] += 1
         if self.is_running and (strike := self.program.aims.pop(name, None)):
             self.program.struck[name] += 1
             strike(self.host)
@@ -180,6 +181,7 @@ class App:
 
     async def wind_up(self) -> None:
         """Stop the mesh under whatever still uses it, and then end the main program."""
+        self.stop_called_at = now()  # a few turns of the loop after `stopping_at`
         await self.mesh.stop()
         self.ended_at = min(self.ended_at, now())
         await asyncio.sleep(_LINGER_S)

@@ -10,11 +10,12 @@ from typing import Any
 from peercore.agents import caller
 from peercore.errors import RpcError
 from tests.sim.mesh.judge.calls import OWN_CODE, Call, CallRules, Offer
-from tests.sim.mesh.judge.faults import KILL
+from tests.sim.mesh.judge.faults import KILL, RESET
 from tests.sim.mesh.judge.records import Provoked, Script, now
 from tests.sim.mesh.program.app import App, Step
 from tests.sim.mesh.program.subject import Subject, Work
 
+_LONG_CALL_S = 14.0
 _ITEM_LENGTHS, _ITEM_WEIGHTS = (10, 1000, 70_000), (30, 4, 1)
 """An item above 60 kB takes another path, on which small ones overtake it."""
 
@@ -144,6 +145,16 @@ class Calls(Subject):
         if self.program.plan.faults:
             (to := step.other()).host.take_down(KILL, after_s=0.5, seconds=5)
             await self._call(Call(step, "echo", to, Script(2.0)))
+
+    @Work(1, chance=0.9, times=2)
+    async def outlast_a_reset(self, step: Step) -> None:
+        """The call runs for longer than any timer that the reset may have left behind."""
+        if self.program.plan.faults:
+            call = Call(step, "echo", step.other(), Script(_LONG_CALL_S))
+            step.app.spawn(self._call(call))
+            await asyncio.sleep(1)
+            with self.program.faults.lasting(RESET, host := step.dice.choice((step.app, call.to)).host):
+                self.program.network.reset(host.name)
 
     @Work(0.4, nests=True)
     async def register(self, step: Step) -> None:

@@ -28,7 +28,7 @@ class Program:
     """hosts: all that there ever were. latest: the last life of each peer id. done: the pieces of work, by kind.
 
     aims: by moment, the fault that waits for it. struck: the faults that have come, by kind and by moment.
-    receiver: the absent host to which work should go at present.
+    moments: how often each has passed. receiver: the absent host to which work should go at present.
     """
 
     def __init__(self, plan: Plan, world: World, judge: Judge, root: Path) -> None:
@@ -40,6 +40,7 @@ class Program:
         self.done: Counter[str] = Counter()
         self.struck: Counter[str] = Counter()
         self.aims: dict[str, Callable[[Host], None]] = {}
+        self.moments: Counter[str] = Counter()
         self.receiver: Host | None = None
         self._tasks: set[asyncio.Task[None]] = set()
         self._stories: list[asyncio.Task[None]] = []

@@ -44,7 +44,7 @@ _SMALL_LIMITS = (
 """Some seeds use these, since the real ones would take too much work to reach."""
 _CONSUMERS = Query(consumer="all"), Query("inbox", consumer="mine"), Query("outbox", KINDS[0], consumer="sent")
 _KEEPS = 3.0, 3.0, 15.0, math.inf
-_ENDINGS = "stop", "stop with a backlog", "crash after a flush", "crash after a save"
+_ENDINGS = "stop", "stop with a backlog", "crash after a flush", "crash after a save", "crash after a full disk"
 _UNOPENED_S = 15.0
 _MAX_LOAD = 22
 """Pieces of work a second, times the pairs of members that compare their copies after each."""
@@ -250,7 +250,13 @@ class Spaces(Subject):
         """Let a member end in several ways with changes that no other has, so that only its disk has them."""
         if host := self._host_without(CUT):
             with self._cut(host):
-                for ending in self.dice.sample(_ENDINGS, 3):
+                for ending in self.dice.sample(_ENDINGS, 4):
+                    if ending == "crash after a full disk" and not hits(host, [FULL_DISK], now(), now()):
+                        with self.program.faults.lasting(FULL_DISK, host):
+                            host.disk.is_full = True
+                            await self._do(host, _leave_traces)
+                            await self._do(host, SpaceUser.flush)
+                            host.disk.is_full = False
                     await self._do(host, partial(_write_and_end, ending))
                 writers = self.dice.choice(([host], self._few_and(host)))
                 await asyncio.gather(*(self._do(each, _leave_traces) for each in writers))
@@ -323,7 +329,7 @@ async def _write_and_end(ending: str, user: SpaceUser) -> None:
         write = user.write(key=key, deletes=dice.random() < 0.3)
         write.script, write.handler_host = script, app.host
     if ending.startswith("crash"):
-        await (user.flush() if ending == "crash after a flush" else asyncio.sleep(0.4))
+        await (asyncio.sleep(0.4) if ending == "crash after a save" else user.flush())
     app.check_alive()
     app.host.end(dice.choice((KILL, POWER)) if ending.startswith("crash") else STOP)
 

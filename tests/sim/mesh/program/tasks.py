@@ -111,12 +111,12 @@ class Tasks(Subject):
             if not job.outcomes and job not in followed:
                 await self._client.follow(Step(app), job)
 
-    def _serve(self, app: App, kind: str) -> None:
+    def _serve(self, app: App, kind: str, slots: int = 0) -> None:
         """An "Errand" has one slot, and a "Bill" may have an `allow` or be outdated."""
         if not self.jobs.knows(app, kind):
             return
         dice, allow = app.dice, None
-        service = Service(1 if kind == "Errand" else dice.choice((2, 4, 8)), dice.choice((0, 1, 3, 30)))
+        service = Service(1 if kind == "Errand" else slots or dice.choice((2, 4, 8)), dice.choice((0, 1, 3, 30)))
         if kind == "Bill" and dice.random() < 0.5:
             chosen = {each.name: each.peer_id for each in self.program.latest.values() if dice.random() < 0.6}
             allow = dice.choice((list(chosen), list(chosen.values()), chosen.__contains__))
@@ -245,10 +245,19 @@ class Tasks(Subject):
 
     @Work(0.4, times=2)
     async def fill_a_worker(self, step: Step) -> None:
-        worker = self._worker_of(step, "Chore")
-        gpus = step.dice.choice((0, min(worker.host.seat.gpus, 1)))
-        options = {"where": [worker.name], "needs": {"gpu": gpus}}
-        await self._client.submit_all([Job(step, "Chore", Script(5.0), **options) for _ in range(3 if gpus else 9)])
+        options = {"where": [self._worker_of(step, "Chore").name], "needs": {"gpu": 0}}
+        await self._client.submit_all([Job(step, "Chore", Script(5.0), **options) for _ in range(9)])
+
+    @Work(0.8, chance=0.9, times=1)
+    async def use_all_gpus(self, step: Step) -> None:
+        """The worker has more slots than GPUs, and the jobs come one by one."""
+        worker = max(self.program.present() or [step.app], key=lambda app: app.host.seat.gpus)
+        if worker.host.seat.gpus and worker.is_running and not worker.loop.is_frozen:
+            with worker.loop.entered():
+                self._serve(worker, "Chore", slots=8)
+            for _ in range(worker.host.seat.gpus + 2):
+                await self._client.submit(Job(step, "Chore", Script(2.0), where=[worker.name], needs={"gpu": 1}))
+                await asyncio.sleep(0.2)
 
     @Work(0.1, chance=0.12, times=1)
     async def burst(self, step: Step) -> None:
