@@ -14,8 +14,8 @@ WORK = {name: kind for subject in SUBJECTS.values() for name, kind in subject.ki
 FAULTS = [*Trouble.KINDS, *(name for subject in SUBJECTS.values() for name in subject.kinds_of_faults())]
 
 FIXED_SEEDS = (
-    *(1039, 1052, 1048, 1044, 1057, 1014, 1025, 1024, 1017, 1038, 1015, 1036, 1027, 1007),
-    *(1003, 1033, 1056, 1043, 1026, 1041, 1029, 1020),
+    *(1039, 1044, 1052, 1015, 1018, 1072, 1050, 1040, 1057, 1078, 1013, 1032, 1024),
+    *(1014, 1025, 1082, 1088, 1070, 1058, 1017, 1061, 1045, 1064, 1004, 1076, 1021),
 )
 """Those of `make sim`. They were picked from a search to give each rule several cases at little cost."""
 
