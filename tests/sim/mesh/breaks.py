@@ -51,6 +51,7 @@ BREAKS = {
     "a-failure-at-a-stop-is-handled": Break(
         "node/gate.py", "if self._stage is Stage.OPEN or", "if not self.is_closed or", ("mail", "stop")
     ),
+    "a-known-target-skips-where": Break("mesh/agents.py", "where is None and type(target)", "type(target)", ("calls",)),
     "calls-carry-no-depth": Break("agents/server.py", "depth = read_depth(stated)", "depth = 0", ("calls",)),
     "a-stop-waits-for-no-handler": Break(
         "mesh/mesh.py", "await self._gate.finish(kinds, deadline)", "pass", ("calls", "stop")
@@ -102,6 +103,9 @@ BREAKS = {
     "groups-keep-no-copies": Break(
         "groups/copies.py", "if len(self.members) <= (header.author in self.members):", "if True:", ("groups", "kill")
     ),
+    "groups-forget-an-absent-recipient": Break(
+        "groups/store.py", "min(saved.cursors.values()", "max(saved.cursors.values()", ("groups", "stop")
+    ),
     "groups-forget-their-positions": Break(
         "groups/handling.py", "if self._store is not None:", "if False:", ("groups", "kill", "stop")
     ),
@@ -123,6 +127,9 @@ BREAKS = {
     "spaces-compare-no-digests": Break("mesh/spaces/exchange.py", "if own != other:", "if False:", ("spaces",)),
     "a-failed-save-is-forgotten": Break(
         "mesh/spaces/state/storage.py", "(self._unsaved | self._store", "({} | self._store", ("spaces", "kill")
+    ),
+    "an-acknowledged-event-comes-again": Break(
+        "mesh/spaces/event_reader.py", "place_of(each) > after)", "place_of(each) >= after)", ("spaces",)
     ),
     "consumers-forget-their-place": Break("mesh/spaces/event_reader.py", "AND acked < ?3", "AND 0", ("spaces",)),
     "every-job-runs-twice": Break(

@@ -57,6 +57,12 @@ class AttemptRules:
         unseen = sum(job.is_meant_for(app) and job.begun < app.ended_at < job.final_at for app in others)
         return len(dead) + min(unseen, max(numbers, default=0) - len(numbers))
 
+    def may_have_died_unseen(self, job: Job, until: float) -> bool:
+        """Return whether a last attempt, which never began, may have been meant for a worker that has died."""
+        since = job.attempts[-1].run.ended if job.attempts else job.begun
+        workers = (app for app, kind in self._jobs.services if kind == job.kind and job.is_meant_for(app))
+        return any(app.is_killed and since < app.ended_at < until for app in workers)
+
     def beside(self, attempt: Attempt) -> list[Run]:
         """Return the other attempts that its worker has run meanwhile."""
         others = [each.run for each in self._jobs.attempts[attempt.run.app] if each is not attempt]

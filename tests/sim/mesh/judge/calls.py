@@ -58,7 +58,7 @@ class Call(Operation):
 
     @property
     def options(self) -> dict[str, Any]:
-        where = (lambda member: member.labels["gpu"]) if self.needs_gpu else None
+        where = (lambda member: member.labels.get("gpu")) if self.needs_gpu else None
         return {"timeout": self.timeout, "where": where, "prefer": self.prefer}
 
     @property
@@ -145,8 +145,8 @@ class CallRules(Rules):
 
     def _judge_run(self, call: Call, run: Run) -> Iterator[Finding]:
         host, offer = run.app.host, self._offer_at(run.app, call.agent, run.begun)
-        is_meant = host is call.to.host or run.app.name == call.name if call.to else host.seat.gpus >= call.needs_gpu
-        yield "call-target", is_meant and offer, call
+        is_meant = not call.to or host is call.to.host or run.app.name == call.name
+        yield "call-target", is_meant and host.seat.gpus >= call.needs_gpu and offer, call
         if offer and offer.allowed is not None:
             yield "call-allow", self._is_allowed(call, run.app), call
         if host.seat.grace is not None and run.app is not call.app and run.app.stopping_at < call.ended:
@@ -180,7 +180,8 @@ class CallRules(Rules):
 
     def _judge_refusal(self, call: Call) -> Iterator[Finding]:
         """Judge the failure of a call that has reached no agent."""
-        hosts = [call.to.host] if call.to else [each for each in self.program.hosts if each.seat.gpus >= call.needs_gpu]
+        hosts = [call.to.host] if call.to else self.program.hosts
+        hosts = [each for each in hosts if each.seat.gpus >= call.needs_gpu]
         apps = [app for host in hosts for app in host.lives if not call.to or app.name == call.name]
         states = {app: self._offers_all_along(call.app, app, call.agent, call.begun, call.ended) for app in apps}
         providers = [app for app, state in states.items() if state]

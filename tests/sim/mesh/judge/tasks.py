@@ -107,7 +107,8 @@ class TaskRules(Rules):
                 return "job-after", True
         if kind == KILLS:
             was_alone = any(each.number >= 3 and not self._attempts.beside(each) for each in attempts)
-            return "job-worker-died", was_alone and self._attempts.count_deaths(job) >= 3
+            deaths, is_last_unseen = self._attempts.count_deaths(job), self._attempts.may_have_died_unseen(job, at)
+            return "job-worker-died", (was_alone and deaths >= 3) or (is_last_unseen and deaths >= 2)
         if kind == "LookupError":
             return "job-kept", any(each < job.stored_at for each in self.jobs.losses(job))
         if text.startswith("the inputs take"):

@@ -36,6 +36,12 @@ class Calls(Subject):
         self._offer(app, "flow", self._yield_items)
         self._offer(app, "vault", self._respond, allow).allowed = list(chosen) if callable(allow) else allow
 
+    async def prepare(self) -> None:
+        """Later a fault would end a deadlock among calls that call back, and excuse their errors."""
+        if "calls.burst" in self.program.plan.work:
+            calls = self._begin_burst(Step(self.dice.choice(self.program.present())), "echo")
+            await self.program.until(lambda: all(each.outcome for each in calls), "a burst has ended", within=30)
+
     async def occupy(self, step: Step, app: App, script: Script) -> None:
         step.app.spawn(self._call(Call(step, "echo", app, script)))
         await self.program.until(lambda: not app.is_running, f"{app} stops")
@@ -78,8 +84,7 @@ class Calls(Subject):
         dice = step.dice
         call = Call(step, agent, step.peer() if agent == "vault" or dice.random() < 0.6 else None, Script.draw(step))
         call.length, call.timeout = step.length(300_000), dice.choice((None, None, None, 1.0, 25.0))
-        if call.to is None:
-            call.needs_gpu, call.prefer = dice.random() < 0.3, dice.choice((None, None, "coupled"))
+        call.needs_gpu, call.prefer = dice.random() < (0.15 if call.to else 0.3), dice.choice((None, None, "coupled"))
         return call
 
     async def _call(self, call: Call) -> None:
@@ -131,13 +136,17 @@ class Calls(Subject):
         for _ in range(4):
             await self._call(Call(step, "echo", None, Script()))
 
-    @Work(1, chance=0.8, times=2)
+    @Work(1, chance=0.8, times=1)
     async def burst(self, step: Step) -> None:
-        to, (agent, make) = step.other(), step.dice.choice((("echo", self._call), ("flow", self._stream)))
-        for _ in range(self.rules.max_calls + 10):
-            call = Call(step, agent, to, Script(seconds=1.0))
+        self._begin_burst(step, step.dice.choice(("echo", "flow")))
+
+    def _begin_burst(self, step: Step, agent: str) -> list[Call]:
+        to = step.other()
+        calls = [Call(step, agent, to, Script(seconds=1.0)) for _ in range(self.rules.max_calls + 10)]
+        for call in calls:
             call.calls_back = 2
-            step.app.spawn(make(call))
+            step.app.spawn(self._stream(call) if call.is_stream else self._call(call))
+        return calls
 
     @Work(1, chance=0.8, times=1)
     async def lose_a_provider(self, step: Step) -> None:

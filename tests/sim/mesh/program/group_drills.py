@@ -30,7 +30,7 @@ class GroupDrills:
 
     async def run(self) -> None:
         drills = [self._end_tokens, self._try_roles, self._fill_the_backlog]
-        drills += [self._cross, self._pass_on_copies] if self._program.plan.faults else []
+        drills += [self._cross, self._pass_on_copies, self._restart_the_sender] if self._program.plan.faults else []
         for drill in drills:
             if 3 <= len(apps := cast(self._groups)) <= MAX_TEAM and (self._dice.random() < 0.5 or drill == self._cross):
                 self._chat = Chat(Step(apps[0]), apps[:3])
@@ -129,6 +129,23 @@ class GroupDrills:
             await asyncio.sleep(40)
             program.judge.take(("group-copies", each.is_handled_by(absent.peer_id), each) for each in messages)
         await program.until(lambda: sender.host.app.is_running, f"{sender.host} is back")
+        await asyncio.sleep(20)
+
+    async def _restart_the_sender(self, absent: App, sender: App, holder: App) -> None:
+        """The member with copies is gone, so only the sender's folder still has the messages."""
+        if not (absent.host.folder and sender.host.folder):
+            return
+        with ExitStack() as gone:
+            with absent.host.kept_down(STOP):
+                await asyncio.sleep(3)
+                messages = [await self._post(sender) for _ in range(3)]
+                await asyncio.sleep(2)
+                gone.enter_context(holder.host.kept_down(STOP))
+                sender.host.end(STOP)
+                await asyncio.sleep(5)
+            await asyncio.sleep(40)
+            self._program.judge.take(("group-arrives", each.is_handled_by(absent.peer_id), each) for each in messages)
+        await self._program.until(lambda: holder.host.app.is_running, f"{holder.host} is back")
         await asyncio.sleep(20)
 
     async def _fill_the_backlog(self, sender: App, quick: App, stuck: App) -> None:

@@ -195,13 +195,16 @@ class Spaces(Subject):
         if user := await self._use(step):
             await user.append(step.length(80_000))
 
-    @Work(0.2, times=2)
+    @Work(0.4, times=2)
     async def append_together(self, step: Step) -> None:
         if user := await self._use(step):
+            await user.read(consumer := Query(consumer="in steps"))
             tasks = [step.app.spawn(user.append()) for _ in range(20)]
             await asyncio.sleep(0)
             step.dice.choice(tasks).cancel()
             await user.flush()
+            for _ in range(2):  # they share a batch, in whose middle the first reader ends
+                await user.read(consumer, 6)
 
     @Work(0.5, chance=0.8, nests=True)
     async def read(self, step: Step) -> None:
