@@ -112,6 +112,15 @@ BREAKS = {
     "groups-reverse-a-batch": Break(
         "groups/handling.py", " in messages:\n", " in messages[::-1]:\n", ("groups", "cut")
     ),
+    "a-refused-group-message-is-kept": Break(
+        "groups/saving.py",
+        "discard()\n                    self._fail_next",
+        "close_batch()\n                    self._fail_next",
+        ("groups", "stop"),
+    ),
+    "a-failure-ends-a-topics-batch": Break(
+        "topics/subscription.py", "self._owner.on_failure(", "return self._owner.on_failure(", ("topics",)
+    ),
     "topics-repair-nothing": Break(
         "topics/broadcast.py", "if entry.batch.first >= fields[1]:", "if False:", ("topics", "cut")
     ),

@@ -7,7 +7,7 @@ from contextlib import ExitStack
 from typing import TYPE_CHECKING
 
 from peercore.groups import BacklogFull, GroupError, InvalidToken
-from tests.sim.mesh.judge.faults import KILL, STOP
+from tests.sim.mesh.judge.faults import FULL_DISK, KILL, STOP
 from tests.sim.mesh.judge.group_lists import ADMIN, MEMBER, OWNER, VIEWER, Change, Chat, Token
 from tests.sim.mesh.judge.groups import Message
 from tests.sim.mesh.judge.records import Operation, Script
@@ -30,7 +30,11 @@ class GroupDrills:
 
     async def run(self) -> None:
         drills = [self._end_tokens, self._try_roles, self._fill_the_backlog]
-        drills += [self._cross, self._pass_on_copies, self._restart_the_sender] if self._program.plan.faults else []
+        drills += (
+            [self._cross, self._fill_the_disk, self._pass_on_copies, self._restart_the_sender]
+            if self._program.plan.faults
+            else []
+        )
         for drill in drills:
             if 3 <= len(apps := cast(self._groups)) <= MAX_TEAM and (self._dice.random() < 0.5 or drill == self._cross):
                 self._chat = Chat(Step(apps[0]), apps[:3])
@@ -110,6 +114,14 @@ class GroupDrills:
         for app in (absent, owner, third):
             holds = self._chat.roles_at(app).get(third.peer_id) == (role if target is third else MEMBER)
             app.check("group-crossed-changes", holds, self._chat.describe(app), *self._chat.changes[-2:])
+
+    async def _fill_the_disk(self, sender: App, *_: App) -> None:
+        """The message that finds room must not bring the refused one along."""
+        with self._program.faults.lasting(FULL_DISK, sender.host):
+            sender.host.disk.is_full = True
+            await self._post(sender, 200_000)
+            sender.host.disk.is_full = False
+        await self._post(sender)
 
     async def _pass_on_copies(self, absent: App, holder: App, sender: App) -> None:
         """The only member with copies restarts before it can pass them on."""

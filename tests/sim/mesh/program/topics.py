@@ -140,6 +140,7 @@ class Topics(Subject):
         for _ in range(20):
             publication = Publication(step, step.dice.choice(TOPICS), retain=step.dice.random() < 0.15)
             publication.length = step.dice.choice((10, 10, 15_000))
+            publication.script = Script(raises=step.dice.random() < 0.15)
             step.app.spawn(self.send(publication))
 
     @Work(0.05, chance=0.35, times=1)
