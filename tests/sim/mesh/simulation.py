@@ -20,7 +20,7 @@ from types import SimpleNamespace
 
 from peercore.mesh.tasks import wire as task_wire
 from tests.sim.mesh import disk, surface
-from tests.sim.mesh.judge.faults import APART, DOWN, STOP, recovered_at
+from tests.sim.mesh.judge.faults import APART, DOWN, SPLIT, STOP, hits, recovered_at
 from tests.sim.mesh.judge.judge import Finding, Judge
 from tests.sim.mesh.judge.records import Provoked, Script, now
 from tests.sim.mesh.judge.tasks import HOOK_GRACE_S
@@ -188,6 +188,9 @@ class Simulation(logging.Handler):
         yield "all-start", self._is_up(), "a member does not stay up"
         for app in (host.app for host in self.program.hosts):
             yield "waits-end", not app.under_way, *list(app.under_way)[:5]
+        team = self.program.team()
+        if any(host.is_kept_down for host in team) and any(hits(host, [SPLIT], now(), now()) for host in team):
+            return  # the absent member may be the only way between the others, who are judged when it is back
         for subject in self.program.subjects.values():
             yield from subject.rules.at_rest()
 
