@@ -235,6 +235,8 @@ class MemberList(Mapping[str, Member]):
             runs[peer_id] = member
         if len(runs) == 1:
             (self._by_name[name],) = runs.values()
+        elif self._own_id in runs:  # news of an earlier run may come late, and say that it is alive
+            self._by_name[name] = runs[self._own_id]
         elif runs:
             self._by_name[name] = max(
                 reversed(runs.values()), key=lambda each: (each.status == "alive", each.is_living)
