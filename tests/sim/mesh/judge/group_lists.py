@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from peercore.errors import LinkLost, UnknownPeer
-from peercore.groups import GroupError, InvalidToken, NotPermitted
+from peercore.groups import GroupError, InvalidToken, NotPermitted, history
 from tests.sim.mesh.judge.calm import Calm
 from tests.sim.mesh.judge.faults import APART, DOWN, FULL_DISK, RESTORE, SLOW_DISK, STEP, STILL, hits
 from tests.sim.mesh.judge.judge import Finding, is_of_a_full_disk, is_own_doing, meets_own_stop
@@ -210,7 +210,9 @@ class Chat(Operation):
             is_there = any(each.started_at < join.begun and join.ended < each.ended_at for each in lives)
             is_there &= join.ended < min(inviter.removed_at, join.app.removed_at) and inviter.host.seat.listens
             is_calm = Calm([inviter.host, join.app.host], HINDRANCES).lasts(join.begun, join.ended)
-            if is_there and is_calm and not hits(inviter.host, [RESTORE], self.begun, join.ended):
+            # A checkpoint after the token no longer tells whether a role was lost before the token, and so refuses.
+            is_folded = history.COMPACT_AFTER < len(self.changes) and "removed or demoted" in str(join.error)
+            if is_there and is_calm and not (is_folded or hits(inviter.host, [RESTORE], self.begun, join.ended)):
                 yield "group-token-admits", False, join
         if not hits(join.app.host, (*STILL, SLOW_DISK), join.begun, join.ended):
             yield "group-returns", join.ended - join.begun < join.timeout + _SETTLE_S + 0.5, join

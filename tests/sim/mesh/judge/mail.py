@@ -109,7 +109,10 @@ class MailRules(Rules):
             if not hits(host, (STOP, POWER, RESTORE), kills[0].ended_at, last):
                 # Counting begins with a life in which no earlier message has got its handler at last.
                 firsts = [self._runs[message.app.peer_id, app][0].operation for app in kills[1:]]
-                yield "mail-deadly", firsts.count(message) <= MAX_CRASHES, message
+                # Another message that is to run alone takes back the count of one that runs beside it.
+                others = (each for each in self.post.by_host[host] if each is not message)
+                has_rival = any(sum(run.outcome == KILLED for run in each.runs) > 1 for each in others)
+                yield "mail-deadly", firsts.count(message) <= MAX_CRASHES + has_rival, message
             later = [each for each in self.post.beside(message) if each.begun > message.begun and each.runs]
             if later and message.has_succeeded and message.handled_at == math.inf and not self.post.is_undone(message):
                 is_named = any(app.has_logged(self._ids[message], last, logging.ERROR) for app in host.lives)

@@ -42,6 +42,7 @@ class Message(Operation):
         super().__init__(step, f"{kind} mail of {length} B to {to}", script, length)
         self.to, self.type, self.address, self.receiver = to, kind, to.peer_id, to.peer_id
         self.kills, self.cancels_itself, self.status = 0.0, False, None
+        self.seemed_gone = False  # its receiver, to the sender, when the call returned
         self.hubs: list[Host] = []
         self.copies: list[int] = []
 
@@ -98,6 +99,7 @@ class Post:
 
     def on_sent(self, message: Message) -> None:
         """A message to a name whose run has left goes to the next run, if that joins in time."""
+        message.seemed_gone = not getattr(message.app.mesh.members.get(message.receiver), "is_living", False)
         if message.status == "left" and not (message.to.host.folder or message.runs):
             member = message.app.mesh.members.get(message.address)
             message.receiver = member.peer_id if member else message.receiver

@@ -63,7 +63,8 @@ def _judge_wait(post: Post, message: Message) -> Iterator[Finding]:
     is_clear, travel_s = _meets_no_obstacle(post, message), TRAVEL_S + _time_in_line(post, message)
     if is_clear and not post.may_hurry(message):
         yield "mail-prompt", message.runs and message.runs[0].begun < begun + travel_s, message
-        yield "send-waits", ended > min(message.handled_at, begun + _HANDLER_S - TRAVEL_S / 3), message
+        has_waited = ended > min(message.handled_at, begun + _HANDLER_S - TRAVEL_S / 3)
+        yield "send-waits", has_waited or message.seemed_gone, message
     if not host.folder or hits(host, STILL + BAD_DISK, begun - RETRY_S, ended) or post.may_be_full(host, message):
         return
     app, due = post.receiver_at(message, begun), begun + 2 * _HANDLER_S  # an earlier offer may have to time out first
