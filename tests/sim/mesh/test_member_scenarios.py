@@ -1,6 +1,7 @@
 """The membership on bare nodes, and what members of a mesh know of each other, where time matters."""
 
 import asyncio
+from types import SimpleNamespace
 
 import pytest
 from agent_mesh import Probe
@@ -92,3 +93,12 @@ async def test_coupling_decays_over_a_restart(team, away, step, left):
     await asyncio.sleep(away)
     team.step_clock(ann, step)
     assert (await team.restart(ann)).coupling("ben") == pytest.approx(left, rel=0.01)
+
+
+@simulated
+async def test_a_members_name_leads_to_itself_when_an_earlier_run_seems_alive(team):
+    ann = await team.start("ann", create=True)
+    job = await team.start("job", folder=None, join=await ann.invite("job", uses=9))
+    job.members._index("job", "earlier", SimpleNamespace(peer_id="earlier", status="alive", is_living=True))
+    assert job.members["job"].peer_id == job.node.peer_id
+    job.members._index("job", "earlier", None)

@@ -211,7 +211,7 @@ class Chat(Operation):
             is_there &= join.ended < min(inviter.removed_at, join.app.removed_at) and inviter.host.seat.listens
             is_calm = Calm([inviter.host, join.app.host], HINDRANCES).lasts(join.begun, join.ended)
             # A checkpoint after the token no longer tells whether a role was lost before the token, and so refuses.
-            is_folded = history.COMPACT_AFTER < len(self.changes) and "removed or demoted" in str(join.error)
+            is_folded = len(self.changes) > history.COMPACT_AFTER and "removed or demoted" in str(join.error)
             if is_there and is_calm and not (is_folded or hits(inviter.host, [RESTORE], self.begun, join.ended)):
                 yield "group-token-admits", False, join
         if not hits(join.app.host, (*STILL, SLOW_DISK), join.begun, join.ended):
