@@ -23,6 +23,8 @@ class Proxy:
         self.address = ""
         self.silent = self.refusing = False
         self.bytes = 0
+        self.turns = 0  # how often the bytes have changed their direction or connection
+        self._last: asyncio.StreamWriter | None = None
         self.bytes_per_s = math.inf
         self._target, self._delay = target, delay
         self._writers: set[asyncio.StreamWriter] = set()
@@ -60,6 +62,7 @@ class Proxy:
                 broken = broken or self.silent or writer in self._forgotten
                 if not broken and not writer.is_closing():
                     self.bytes += len(data)
+                    self.turns, self._last = self.turns + (writer is not self._last), writer
                     writer.write(data)
                     await writer.drain()
 

@@ -484,7 +484,7 @@ async def test_a_sequence_that_is_behind_loses_no_job(shared):
     await opened.close()
     opened, _ = await shared.open()
     assert await opened.add(job("z")) is None
-    assert list(await opened.get(["z", "y", "x"])) == ["x", "y", "z"]
+    assert list(await opened._table.get(["z", "y", "x"])) == ["x", "y", "z"]
 
 
 @pytest.mark.slow
@@ -610,3 +610,67 @@ async def test_a_commit_whose_response_is_lost_is_not_repeated(queue_url, monkey
         assert await store.run(("SELECT count(*) FROM marks", ())) == [(1,)]
     finally:
         await store.close()
+
+
+@pytest.mark.parametrize(("is_pooled", "for_a_read", "for_a_write"), [(False, 1, 3), (True, 4, 4)])
+async def test_round_trips(shared, postgres_server, monkeypatch, is_pooled, for_a_read, for_a_write):
+    async def round_trips(*calls):
+        before = line.turns
+        await asyncio.gather(*calls)
+        return (line.turns - before) / 2
+
+    monkeypatch.setattr(JobStore, "_start_upkeep", lambda self: None)
+    monkeypatch.setattr("peercore.queue.postgres.session._STALL_S", 60)
+    with pgbouncer(postgres_server, "transaction") if is_pooled else contextlib.nullcontext(postgres_server) as server:
+        async with proxy_to(f"tcp://127.0.0.1:{server.port}") as line:
+            shared.url = shared.url.replace(f"127.0.0.1:{postgres_server.port}", line.address.removeprefix("tcp://"))
+            opened, _ = await shared.open()
+            for job_id in ("prepares the statements", "x"):
+                writes = await round_trips(opened.add(job(job_id))), await round_trips(opened.save(settled(job_id)))
+                one = await round_trips(opened.get([job_id]))
+                many = await round_trips(*(opened.get([str(number)]) for number in range(200)))
+            assert (*writes, one, many) == (for_a_write, for_a_write, for_a_read, for_a_read)
+            await opened.close()
+
+
+async def test_a_read_holds_up_no_write_and_a_later_read_sees_the_write(shared, monkeypatch):
+    opened, _ = await shared.open()
+    await opened.add(job("x"))
+    with monkeypatch.context() as patched:
+        patched.setattr(table, "_COLUMNS", table._COLUMNS.replace("{extra}", "pg_sleep(600)"))
+        slow, impatient = (asyncio.create_task(opened.get(["x"])) for _ in range(2))
+        sleeper = "FROM pg_stat_activity WHERE wait_event = 'PgSleep' AND query LIKE '%pg_sleep(600)%'"
+        await until(lambda: sql(shared.url, f"SELECT {sleeper}"))
+    assert await opened.add(job("y")) is None
+    await rounds_pass(opened)
+    impatient.cancel()
+    later = asyncio.create_task(opened.get(["y"]))
+    await until(lambda: not sql(shared.url, f"SELECT pg_cancel_backend(pid) {sleeper}") and slow.done())
+    assert isinstance(slow.exception(), OSError)
+    assert list(await later) == ["y"]
+
+
+async def test_reads_go_on_if_the_server_refuses_a_second_connection(shared, postgres_server, caplog):
+    grants = "GRANT ALL ON SCHEMA public TO {0}", "ALTER ROLE {0} CONNECTION LIMIT 1"
+    shared.url = new_role(new_database(postgres_server), *grants)[1]
+    opened, _ = await shared.open()
+    await opened.add(job("x"))
+    assert [list(await opened.get(["x"])) for _ in range(2)] == [["x"], ["x"]]
+    assert caplog.text.count("too many connections") == 1
+
+
+async def test_the_second_connection_is_closed_while_nobody_reads(shared, monkeypatch):
+    monkeypatch.setattr(postgres_store, "_READER_UNUSED_S", 0.01)
+    opened, _ = await shared.open()
+    for _ in range(2):
+        [(process,)] = await opened._backend.read(("SELECT pg_backend_pid()", ()))
+        await until(lambda pid=process: not sql(shared.url, f"SELECT FROM pg_stat_activity WHERE pid = {pid}"))
+
+
+async def test_closing_ends_the_reads_that_wait(shared):
+    opened, _ = await shared.open()
+    reading = asyncio.create_task(opened.get(["x"]))
+    await asyncio.sleep(0)
+    await opened.close()
+    with pytest.raises(NodeClosed):
+        await reading

@@ -204,3 +204,20 @@ async def test_a_job_without_hooks_that_was_cancelled_for_its_owner_is_settled(j
     assert await (await admin.tasks.get("a")).cancel()
     await owner.start()
     await until(lambda: sql(queue_url, "SELECT FROM peercore_jobs WHERE settled_at IS NOT NULL"))
+
+
+async def test_a_get_that_overtakes_the_submit_follows_the_job_to_another_owner(team, join, queue_url, monkeypatch):
+    async def return_late(*arguments):
+        existing = await insert(*arguments)
+        handles.append(await owner.tasks.get("a"))
+        return existing
+
+    owner, heir = await join("owner"), await join("heir")
+    insert, handles = owner.tasks._store._table.insert, []
+    monkeypatch.setattr(owner.tasks._store._table, "insert", return_late)
+    handles.append(await owner.tasks.submit(Refund(1), id="a"))
+    sql(queue_url, f"UPDATE peercore_jobs SET owner = '{heir.node.peer_id}'")
+    sql(queue_url, "UPDATE peercore_job_owners SET epoch = epoch + 1")
+    await until(lambda: not owned_by(owner))
+    await team.worker(cls=Refund)
+    await until(lambda: [each.status for each in handles] == ["done", "done"])

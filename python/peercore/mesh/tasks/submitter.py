@@ -121,6 +121,10 @@ class Submitter:
         if self.is_open and not stored.cancelled() and not stored.exception() and stored.result() is None:
             self._counters["submitted"] += 1
             if job.id not in self.jobs:
+                if (seen := self.foreign.get(job.id)) and seen.generation == job.generation:
+                    # A `get` has overtaken the response to the commit, and its handle has to follow the same object.
+                    seen.inputs, seen.cls, seen.where = job.inputs, job.cls, job.where
+                    job = self.foreign.pop(job.id)
                 self.own(job)
                 if job.where:
                     self.select(job, job.where)  # a worker may have come during the write

@@ -32,10 +32,10 @@ _MAX_UNREADABLE = 10_000
 
 _SETTINGS = {
     "default_transaction_isolation": "read committed",
-    "idle_in_transaction_session_timeout": "30s",  # a host that vanishes must not keep its locks
     "timezone": "UTC",
     "jit_above_cost": "-1",  # not `jit`, which asyncpg sets for the whole session to the value that it finds
 }
+_MAX_IDLE, _MAX_IDLE_MS = "idle_in_transaction_session_timeout", 30_000  # a host that vanishes must not keep its locks
 _DURABLE = "CASE current_setting('synchronous_commit') WHEN 'remote_apply' THEN 'remote_apply' ELSE 'on' END"
 _READER_SETTINGS = {"plan_cache_mode": "force_custom_plan"}
 # A queue's size changes faster than its statistics, and a plan made for an empty table must do for a full one.
@@ -63,7 +63,7 @@ class Session:
         self._server, self.url, self.options, self._writes = server, server.url, options, writes
         self.connection: Any = None
         self.backend: Backend
-        self._begin = ""  # starts each operation's transaction, if the backend is shared
+        self._begin = ""  # sets each operation's transaction up, if the backend is shared
         self._tag = random.SystemRandom().getrandbits(62)
         self.queue_id = 0
         self.counted: Counter[str] = Counter()  # by the current operation
@@ -119,16 +119,16 @@ class Session:
         """Apply the URL's settings and ours: to the session, or to each transaction if others share it."""
         settings = given | _SETTINGS | (_WRITER_SETTINGS if self._writes else _READER_SETTINGS)
         settings["lock_timeout"] = str(max(1, round(self.options.busy_timeout * 1000)))
-        values = [*((_literal(name), _literal(value)) for name, value in settings.items())]
+        values = [*((_literal(name), _literal(value)) for name, value in settings.items() if name != _MAX_IDLE)]
         values.append(("'synchronous_commit'", _DURABLE))
         sql = "SELECT " + ", ".join(f"set_config({name}, {value}, {self.backend.is_shared})" for name, value in values)
         if self.backend.is_shared:
-            self._begin = f"BEGIN ISOLATION LEVEL READ COMMITTED; {sql}, pg_advisory_xact_lock({self._tag})"
+            self._begin = f"{sql}, pg_advisory_xact_lock({self._tag})"
             if not self.options.read_only:  # a new server may need what `open` does
                 self._begin += f" WHERE pg_postmaster_start_time() = '{self.backend.server_started}'"
         else:
             self._begin = ""
-            await self.run(self.connection.execute(sql))
+            await self.run(self.connection.execute(f"{sql}; SET {_MAX_IDLE} = {_MAX_IDLE_MS}"))
 
     async def _maintain(self, operation: Coroutine[Any, Any, None], purpose: str) -> None:
         """Run what the queue can do without, if its user lacks the right or a table is in use."""
@@ -158,13 +158,16 @@ class Session:
         if self.connection is not None:
             self.connection.terminate()
 
-    async def run(self, operation: Coroutine[Any, Any, Any], size: int = 0) -> Any:
+    async def run(self, operation: Coroutine[Any, Any, Any], size: int = 0, max_idle_ms: int = 0) -> Any:
         """Return the result of an operation, however long the server works on it. Raises sqlite3's errors.
 
         size: the bytes that it sends.
+        max_idle_ms: makes it one transaction, which the server ends if it is idle for so long.
         """
         self.counted.clear()
-        task = asyncio.ensure_future(self._in_transaction(operation) if self._begin else operation)
+        if self._begin or max_idle_ms:
+            operation = self._in_transaction(operation, max_idle_ms or _MAX_IDLE_MS)
+        task = asyncio.ensure_future(operation)
         watchdog = asyncio.ensure_future(self._until_silent(_IDLE_TIMEOUT_S + size / _MIN_BYTES_PER_S))
         try:
             await asyncio.wait((task, watchdog), return_when=asyncio.FIRST_COMPLETED)
@@ -181,10 +184,11 @@ class Session:
                 task.cancel()
                 await asyncio.gather(task, return_exceptions=True)
 
-    async def _in_transaction(self, operation: Coroutine[Any, Any, Any]) -> Any:
+    async def _in_transaction(self, operation: Coroutine[Any, Any, Any], max_idle_ms: int) -> Any:
+        begin = f"BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL {_MAX_IDLE} = {max_idle_ms}; {self._begin}"
         with contextlib.closing(operation):
             try:
-                if await self.connection.execute(self._begin) == "SELECT 0":
+                if await self.connection.execute(begin) == "SELECT 0":
                     await self.connection.execute("ROLLBACK")
                     self.abort()
                     raise ServerReplaced(f"{self.url}: the server behind the pooler has changed")

@@ -88,7 +88,7 @@ class JobServer:
 class _Connection:
     """The `Backend` of one life. A transaction goes on if its caller is cancelled, and its response may be lost."""
 
-    exists, has_extra, connections = True, True, 0
+    exists, has_extra, has_returning, connections = True, True, True, 0
 
     def __init__(self, server: JobServer) -> None:
         self._server, self._app = server, running_loop().app
@@ -98,13 +98,20 @@ class _Connection:
         self._used_at: float | None = None
 
     async def run(self, *statements: Statement) -> list[Any]:
+        self._free_at = max(self._free_at, self._world.now) + 2 * self._one_way_s
+        return await self._send(statements, self._free_at - self._one_way_s, self._one_way_s)
+
+    async def read(self, query: Statement) -> list[Any]:
+        one_way_s = self._one_way_s * 4 ** self._app.dice.uniform(-1, 1)  # so it overtakes writes, and they overtake it
+        return await self._send([query], self._world.now + one_way_s, one_way_s)
+
+    async def _send(self, statements: Sequence[Statement], arrives_at: float, way_back_s: float) -> list[Any]:
         def arrive() -> None:
             rows = self._server.commit(statements) if self._connect() else None
-            self._world.at(self._world.now + self._one_way_s, lambda: response.done() or response.set_result(rows))
+            self._world.at(self._world.now + way_back_s, lambda: response.done() or response.set_result(rows))
 
         response = self._app.loop.create_future()
-        self._free_at = max(self._free_at, self._world.now) + 2 * self._one_way_s
-        self._world.at(self._free_at - self._one_way_s, arrive)
+        self._world.at(arrives_at, arrive)
         if (rows := await response) is None or self._was_cut(since=now()):
             await asyncio.sleep(_FAILURE_S)
             raise OSError(UNREACHABLE)

@@ -8,10 +8,11 @@ import math
 import re
 import sqlite3
 import threading
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Sequence
+from contextlib import suppress
 from typing import Any
 
-from peercore.base import randomness
+from peercore.base import clock, randomness
 from peercore.base.extras import needs_extra
 from peercore.base.options import check_text
 from peercore.base.waiting import poll_until
@@ -42,19 +43,48 @@ _EXISTS = (
 )
 _HAS_EXTRA = "SELECT true FROM pg_attribute WHERE attrelid = 'peercore_jobs'::regclass AND attname = 'extra'"
 # A member that freezes within a transaction holds locks on the rows that its successor needs.
-# The number of jobs changes faster than the planner's statistics.
-_BEGIN = "SET LOCAL idle_in_transaction_session_timeout = {:.0f}; SET LOCAL enable_seqscan = off"
+_BEGIN = "SET LOCAL idle_in_transaction_session_timeout = {:.0f}"
 _IDLE_MS, _READER_IDLE_MS = 3000, 60_000
 _MIN_BYTES_PER_MS = 50
 """To the server a session is idle until a whole statement has arrived, and as soon as the response has left."""
 _SEQUENCE_ADVICE = "; its sequence is behind, as after logical replication: start one member as the table's owner"
 _DEADLOCK, _IDLE_TOO_LONG = "40P01", "25P03"
 _MAX_TRIES = 5
+_READER_UNUSED_S = 180.0
+"""Then the second connection is closed. Some gateways forget a silent one after four minutes."""
+_READER_PAUSE_S = 60.0
+"""How long reads use the first connection after the server has refused a second one."""
 
 
 class _JobSession(Session):
-    has_extra = has_reached_commit = False
+    has_reached_commit = False
     response_size = 0
+
+    async def _configure(self, given: dict[str, str]) -> None:
+        # The number of jobs changes faster than the planner's statistics.
+        await super()._configure(given | {"enable_seqscan": "off"})
+
+    async def _open_tables(self) -> None:
+        """Leave that to the `_MainSession`."""
+
+    async def transact(self, statements: Sequence[Statement], has_extra: bool, response_size: int = 0) -> list[Any]:
+        """Return the rows of the last statement. `response_size` is what they took in an earlier try."""
+
+        async def fetch() -> list[Any]:
+            results = [await self.connection.fetch(_translated(sql, has_extra), *values) for sql, values in statements]
+            self.has_reached_commit, self.response_size = True, _size_of(results[-1])
+            return [tuple(row) for row in results[-1]]
+
+        self.has_reached_commit, self.response_size = False, response_size
+        size = _size_of(values for _, values in statements) + response_size
+        if all(sql.startswith("SELECT") for sql, _ in statements):
+            return list(await self.run(fetch(), size, _READER_IDLE_MS if self.backend.is_shared else 0))
+        # Even a single write has its own COMMIT. Otherwise one from a lost connection could land after a later one.
+        return list(await self.run(fetch(), size, _IDLE_MS + size // _MIN_BYTES_PER_MS))
+
+
+class _MainSession(_JobSession):
+    has_extra = False
 
     async def _open_tables(self) -> None:
         if (version := await self.run(self._version())) != VERSION:
@@ -87,23 +117,11 @@ class _JobSession(Session):
                 await self.connection.execute(_translated(";".join([*TABLES, *_SHARED_TABLES, first_row])))
             return await self.connection.fetchval("SELECT max(version) FROM peercore_job_store")
 
-    async def transact(self, statements: Sequence[Statement], size: int) -> list[Any]:
-        """Return the rows of the last statement. Their values take `size` bytes."""
-        takes_locks = not all(sql.startswith("SELECT") for sql, _ in statements)
-        idle_ms = _IDLE_MS + size / _MIN_BYTES_PER_MS if takes_locks else _READER_IDLE_MS
-        async with self.transaction():
-            await self.connection.execute(_BEGIN.format(idle_ms))
-            results = [
-                await self.connection.fetch(_translated(sql, self.has_extra), *values) for sql, values in statements
-            ]
-            self.has_reached_commit, self.response_size = True, _size_of(results[-1])
-        return [tuple(row) for row in results[-1]]
-
 
 class Postgres:
-    """A `Backend` with one connection. It has a thread, since the session needs an event loop of its own kind."""
+    """A `Backend` with a connection for `run`, and one for `read`. They need their own kind of loop, in a thread."""
 
-    exists = True
+    exists = has_returning = True
     has_extra, connections = False, 0
 
     def __init__(self, url: str) -> None:
@@ -112,15 +130,27 @@ class Postgres:
             raise ValueError(f"tasks_url is no URL of PostgreSQL; write {EXAMPLE}")
         self._server = Server(checked, read_only=False)
         self._loop: Loop | None = None
+        self._reader_refused_at = -math.inf
+        self._reader_timer: asyncio.TimerHandle | None = None
 
     async def run(self, *statements: Statement) -> list[Any]:
         """See `Backend`."""
+        return await self._in_thread(self._run, statements)
+
+    async def read(self, query: Statement) -> list[Any]:
+        """See `Backend`."""
+        return await self._in_thread(self._read, [query])
+
+    async def _in_thread(
+        self, work: Callable[[Sequence[Statement]], Coroutine[Any, Any, list[Any]]], statements: Sequence[Statement]
+    ) -> list[Any]:
         if self._loop is None:
-            self._loop, self._lock = Loop(), asyncio.Lock()
-            self._session = _JobSession(self._server, QueueOptions(), writes=False)
+            self._loop, self._lock, self._reader_lock = Loop(), asyncio.Lock(), asyncio.Lock()
+            self._session = _MainSession(self._server, QueueOptions(), writes=False)
+            self._reader = _JobSession(self._server, QueueOptions(), writes=False)
             self._thread = threading.Thread(target=self._serve, args=[self._loop], name="peercore-jobs", daemon=True)
             self._thread.start()
-        future = asyncio.run_coroutine_threadsafe(self._run(statements), self._loop)
+        future = asyncio.run_coroutine_threadsafe(work(statements), self._loop)
         try:
             return await asyncio.shield(asyncio.wrap_future(future))  # a cancellation would cost the connection
         except asyncio.CancelledError:
@@ -139,13 +169,37 @@ class Postgres:
             await poll_until(lambda: not self._thread.is_alive())  # at the program's exit no executor takes work
 
     def _serve(self, loop: Loop) -> None:
-        session, following = self._session, loop.create_task(self._server.follow_name())
+        sessions, following = (self._session, self._reader), loop.create_task(self._server.follow_name())
         loop.run_forever()
         for task in (tasks := asyncio.all_tasks(loop) | {following}):
             task.cancel()
-        session.abort()
+        for session in sessions:
+            session.abort()
         loop.run_until_complete(asyncio.gather(*tasks, return_exceptions=True))  # a rollback fails now
         loop.close()
+
+    async def _read(self, statements: Sequence[Statement]) -> list[Any]:
+        """Fall back on the first connection, since the server or its pooler may have no room for a second one."""
+        async with self._reader_lock:
+            if self._session.is_open and clock.monotonic() > self._reader_refused_at + _READER_PAUSE_S:
+                with suppress(sqlite3.Error):
+                    return await self._use_reader(statements)
+        return await self._run(statements)
+
+    async def _use_reader(self, statements: Sequence[Statement]) -> list[Any]:
+        if self._reader_timer:
+            self._reader_timer.cancel()
+        if not self._reader.is_open:
+            try:
+                await self._reader.open()
+            except sqlite3.Error as error:
+                self._reader_refused_at = clock.monotonic()
+                logger.warning("Reads of jobs share the connection of the writes for a minute: %s", error)
+                raise
+        try:
+            return await self._reader.transact(statements, self.has_extra)
+        finally:
+            self._reader_timer = asyncio.get_running_loop().call_later(_READER_UNUSED_S, self._reader.abort)
 
     async def _run(self, statements: Sequence[Statement]) -> list[Any]:
         try:
@@ -157,16 +211,15 @@ class Postgres:
 
     async def _try(self, statements: Sequence[Statement], tries: int, response_size: int = 0) -> list[Any]:
         if not self._session.is_open:
+            self._reader.abort()  # it may have gone silent too, or lead to a server that was replaced
             await self._session.open()
             self.has_extra, self.connections = self._session.has_extra, self.connections + 1
-        size = _size_of(values for _, values in statements) + response_size  # a slow response may have ended a try
-        self._session.has_reached_commit, self._session.response_size = False, response_size
         try:
-            return list(await self._session.run(self._session.transact(statements, size), size))
+            return await self._session.transact(statements, self.has_extra, response_size)
         except sqlite3.Error as error:
             if not _is_undone(error, self._session.has_reached_commit) or tries == 1:
                 raise
-        return await self._try(statements, tries - 1, self._session.response_size)
+        return await self._try(statements, tries - 1, self._session.response_size)  # a slow response may be the cause
 
 
 def _size_of(rows: Iterable[Sequence[Any]]) -> int:

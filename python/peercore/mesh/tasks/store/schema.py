@@ -32,6 +32,8 @@ class Backend(Protocol):
     """
 
     has_extra: bool
+    has_returning: bool
+    """Whether to use RETURNING, which saves a round trip. SQLite has none to save, and lacks it before 3.35."""
     connections: int
     """How often it has connected. A new connection may lead to a server that lacks the last commits."""
 
@@ -41,6 +43,9 @@ class Backend(Protocol):
 
     async def run(self, *statements: Statement) -> list[Any]:
         """Run a transaction after all earlier ones, and return the rows of its last statement. Raises OSError."""
+
+    async def read(self, query: Statement) -> list[Any]:
+        """Return the rows of a SELECT, which may overtake the transactions that have not returned. Raises OSError."""
 
     def save_clock(self, max_lag_s: float = math.inf) -> None:
         """As `AgeClock.save`. Only the running member calls it."""

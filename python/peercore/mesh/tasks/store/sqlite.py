@@ -29,7 +29,7 @@ def _add_extra(db: sqlite3.Connection) -> None:
 class Sqlite:
     """A `Backend` whose file is made when it is first needed."""
 
-    has_extra, connections = True, 0
+    has_extra, has_returning, connections = True, False, 0
     may_move_times = False  # only the running member may, since its clock would not follow a command's move
 
     def __init__(self, folder: Path | None) -> None:
@@ -50,6 +50,10 @@ class Sqlite:
             return [db.execute(sql.format_map(_DIALECT), values).fetchall() for sql, values in statements][-1]
 
         return await self.transact(work)
+
+    async def read(self, query: Statement) -> list[Any]:
+        """See `Backend`."""
+        return await self.run(query)
 
     async def transact(self, work: Callable[[sqlite3.Connection], _Result]) -> _Result:
         """As `Database.transact`."""

@@ -75,6 +75,7 @@ class JobStore:
         self._is_in_memory = folder is None and url is None
         self._unwanted: list[str] = []
         self._additions: deque[_Addition] = deque()
+        self._lookups: dict[asyncio.Future[dict[str, Record]], Sequence[str]] = {}
         self._changes: dict[str, tuple[Record, asyncio.Future[bool]]] = {}
         self._held: set[str] = set()  # the unsettled jobs that the owner knows of
         self._tasks: dict[Callable[[], object], asyncio.Task[None]] = {}
@@ -122,6 +123,7 @@ class JobStore:
         finally:
             await asyncio.gather(*map(end_task, self._tasks.values()))
             self._fail_additions(NodeClosed("the mesh stopped while the job was being stored"))
+            _fail(self._lookups, NodeClosed("the mesh stopped while the job was being read"))
             self._drop([*self._held, *self._changes])
             self._tasks.clear()
             self._backend.save_clock(MAX_LAG_S)
@@ -176,7 +178,28 @@ class JobStore:
     async def get(self, ids: Sequence[str]) -> dict[str, Record]:
         """Return those of the jobs that are on disk, whoever owns them. Raises OSError."""
         self._check_open()
-        return await self._table.get(ids)
+        if not (ids and self.is_shared):
+            return await self._table.get(ids)
+        self._lookups[future := self._loop.create_future()] = ids
+        self._start(self._look_up)
+        try:
+            found: dict[str, Record] = await future
+        finally:
+            del self._lookups[future]
+        return {each: found[each] for each in ids if each in found}
+
+    async def _look_up(self) -> None:
+        """Let the calls that come during one read share the next, so that a distant server builds up no queue."""
+        while futures := [each for each in self._lookups if not each.done()]:
+            ids = list(dict.fromkeys(job_id for each in futures for job_id in self._lookups[each]))
+            try:
+                found = await self._table.get(ids, may_overtake=True)
+            except Exception as error:
+                _fail(futures, error)
+            else:
+                for future in futures:
+                    if not future.done():
+                        future.set_result(found)
 
     async def request(self, job_id: str, request: str) -> bool:
         """Ask a job's owner to "cancel" or "repeat" it. Return whether its status allows that. Raises OSError."""
@@ -215,9 +238,8 @@ class JobStore:
             self._hand_over([record._replace(owner=self._table.owner)])
 
     def _fail_additions(self, error: Exception) -> None:
-        while self._additions:
-            if not (future := self._additions.popleft().future).done():
-                future.set_exception(error)
+        _fail((each.future for each in self._additions), error)
+        self._additions.clear()
 
     async def _write_changes(self) -> None:
         # After a failure the smallest change goes first, so that a large one holds up no other.
@@ -418,6 +440,12 @@ class JobStore:
     def _report(self, error: OSError) -> None:
         if self._log_throttle.admit() is not None:
             logger.warning("The store of jobs has failed, and is tried again: %s", error)
+
+
+def _fail(futures: Iterable[asyncio.Future[Any]], error: Exception) -> None:
+    for future in futures:
+        if not future.done():
+            future.set_exception(error)
 
 
 def _size_of(change: Record) -> int:

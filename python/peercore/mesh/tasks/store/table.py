@@ -114,12 +114,22 @@ class JobTable:
         if self.backend.has_extra and any(job.extra for job in records):
             column, mark, rows = ", extra", ", ?", [(*row, job.extra) for row, job in zip(rows, records, strict=True)]
         edges = [(self.mesh, each, job) for job in inputs for each in inputs[job]]
-        older = f"SELECT {_COLUMNS} FROM peercore_jobs WHERE id IN ({marks(ids)}) AND mesh = ? AND batch <> ?"
-        return await self.backend.run(
-            *_for_rows(_INSERT % column, _INSERT_ROW % mark, rows),
+        query = f"SELECT {_COLUMNS} FROM peercore_jobs WHERE id IN ({marks(ids)}) AND mesh = ? AND batch <> ?"
+        older = query, [*ids, self.mesh, batch]
+        writes = [
             *_for_rows(_INSERT_INPUTS, "(?, ?, ?)", edges),
-            (older, [*ids, self.mesh, batch]),
-        )
+            *_for_rows(_INSERT % column, _INSERT_ROW % mark, rows),
+        ]
+        if self.backend.has_returning:
+            missing = len(ids) - len(await self._ids_changed_by(writes))
+            if len(found := await self.backend.run(older) if missing else []) == missing:
+                return found  # otherwise an older job was deleted in between
+        return await self.backend.run(*writes, older)
+
+    async def _ids_changed_by(self, writes: list[Statement]) -> list[str]:
+        """Run a transaction, and return the jobs that its last statement has written."""
+        *first, (sql, values) = writes
+        return [job_id for (job_id,) in await self.backend.run(*first, (f"{sql} RETURNING id", values))]
 
     async def update(self, records: Sequence[Record]) -> set[str]:
         """Store what can change of jobs. Return the ids of those that are not stored, or have another owner."""
@@ -128,19 +138,23 @@ class JobTable:
             (job.id, job.status, job.state, job.outcome, job.attempt, job.worker, job.progress, job.is_settled)
             for job in records
         ]
-        own = f"SELECT id FROM peercore_jobs WHERE id IN ({marks(ids)}) AND mesh || owner = ?"
         updates = list(_for_rows(_UPDATE, _UPDATE_ROW, rows, self.mesh + self.owner))
+        if self.backend.has_returning and len(updates) == 1:
+            return set(ids).difference(await self._ids_changed_by(updates))
+        own = f"SELECT id FROM peercore_jobs WHERE id IN ({marks(ids)}) AND mesh || owner = ?"
         values = [*ids, self.mesh + self.owner]
         # One row in place of many, since sqlite3 has to get the GIL back for each.
         if await self.backend.run(*updates, (f"SELECT count(*) FROM ({own}) AS own", values)) == [(len(ids),)]:
             return set()
         return set(ids).difference(row[0] for row in await self.backend.run(*updates, (own, values)))
 
-    async def get(self, ids: Sequence[str]) -> dict[str, Record]:
-        """Return those of the jobs that exist, whoever owns them."""
+    async def get(self, ids: Sequence[str], *, may_overtake: bool = False) -> dict[str, Record]:
+        """Return those of the jobs that exist, whoever owns them. may_overtake: as `Backend.read` does."""
         rows = []
         for some in batches(ids):
-            rows += await self._select(_COLUMNS, f"id IN ({marks(some)}) ORDER BY number", *some)
+            rows += await self._select(
+                _COLUMNS, f"id IN ({marks(some)}) ORDER BY number", *some, may_overtake=may_overtake
+            )
         return await self._records_of(rows)
 
     async def owners_of(self, ids: Sequence[str]) -> dict[str, str]:
@@ -209,9 +223,10 @@ class JobTable:
             records = [each._replace(spec=await self._files.get(each.spec)) for each in records]
         return {each.id: each for each in records}
 
-    async def _select(self, columns: str, condition: str, *values: object) -> list[Any]:
+    async def _select(self, columns: str, condition: str, *values: object, may_overtake: bool = False) -> list[Any]:
         query = f"SELECT {columns} FROM peercore_jobs WHERE mesh = ? AND {condition}"
-        return await self.backend.run((query, (self.mesh, *values))) if self.backend.exists else []
+        run = self.backend.read if may_overtake else self.backend.run
+        return await run((query, (self.mesh, *values))) if self.backend.exists else []
 
 
 def batches(items: Sequence[Any]) -> Iterator[Sequence[Any]]:
