@@ -132,8 +132,11 @@ class Agent:
         """Return a result's JSON, or what another function of `rpc` makes of it. Raises Interrupted."""
         try:
             return encode(result)
-        except ValueError as error:
+        except ValueError:
             self._check_result(result)
+        try:
+            return rpc.encode_with_models(result)
+        except ValueError as error:
             raise Interrupted(f"the result of the agent {self.name!r} cannot be sent: {error}") from None
 
     def _check_result(self, result: object) -> None:
@@ -175,7 +178,9 @@ class FunctionAgent(Agent):
 
     async def stream(self, method: str, params: Any, writer: Writer) -> None:
         """Send what the function yields."""
-        items = self._function(method, params)
+        await self._send(self._function(method, params), writer)
+
+    async def _send(self, items: Any, writer: Writer) -> None:
         if inspect.isawaitable(items):
             items = await items
         if isinstance(items, AsyncGenerator):

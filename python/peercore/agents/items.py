@@ -86,7 +86,8 @@ class Writer:
 
     async def _pump(self, items: AsyncGenerator[Any, None], shares_frames: bool, call: object) -> None:
         work_for(call)
-        batch, encode, now = self._batch, cbor.encode, clock.monotonic
+        encode: Callable[[Any], bytes] = cbor.encode
+        batch, now = self._batch, clock.monotonic
         room, slice_end = 0, 0.0
         async with aclosing(items):
             async for item in items:
@@ -97,7 +98,7 @@ class Writer:
                             batch.append(data)
                             continue
                     except (TypeError, ValueError):
-                        pass  # `_begin_frame` reports it
+                        encode = _encode_item  # for further models; `_begin_frame` reports any other cause
                 self._flush()
                 room = self._begin_frame(item)
                 item = data = b""  # either may be large, and the wait long
@@ -112,7 +113,7 @@ class Writer:
         self._check()
         is_raw = type(item) is bytes and _BATCH_BYTES < len(item) <= rpc.MAX_MESSAGE_BYTES  # it saves two copies
         try:
-            data = item if is_raw else cbor.encode(item)
+            data = item if is_raw else _encode_item(item)
             if len(data) > _MAX_ITEM_BYTES:
                 raise ValueError(f"its {len(data)} bytes exceed the limit of 16 MiB")
         except (TypeError, ValueError) as error:
@@ -311,6 +312,17 @@ class _Iteration(AsyncIterator[Any]):
 async def _refuse() -> None:
     """CPython's ``anext(items, default)`` crashes if ``__anext__`` raises before it is awaited."""
     raise RuntimeError(_LEFT)
+
+
+def _encode_item(item: Any) -> bytes:
+    """Return an item's CBOR, with its models in the form that they have in params. Raises TypeError or ValueError."""
+    try:
+        return cbor.encode(item)
+    except TypeError:
+        try:
+            return cbor.encode(rpc.without_models(item))
+        except RecursionError:
+            raise ValueError("it contains itself, or is nested too deeply") from None
 
 
 def _cost_of(parts: list[bytes]) -> int:

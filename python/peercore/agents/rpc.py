@@ -194,12 +194,26 @@ def encode_params(method: object, params: object, encode: Callable[[Any], bytes]
             pass  # they may hold models, which the quick way does not know
     try:
         if isinstance(params, (dict, list, tuple)) or _is_model(params):
-            body = _encode_in_python(params, _encoder(default=_json_of_model).encode)
+            body = encode_with_models(params)
             if body[0] in b"{[":
                 return body
     except ValueError as error:
         raise Refused(INVALID_PARAMS, f"the params cannot be sent: {error}") from None
     raise Refused(INVALID_PARAMS, f"params are a dict or a list, not {type(params).__name__}")
+
+
+def encode_with_models(value: Any) -> bytes:
+    """As `encode`, but slower, for a value that may be or hold dataclasses and pydantic models."""
+    return _encode_in_python(value, _encoder(default=_json_of_model).encode)
+
+
+def without_models(value: Any) -> Any:
+    """Return a value in which each model is replaced by its JSON. Raises TypeError, ValueError, RecursionError."""
+    if isinstance(value, dict):
+        return {key: without_models(each) for key, each in value.items()}
+    if isinstance(value, list | tuple):
+        return [without_models(each) for each in value]
+    return _json_of_model(value) if _is_model(value) else value
 
 
 def _is_model(value: object) -> bool:
