@@ -27,9 +27,13 @@ class SerialThread:
         self._queue.put((work, future := Future[_Result]()))
         return future
 
+    def end(self) -> None:
+        """Have the thread end after its work, without a wait."""
+        self._queue.put(None)
+
     def shutdown(self) -> None:
         """Finish all work, and end the thread."""
-        self._queue.put(None)
+        self.end()
         self._thread.join()
 
 

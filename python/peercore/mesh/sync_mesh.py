@@ -7,22 +7,27 @@ import contextvars
 import inspect
 import os
 import threading
-from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
 from functools import partial
 from typing import Any, Concatenate, ParamSpec, TypeVar, cast, overload
 
-from peercore.base.fork import reset_after_fork
+from peercore.base.blocking import name_of
 from peercore.base.loop_thread import LoopThread
+from peercore.base.options import check_text
 from peercore.mesh.member_list import Member
 from peercore.mesh.mesh import Mesh
+from peercore.mesh.sync_functions import PlainFunctions
 from peercore.mesh.sync_parts import MemberCopies, SyncItems, SyncSpace, SyncTasks, SyncTopics
+from peercore.node.connector import Allow
 from peercore.node.errors import NodeClosed
+from peercore.node.handlers import Handler
 
 _Arguments = ParamSpec("_Arguments")
 _Result = TypeVar("_Result")
 # With a bound that a coroutine meets too, both overloads of `run` would match, and its result would have no type.
 _Plain = TypeVar("_Plain", bound="float | Collection[Any] | Callable[..., Any] | Member | None")
+_Handler = TypeVar("_Handler", bound=Handler)
 _Self = TypeVar("_Self", bound="SyncMesh")
 
 
@@ -45,14 +50,14 @@ def _not_running() -> NodeClosed:
 class SyncMesh:
     """Runs a `Mesh` on a thread of its own, for programs that do not use asyncio. It takes the arguments of `Mesh`.
 
-    Use it with ``with``, or call `start` and `stop`. Any thread may use it, except the mesh's own, on which handlers
-    and async agents run. Its methods wait for those of `Mesh` with the same name, and raise the same errors. Ctrl-C
+    Use it with ``with``, or call `start` and `stop`. Any thread may use it, except the mesh's own, on which hooks
+    and async code run. Its methods wait for those of `Mesh` with the same name, and raise the same errors. Ctrl-C
     ends such a wait and cancels its work. docs/how-to/synchronous_code.md shows how to use it.
 
     Attributes
     ----------
     tasks
-        The `SyncTasks` object, which submits tasks.
+        The `SyncTasks` object, which submits and serves tasks.
     topics
         The `SyncTopics` object, which publishes.
     """
@@ -65,34 +70,52 @@ class SyncMesh:
         self._new_mesh = partial(Mesh, *arguments, **options)
         self._mesh, self._pid = self._new_mesh(), os.getpid()
         self._thread: LoopThread | None = None
-        self._changing = threading.RLock()  # a signal handler may call `stop` during a stop
-        self.tasks = SyncTasks(self._run, lambda: self._mesh.tasks)
+        self._locks: dict[object, threading.RLock] = {}
+        self._start_error: Exception | None = None
+        self._registrations: dict[tuple[str, str], Callable[[Mesh], object]] = {}  # by kind and name
+        self._functions = PlainFunctions(lambda: self._thread is None or self._mesh._gate.is_closed)
+        self.tasks = SyncTasks(self._run, lambda: self._mesh.tasks, self._serve)
         self.topics = SyncTopics(self._run, lambda: self._mesh.topics)
-        reset_after_fork(self, lambda own: setattr(own, "_changing", threading.RLock()))
 
     def start(self) -> None:
-        """Start the thread and the mesh, as `Mesh.start` does. The mesh runs until `stop`, or until the program exits.
+        """Start the mesh as `Mesh.start` does, unless it runs. It then runs until `stop`, or until the program exits.
 
-        In the child of a fork this starts a new `Mesh`, which shares nothing with the parent's.
+        Threads that call this at the same time share one attempt, and its error. A later call tries anew. In the child
+        of a fork this starts a new `Mesh`, which has only what `register_agent`, `on` and ``tasks.serve`` were given.
         """
         self._check_thread()
-        with self._changing:
-            if self._pid != os.getpid():
-                self._mesh, self._pid, self._thread = self._new_mesh(), os.getpid(), None
-            if self._thread is not None:
-                raise RuntimeError("this mesh has been started already")
-            thread = self._thread = LoopThread("peercore-mesh", _not_running)
-        try:
-            contextvars.Context().run(thread.call, self._mesh.start)  # or all handlers would be in the caller's trace
-        except BaseException:
-            self.stop()
-            raise
-        atexit.register(self.stop)  # only now, so that it comes before the exit of what the start has loaded
+        earlier_error = self._start_error
+        if self._is_running():  # without a lock, since a stop may be waiting for the caller
+            return
+        with self._lock("start"):
+            if self._is_running():
+                return
+            if self._start_error is not None and self._start_error is not earlier_error:
+                raise self._start_error
+            with self._lock("thread"):
+                self._renew_after_fork()
+                thread = self._thread = self._thread or LoopThread("peercore-mesh", _not_running)
+            try:
+                contextvars.Context().run(thread.call, self._mesh.start)  # or handlers would be in the caller's trace
+            except BaseException as error:
+                self._stop()
+                self._start_error = error if isinstance(error, Exception) else None
+                raise
+            atexit.register(self.stop)  # only now, so that it comes before the exit of what the start has loaded
 
     def stop(self) -> None:
-        """Stop the mesh as `Mesh.stop` does, and end the thread. You can call this method at any time."""
+        """Stop the mesh as `Mesh.stop` does, and end the thread. You can call this method at any time.
+
+        In a plain agent or handler it only begins the stop, which then waits for that function as for any other.
+        """
         self._check_thread()
-        with self._changing:
+        if self._functions.is_current:
+            threading.Thread(target=self._stop, name="peercore-stop", daemon=True).start()
+        else:
+            self._stop()
+
+    def _stop(self) -> None:
+        with self._lock("thread"):
             if (thread := self._thread) is None or thread.is_inherited:
                 return
             try:
@@ -102,6 +125,7 @@ class SyncMesh:
                 self._thread = None
                 atexit.unregister(self.stop)
                 thread.stop()
+                self._functions.end_idle_threads()
 
     def __enter__(self: _Self) -> _Self:
         self.start()
@@ -134,6 +158,45 @@ class SyncMesh:
     def members(self) -> Mapping[str, Member]:
         """The members as they are now, by name. Read the property again to see later changes."""
         return self.run(lambda mesh: MemberCopies(mesh.members))
+
+    def register_agent(
+        self,
+        name: str,
+        agent: Any,
+        capabilities: Iterable[str] | None = None,
+        *,
+        allow: Allow = None,
+        roots: bool | None = None,
+    ) -> None:
+        """Offer an agent, as `Mesh.register_agent` does. It holds for each start, also in a fork.
+
+        A plain function or generator runs on a thread, where it may block and use this `SyncMesh`.
+        """
+
+        def register(mesh: Mesh, **options: Any) -> None:
+            mesh.register_agent(name, self._functions.as_agent(name, agent), **options)
+
+        if isinstance(agent, SyncSpace):  # it belongs to the running mesh, so a fork cannot have it
+            self.run(lambda mesh: mesh.register_agent(name, agent._space, capabilities, allow=allow, roots=roots))
+        else:
+            self._register("agent", name, register, capabilities=capabilities, allow=allow, roots=roots)
+
+    @overload
+    def on(self, message_type: str, handler: None = None) -> Callable[[_Handler], _Handler]: ...
+
+    @overload
+    def on(self, message_type: str, handler: _Handler) -> _Handler: ...
+
+    def on(self, message_type: str, handler: Handler | None = None) -> Any:
+        """Set the handler for messages of one type, as `Mesh.on` does. It holds for each start, also in a fork.
+
+        A plain handler runs on a thread, where it may block and use this `SyncMesh`.
+        """
+        check_text(message_type=message_type)
+        if handler is None:
+            return partial(self.on, message_type)
+        self._register("handler", message_type, lambda mesh: mesh.on(message_type, self._functions.as_handler(handler)))
+        return handler
 
     def call(
         self,
@@ -175,6 +238,45 @@ class SyncMesh:
     def space(self, name: str, *, members: Iterable[str] | None = None, keep: float | None = None) -> SyncSpace:
         """Open a space, as `Mesh.space` does."""
         return SyncSpace(self._run, self._run(partial(self._mesh.space, name, members=members, keep=keep)))
+
+    def _serve(self, cls: Any, **options: Any) -> None:
+        self._register("task", name_of(cls), lambda mesh, **given: mesh.tasks.serve(cls, **given), **options)
+
+    def _register(self, kind: str, name: str, register: Callable[..., object], **options: Any) -> None:
+        """Call ``register(the_mesh, **options)`` whether or not that runs, and again for the new mesh of a fork."""
+        options = {key: list(each) if isinstance(each, Iterator) else each for key, each in options.items()}
+
+        def apply() -> None:
+            register(self._mesh, **options)
+            self._registrations[kind, name] = partial(register, **options)
+
+        if self._pid == os.getpid():
+            with suppress(NodeClosed):
+                self._run(apply)  # without a lock, as in `start`
+                return
+        with self._lock("thread"):
+            self._renew_after_fork()
+            if self._thread is None:
+                apply()
+            else:
+                self._run(apply)
+
+    def _renew_after_fork(self) -> None:
+        if self._pid != os.getpid():
+            mesh = self._new_mesh()
+            for (kind, name), register in self._registrations.items():
+                if kind != "agent" or name in self._mesh.list_agents():
+                    register(mesh)
+            self._mesh, self._thread, self._pid = mesh, None, os.getpid()
+
+    def _is_running(self) -> bool:
+        if (thread := self._thread) is None or thread.is_inherited:
+            return False
+        return self._mesh.running and not (self._mesh._gate.is_starting or self._mesh._gate.is_closed)
+
+    def _lock(self, name: str) -> threading.RLock:
+        """Return a lock that is new after a fork, and after gevent's patches. A signal handler may enter it again."""
+        return self._locks.setdefault((name, os.getpid(), threading.Lock), threading.RLock())
 
     def _run(self, function: Callable[..., Any], *arguments: Any) -> Any:
         if (thread := self._thread) is None:

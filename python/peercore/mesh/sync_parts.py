@@ -101,10 +101,22 @@ class SyncJob(Generic[Result]):
 
 
 class SyncTasks:
-    """Submits tasks as `Tasks` does. Use it as ``mesh.tasks`` of a `SyncMesh`."""
+    """Submits and serves tasks as `Tasks` does. Use it as ``mesh.tasks`` of a `SyncMesh`."""
 
-    def __init__(self, run: Run, tasks: Callable[[], Tasks]) -> None:
-        self._run, self._tasks = run, tasks
+    def __init__(self, run: Run, tasks: Callable[[], Tasks], serve: Callable[..., None]) -> None:
+        self._run, self._tasks, self._serve = run, tasks, serve
+
+    def serve(
+        self,
+        cls: type[BaseTask],
+        *,
+        concurrency: int = 1,
+        allow: Iterable[str] | Callable[[str], object] | None = None,
+        grace: float = 30,
+        processes: bool = False,
+    ) -> None:
+        """Make this member a worker for one class, as `Tasks.serve` does. It holds for each start, also in a fork."""
+        self._serve(cls, concurrency=concurrency, allow=allow, grace=grace, processes=processes)
 
     @overload
     def submit(self, task: AsyncTaskOf[_Item], **options: Unpack[_SubmitOptions]) -> SyncJob[_Item]: ...

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextvars
+import functools
 import inspect
 import signal
 import subprocess
@@ -15,10 +16,11 @@ from interpreter import in_threads
 from waiting import SAFETY_S, until
 
 from peercore import Mesh, SyncMesh
+from peercore.agents import caller
 from peercore.errors import InvalidTicket, NodeClosed, RpcError, TaskCancelled
 from peercore.mesh.spaces.space import Space
-from peercore.mesh.sync_parts import SyncSpace, SyncTopics
-from peercore.tasks import Task
+from peercore.mesh.sync_parts import SyncSpace, SyncTasks, SyncTopics
+from peercore.tasks import Task, Tasks
 from peercore.topics import Topics
 
 pytestmark = pytest.mark.integration
@@ -75,7 +77,8 @@ def client(server):
 
 
 def test_the_methods_take_the_arguments_of_the_async_ones():
-    pairs = [(SyncMesh, Mesh, "__init__ call stream send invite space"), (SyncTopics, Topics, "publish")]
+    pairs = [(SyncMesh, Mesh, "__init__ call stream send invite space register_agent on")]
+    pairs += [(SyncTopics, Topics, "publish"), (SyncTasks, Tasks, "serve")]
     for ours, theirs, names in [*pairs, (SyncSpace, Space, "map set counter append history flush sync")]:
         for name in names.split():
             assert (
@@ -164,12 +167,16 @@ async def yields_and_exits_later(method, params):
 
 
 @pytest.mark.parametrize("agent", [exits_at_once, exits_later, yields_and_exits, yields_and_exits_later])
-def test_an_agent_that_exits_ends_only_its_call(server, client, caplog, agent):
-    server.run(lambda inner: inner.register_agent("leave", agent))
+@pytest.mark.parametrize("is_on_loop", [False, True])
+def test_an_agent_that_exits_ends_only_its_call(server, client, caplog, agent, is_on_loop):
+    if is_on_loop:
+        server.run(lambda inner: inner.register_agent("leave", agent))
+    else:
+        server.register_agent("leave", agent)
     yields, items = agent.__name__.startswith("yields"), []
-    for caller in (client, server):
+    for mesh in (client, server):
         with pytest.raises(RpcError, match="'leave' failed: SystemExit: 2"):
-            items.extend((caller.stream if yields else caller.call)("server:leave", "go", timeout=SAFETY_S))
+            items.extend((mesh.stream if yields else mesh.call)("server:leave", "go", timeout=SAFETY_S))
     assert items == ([1, 1] if yields else [])
     assert client.call("math", "add", [1]) == 1
     assert "has tried to exit" in caplog.text
@@ -350,6 +357,152 @@ def test_a_failed_start_leaves_no_thread(server, client):
     assert [each.name for each in threading.enumerate()].count("peercore-mesh") == 2
 
 
+def wait_until(condition):
+    asyncio.run(until(condition))
+
+
+def test_plain_functions_reuse_their_threads_and_may_use_the_mesh():
+    mesh, used = SyncMesh(None, create=True, name="own", listen=None), []
+
+    def note(*_):
+        used.append(threading.current_thread())
+        return mesh.name
+
+    class Note(Task):
+        process = note
+
+    mesh.register_agent("note", note)
+    mesh.tasks.serve(Note)
+    assert mesh.on("note")(note) is note
+    for starts in (1, 2):
+        with mesh:
+            for _ in range(5):
+                assert mesh.call("note", "go") == mesh.tasks.submit(Note()).result(SAFETY_S) == "own"
+                mesh.send("own", "note")
+        assert (len(used), len(set(used))) == (15 * starts, 3 * starts)
+        wait_until(lambda: not any(each.is_alive() for each in used))
+
+
+def test_a_mistake_in_a_registration_is_raised_before_the_start():
+    mesh = SyncMesh(None, create=True, listen=None)
+    mesh.register_agent("taken", print)
+    with pytest.raises(ValueError, match="registered already"):
+        mesh.register_agent("taken", print)
+    with pytest.raises(TypeError, match="must not be a generator"):
+        mesh.on("note", yields_and_exits)
+    with pytest.raises(TypeError, match="subclass of Task"):
+        mesh.tasks.serve(Total([]))
+
+
+def test_other_kinds_of_agents_work_as_on_a_mesh(server, agents):
+    def decorated(function):
+        return functools.wraps(function)(lambda *arguments: function(*arguments))
+
+    server.register_agent("sum", decorated(agents.math))
+    server.register_agent("count", decorated(agents.count))
+    server.register_agent("plan", server.space("plan"))
+    assert server.call("sum", "add", [1, 2]) == 3
+    assert next(server.stream("count", "go", [1, 0])) == 0
+    assert server.call("plan", "tools/list")["tools"]
+
+
+def test_plain_handlers_get_mail_in_order_and_one_at_a_time(server, client):
+    seen = []
+
+    def note(message):
+        seen.append(message.payload)
+        seen.append(server.call("math", "add", [message.payload]))
+
+    server.on("even", note)
+    server.on("odd", note)
+    client.run(lambda inner: asyncio.gather(*(inner.send("server", ("even", "odd")[n % 2], n) for n in range(40))))
+    wait_until(lambda: len(seen) == 80)
+    assert seen == sorted([*range(40)] * 2)
+
+
+def test_generators_run_side_by_side_and_each_stays_on_its_thread(server, client):
+    barrier, read_from, closed_on = threading.Barrier(4), [], []
+
+    def tell(method, params):
+        try:
+            barrier.wait(SAFETY_S)
+            while True:
+                yield threading.get_native_id(), server.members[caller()].name
+        finally:
+            closed_on.append((threading.get_native_id(), "client"))
+
+    def read(_):
+        items = client.stream("server:tell", "go")
+        read_from.extend({tuple(next(items)) for _ in range(10)})
+        items.close()
+
+    server.register_agent("tell", tell)
+    in_threads(read, 4)
+    wait_until(lambda: len(closed_on) == 4)
+    assert sorted(read_from) == sorted(set(closed_on))
+
+
+@pytest.mark.parametrize("yields", [False, True])
+def test_callers_that_give_up_cause_no_more_threads_than_max_calls(yields):
+    release, used = threading.Event(), set()
+
+    def block(method, params):
+        used.add(threading.current_thread())
+        return [release.wait(SAFETY_S)]
+
+    def block_and_yield(method, params):
+        yield from block(method, params)
+
+    with SyncMesh(None, create=True, listen=LOCAL, max_calls=1) as server:
+        server.register_agent("block", block_and_yield if yields else block)
+        with SyncMesh(None, join=server.invite(), listen=None) as client:
+            ask = client.stream if yields else client.call
+            for _ in range(5):
+                with pytest.raises(TimeoutError):
+                    list(ask("block", "go", timeout=0.05))
+            release.set()
+            assert (list(ask("block", "go", timeout=SAFETY_S)), len(used)) == ([True], 1)
+
+
+def test_a_plain_handler_may_stop_the_mesh_and_use_it_during_the_stop(tmp_path):
+    mesh, seen = SyncMesh(tmp_path, create=True, name="own", listen=None, grace=SAFETY_S), []
+
+    @mesh.on("*")
+    def handle(message):
+        if message.type == "quit":
+            mesh.stop()
+            wait_until(lambda: not mesh.run(lambda inner: inner._gate.takes_more))
+            mesh.start()
+            mesh.register_agent("late", print)
+        seen.append(mesh.space("log").append(message.type).kind)
+
+    with mesh:
+        mesh.send("own", "quit")
+        wait_until(lambda: "not running" in repr(mesh))
+    with mesh:
+        mesh.send("own", "next")
+    assert seen == ["quit", "next"]
+
+
+def test_threads_share_a_start_and_a_later_one_tries_anew(tmp_path):
+    with (hub := SyncMesh(tmp_path, create=True, hub=True, listen=LOCAL)):
+        web = SyncMesh(None, join=hub.invite("web"), listen=None)
+    web.register_agent("name", lambda method, params: web.name)
+
+    def request():
+        web.start()
+        return web.call("name", "get")
+
+    with ThreadPoolExecutor(4) as threads:
+        for failed in [threads.submit(request) for _ in range(4)]:
+            assert isinstance(failed.exception(), ConnectionError)
+        with hub:
+            assert [each.result() for each in [threads.submit(request) for _ in range(8)]] == ["web"] * 8
+            web.run(lambda inner: inner.stop())
+            assert request() == "web"
+            web.stop()
+
+
 def run_program(text, *arguments):
     command = [sys.executable, "-c", textwrap.dedent(text), *map(str, arguments)]
     done = subprocess.run(command, capture_output=True, text=True, timeout=SAFETY_S, check=False)
@@ -396,6 +549,86 @@ def test_one_mesh_works_when_gevent_patches_after_the_import(tmp_path):
                 print(error)
     """
     assert run_program(program, tmp_path).startswith("first\nthe mesh's event loop cannot run")
+
+
+def test_greenlets_share_the_start_of_a_mesh_that_was_made_before_the_patches():
+    program = """
+        import time, warnings
+        from peercore import SyncMesh
+        from gevent import monkey, spawn
+
+        def request():
+            mesh.start()
+            return mesh.call("name", "get")
+
+        warnings.simplefilter("ignore")
+        mesh = SyncMesh(None, create=True, name="own", listen=None)
+        mesh.register_agent("name", lambda method, params: time.sleep(0.01) or mesh.name)
+        monkey.patch_all()
+        print(*(each.get() for each in [spawn(request) for _ in range(3)]), request())
+    """
+    assert run_program(program) == "own own own own\n"
+
+
+def test_plain_functions_that_hang_do_not_keep_the_program_from_exiting():
+    program = """
+        import contextlib, logging, threading
+        from peercore import SyncMesh
+
+        def hang(*_):
+            begun.release()
+            threading.Event().wait()
+
+        def hang_and_yield(*_):
+            yield hang()
+
+        def ask(function, *arguments):
+            with contextlib.suppress(Exception):
+                list(function(*arguments))
+
+        logging.disable(logging.WARNING)
+        mesh, begun = SyncMesh(None, create=True, name="own", listen=None, grace=0), threading.Semaphore(0)
+        mesh.register_agent("call", hang)
+        mesh.register_agent("stream", hang_and_yield)
+        mesh.on("go", hang)
+        mesh.start()
+        for function, target in (mesh.call, "call"), (mesh.stream, "stream"), (mesh.send, "own"):
+            threading.Thread(target=ask, args=(function, target, "go"), daemon=True).start()
+            begun.acquire()
+    """
+    assert run_program(program) == ""
+
+
+def test_agents_handlers_and_served_classes_outlast_a_fork():
+    program = """
+        import os, sys, warnings
+        from peercore import SyncMesh
+        from peercore.tasks import Task
+
+        class Pid(Task):
+            def process(self):
+                return os.getpid()
+
+        def use():
+            mesh.start()
+            mesh.send(mesh.name, "note")
+            assert mesh.call("process", "get") == mesh.tasks.submit(Pid()).result() == noted.pop() == os.getpid()
+            print(*mesh.run(lambda inner: inner.list_agents()), flush=True)
+
+        warnings.simplefilter("ignore", DeprecationWarning)
+        mesh, noted = SyncMesh(None, create=True, listen=None), []
+        mesh.register_agent("pid", lambda method, params: os.getpid(), iter(["process"]))
+        mesh.register_agent("withdrawn", print)
+        mesh.on("note", lambda message: noted.append(os.getpid()))
+        mesh.tasks.serve(Pid)
+        use()
+        mesh.run(lambda inner: inner.unregister_agent("withdrawn"))
+        if os.fork() == 0:
+            mesh.register_agent("child", print)
+            sys.exit(use())
+        assert os.wait()[1] == 0
+    """
+    assert run_program(program) == "pid withdrawn\npid child\n"
 
 
 def test_a_forked_child_gets_an_error_and_can_become_a_member_of_its_own(server):

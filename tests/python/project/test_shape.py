@@ -234,7 +234,7 @@ MESH_LAYERS = [
     {"agents", "wake"},
     {"gateway", "participant", "servers"},
     {"delegated", "mesh"},
-    {"sync_parts", "tasks.task"},
+    {"sync_functions", "sync_parts", "tasks.task"},
     {"sync_mesh"},
 ]
 

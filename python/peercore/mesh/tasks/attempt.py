@@ -3,15 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-import concurrent.futures
-import contextvars
 import inspect
-import threading
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from peercore.base.reused_threads import Lease, ReusedThreads
 from peercore.mesh.tasks.base_task import BaseTask
 from peercore.mesh.tasks.exits import ACTOR, exit_of, is_from_signal
 from peercore.mesh.tasks.room import Demand
@@ -126,32 +123,34 @@ class Attempt:
         for session in () if self._doubt else sessions:
             session.send("report", self.key, self.status, self._progress, self.outcome, size=len(self.outcome))
 
-    async def process(self, task: BaseTask) -> Any:
+    async def process(self, task: BaseTask, threads: ReusedThreads) -> Any:
         """Return the result of a task that runs in this process."""
         self._start_timer()
         self._task, task._on_progress = task, self._set_progress
         if inspect.iscoroutinefunction(task.process):
             result = task.process()
         else:
-            outcome = await _in_thread(task.process)
-            self._has_thread_failed = outcome.exception() is not None
-            result = outcome.result()
+            with threads.lease() as thread:
+                try:
+                    result = await thread.call(task.process)
+                finally:
+                    self._has_thread_failed = thread.has_raised
         if inspect.isawaitable(result):  # also from an async def behind a plain decorator
             runner = asyncio.current_task(self._loop)
             self._interrupt = runner.cancel if runner else None
             return await result
         return result
 
-    async def process_in_child(self, children: Children, run: Run, trace: str) -> bytes:
+    async def process_in_child(self, children: Children, thread: Lease, run: Run, trace: str) -> bytes:
         """Return the encoded result of a task that runs in a child process. Raises `EndedInChild`."""
         child, status, outcome = children.take(), "done", b""
         self._interrupt = child.kill
         try:
             if not child.is_ready:
-                status, outcome = (await _in_thread(child.prepare)).result()
+                status, outcome = await thread.call(child.prepare)
             if status == "done":
                 self._start_timer()  # only now, or a slow import would use up the time of every attempt
-                status, outcome = (await _in_thread(partial(child.run, run, trace, self._set_progress))).result()
+                status, outcome = await thread.call(child.run, run, trace, self._set_progress)
         except BaseException:
             child.kill()
             raise
@@ -182,21 +181,3 @@ class Attempt:
             self._is_reporting = True
             self.report(*self.watchers.values())
             self._loop.call_later(_PROGRESS_S, self._report_progress, fraction)
-
-
-async def _in_thread(work: Callable[[], Any]) -> concurrent.futures.Future[Any]:
-    """Return the finished future of `work`. An executor would cap `concurrency`, and hold up the process's exit."""
-    outcome: concurrent.futures.Future[Any] = concurrent.futures.Future()
-    loop, ended = asyncio.get_running_loop(), asyncio.Event()
-
-    def run() -> None:
-        try:
-            outcome.set_result(work())
-        except BaseException as error:
-            outcome.set_exception(error)
-        with suppress(RuntimeError):
-            loop.call_soon_threadsafe(ended.set)
-
-    threading.Thread(target=contextvars.copy_context().run, args=(run,), name="peercore-task", daemon=True).start()
-    await ended.wait()
-    return outcome

@@ -53,7 +53,9 @@ def place_of(cls: type) -> Place:
     if found is not cls:
         cause = "it is not defined at the top level of its module"
     elif cls.__module__ != "__main__":
-        if any(finder.find_spec(place.module.partition(".")[0], None) for finder in sys.meta_path):
+        package = place.module.partition(".")[0]
+        # A script may call `serve` at its top level, which then runs in the child too.
+        if base_task.is_child_importing or any(finder.find_spec(package, None) for finder in sys.meta_path):
             return place
         cause = f"its module {place.module!r} is not on sys.path"
     elif not os.path.isfile(script := getattr(module, "__file__", "")):

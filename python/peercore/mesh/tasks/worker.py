@@ -23,7 +23,7 @@ from __future__ import annotations
 
 import asyncio
 import contextvars
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
@@ -31,6 +31,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from peercore.base import randomness
+from peercore.base.reused_threads import ReusedThreads
 from peercore.base.waiting import poll_until
 from peercore.members import Members
 from peercore.mesh.member_list import Member, logger
@@ -122,6 +123,7 @@ class Worker:
         self.working: dict[Attempt, asyncio.Task[None]] = {}
         self._demands: Counter[Demand] = Counter()
         self._children: dict[str, tuple[Service, Children]] = {}  # by route
+        self._threads = defaultdict[str, ReusedThreads](partial(ReusedThreads, "peercore-task"))  # by route
         self._turn: tuple[_Client, asyncio.TimerHandle] | None = None
         self._is_stopping = self._has_new_room = False
         self._unwatch = host.members.watch(self._on_member)
@@ -168,6 +170,8 @@ class Worker:
             for client in list(self._clients.values()):
                 client.flush()
                 self._close(client)
+            for threads in self._threads.values():
+                threads.end_idle()
             self._mark.remove()
             self._unwatch()
             del self._wire.receivers[TO_WORKER]
@@ -367,10 +371,11 @@ class Worker:
         run = Run(order.key[0], order.key[2], author, order.fields, order.inputs, client.takes_more)
         with job_span("process", service.cls.__name__, run.id, order.trace) as trace:
             if service.place:
-                return await attempt.process_in_child(self._children_for(route, service.place), run, trace)
+                with self._threads[route].lease() as thread:
+                    return await attempt.process_in_child(self._children_for(route, service.place), thread, run, trace)
             task = run.build(service.cls)
             task.mesh = self._host.task_mesh
-            return encode_result(service.cls, await attempt.process(task), run.may_convert)
+            return encode_result(service.cls, await attempt.process(task, self._threads[route]), run.may_convert)
 
     def _children_for(self, route: str, place: Place) -> Children:
         from peercore.mesh.tasks.children import Children

@@ -5,17 +5,17 @@ from __future__ import annotations
 import asyncio
 import sys
 from collections.abc import Callable, Iterator
+from concurrent.futures import Future
 from contextlib import contextmanager
 from dataclasses import dataclass, make_dataclass
 from datetime import date
 from decimal import Decimal
 from enum import Enum
-from types import SimpleNamespace
 from typing import Any
 from uuid import UUID
 
+from peercore.base import reused_threads
 from peercore.errors import TaskCancelled, TaskFailed
-from peercore.mesh.tasks import attempt as product_attempt
 from peercore.mesh.tasks import dispatcher, recovery, submitter, values, worker
 from peercore.tasks import Task
 from tests.sim.mesh.judge.faults import KILL
@@ -213,8 +213,23 @@ def _jobs() -> Jobs:
 class _Thread:
     """Runs a plain task in one turn of its worker's loop, since no seed would repeat the timing of a real thread."""
 
-    def __init__(self, target: Callable[..., None], args: tuple[Any, ...], **_: object) -> None:
-        self.start = lambda: running_loop().call_soon(target, *args)
+    def __init__(self, name: str) -> None:
+        self._has_ended = False
+
+    def submit(self, work: Callable[[], Any]) -> Future[Any]:
+        def run() -> None:
+            try:
+                outcome.set_result(work())
+            except BaseException as error:
+                outcome.set_exception(error)
+
+        assert not self._has_ended, "a thread that has ended gets no work"
+        outcome = Future[Any]()
+        running_loop().call_soon(run)
+        return outcome
+
+    def end(self) -> None:
+        self._has_ended = True
 
 
 class _DefinedClasses:
@@ -226,7 +241,7 @@ class _DefinedClasses:
 
 def install() -> None:
     """Fit the product to one process, and lower the limits that would cost too much to reach."""
-    product_attempt.threading, recovery.CLASSES = SimpleNamespace(Thread=_Thread), _DefinedClasses()
+    reused_threads.SerialThread, recovery.CLASSES = _Thread, _DefinedClasses()
     values.MAX_RESULT_BYTES //= SCALE
     dispatcher.MAX_RESULT_BYTES //= SCALE
     submitter.MAX_INPUTS_BYTES //= SCALE
