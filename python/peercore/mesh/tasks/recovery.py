@@ -8,7 +8,8 @@ connecting  a call of `_connect`       its inputs are read; from then on it is l
 stranded    `placed`, with no session  its worker returns or is known to be gone, or `_ROLL_CALL_S` is over
 foreign     `Submitter.foreign`        the store shows it final or lacks it, it is adopted, or nobody refers to it
 
-A stored job that is final skips all of these, and only has its hook run.
+A stored job that is final skips all of these, and only has its hook run. One that is to be repeated is not final: it
+is foreign, even to its owner, until the store hands the request over.
 """
 
 from __future__ import annotations
@@ -65,17 +66,21 @@ class Recovery:
         """Go on with stored jobs, and do what is requested of them."""
         for record in records:
             try:
-                if record.request == "repeat" and record.status in FINAL:
+                if _is_to_repeat(record):
                     self._repeat(record)
                 elif record.id not in self._submitter.jobs and not record.is_settled:
-                    # A `Job` handle may refer to the foreign state, so the same object goes on.
-                    job = self._unfollow(record.id) or JobState.read(record)
+                    # A `Job` handle may refer to the foreign state, so the same object goes on. That of an ended job
+                    # is left to `_poll`, because a reload does not say whether the job is to be repeated.
+                    followed = None if record.status in FINAL else self._unfollow(record.id)
+                    job = followed or JobState.read(record)
                     job.load(record)
                     self._take(job, record)
             except ValueError as error:
                 logger.error("A job is left in the store, because %s", error)
             if record.request == "cancel" and record.id in self._submitter.jobs:
                 self._submitter.cancel(self._submitter.jobs[record.id])
+        if repeated := {each.id for each in records if _is_to_repeat(each)}:
+            self._submitter.await_repetitions(repeated)
 
     def lose(self, ids: Collection[str]) -> None:
         """Only watch the jobs that another member has taken over."""
@@ -92,12 +97,15 @@ class Recovery:
     async def find(self, ids: Sequence[str]) -> dict[str, JobState]:
         """Return those of the jobs that exist. Raises OSError."""
         found = {each: self._submitter.jobs[each] for each in ids if each in self._submitter.jobs}
-        records = await self._store.get([each for each in ids if each not in found])
+        records = await self._store.get([each for each in ids if each not in found or found[each].is_final])
         return found | {each.id: self.state_of(each) for each in records.values()}
 
     def state_of(self, record: Record) -> JobState:
         """Return the object that follows a stored job."""
-        known = self._submitter.jobs.get(record.id) or self._foreign.get(record.id)
+        own = self._submitter.jobs.get(record.id)
+        if own and not (own.is_final and _is_to_repeat(record)):
+            return own
+        known, record = self._foreign.get(record.id), _as_followed(record)
         if known or record.status not in FINAL:
             return known or self._follow(JobState.read(record))
         if (job := self._final.get(key := (record.id, record.state))) is None:  # many jobs may have it as an input
@@ -116,8 +124,10 @@ class Recovery:
     def _repeat(self, record: Record) -> None:
         old = JobState.read(record)
         if self._submitter.jobs.get(old.id, old).is_final:
-            job = JobState(old.id, old.kind, old.spec)
-            job.allowed, job.shape = old.allowed, old.shape
+            fresh = JobState(old.id, old.kind, old.spec)
+            job = self._unfollow(old.id) or fresh
+            job.load(fresh.record())
+            job.spec, job.allowed, job.shape = old.spec, old.allowed, old.shape
             self._take(job, record)
             self._submitter.save(job)
 
@@ -125,7 +135,7 @@ class Recovery:
         own_id, signature = self._host.node.peer_id, job.spec.signature
         author = authors.claimed_by(signature) if signature else authors.UNKNOWN if record.is_taken else own_id
         job.foreign_author = None if author == own_id else author
-        job.missing_inputs = 1  # so that nothing queues it before `_resume` does
+        job.inputs, job.missing_inputs = (), 1  # so that nothing queues it before `_resume` does
         self._submitter.own(job)
         if job.where:
             self._submitter.select(job, job.where)
@@ -226,8 +236,16 @@ class Recovery:
 
     def _update(self, record: Record) -> None:
         if job := self._foreign.get(record.id):
-            job.load(record)
+            job.load(_as_followed(record))
             job.placement = None  # only the owner follows attempts
             if job.is_final:
                 self._unfollow(job.id)
                 job.notify()
+
+
+def _is_to_repeat(record: Record) -> bool:
+    return record.request == "repeat" and record.status in FINAL
+
+
+def _as_followed(record: Record) -> Record:
+    return record._replace(status="waiting", outcome=None, progress=None) if _is_to_repeat(record) else record

@@ -190,6 +190,16 @@ class Submitter:
             else:
                 step.listeners.append(listener)
 
+    def await_repetitions(self, ids: set[str]) -> None:
+        """Let the waiting jobs that have the old results of these wait for the new ones."""
+        for job in self.jobs.values():
+            for index, old in enumerate(job.inputs if job.status == "waiting" else ()):
+                if old.is_final and old.id in ids and (new := self.jobs.get(old.id)) and not new.is_final:
+                    self._unqueue(job)
+                    job.inputs = [*job.inputs[:index], new, *job.inputs[index + 1 :]]
+                    job.missing_inputs += 1
+                    new.listeners.append(partial(self._on_input, job, job.number))
+
     def _on_input(self, job: JobState, number: int, step: JobState) -> None:
         if not self.is_open or job.number != number:  # it was lost and taken over again
             return

@@ -119,8 +119,8 @@ class Job(Generic[Result]):
     async def repeat(self) -> None:
         """Start a job that has ended again, under the same id. From then on, this object follows the new run.
 
-        Other objects for the job keep their old outcome. A job that has this one in ``after=``, and has seen it end,
-        may get either result, so cancel and repeat that job too.
+        Other objects for the job keep their old outcome. Waiting jobs that have this one in ``after=`` wait for the new
+        result. But another member's job that has seen it end may get either result, so cancel and repeat that job too.
 
         Raises
         ------

@@ -6,12 +6,12 @@ import asyncio
 import math
 import re
 import sqlite3
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import ExitStack, closing
 from typing import TYPE_CHECKING, Any
 
 from peercore.mesh.tasks.store import store
-from peercore.mesh.tasks.store.schema import ADD_EXTRA, TABLES, Statement
+from peercore.mesh.tasks.store.schema import ADD_EXTRA, TABLES, Backend, Statement
 from peercore.mesh.tasks.store.table import backend_for
 from tests.sim.mesh.judge.faults import hits
 from tests.sim.mesh.judge.jobs import FAILOVER, NO_DATABASE, OFF_THE_DATABASE, UNREACHABLE, Jobs
@@ -38,13 +38,13 @@ _FAILURE_S = 0.5
 class JobServer:
     """Serves every `tasks_url` of this process, and tells the records of each change of a job's row."""
 
-    def __init__(self, jobs: Jobs) -> None:
+    def __init__(self, jobs: Jobs, connect: Callable[[JobServer], Backend] | None = None) -> None:
         self._jobs, self._faults, self._db = jobs, jobs.program.faults, sqlite3.connect(":memory:")
         self._unreplicated: set[str] | None = None
         self._db.create_function("now", 0, now)
         self._db.create_function("note", 4, self._note)
         self._db.executescript(";".join([*TABLES, ADD_EXTRA, *_SHARED_TABLES]).format_map(_DIALECT))
-        store.backend_for = lambda folder, url: _Connection(self) if url else backend_for(folder, url)
+        store.backend_for = lambda folder, url: (connect or _Connection)(self) if url else backend_for(folder, url)
 
     def commit(self, statements: Sequence[Statement]) -> list[Any]:
         with self._db:
@@ -85,10 +85,28 @@ class JobServer:
         await self.cut([host for host in self._jobs.program.hosts if host in self._jobs.sharing], outage_s)
 
 
-class _Connection:
-    """The `Backend` of one life. A transaction goes on if its caller is cancelled, and its response may be lost."""
+class SteadyConnection:
+    """A `Backend` without faults, for scenarios."""
 
     exists, has_extra, has_returning, connections = True, True, True, 0
+
+    def __init__(self, server: JobServer) -> None:
+        self._server = server
+
+    async def run(self, *statements: Statement) -> list[Any]:
+        return await asyncio.sleep(0.002, self._server.commit(statements))
+
+    read = run
+
+    def save_clock(self, max_lag_s: float = math.inf) -> None:
+        """Jobs age by the server's clock."""
+
+    async def close(self) -> None:
+        pass
+
+
+class _Connection(SteadyConnection):
+    """The `Backend` of one life. A transaction goes on if its caller is cancelled, and its response may be lost."""
 
     def __init__(self, server: JobServer) -> None:
         self._server, self._app = server, running_loop().app
@@ -126,9 +144,6 @@ class _Connection:
 
     def _was_cut(self, since: float) -> bool:
         return self._app.is_killed or bool(hits(self._app.host, OFF_THE_DATABASE, since, now()))
-
-    def save_clock(self, max_lag_s: float = math.inf) -> None:
-        """Jobs age by the server's clock."""
 
     async def close(self) -> None:
         self._used_at = None
