@@ -118,3 +118,12 @@ def test_a_watched_row_fits_the_terminal():
     job = {"id": "0" * 22 + "1d", "kind": "Summarise", "status": "running", "attempt": 1, "worker": "w" * 63}
     row = _as_text([job | {"progress": 0.5, "request": None}], {}, 80).splitlines()[1]
     assert row == "000~00001d  Summarise  running  1        www~wwwwww  [##########..........]  50%"
+
+
+async def test_a_worker_refuses_a_package_with_two_classes_of_one_name(meshes, tmp_path):
+    (package := tmp_path / "shop").mkdir()
+    for name in ("drafts", "users"):
+        (package / f"{name}.py").write_text("from peercore.tasks import Task\nclass Delete(Task): process = print")
+    (package / "__init__.py").write_text("from .drafts import Delete as A\nfrom .users import Delete as B")
+    line = f"worker shop --listen tcp://127.0.0.1:0 --join {await (await meshes.found()).invite('w')}"
+    assert "cannot serve both shop.drafts.Delete and shop.users.Delete" in await error_of(line)

@@ -6,7 +6,7 @@ from tests.python.release.team import MIXED, NEW, OLD
 
 pytestmark = pytest.mark.released
 
-OTHER_BODY = "{'__module__': 'other', '__annotations__': {'n': int}, 'process': lambda self: 0}"
+OTHER_BODY = "{'__module__': '__main__', '__annotations__': {'n': int}, 'process': lambda self: 0}"
 OTHER_CLASS = f"type('Double', (peercore.tasks.Task,), {OTHER_BODY})"
 AMOUNT = "__import__('decimal').Decimal"
 TYPED_CLASS = f"type('Double', (Double,), {{'__module__': '__main__', '__annotations__': {{'number': {AMOUNT}}}}})"

@@ -72,8 +72,8 @@ def test_a_job_of_format_1_is_read_and_written():
     assert (later.spec, later.record().state) == (job.spec, state), "appended fields are left out"
     signed = JobState.read(Record("b", "A", spec, "running", state, extra=bytes.fromhex("82 82417280 6174")))
     assert signed.spec == job.spec._replace(signature=[b"r", []], trace="t")
-    named = JobState.read(Record("b", "A", spec, "running", state, extra=bytes.fromhex("84 82417280 6174 f5 00")))
-    assert named.spec == signed.spec._replace(has_worker_list=True)
-    assert (named.spec.encode(), named.spec.encode_extra()) == (spec, bytes.fromhex("83 82417280 6174 f5"))
+    named = JobState.read(Record("b", "A", spec, "running", state, extra=bytes.fromhex("85 82417280 6174 f5 616d 00")))
+    assert named.spec == signed.spec._replace(has_worker_list=True, origin="m")
+    assert (named.spec.encode(), named.spec.encode_extra()) == (spec, bytes.fromhex("84 82417280 6174 f5 616d"))
     with pytest.raises(ValueError, match="format 2"):
         JobState.read(Record("b", "A", b"\x81\x02"))

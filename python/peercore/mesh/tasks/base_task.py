@@ -7,8 +7,6 @@ from typing import Any
 
 from peercore.base.options import read_number
 
-CLASSES: dict[str, type[BaseTask]] = {}
-"""The latest class of each name. Only the hooks of stored jobs are found here, never what a worker runs."""
 is_child_importing = False
 """Whether this is a worker's child process that imports its class. A mesh that started now would be a second worker."""
 

@@ -342,7 +342,7 @@ class Dispatcher:
                 spec, demand, inputs = job.spec, job.demand(), [each.outcome or b"" for each in job.inputs]
                 terms = demand.route, spec.needs or {}, demand.is_alone, spec.timeout
                 signature = None if job.foreign_author is None else spec.signature or []
-                more = (signature, spec.trace) if worker.takes_more else ()
+                more = (signature, spec.trace, spec.origin) if worker.takes_more else ()
                 inputs = inputs if worker.takes_more else list(map(as_plain, inputs))
                 worker.send("run", job.key(), *terms, spec.fields, inputs, *more, size=job.size())
         worker.is_wanted = choice.has_more

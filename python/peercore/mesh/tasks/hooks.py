@@ -15,7 +15,7 @@ from peercore.base.log_throttle import LogThrottle
 from peercore.base.waiting import poll_until
 from peercore.mesh.member_list import logger
 from peercore.mesh.tasks import authors
-from peercore.mesh.tasks.base_task import CLASSES, BaseTask
+from peercore.mesh.tasks.base_task import BaseTask
 from peercore.mesh.tasks.exits import ACTOR, exit_of, is_from_signal
 from peercore.mesh.tasks.host import Host
 from peercore.mesh.tasks.job_state import JobState
@@ -82,7 +82,7 @@ class Hooks:
 
         def can_begin() -> bool:
             is_member = not (self._gate.is_closed or self._host.is_removed())
-            return is_member and (job.cls or CLASSES.get(job.kind, unfit)) is not unfit
+            return is_member and job.find_class() not in (None, unfit)
 
         await self._gate.until_started()
         while True:
@@ -90,7 +90,8 @@ class Hooks:
                 self._held_up.add(asyncio.current_task())
                 await poll_until(can_begin, interval=_POLL_S)
                 self._held_up.remove(asyncio.current_task())
-            cls = job.cls or CLASSES[job.kind]
+            if (cls := job.find_class()) is None:  # another thread has just defined a namesake
+                continue
             try:
                 task = build_task(cls, job.spec.fields)
                 task.id, task.attempt, task.mesh = job.id, job.attempt, self._host.task_mesh

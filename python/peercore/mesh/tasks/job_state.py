@@ -22,7 +22,8 @@ from peercore import cbor
 from peercore.base import clock, randomness
 from peercore.mesh.errors import TaskCancelled, TaskFailed
 from peercore.mesh.member_list import Member
-from peercore.mesh.tasks.base_task import CLASSES, BaseTask, route_of
+from peercore.mesh.tasks import classes
+from peercore.mesh.tasks.base_task import BaseTask, route_of
 from peercore.mesh.tasks.room import Demand, read_needs
 from peercore.mesh.tasks.store import Record
 from peercore.mesh.tasks.store.table import TYPED, class_name
@@ -52,6 +53,7 @@ class Spec(NamedTuple):
     signature: list[Any] | None = None  # its author's
     trace: str | None = None
     has_worker_list: bool | None = None  # `where` was a list, so a function must not replace `allowed`
+    origin: str | None = None  # the module of its class
 
     def encode(self) -> bytes:
         """Return it as it is stored."""
@@ -203,9 +205,13 @@ class JobState:
         for listener in listeners:
             listener(self)
 
+    def find_class(self) -> type[BaseTask] | None:
+        """Return its class, if this process has it."""
+        return self.cls or classes.find(self.kind, self.spec.origin)
+
     def result(self) -> Any:
         """Return the result of a job that is done. Raises TypeError if that does not fit its annotation."""
-        return decode_result(self.outcome or b"", self.cls or CLASSES.get(self.kind))
+        return decode_result(self.outcome or b"", self.find_class())
 
     def error(self) -> TaskFailed:
         """Return the error of a job that has failed or was cancelled."""
@@ -221,7 +227,7 @@ def describe(record: Record) -> dict[str, Any]:
     """Return a stored job's fields and options, and its `result` or `error`. Raises ValueError."""
     job = JobState.read(record)
     details = job.spec._asdict() | {"fields": plain_fields(job.spec.fields)}
-    del details["has_hooks"], details["signature"], details["trace"], details["has_worker_list"]
+    del details["has_hooks"], details["signature"], details["trace"], details["has_worker_list"], details["origin"]
     if job.status == "done":
         details["result"] = decode_result(job.outcome or b"")
     elif job.outcome:

@@ -23,7 +23,7 @@ from peercore.base.waiting import poll_until
 from peercore.members import Members
 from peercore.mesh.member_list import Member, logger
 from peercore.mesh.tasks import authors
-from peercore.mesh.tasks.base_task import CLASSES
+from peercore.mesh.tasks.classes import CLASSES
 from peercore.mesh.tasks.host import Host
 from peercore.mesh.tasks.job_state import FINAL, JobState
 from peercore.mesh.tasks.store import Record

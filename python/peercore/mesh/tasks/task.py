@@ -10,7 +10,8 @@ import inspect
 from dataclasses import is_dataclass
 from typing import TYPE_CHECKING, Any
 
-from peercore.mesh.tasks.base_task import CLASSES, BaseTask
+from peercore.mesh.tasks import classes
+from peercore.mesh.tasks.base_task import BaseTask
 
 if TYPE_CHECKING:
     from typing_extensions import dataclass_transform
@@ -59,7 +60,7 @@ class Task(BaseTask):
         for name in declared.keys() - vars(cls).keys():
             setattr(cls, name, declared[name])  # an explicit @dataclass comes next, and needs the default factories
         _check_arguments(cls)
-        CLASSES[cls.__name__] = cls
+        classes.register(cls)
 
 
 def _check_arguments(cls: Any) -> None:

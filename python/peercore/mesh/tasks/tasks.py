@@ -16,7 +16,7 @@ from peercore.base.options import check_int, check_seconds, check_text, read_fla
 from peercore.base.waiting import wait_for
 from peercore.groups.errors import NotPermitted
 from peercore.mesh.member_list import REMOVED, Member
-from peercore.mesh.tasks import authors
+from peercore.mesh.tasks import authors, classes
 from peercore.mesh.tasks.base_task import BaseTask, has_hooks, route_of
 from peercore.mesh.tasks.host import Host
 from peercore.mesh.tasks.job_state import FINAL, JobState, Spec
@@ -229,7 +229,7 @@ class Tasks:
     ) -> None:
         """Make this member a worker for the tasks of one class, whenever the mesh runs.
 
-        A later call for a class of the same name replaces this one.
+        A later call for a class of the same name and module replaces this one.
 
         Parameters
         ----------
@@ -248,10 +248,13 @@ class Tasks:
         Raises
         ------
         TypeError, ValueError
-            An argument is invalid, or a child process could not import the class.
+            An argument is invalid, a child process could not import the class, or this member serves a class of the
+            same name from another module.
         """
         if not isinstance(cls, type) or not issubclass(cls, BaseTask) or cls.process is BaseTask.process:
             raise TypeError(f"serve takes a subclass of Task with a process method, not {cls!r:.100}")
+        if served := self._services.get(route_of(cls.__name__)):
+            classes.check_replacement(served.cls, cls)
         concurrency = min(check_int("concurrency", concurrency), _MAX_CONCURRENCY)
         grace = check_seconds("grace", grace, allow_zero=True, allow_infinite=True)
         place = None
@@ -359,6 +362,7 @@ class Tasks:
             tuple(each.id for each in inputs) if inputs else (),
             has_hooks(cls),
             authors.sign(self._host, job_id, cls.__name__, fields) if self._store.is_shared else None,
+            origin=classes.origin_of(cls),
         )
         job = JobState(job_id, cls.__name__, spec)
         job.inputs, job.cls, job.shape = inputs, cls, shape

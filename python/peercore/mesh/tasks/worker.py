@@ -35,7 +35,7 @@ from peercore.base.reused_threads import ReusedThreads
 from peercore.base.waiting import poll_until
 from peercore.members import Members
 from peercore.mesh.member_list import Member, logger
-from peercore.mesh.tasks import authors
+from peercore.mesh.tasks import authors, classes
 from peercore.mesh.tasks.attempt import Attempt
 from peercore.mesh.tasks.base_task import BaseTask, kind_of
 from peercore.mesh.tasks.exits import RunMark
@@ -93,6 +93,7 @@ class _Order(NamedTuple):
     inputs: list[bytes]
     signature: list[Any] | None
     trace: object
+    origin: object
 
 
 class _Client(Session):
@@ -242,7 +243,7 @@ class Worker:
     def _on_item(self, client: _Client, item: Any) -> None:
         match item:
             case ["run", key, route, needs, is_alone, timeout, fields, inputs, *more]:
-                signature, trace = [*more, None, None][:2]
+                signature, trace, origin = [*more, None, None, None][:3]
                 if (type(route), type(needs), type(is_alone), type(fields), type(inputs)) != _RUN_TYPES:
                     raise ValueError("malformed item")
                 if timeout is not None and not (isinstance(timeout, float) and timeout > 0):
@@ -250,7 +251,7 @@ class Worker:
                 if signature is not None and not isinstance(signature, list):
                     raise ValueError("an author's signature must be a list")
                 demand = Demand(route, read_needs(needs), is_alone)
-                self._start(client, _Order(read_key(key), demand, timeout, fields, inputs, signature, trace))
+                self._start(client, _Order(read_key(key), demand, timeout, fields, inputs, signature, trace, origin))
             case ["drop", key, *_]:
                 self._drop(client.scope, read_key(key), client)
             case ["want", *_]:
@@ -368,6 +369,7 @@ class Worker:
     async def _perform(self, client: _Client, attempt: Attempt, order: _Order) -> bytes:
         author = self._admit_author(client, order)  # first, since building a task runs its code
         service = self._services[route := order.demand.route]
+        classes.report_stand_in(service.cls, order.origin)
         run = Run(order.key[0], order.key[2], author, order.fields, order.inputs, client.takes_more)
         with job_span("process", service.cls.__name__, run.id, order.trace) as trace:
             if service.place:

@@ -7,7 +7,7 @@ import sys
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from contextlib import contextmanager
-from dataclasses import dataclass, make_dataclass
+from dataclasses import dataclass
 from datetime import date
 from decimal import Decimal
 from enum import Enum
@@ -86,7 +86,7 @@ class Novelty(Chore):
     """Nobody serves it at first."""
 
 
-OutdatedBill = make_dataclass("Bill", (), bases=(Errand,))
+OutdatedBill = type("Bill", (Errand,), {"__module__": __name__})
 """An earlier release of `Bill`, without the invoice. It comes first, since hooks use the last class of a name."""
 
 
