@@ -148,9 +148,9 @@ class Point:
     y: int = 0
 
 
-async def test_params_may_hold_dataclasses_and_models(pair):
+async def test_params_results_and_items_may_hold_dataclasses_and_models(pair):
     pydantic = pytest.importorskip("pydantic")
-    laptop, _, _ = pair
+    laptop, server, _ = pair
 
     class Order(pydantic.BaseModel):
         due: date
@@ -160,8 +160,23 @@ async def test_params_may_hold_dataclasses_and_models(pair):
     class Checked:
         due: date
 
-    async def sent(params):
-        return (await laptop.call("a", "m", params))["params"]
+    async def repeat(method, params):
+        for _ in range(3):
+            yield {"value": values[-1], "beside": b"bytes"}
+
+    async def items():
+        return [each async for each in laptop.stream("server:items", "m")]
+
+    async def sent(value):
+        values.append(value)
+        arrived = (await laptop.call("a", "m", value))["params"]
+        assert await laptop.call("server:result", "m") == arrived
+        assert await items() == [{"value": arrived, "beside": b"bytes"}] * 3
+        return arrived
+
+    values = []
+    server.register_agent("result", lambda method, params: values[-1])
+    server.register_agent("items", repeat)
 
     order, as_json = Order(due=date(2030, 1, 2)), {"due": "2030-01-02", "extra": None}
     assert await sent(order) == as_json
@@ -176,6 +191,9 @@ async def test_params_may_hold_dataclasses_and_models(pair):
     for params in unfit:
         error = await failure(sent(params))
         assert (error.code, error.data) == (-32602, {"may_have_run": False})
+    for values[-1] in unfit[:-1]:
+        assert "cannot be sent" in (await failure(laptop.call("server:result", "m"))).message
+        assert "cannot be sent" in (await failure(items())).message
 
 
 async def test_a_plain_function_that_blocks_is_named_once(pair, monkeypatch, caplog):

@@ -196,7 +196,7 @@ class Move(Task):
     level: Level = Level.HIGH
 
     def process(self) -> list[Point]:
-        assert (self.pair, type(self.level)) == ([1, 2], int)  # as in 0.7.0
+        assert (self.pair, type(self.level)) == ([1, 2], Level)
         return [Point(self.point.x + 1)]
 
     def success(self, result):

@@ -64,7 +64,7 @@ class UnorderedList(list[Any]):
 def may_return_typed(cls: Any) -> bool:
     """Return whether a task's annotation of its result names a type that has to be converted."""
     try:
-        return _names_converted(_annotation(cls, RESULT))
+        return _names_converted(annotation_of(cls, RESULT))
     except Exception:  # it may name what only type checkers import
         return False
 
@@ -133,14 +133,14 @@ def _reason(error: Exception) -> str:
 
 @lru_cache(maxsize=1024)
 def _adapter(cls: Any, name: str) -> Any:
-    if (annotation := _annotation(cls, name)) is _NO_ANNOTATION:
+    if (annotation := annotation_of(cls, name)) is _NO_ANNOTATION:
         return None
     with needs_extra("typed", "it"):
         from pydantic import TypeAdapter
     return TypeAdapter(annotation)
 
 
-def _annotation(cls: Any, name: str) -> Any:
+def annotation_of(cls: Any, name: str) -> Any:
     """Evaluate this one annotation, since another may name something that only type checkers import."""
     if name == RESULT:
         owner = inspect.unwrap(cls.process)

@@ -12,6 +12,7 @@ from peercore import cbor
 from peercore._core import decode_cbor_with_tags, encode_cbor_in_order
 from peercore.mesh.tasks import typed
 from peercore.mesh.tasks.base_task import BaseTask
+from peercore.mesh.tasks.enums import restore_enums
 from peercore.mesh.tasks.typed import Converted
 from peercore.mesh.tasks.wire import MAX_FIELDS_BYTES, MAX_RESULT_BYTES
 
@@ -76,6 +77,8 @@ def build_task(cls: type[BaseTask], fields: bytes) -> BaseTask:
                 values[name] = typed.from_plain(cls, name, value)
             except typed.Misfit as error:
                 raise Unfit(str(error)) from None
+        elif name in getattr(cls, "__dataclass_fields__", ()):  # other names are untrusted, and would be cached
+            values[name] = restore_enums(cls, name, value)
     try:
         return cls(**values)
     except TypeError:
@@ -95,7 +98,8 @@ def encode_result(cls: type[BaseTask], result: Any, may_convert: bool) -> bytes:
 def decode_result(outcome: bytes, cls: type[BaseTask] | None = None) -> Any:
     """Return the result in an outcome, which stays plain data without a class. Raises TypeError or ValueError."""
     if not is_typed(outcome):
-        return cbor.decode(outcome)
+        result = cbor.decode(outcome)
+        return restore_enums(cls, typed.RESULT, result) if cls else result
     converted = _read_converted(cbor.decode(outcome[len(_MARK) :]))
     return typed.from_plain(cls, typed.RESULT, converted) if cls else converted.plain
 

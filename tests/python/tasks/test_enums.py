@@ -1,0 +1,95 @@
+"""Enums of texts and numbers, which the receiver restores by its annotation."""
+
+import enum
+import sys
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from dataclasses import make_dataclass
+from typing import Annotated, Any, Final, Literal, NamedTuple, NewType, TypedDict
+
+import pytest
+from typing_extensions import NotRequired, TypeAliasType
+from waiting import until
+
+from peercore import cbor
+from peercore.mesh.tasks.values import build_task, encode_fields
+from peercore.tasks import Task
+
+
+class Mode(str, enum.Enum):
+    DRY_RUN = "dry-run"
+    LIVE = "live"
+
+    @classmethod
+    def _missing_(cls, value):
+        return cls.LIVE
+
+
+class Right(enum.IntFlag):
+    READ = 1
+    WRITE = 2
+
+
+Level, Rate = enum.IntEnum("Level", "LOW"), enum.Enum("Rate", {"HALF": 0.5}, type=float)
+
+
+class Plan(TypedDict):
+    mode: NotRequired[Mode]
+    title: str
+    steps: "list[Plan]"
+
+
+class Pair(NamedTuple):
+    title: str
+    mode: Mode
+
+
+@pytest.mark.parametrize(
+    ("annotation", "value"),
+    [
+        (Mode, Mode.LIVE),
+        (Rate, Rate.HALF),
+        (Right, Right.READ | Right.WRITE),
+        (list[Mode | Level | None], [Mode.LIVE, Level.LOW, None, "unknown", 7, True, 1.0]),
+        (Mapping[Mode, Sequence[Level]], {Mode.LIVE: [Level.LOW]}),
+        (dict[tuple[Mode, str], frozenset[Level]], {(Mode.LIVE, "live"): {Level.LOW}}),
+        (Counter[Level], {Level.LOW: 1}),
+        (tuple[Mode, ...], [Mode.LIVE] * 3),
+        (Final[Annotated[Mode, []]], Mode.LIVE),
+        (Literal[Mode.LIVE], Mode.LIVE),
+        (NewType("Chosen", Mode), Mode.LIVE),
+        (TypeAliasType("Modes", list[Mode]), [Mode.LIVE]),
+        (Plan, {"title": "live", "steps": [{"mode": Mode.LIVE, "unknown": "live"}]}),
+        (Pair, ["live", Mode.LIVE]),
+        (tuple[Mode, Mode], ["live"]),
+        (list[Mode], "live"),
+        (Mode, ["live"]),
+        (Any, "live"),
+        ("OnlyForTypeCheckers", "live"),
+        (enum.Enum("Bare", {"LIVE": "live"}), "live"),
+    ],
+)
+def test_a_field_arrives_as_it_was_given_without_pydantic(monkeypatch, annotation, value):
+    monkeypatch.setitem(sys.modules, "pydantic", None)
+    cls = make_dataclass("Work", [("value", annotation)])
+    fields, shape = encode_fields(cls(value))
+    assert (cbor.decode(fields), shape.is_typed) == ({"value": value}, False)  # so every release reads it
+    assert repr(build_task(cls, fields).value) == repr(value)
+
+
+async def test_the_task_its_hook_and_its_result_get_the_enum(team):
+    class Purge(Task):
+        mode: Mode
+
+        def process(self) -> list[Mode]:
+            seen.append(self.mode)
+            return [self.mode]
+
+        def success(self, result):
+            seen.extend([self.mode, *result])
+
+    seen = []
+    team.tasks.serve(Purge)
+    seen.extend(await (await team.tasks.submit(Purge(Mode.DRY_RUN))).result())
+    await until(lambda: len(seen) == 4)
+    assert all(each is Mode.DRY_RUN for each in seen)
