@@ -40,15 +40,32 @@ def span(name: str, kind: str, attributes: Mapping[str, Any], parent: object = N
     context = _extract(parent) if kind in ("SERVER", "CONSUMER") else None
     with _tracer(found).start_as_current_span(
         name[:_MAX_NAME_CHARS], context, api.SpanKind[kind], attributes, record_exception=False,
-        set_status_on_exception=False,
+        set_status_on_exception=False, end_on_exit=False,
     ) as current:  # fmt: skip
         try:
             yield _capture()
         except Exception as error:
-            code = getattr(error, "status" if hasattr(error, "request_info") else "code", None)  # aiohttp's code warns
-            current.set_attribute("error.type", str(code) if type(code) is int else type(error).__qualname__)
-            current.set_status(api.StatusCode.ERROR)
+            fail(current, error)
             raise
+        finally:
+            if current.is_recording():
+                current.end()
+
+
+def current_span() -> Any:
+    """Return the span of the running code, for `fail`. Without a provider, return None."""
+    return None if provider() is None else sys.modules[_API].get_current_span()
+
+
+def fail(failed: Any, cause: Exception | str) -> None:
+    """End a span now, even if its block goes on. A text is the name of an error's type."""
+    if failed is not None and failed.is_recording():
+        if not isinstance(cause, str):
+            code = getattr(cause, "status" if hasattr(cause, "request_info") else "code", None)  # aiohttp's code warns
+            cause = str(code) if type(code) is int else type(cause).__qualname__
+        failed.set_attribute("error.type", cause)
+        failed.set_status(sys.modules[_API].StatusCode.ERROR)
+        failed.end()
 
 
 @contextmanager

@@ -1,14 +1,16 @@
 """A trace follows calls and streams from member to member, and through the gateway."""
 
 import asyncio
+import os
 import sys
+import threading
 
 import pytest
 from gateways import serving
-from waiting import until
+from waiting import SAFETY_S, until
 
 from peercore.base import tracing
-from peercore.errors import RpcError
+from peercore.errors import RpcError, TaskFailed
 from peercore.tasks import Task
 
 trace = pytest.importorskip("opentelemetry.trace")
@@ -179,3 +181,47 @@ async def test_a_trace_follows_a_job_that_has_waited_through_a_restart(meshes, s
         assert path_to(name, spans) == expected
     assert [each.attributes.get("error.type") for each in spans if "process" in each.name] == ["LookupError", None]
     assert "secret" not in "".join(each.to_json() for each in spans)
+
+
+class Ending(Task):
+    how: str
+    release = threading.Event()
+
+    def process(self):
+        return {
+            "raises": lambda: {}["key"],
+            "exits": lambda: sys.exit(3),
+            "dies": lambda: os._exit(3),
+            "blocks": lambda: self.release.wait(SAFETY_S),
+            "sleeps": lambda: asyncio.sleep(SAFETY_S),
+            "cancels": self.cancel,
+            "returns junk": object,
+        }[self.how]()
+
+    async def cancel(self):
+        raise asyncio.CancelledError
+
+
+@pytest.mark.parametrize("processes", [False, True])
+async def test_a_failed_attempt_has_its_cause_in_its_span_and_in_the_log(meshes, spans, caplog, processes):
+    (boss := await meshes.found()).tasks.serve(Ending, processes=processes)
+    causes = {"raises": "KeyError", "exits": "SystemExit", "cancels": "CancelledError", "returns junk": "TypeError"}
+    causes |= {"dies": "ProcessDied"} if processes else {"sleeps": "TimeoutError"}
+    Ending.release.clear()
+    for how, cause in (causes | {"blocks": "TimeoutError"}).items():
+        job = await boss.tasks.submit(Ending(how), id=how, timeout=0.01 if cause == "TimeoutError" else None)
+        with pytest.raises(TaskFailed, match=cause):
+            await job.result()
+        assert (spans[-1].attributes["error.type"], spans[-1].status.is_ok) == (cause, False)
+        assert caplog.text.count(f"Attempt 1 of the Ending job {how!r} has failed with {cause}") == 1
+    Ending.release.set()
+    await boss.stop()
+    assert "ended span" not in caplog.text
+
+
+async def test_a_frequent_failure_is_throttled_and_hides_no_other(meshes, caplog):
+    (boss := await meshes.found()).tasks.serve(Ending)
+    for job in [await boss.tasks.submit(Ending(how)) for how in ["raises"] * 15 + ["exits"]]:
+        with pytest.raises(TaskFailed):
+            await job.result()
+    assert (caplog.text.count("has failed with KeyError"), caplog.text.count("has failed with SystemExit")) == (10, 1)

@@ -1,10 +1,12 @@
 """A task that a worker's child process can import."""
 
+import asyncio
 import ctypes
 import os
 import signal
 import subprocess
 import sys
+import threading
 import time
 from decimal import Decimal
 from pathlib import Path
@@ -58,6 +60,38 @@ class Act(Task):
     async def later(self):
         await self.progress(0.5)
         return "awaited"
+
+    async def fail(self):
+        await asyncio.wait_for(asyncio.sleep(0.001), 600)
+        raise LookupError
+
+    async def use_the_executor(self):
+        return await asyncio.to_thread(os.getpid)
+
+    async def leave_a_task(self):
+        async def linger():
+            try:
+                await asyncio.Event().wait()
+            finally:
+                await asyncio.to_thread(Path(self.path).touch)
+
+        await asyncio.gather(linger(), self.fail())
+
+    async def leave_a_timer(self):
+        asyncio.get_running_loop().call_later(600, print)
+        raise LookupError
+
+    async def leave_work_in_the_executor(self):
+        asyncio.get_running_loop().run_in_executor(None, time.sleep, 600)
+        raise LookupError
+
+    def leave_a_thread(self):
+        threading.Thread(target=time.sleep, args=(600,), daemon=True).start()
+        raise LookupError
+
+    def leave_a_program(self):
+        os.posix_spawnp("sleep", ["sleep", "600"], os.environ)
+        raise LookupError
 
 
 class Halve(Task):

@@ -65,9 +65,22 @@ async def test_one_child_runs_attempt_after_attempt_and_ends_with_the_mesh(team)
         await run(team, "leave")
     with pytest.raises(TaskFailed, match="processes=True runs it in a child"):
         await run(team, "use_mesh")
+    with pytest.raises(TaskFailed, match="LookupError"):
+        await run(team, "fail")
     assert await run(team, "pid") == pid != os.getpid()
     await team.boss.stop()
     assert not is_running(pid)
+
+
+@pytest.mark.parametrize("what", ["a_task", "a_timer", "a_thread", "a_program", "work_in_the_executor"])
+async def test_what_a_failed_attempt_has_left_running_ends_with_its_child(team, tmp_path, what):
+    team.tasks.serve(Act, processes=True)
+    pid = await run(team, "use_the_executor" if "executor" in what else "pid")
+    with pytest.raises(TaskFailed, match="LookupError"):
+        await (await team.tasks.submit(Act(f"leave_{what}", str(tmp_path / "cleaned up")))).result()
+    assert not is_running(pid)
+    assert (tmp_path / "cleaned up").exists() == (what == "a_task")
+    assert await run(team, "pid") != pid
 
 
 async def test_typed_values_reach_a_child_and_come_back(team):
@@ -148,6 +161,7 @@ async def test_a_class_that_a_child_cannot_import_is_refused(team):
     ("arguments", "start", "expected"),
     [
         (["program.py"], GUARD, "True"),
+        (["program.py"], f"Mesh(None, create=True).tasks.serve(Pid, processes=True)\n{GUARD}", "True"),
         (["-m", "program"], GUARD, "True"),
         (["program.py"], "", "would run again in each child"),
         (["program.py"], f"{GUARD}class Pid(Pid): pass\n    ", "defined under"),

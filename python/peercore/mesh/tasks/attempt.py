@@ -8,13 +8,14 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
+from peercore.base import tracing
 from peercore.base.reused_threads import Lease, ReusedThreads
 from peercore.mesh.tasks.base_task import BaseTask
 from peercore.mesh.tasks.exits import ACTOR, exit_of, is_from_signal
 from peercore.mesh.tasks.room import Demand
 from peercore.mesh.tasks.run import Run
 from peercore.mesh.tasks.values import Unfit
-from peercore.mesh.tasks.wire import Key, Session, encode_error, encode_exception
+from peercore.mesh.tasks.wire import Key, Session, encode_error, encode_exception, read_error
 
 if TYPE_CHECKING:
     from peercore.mesh.tasks.children import Children
@@ -31,6 +32,11 @@ class EndedInChild(Exception):
 class Attempt:
     """Runs a task, and reports to the sessions that watch it.
 
+    Parameters
+    ----------
+    on_failure
+        Gets the attempt with its error's type, text and traceback, even if a stop then hands the job back.
+
     Attributes
     ----------
     status
@@ -38,11 +44,18 @@ class Attempt:
     """
 
     def __init__(
-        self, key: Key, demand: Demand, timeout: float | None, session: Session, loop: asyncio.AbstractEventLoop
+        self,
+        key: Key,
+        demand: Demand,
+        timeout: float | None,
+        session: Session,
+        loop: asyncio.AbstractEventLoop,
+        on_failure: Callable[[Attempt, str, str, str], None],
     ) -> None:
         self.key, self.demand, self.watchers = key, demand, {session.peer_id: session}
         self.status, self.outcome = "running", b""
-        self._loop, self._timeout = loop, timeout
+        self._loop, self._timeout, self._on_failure = loop, timeout, on_failure
+        self._span: Any = None
         self.ended_at = float("inf")
         self._task: BaseTask | None = None
         self._interrupt: Callable[[], object] | None = None
@@ -52,12 +65,18 @@ class Attempt:
         self._timer: asyncio.TimerHandle | None = None
 
     async def run(self, work: Callable[[], Awaitable[bytes]]) -> None:
-        """Return when the task's code has ended, whatever it raises. `work` returns the encoded result."""
+        """Return when the task's code has ended, whatever it raises. `work` returns the encoded result.
+
+        The current span gets the cause unless the attempt ends as "done".
+        """
         runner, cancellation = asyncio.current_task(self._loop), None
         ACTOR.set(self)
+        self._span = tracing.current_span()
         try:
             if self.status == "running":
                 self.end("done", await work())
+            else:
+                self._note_cause(self.status, self.outcome)
         except EndedInChild as ending:
             self.end(*ending.args)
         except Unfit as error:
@@ -68,21 +87,25 @@ class Attempt:
             is_closing = asyncio.current_task(self._loop) is not runner
             if is_closing or (not self._has_thread_failed and is_from_signal(error)):
                 raise
+            if isinstance(error, Exception):
+                tracing.fail(self._span, error)  # with its code, which the outcome lacks
             self.fail_if_exiting(error)
             self.end("failed", encode_exception(error))
         finally:
             self._task = self._interrupt = None
-            if self._timer:
-                self._timer.cancel()
+            self._stop_timer()
         if cancellation:
             self.fail_if_exiting()  # now, while the asyncio task that it has awaited still exists
             await asyncio.sleep(0)  # if all tasks were cancelled, the worker hands this one back first
             self.end("failed", cancellation)
+        self._span = None
 
     def end(self, status: str, outcome: bytes = b"") -> None:
         """Report the outcome, unless there is one already."""
         if self.status == "running":
             self.status, self.outcome, self.ended_at = status, outcome, self._loop.time()
+            if status != "done":
+                self._note_cause(status, outcome)
             if self._task is not None:
                 self._task.cancelled = status != "done"
             if status != "failed":
@@ -110,6 +133,7 @@ class Attempt:
         if self.status == "running" and not self._has_thread_failed and (error := exit_of(self, error)):
             self.ended_at = self._loop.time()
             self.conclude("failed", encode_exception(error))
+            self._note_cause(self.status, self.outcome)
 
     def abort(self, status: str = "returned", outcome: bytes = b"") -> None:
         """End the attempt now if it runs, and ask its code to stop."""
@@ -151,6 +175,9 @@ class Attempt:
             if status == "done":
                 self._start_timer()  # only now, or a slow import would use up the time of every attempt
                 status, outcome = await thread.call(child.run, run, trace, self._set_progress)
+            if child.is_spent:  # before the report, which may bring the next attempt
+                self._stop_timer()
+                await thread.call(child.let_exit)
         except BaseException:
             child.kill()
             raise
@@ -160,6 +187,16 @@ class Attempt:
         if status != "done":
             raise EndedInChild(status, outcome)
         return outcome
+
+    def _note_cause(self, status: str, outcome: bytes) -> None:
+        kind, text, trace = read_error(outcome) if outcome else ("CancelledError", "", "")
+        tracing.fail(self._span, kind)  # now, since a plain task may never return
+        if status == "failed":
+            self._on_failure(self, kind, text, trace)
+
+    def _stop_timer(self) -> None:
+        if self._timer:
+            self._timer.cancel()
 
     def _start_timer(self) -> None:
         if self._timeout is not None:

@@ -2,6 +2,9 @@
 
 Over a socket, the worker first sends the class's `Place`, and then a `Run` with a trace's context for each attempt. The
 child responds to each with a status and an outcome, and before that it may send "running" with a progress.
+
+If a failed attempt has left anything running, the child adds True to its response, and exits. Cancelling would not do:
+it stops no thread, and it breaks the clients that later attempts share.
 """
 
 from __future__ import annotations
@@ -18,6 +21,7 @@ import socket
 import sys
 import threading
 import traceback
+from concurrent.futures.thread import _threads_queues
 from contextlib import suppress
 from functools import partial, reduce
 from types import ModuleType
@@ -52,10 +56,8 @@ def place_of(cls: type) -> Place:
     found: object = reduce(lambda each, name: getattr(each, name, None), place.name.split("."), module)
     if found is not cls:
         cause = "it is not defined at the top level of its module"
-    elif cls.__module__ != "__main__":
-        package = place.module.partition(".")[0]
-        # A script may call `serve` at its top level, which then runs in the child too.
-        if base_task.is_child_importing or any(finder.find_spec(package, None) for finder in sys.meta_path):
+    elif cls.__module__ not in ("__main__", _MAIN):  # a `serve` at the top of a script runs in each child too
+        if any(finder.find_spec(place.module.partition(".")[0], None) for finder in sys.meta_path):
             return place
         cause = f"its module {place.module!r} is not on sys.path"
     elif not os.path.isfile(script := getattr(module, "__file__", "")):
@@ -65,7 +67,7 @@ def place_of(cls: type) -> Place:
     elif any(isinstance(each, ast.ClassDef) and each.name == place.name.partition(".")[0] for each in guarded):
         cause = 'it is defined under `if __name__ == "__main__":`'
     else:
-        return place._replace(script=os.fsencode(script)) if place.module == "__main__" else place
+        return place._replace(script=os.fsencode(script)) if place.module in ("__main__", _MAIN) else place
     raise TypeError(f"with processes=True a child process has to import {cls.__name__}, but {cause}")
 
 
@@ -97,7 +99,7 @@ def _read(connection: socket.socket, size: int) -> bytearray:
 
 
 def main(descriptor: int) -> None:
-    """Serve the worker until it closes the socket."""
+    """Serve the worker until it closes the socket, or this process is spent."""
     connection = socket.socket(fileno=descriptor)
     connection.setblocking(True)
     connection.set_inheritable(False)
@@ -118,15 +120,34 @@ def main(descriptor: int) -> None:
             return send(connection, "refused", encode_error("Unfit", f"a child cannot import the class: {error!r}"))
         send(connection, "done", b"")
         asyncio.set_event_loop(loop := asyncio.new_event_loop())  # one for all attempts, which may share clients
-        while True:
+        is_spent = False
+        while not is_spent:
             run, trace = receive(connection)
             _discard_unread_output()
+            # An executor's thread does not show whose work it does, so it always counts as new.
+            earlier = {each for each in _activities(loop) if each not in _threads_queues}
             with tracing.continuing(trace if tracing.provider() else ""):
                 ending = _attempt(cls, Run(*run), _Progress(connection), loop)
             for stream in (sys.stdout, sys.stderr):
                 with suppress(OSError, ValueError, AttributeError):
                     stream.flush()
-            send(connection, *ending)
+            is_spent = ending[0] == "failed" and (not _activities(loop) <= earlier or _has_children())
+            send(connection, *ending, is_spent)
+        if cancelled := [each for each in asyncio.all_tasks(loop) if each.cancel()]:
+            loop.run_until_complete(asyncio.wait(cancelled))
+
+
+def _activities(loop: asyncio.AbstractEventLoop) -> set[object]:
+    """Return the threads, tasks and callbacks that have yet to end. uvloop does not show its callbacks."""
+    callbacks = [*getattr(loop, "_scheduled", ()), *getattr(loop, "_ready", ())]
+    return {*threading.enumerate(), *asyncio.all_tasks(loop), *(each for each in callbacks if not each.cancelled())}
+
+
+def _has_children() -> bool:
+    with suppress(ChildProcessError):
+        os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)
+        return True
+    return False
 
 
 def _discard_unread_output() -> None:

@@ -33,6 +33,8 @@ class Child:
 
     def __init__(self, place: child.Place) -> None:
         self._place, self.is_ready, self._is_killed = place, False, False
+        self.is_spent = False
+        """Whether it is exiting, because a failed attempt has left something running."""
         with ExitStack() as theirs, ExitStack() as ours:
             self._connection, far = socket.socketpair()
             ours.enter_context(self._connection)
@@ -77,6 +79,12 @@ class Child:
         """Let an idle child end as a program does, with its exit handlers."""
         self._connection.close()
 
+    def let_exit(self) -> None:
+        """Give a process that is exiting a moment for that, and then kill it. This blocks."""
+        with suppress(subprocess.TimeoutExpired):
+            self._process.wait(_EXIT_S)
+        self.kill()
+
     def kill(self) -> None:
         """End the process and its group. Safe from any thread, and more than once."""
         if not self._is_killed:
@@ -97,6 +105,7 @@ class Child:
             child.send(self._connection, *request)
             while (response := child.receive(self._connection))[0] == "running":
                 on_progress(response[1])
+            self.is_spent = any(response[2:])
             return response[0], response[1]
         except TimeoutError:
             cause = f"has not imported {self._place.module} within {_IMPORT_S:g} s"

@@ -31,6 +31,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from peercore.base import randomness
+from peercore.base.log_throttle import LogThrottle
 from peercore.base.reused_threads import ReusedThreads
 from peercore.base.waiting import poll_until
 from peercore.members import Members
@@ -125,6 +126,7 @@ class Worker:
         self._demands: Counter[Demand] = Counter()
         self._children: dict[str, tuple[Service, Children]] = {}  # by route
         self._threads = defaultdict[str, ReusedThreads](partial(ReusedThreads, "peercore-task"))  # by route
+        self._throttles = defaultdict[tuple[str, str], LogThrottle](partial(LogThrottle, 10, 60.0))
         self._turn: tuple[_Client, asyncio.TimerHandle] | None = None
         self._is_stopping = self._has_new_room = False
         self._unwatch = host.members.watch(self._on_member)
@@ -358,7 +360,8 @@ class Worker:
         else:
             assert not (demand.is_alone and self.working), "a task that has killed workers starts alone"
             assert self._count_working(demand.route) < self._services[demand.route].concurrency, "`concurrency` holds"
-            attempt = self._held[client.scope, key] = Attempt(key, demand, order.timeout, client, self._wire.loop)
+            attempt = Attempt(key, demand, order.timeout, client, self._wire.loop, self._log_failure)
+            self._held[client.scope, key] = attempt
             self._demands[demand] += 1
             client.room.take(demand)
             self.working[attempt] = self._context.run(self._wire.loop.create_task, self._work(client, attempt, order))
@@ -366,18 +369,27 @@ class Worker:
     def _count_working(self, route: str) -> int:
         return sum(count for demand, count in self._demands.items() if demand.route == route)
 
-    async def _perform(self, client: _Client, attempt: Attempt, order: _Order) -> bytes:
+    async def _perform(self, client: _Client, attempt: Attempt, order: _Order, trace: str) -> bytes:
         author = self._admit_author(client, order)  # first, since building a task runs its code
         service = self._services[route := order.demand.route]
         classes.report_stand_in(service.cls, order.origin)
         run = Run(order.key[0], order.key[2], author, order.fields, order.inputs, client.takes_more)
-        with job_span("process", service.cls.__name__, run.id, order.trace) as trace:
-            if service.place:
-                with self._threads[route].lease() as thread:
-                    return await attempt.process_in_child(self._children_for(route, service.place), thread, run, trace)
-            task = run.build(service.cls)
-            task.mesh = self._host.task_mesh
-            return encode_result(service.cls, await attempt.process(task, self._threads[route]), run.may_convert)
+        if service.place:
+            with self._threads[route].lease() as thread:
+                return await attempt.process_in_child(self._children_for(route, service.place), thread, run, trace)
+        task = run.build(service.cls)
+        task.mesh = self._host.task_mesh
+        return encode_result(service.cls, await attempt.process(task, self._threads[route]), run.may_convert)
+
+    def _log_failure(self, attempt: Attempt, error_type: str, text: str, traceback: str) -> None:
+        """Each class and type of error has its own throttle, so that a frequent failure hides no rare one."""
+        kind, (job_id, _, number) = kind_of(attempt.demand.route), attempt.key
+        if (left_out := self._throttles[kind, error_type].admit()) is not None:
+            frames = [line.strip() for line in traceback.splitlines() if line.startswith('  File "')]
+            more = f" ({frames[-1]})" if frames else ""
+            more += f". {left_out} earlier such failures were not logged" if left_out else ""
+            line = "Attempt %d of the %s job %r has failed with %s: %.500r%s"
+            logger.warning(line, number, kind, job_id, error_type, text, more)
 
     def _children_for(self, route: str, place: Place) -> Children:
         from peercore.mesh.tasks.children import Children
@@ -396,7 +408,8 @@ class Worker:
         return name or peer_id or client.member.name
 
     async def _work(self, client: _Client, attempt: Attempt, order: _Order) -> None:
-        await attempt.run(partial(self._perform, client, attempt, order))
+        with job_span("process", kind_of(order.demand.route), order.key[0], order.trace) as trace:
+            await attempt.run(partial(self._perform, client, attempt, order, trace))
         assert attempt.status != "running", "every attempt ends with a report"
         del self.working[attempt]
         self._demands[attempt.demand] -= 1
