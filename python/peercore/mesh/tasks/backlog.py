@@ -22,15 +22,17 @@ class Lane(NamedTuple):
     shape: Shape
     was_refused: bool
     foreign_author: str | None
+    avoided: frozenset[str]
 
     def suits(self, names: Collection[str], capacity: Room) -> bool:
         """Return whether a worker with this name and id could run the jobs if it were idle."""
-        return capacity.fits(self.demand) and (self.allowed is None or not self.allowed.isdisjoint(names))
+        is_allowed = self.allowed is None or not self.allowed.isdisjoint(names)
+        return is_allowed and self.avoided.isdisjoint(names) and capacity.fits(self.demand)
 
 
 def lane_of(job: JobState) -> Lane:
     """Return the lane in which a job would wait now."""
-    return Lane(job.demand(), job.allowed, job.shape, bool(job.turn), job.foreign_author)
+    return Lane(job.demand(), job.allowed, job.shape, bool(job.turn), job.foreign_author, job.avoided)
 
 
 class Choice(NamedTuple):
@@ -52,12 +54,15 @@ class Backlog:
     def __len__(self) -> int:
         return len(self._jobs)
 
-    def add(self, job: JobState) -> Lane | None:
-        """Queue a job. Return its lane if the job is the first there."""
+    def __contains__(self, job: JobState) -> bool:
+        return job.number in self._jobs
+
+    def add(self, job: JobState) -> tuple[Lane, bool]:
+        """Queue a job. Return its lane, and whether that was empty."""
         heap = self.lanes.setdefault(lane := lane_of(job), [])
         heapq.heappush(heap, (job.turn, job.spec.priority, job.number))
         self._jobs[job.number] = job, heap, lane
-        return lane if heap[0][2] == job.number else None
+        return lane, len(heap) == 1
 
     def discard(self, job: JobState) -> bool:
         """Take a job out, and return whether it was queued. Its entry in the heap is skipped later."""

@@ -4,7 +4,7 @@ State    Shown by          It leaves when
 -------  ----------------  --------------
 none     not in `workers`  a living member's record names a run as a worker: "hello" is sent
 listing  not `is_ready`    "ready" ends the list of held attempts, and the unlisted ones count as lost
-idle     `is_ready`        a queued job suits the worker: "want" is sent
+idle     `is_ready`        a queued job suits the worker, and its `Search` comes to it: "want" is sent
 wanting  `is_wanted`       the response to an "offer" leaves no job that suits the worker
 
 Nothing is sent twice. A gap in the frames' numbers, or a `RESET` of this session, begins a new session in "listing",
@@ -17,7 +17,8 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import math
-from functools import partial
+from collections.abc import Iterator
+from functools import cache, partial
 from typing import Any, Protocol
 
 from peercore.base import clock, randomness
@@ -29,6 +30,7 @@ from peercore.mesh.tasks.base_task import kind_of
 from peercore.mesh.tasks.blame import Blame
 from peercore.mesh.tasks.job_state import JobState, Placement
 from peercore.mesh.tasks.room import Room, amounts_in
+from peercore.mesh.tasks.search import Search
 from peercore.mesh.tasks.store import JobStore
 from peercore.mesh.tasks.values import as_plain, decode_result
 from peercore.mesh.tasks.wire import (
@@ -55,6 +57,10 @@ _MIN_BUDGET_BYTES, _BUDGET_S = 64_000, 0.5
 """An offer gets what the line carries in this time and two round trips. So an urgent job overtakes a burst."""
 _REFUSAL_S = 5.0
 """How long a worker gets no job like one that it has refused. Its class or the verdict of its `allow` may change."""
+_AVOID_S = 30.0
+"""How long a retry that is due waits for a worker on which the job has not failed."""
+_MAX_LANES = 64
+"""Beyond so many lanes, a retry avoids only its last worker. Each set of workers is a lane, and an offer reads all."""
 
 
 class Jobs(Protocol):
@@ -86,8 +92,14 @@ class _Remote(Session):
     is_ready = False  # it has listed all
     ready_at = math.inf  # a worker ends the session when it takes this member for dead
     is_wanted = False
+    asked_at: float | None = None  # while a search awaits its response
+    round_trip = 0.0  # of such responses; until it is known, the worker counts as near
     budget: float = _MIN_BUDGET_BYTES  # for the jobs of one offer, which may exceed it by one job
     last_burst: tuple[float, int] | None = None  # when the budget was used up, and by how many bytes
+
+    def measure(self, round_trip: float) -> None:
+        """Note how long a response has taken. One pause does not make a near worker a distant one."""
+        self.asked_at, self.round_trip = None, min(round_trip, 2 * self.round_trip or math.inf)
 
 
 class Dispatcher:
@@ -98,6 +110,8 @@ class Dispatcher:
         self._membership = Members.of(wire.node)
         self.backlog = Backlog()
         self.workers: dict[str, _Remote] = {}
+        self._searches: dict[Lane, Search] = {}
+        self._avoiding: dict[JobState, None] = {}
         self._unwatch: list[Any] = []
         self._warn_at: dict[tuple[str, str], float] = {}  # by route and cause, while such jobs find no worker
 
@@ -110,6 +124,8 @@ class Dispatcher:
         self._wire.receivers.pop(TO_SUBMITTER, None)
         while self._unwatch:
             self._unwatch.pop()()
+        while self._searches:
+            self._searches.popitem()[1].stop_waiting()
         while self.workers:
             _, worker = self.workers.popitem()
             worker.flush()
@@ -160,9 +176,13 @@ class Dispatcher:
         """Queue a job that could start, and ask for offers."""
         assert job.status == "waiting", "a job that runs or has ended is not queued"
         assert not job.missing_inputs, "a job is queued only when its inputs are done"
-        if lane := self.backlog.add(job):
-            for worker in self.workers.values():
-                self._ask(worker, lane)
+        if job.failed_on:
+            self._avoid_failed_workers(job)
+        lane, is_new = self.backlog.add(job)
+        if is_new:
+            self._begin_search(lane)
+        if search := self._searches.get(lane):
+            search.ask_more()
 
     def send(self, peer_id: str, *item: Any) -> None:
         """Send an item if the worker lives. Otherwise its next session makes up for it."""
@@ -172,6 +192,8 @@ class Dispatcher:
     def check(self) -> None:
         """Look for lost frames, renew claims, and report the jobs that no worker can take."""
         now = self._wire.loop.time()
+        self._release_retries(now)
+        self._end_searches()
         for worker in self.workers.values():
             if worker.refusals:
                 # A refusal outlasts its pause, so that the next one continues it and the warning is not put off.
@@ -188,6 +210,77 @@ class Dispatcher:
         if refusal and self._wire.loop.time() < refusal[0] + _REFUSAL_S:
             return False
         return (worker.takes_more or not lane.shape.is_typed) and lane.suits(worker.names, worker.capacity)
+
+    def _has_worker(self, lane: Lane) -> bool:
+        """Return whether a reachable worker admits the jobs of a lane, be it busy or not."""
+        ready = (each for each in self.workers.values() if each.is_ready and lane not in each.refusals)
+        return any(lane.demand.route not in each.denied and self._may_get(each, lane) for each in ready)
+
+    # -- retries
+
+    def _avoid_failed_workers(self, job: JobState) -> None:
+        now = self._wire.loop.time()
+        job.avoids_until = job.avoids_until or now + _AVOID_S
+        job.avoided = frozenset(job.failed_on)
+        if len(self.backlog.lanes) >= _MAX_LANES and lane_of(job) not in self.backlog.lanes:
+            job.avoided = frozenset(job.failed_on[-1:])
+        if now < job.avoids_until and self._has_worker(lane_of(job)):
+            self._avoiding[job] = None
+        else:
+            job.avoided = frozenset()
+
+    def _release_retries(self, now: float) -> None:
+        """Let a retry go to any worker once its time is up, or no other worker is left."""
+        has_worker = cache(self._has_worker)
+        self._avoiding = {job: None for job in self._avoiding if job.avoided and job in self.backlog}
+        for job in list(self._avoiding):
+            if now >= (job.avoids_until or 0) or not has_worker(lane_of(job)):
+                self.backlog.discard(job)
+                self.enqueue(job)
+
+    # -- searches
+
+    def _begin_search(self, lane: Lane) -> None:
+        if earlier := self._searches.pop(lane, None):
+            earlier.stop_waiting()
+        if len(self.workers) > 1:
+            self._searches[lane] = Search(self._wire.loop, self._candidates(lane), self._ask_for_response)
+        else:
+            for worker in self.workers.values():
+                self._ask(worker, lane)
+
+    def _candidates(self, lane: Lane) -> Iterator[str]:
+        """Yield the suitable workers while the lane has jobs. One that becomes suitable later is asked at that time."""
+        placed = self._submitter.placed
+
+        def rank(worker: _Remote) -> tuple[bool, int, float]:
+            # One that is still wanted has had no room, or has not responded.
+            return worker.is_wanted, len(placed.get(worker.peer_id, ())), worker.round_trip
+
+        for worker in sorted(self.workers.values(), key=rank):
+            if lane not in self.backlog.lanes:
+                return
+            if worker.is_open and worker.is_ready and self._may_get(worker, lane):
+                yield worker.peer_id
+
+    def _ask_for_response(self, peer_id: str) -> float:
+        worker = self.workers[peer_id]
+        worker.is_wanted, worker.asked_at = True, worker.asked_at or self._wire.loop.time()
+        worker.send("want")
+        worker.send("ping")  # a worker without room responds only to this
+        return worker.round_trip
+
+    def _on_response(self, worker: _Remote, asked_at: float) -> None:
+        worker.measure(self._wire.loop.time() - asked_at)
+        self._end_searches()
+        for search in self._searches.values():
+            search.on_response(worker.peer_id)
+
+    def _end_searches(self) -> None:
+        for lane in [each for each in self._searches if each not in self.backlog.lanes]:
+            self._searches.pop(lane).stop_waiting()
+
+    # -- reasons
 
     def why_waiting(self, job: JobState) -> str:
         """Return what a job waits for, or "" unless it waits."""
@@ -227,6 +320,8 @@ class Dispatcher:
         is_offered = any(route in each.capacity.slots for each in self.workers.values())
         return "no running worker meets the needs= and where=" if is_offered else "no running member serves it"
 
+    # -- sessions
+
     def _open(self, peer_id: str, run: bytes) -> _Remote:
         worker = self.workers[peer_id] = _Remote(self._wire, peer_id, TO_WORKER, randomness.token(8))
         worker.run, worker.held, worker.refusals, store = run, {}, {}, self._submitter.store
@@ -263,8 +358,11 @@ class Dispatcher:
         elif not worker.is_next(number):
             self.reopen(peer_id)
         else:
+            asked_at = worker.asked_at
             for item in items:
                 self._on_item(worker, item)
+            if asked_at is not None and any(item[0] in ("offer", "ping") for item in items):
+                self._on_response(worker, asked_at)
 
     def _on_item(self, worker: _Remote, item: Any) -> None:
         match item:
@@ -327,6 +425,7 @@ class Dispatcher:
         for job in choice.jobs:
             assert job.status == "waiting", "a job that runs or has ended gets no further attempt"
             assert job.allowed is None or not job.allowed.isdisjoint(worker.names), "a job keeps to its `where`"
+            assert job.avoided.isdisjoint(worker.names), "a retry keeps away from the workers that it avoids"
             self._submitter.place(job, worker.names[0], Placement(worker.peer_id, worker.run, job.attempt + 1))
         if choice.jobs and worker.peer_id == self._wire.node.peer_id:
             # A task that crashes this very process must leave a trace, or it would do so at every start.

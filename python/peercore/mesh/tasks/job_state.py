@@ -96,6 +96,9 @@ class JobState:
     shape = Shape()
     turn = 0.0  # its place among the jobs that were refused for their typed values, which say nothing about others
     foreign_author: str | None = None  # a peer id or `authors.UNKNOWN`, if the job was taken over
+    failed_on: Sequence[str] = ()  # the workers' peer ids, or a name from the store; the latest comes last
+    avoided: frozenset[str] = frozenset()  # those of them that do not get the job for now
+    avoids_until: float | None = None  # set when the retry is due
     open_cases = 0  # lost attempts whose workers may have died
     where: Callable[[Member], object] | None = None
     inputs: Sequence[JobState] = ()
@@ -135,6 +138,13 @@ class JobState:
         self.generation, self.failures, self.last_failed, self.deaths, self.delay, self.due_at = history
         self.allowed = None if allowed is None else frozenset(allowed)
         self.placement = placement and Placement(*placement[: len(Placement._fields)])
+        if self.worker and self.attempt == self.last_failed:
+            self.failed_on = (self.worker,)
+
+    def count_failure(self, peer_id: str, attempt: int) -> None:
+        """Use up a retry, which will prefer another worker."""
+        self.failures, self.last_failed, self.avoids_until = self.failures + 1, attempt, None
+        self.failed_on = (*(each for each in self.failed_on if each != peer_id), peer_id)
 
     def record(self, *, has_spec: bool = False, is_settled: bool = False) -> Record:
         """Return what the store keeps. A change needs no spec."""

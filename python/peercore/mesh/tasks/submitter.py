@@ -82,6 +82,7 @@ class Submitter:
         prefix = randomness.token(8).hex()
         self.new_ids = (f"{prefix}{each:08x}" for each in itertools.count())  # ascending ids are cheaper to index
         self._timer: Timer | None = None
+        self._losses = LogThrottle(10, 60.0)
         self.is_open = True
         self.dispatcher = Dispatcher(self, wire, host.members)
         self._was_removed, self._unwatch = host.is_removed(), host.members.watch(self._on_member)
@@ -304,7 +305,7 @@ class Submitter:
         else:
             if status == "failed":
                 job.postpone(backoff_delay(job.failures, _FIRST_RETRY_S, _MAX_RETRY_S, jitter=0.2))
-                job.failures, job.last_failed = job.failures + 1, key[2]
+                job.count_failure(peer_id, key[2])
             self.on_lost(job, may_have_died=False)
             self._drop_when_saved(job, peer_id, key)
 
@@ -315,14 +316,24 @@ class Submitter:
         job.status, job.progress = "waiting", None
         self._unsaved[job] = None
         if placement and may_have_died:
+            self._log_loss(job)
             self.blame.open_case(job, placement)
             if job.open_cases and len(job.deaths) + job.open_cases > DEATHS_UNTIL_ALONE:
                 job.postpone(_VERDICT_S)
         self._schedule(job)
 
+    def _log_loss(self, job: JobState) -> None:
+        """Workers log the attempts that fail there, but none can log its own death."""
+        if (skipped := self._losses.admit()) is not None:
+            cause = f"the worker {job.worker} has stopped, died or been cut off"
+            more = f" ({skipped} such lines were left out)" if skipped else ""
+            logger.warning("The job %r of the task %s has lost an attempt: %s%s", job.id, job.kind, cause, more)
+
     def _on_verdict(self, job: JobState) -> None:
         if len(job.deaths) > DEATHS_UNTIL_ALONE:
             text = f"{len(job.deaths)} workers died with this task, and the last of them ran nothing else"
+            if job in self.unfinished:
+                logger.error("The job %r of the task %s has failed with WorkerDied: %s", job.id, job.kind, text)
             self.finish(job, "failed", encode_error("WorkerDied", text))
         elif job in self.unfinished:
             self._change_lane(job)

@@ -14,6 +14,8 @@ from tests.sim.mesh.judge.records import CANCELLED, KILLED, Run, now
 _SURVIVED_S = 2.0
 """Nobody is taken for dead after a shorter silence."""
 _VERDICT_S = 5.0
+AVOID_S = 30.0
+"""How long a retry waits for a worker on which its job has not failed."""
 
 
 def retry_delay(failures: int) -> float:
@@ -36,6 +38,8 @@ class AttemptRules:
         if starts == 1 and kept == job.attempts:
             for failures, (one, other) in enumerate(itertools.pairwise(kept), 1):
                 yield "attempt-number", other.number > one.number, job
+                if other.run.begun < one.run.ended + AVOID_S and self._had_another_worker(kept[:failures], other):
+                    yield "job-retry-elsewhere", all(each.run.app is not other.run.app for each in kept[:failures]), job
                 if is_clock_right:
                     yield "job-retry-delay", other.run.begun > one.run.ended + 0.75 * retry_delay(failures), job
         for attempt in job.attempts:
@@ -67,6 +71,24 @@ class AttemptRules:
         """Return the other attempts that its worker has run meanwhile."""
         others = [each.run for each in self._jobs.attempts[attempt.run.app] if each is not attempt]
         return [each for each in others if each.begun < attempt.run.ended and attempt.run.begun < each.ended]
+
+    def _had_another_worker(self, failed: list[Attempt], retry: Attempt) -> bool:
+        """Return whether a retry surely had a suitable worker on which its job had not failed."""
+        job, since, until = retry.job, failed[0].run.begun - ROLL_CALL_S, retry.run.begun
+        if self._jobs.has_moved(job) or job.app.ended_at < until or not all(each.failure for each in failed):
+            return False
+        used, failed_at = {each.run.app.peer_id for each in failed}, failed[-1].run.ended
+        return any(
+            service.admits(job.app, app)
+            and not service.is_outdated
+            and max(service.since, app.started_at, job.app.started_at) < since
+            and until < min(app.stopping_at, app.ended_at, app.removed_at)
+            and not self._jobs.is_hindered(job, app, since, until)
+            # A job that has run there shows that the two have a session.
+            and any(each.job.app is job.app and each.run.begun < failed_at for each in self._jobs.attempts[app])
+            for (app, kind), service in self._jobs.services.items()
+            if kind == job.kind and app.peer_id not in used and job.is_meant_for(app) and job.gpus <= app.host.seat.gpus
+        )
 
     def _judge_end(self, attempt: Attempt, has_rival: bool) -> Iterator[Finding]:
         job, run, app = attempt.job, attempt.run, attempt.run.app

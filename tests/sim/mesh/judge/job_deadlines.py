@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 from tests.sim.mesh.judge import faults as kinds
-from tests.sim.mesh.judge.attempts import retry_delay
+from tests.sim.mesh.judge.attempts import AVOID_S, retry_delay
 from tests.sim.mesh.judge.faults import APART, DOWN, STILL, Fault, between, hits, recovered_at
 from tests.sim.mesh.judge.jobs import NO_DATABASE, ROLL_CALL_S, Job, Jobs, Wait
 from tests.sim.mesh.judge.judge import Finding
@@ -126,10 +126,22 @@ class Deadlines:
             yield "job-advances", False, job, "has its result"
         elif all(inputs) and now() > self._due_at(job, owner):
             for worker in self._workers_for(job, owner):
-                if worker in well and self._has_room(worker, job):
+                if worker in well and not self._may_avoid(job, owner, worker) and self._has_room(worker, job):
                     # A new attempt makes it a new case, since the room may have gone to a job that was quick.
                     begun = len(job.attempts), len(self._jobs.attempts[worker])
                     yield "job-advances", False, job, f"could start on {worker}", begun
+
+    def _may_avoid(self, job: Job, owner: App, worker: App) -> bool:
+        """Return whether a retry may still be waiting for a worker on which it has not failed."""
+        failed = [each.run.app for each in job.attempts if each.failure]
+        if not any(each.name == worker.name for each in failed):
+            return False
+        due_at = self._due_at(job, owner)
+        if owner is not job.app or self._jobs.has_moved(job) or self._jobs.fresh_starts(job):
+            due_at = max(due_at, max(owner.started_at, self._jobs.tenures(job)[-1][0]) + ROLL_CALL_S)
+        # A worker that is stopping looks like a busy one.
+        others = [app for app, kind in self._jobs.services if kind == job.kind and app.ended_at > now()]
+        return now() < due_at + AVOID_S and any(app is not worker and job.is_meant_for(app) for app in others)
 
     def _is_quiet(self, job: Job, owner: App) -> bool:
         worker = job.attempts[0].run.app
