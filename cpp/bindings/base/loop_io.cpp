@@ -23,6 +23,7 @@ constexpr Seconds kMaxMemoryTurnsTime{50e-6};
 // Python functions, imported on first use.
 PyObject* get_running_loop_ = nullptr;
 PyObject* io_of_ = nullptr;
+PyObject* log_accept_failure_ = nullptr;
 
 // The driver used last: nearly always that of the running loop. A weak reference, or a loop's sockets would outlive it.
 std::weak_ptr<LoopIo> last_;
@@ -73,6 +74,15 @@ Ref running_loop() noexcept {
   return import_cached(get_running_loop_, "asyncio.events", "get_running_loop") != nullptr
              ? Ref::steal(PyObject_CallNoArgs(get_running_loop_))
              : Ref();
+}
+
+// False with a Python error set.
+bool log_accept_failure(const net::LoopDriver::AcceptFailure& failure) noexcept {
+  if (import_cached(log_accept_failure_, "peercore.base.open_files", "log_accept_failure") == nullptr) {
+    return false;
+  }
+  const Ref address = Ref::steal(PyUnicode_DecodeFSDefault(failure.address.c_str()));
+  return address && Ref::steal(PyObject_CallFunction(log_accept_failure_, "Oi", address.get(), failure.number));
 }
 
 }  // namespace
@@ -206,6 +216,9 @@ bool LoopIo::drain() {
   }
   fine = fine && (linger_ <= Seconds{0} || linger());
   awake_.reset();
+  if (const auto failure = driver_->pop_accept_failure()) [[unlikely]] {
+    fine = fine && log_accept_failure(*failure);
+  }
   return fine;
 }
 

@@ -142,7 +142,8 @@ bool Listener::take_one() {
     if (errno == ECONNABORTED || errno == EINTR) {
       return true;  // that client has gone
     }
-    if (errno != EAGAIN && errno != EWOULDBLOCK) {
+    if (const int number = errno; number != EAGAIN && number != EWOULDBLOCK) {
+      loop_.report({address_.text(), number});
       pause();
     }
     return false;
@@ -169,7 +170,6 @@ bool Listener::take_one() {
 
 // The socket stays readable while clients wait, so stop watching it, or the loop would spin.
 void Listener::pause() {
-  ++pauses_;
   static_cast<void>(loop_.poller().modify(socket_.get(), 0, *this));
   loop_.cancel(resume_);
   resume_ = loop_.schedule(loop_.now() + kPause, *this);

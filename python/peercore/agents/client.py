@@ -363,7 +363,9 @@ class Client(Protocol):
         elif self._members.is_standing_by:
             why = "this node stands by, because a newer one runs with the same key"
         elif entry and entry.status == "alive" and node_id not in self.node.links and not callee.is_refusing:
-            why = "it is alive, but neither node can dial the other, so they need a hub or a relay"
+            has_relay = any(each.startswith("relay") for each in entry.addresses)
+            cause = "and its hub or relay has not connected them" if has_relay else "so they need a hub or a relay"
+            why = f"it is alive, but neither node can dial the other, {cause}"
         else:
             return None
         return Unreachable(rpc.INTERNAL_ERROR, f"the node {node_id} cannot be reached: {why}")

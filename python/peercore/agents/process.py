@@ -19,6 +19,7 @@ from peercore.agents.lines import LineDecoder, Output, is_response
 from peercore.agents.pending import PendingRequests
 from peercore.base import clock
 from peercore.base.log_throttle import LogThrottle
+from peercore.base.open_files import limit_restorer
 
 _EXIT_GRACE_S = 2.0
 """After the end of its input, and again after SIGTERM, as in the official SDKs."""
@@ -57,6 +58,7 @@ class Process(asyncio.SubprocessProtocol):
     async def start(name: str, command: list[str], launch: Launch | None = None) -> Process:
         """Return a new process. Without `launch` it inherits environment, folder and stderr. Raises OSError."""
         options: dict[str, Any] = {"env": launch.environment(), "cwd": launch.cwd} if launch else {"stderr": None}
+        options["preexec_fn"] = limit_restorer()
         _, process = await asyncio.get_running_loop().subprocess_exec(
             lambda: Process(name, launch.mask if launch else str), *command, start_new_session=True, **options
         )

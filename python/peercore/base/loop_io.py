@@ -14,7 +14,7 @@ import threading
 import weakref
 
 from peercore import _core
-from peercore.base import clock
+from peercore.base import clock, open_files  # noqa: F401  # a driver needs it when no file can be opened any more
 from peercore.base.abandoned_tasks import silence_tasks
 
 _Key = weakref.ref[asyncio.AbstractEventLoop]

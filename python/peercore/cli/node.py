@@ -22,6 +22,7 @@ import typer
 
 from peercore import Node, Relay, _core
 from peercore.base.json_form import as_json
+from peercore.base.open_files import raise_limit
 from peercore.base.url import without_credentials
 from peercore.cli import PROGRAM
 from peercore.cli.commands import new_app
@@ -292,7 +293,10 @@ def termination(*, is_server: bool = False) -> asyncio.Event:
     """Return an event that SIGTERM sets, instead of ending the program; so does the loss of stdout's reader.
 
     A server ends only with the reader of a pipe, as behind ``| head``. It outlasts a terminal and journald's socket.
+    It also gets as many open files as it may have.
     """
+    if is_server:
+        raise_limit()
     stopping = asyncio.Event()
     loop, watch = asyncio.get_running_loop(), reader_watch()
 
@@ -342,6 +346,7 @@ async def _serve(running: Node, status_for: list[str]) -> None:
 
     from peercore.metrics import Monitor
 
+    raise_limit()
     printer = MessagePrinter()
     async with running:
         running.on("*", show)

@@ -11,6 +11,7 @@ from typing import Annotated, Any, Optional
 import typer
 
 from peercore import Node
+from peercore.base.open_files import raise_limit
 from peercore.cli import PROGRAM
 from peercore.cli.commands import new_app
 from peercore.cli.node import MessagePrinter, MessageType, payload_in, print_json, run_async, runs_alone
@@ -135,6 +136,7 @@ async def _member(node: Node, others: list[str], gossip_interval: float) -> Asyn
 
 
 async def _serve(node: Node, others: list[str]) -> None:
+    raise_limit()
     printer = MessagePrinter()
     async with _member(node, others, _GOSSIP_S) as registry:
 

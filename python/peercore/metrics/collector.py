@@ -13,6 +13,7 @@ import socket
 import struct
 import sys
 import threading
+import time
 from collections.abc import Iterator, MutableMapping
 from contextlib import suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -21,6 +22,7 @@ from typing import Any
 
 from peercore import cbor
 from peercore.base.monitored import COLLECTOR
+from peercore.base.open_files import log_accept_failure, raise_limit
 from peercore.metrics.families import families
 from peercore.metrics.monitor import Monitor
 from peercore.metrics.prometheus import Metric as Family
@@ -29,6 +31,20 @@ from peercore.metrics.totals import Totals
 _WORKER_TIMEOUT_S = 3.0
 _CLIENT_TIMEOUT_S = 10.0
 _REPORT_INTERVAL_S = 10.0
+_ACCEPT_PAUSE_S = 0.1
+
+
+class _Listener(socket.socket):
+    """Logs why it cannot accept, and pauses then, since it stays readable."""
+
+    def accept(self) -> tuple[socket.socket, Any]:
+        try:
+            return super().accept()
+        except OSError as error:
+            if not isinstance(error, BlockingIOError | ConnectionAbortedError):
+                log_accept_failure("the collector of --metrics", error.errno)
+                time.sleep(_ACCEPT_PAUSE_S)
+            raise
 
 
 class _Workers(Monitor):
@@ -52,7 +68,7 @@ class _Workers(Monitor):
                 self._accept()
 
     def _accept(self) -> None:
-        with suppress(BlockingIOError):
+        with suppress(OSError):
             while True:
                 stream, _ = self._listener.accept()
                 (worker,) = struct.unpack("i", stream.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 4))
@@ -136,11 +152,12 @@ class _Handler(BaseHTTPRequestHandler):
 
 
 def _main(http_fd: int, workers_fd: int) -> None:
-    workers = _Workers(socket.socket(fileno=workers_fd), os.environ.pop(COLLECTOR).split()[1])
+    raise_limit()
+    workers = _Workers(_Listener(fileno=workers_fd), os.environ.pop(COLLECTOR).split()[1])
     _Handler.application = workers.asgi_app()
     server = ThreadingHTTPServer(("", 0), _Handler, bind_and_activate=False)
     server.socket.close()
-    server.socket = socket.socket(fileno=http_fd)
+    server.socket = _Listener(fileno=http_fd)
     threading.Thread(target=workers.serve_forever, daemon=True).start()
     threading.Thread(target=server.serve_forever, daemon=True).start()
     sys.stdin.read()  # ends when the program has ended

@@ -14,6 +14,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
+from peercore.base.open_files import log_accept_failure
 from peercore.base.paths import user_path
 from peercore.base.variables import unquoted
 from peercore.transports.host import Host, Transport
@@ -58,7 +59,7 @@ class PipeTransport(Transport):
             listener.close()
             raise OSError(error.errno, f"cannot listen on {address} ({path}): {error.strerror}") from None
         self._loop = asyncio.get_running_loop()
-        self._watch(listener)
+        self._watch(listener, address)
         return address
 
     async def dial(self, address: str, peer_id: str) -> socket.socket:
@@ -80,16 +81,19 @@ class PipeTransport(Transport):
                     path.unlink()
             listener.close()
 
-    def _watch(self, listener: socket.socket) -> None:
+    def _watch(self, listener: socket.socket, address: str) -> None:
         if listener.fileno() >= 0:
-            asyncio.get_running_loop().add_reader(listener, self._accept, listener)
+            asyncio.get_running_loop().add_reader(listener, self._accept, listener, address)
 
-    def _accept(self, listener: socket.socket) -> None:
+    def _accept(self, listener: socket.socket, address: str) -> None:
         try:
             self.host.accept(listener.accept()[0], "pipe")
-        except OSError:  # out of descriptors, probably
+        except (BlockingIOError, ConnectionAbortedError):  # that client has gone
+            pass
+        except OSError as error:
+            log_accept_failure(address, error.errno)
             asyncio.get_running_loop().remove_reader(listener)
-            asyncio.get_running_loop().call_later(_ACCEPT_PAUSE_S, self._watch, listener)
+            asyncio.get_running_loop().call_later(_ACCEPT_PAUSE_S, self._watch, listener, address)
 
 
 def _path_of(address: str) -> Path:

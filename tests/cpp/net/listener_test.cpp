@@ -192,15 +192,16 @@ TEST_F(ListenerTest, WithoutDescriptorsItPausesAndTakesThemLater) {
     loop_.driver->turn();
     ASSERT_TRUE(streams_.empty());
     EXPECT_EQ(loop_.driver->poller().dispatch(Poller::kMaxEvents), 0U) << "the loop would spin";
-    const std::uint64_t pauses = listener->pauses();
+    const auto failure = loop_.driver->pop_accept_failure().value_or(LoopDriver::AcceptFailure{});
+    EXPECT_EQ(failure.address, listener->address().text());
+    EXPECT_EQ(failure.number, reason);
     loop_.run_until([&] { return loop_.driver->timers().size() == 0; });
-    EXPECT_EQ(pauses, listener->pauses());
+    EXPECT_FALSE(loop_.driver->pop_accept_failure());
     if (!streams_.empty()) {
       break;
     }
   }
   wait_for(1);
-  EXPECT_GE(listener->pauses(), 1U);
 }
 
 TEST_F(ListenerTest, AConnectionThatIsGoneAgainHoldsUpNobody) {
@@ -210,7 +211,7 @@ TEST_F(ListenerTest, AConnectionThatIsGoneAgainHoldsUpNobody) {
   calls_.fail_at = calls_.made + 1;
   loop_.driver->turn();
   EXPECT_EQ(streams_.size(), 1U);
-  EXPECT_EQ(listener->pauses(), 0U);
+  EXPECT_FALSE(loop_.driver->pop_accept_failure());
 }
 
 // Whatever call fails: an error that says so and nothing left behind, or a listener that works.

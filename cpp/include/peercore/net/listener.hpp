@@ -21,8 +21,8 @@ namespace peercore::net {
 /// A listening TCP or Unix socket. Loop thread only; `loop` outlives it.
 ///
 /// Destroying it removes a Unix socket's file if that is still its own, and leaves accepted streams open. When
-/// descriptors or memory run out it pauses for `kPause`, and clients wait in the backlog. A forked child accepts
-/// nothing and leaves the file alone.
+/// descriptors or memory run out it reports that to `loop` and pauses for `kPause`, and clients wait in the backlog. A
+/// forked child accepts nothing and leaves the file alone.
 class Listener final : private Poller::Handler, private TimerHeap::Handler {
  public:
   /// Called for each connection; `from` is empty for Unix sockets. May destroy the Listener.
@@ -47,7 +47,6 @@ class Listener final : private Poller::Handler, private TimerHeap::Handler {
 
   /// Where it listens, with the port that the system chose.
   [[nodiscard]] const Address& address() const noexcept { return address_; }
-  [[nodiscard]] std::uint64_t pauses() const noexcept { return pauses_; }
 
  private:
   struct FileIdentity {
@@ -79,7 +78,6 @@ class Listener final : private Poller::Handler, private TimerHeap::Handler {
   std::string path_;  ///< of a Unix socket in the file system
   FileIdentity file_;
   Timer resume_;
-  std::uint64_t pauses_ = 0;
   std::shared_ptr<bool> alive_ = std::make_shared<bool>(true);  ///< tells `on_ready` that the callback destroyed this
 };
 

@@ -4,6 +4,8 @@
 #include <cstdint>
 #include <memory>
 #include <optional>
+#include <string>
+#include <utility>
 
 #include "peercore/base/clock.hpp"
 #include "peercore/base/result.hpp"
@@ -43,6 +45,17 @@ class LoopDriver final : public Scheduler, private Poller::Handler {
 
   /// Null when descriptors run out.
   [[nodiscard]] Doorbell* doorbell();
+
+  /// Where a listener could not accept, and the `errno`.
+  struct AcceptFailure {
+    std::string address;
+    int number = 0;
+  };
+  /// Keeps the latest failure for the loop's owner, because the core has no log.
+  void report(AcceptFailure failure) { accept_failure_ = std::move(failure); }
+  [[nodiscard]] std::optional<AcceptFailure> pop_accept_failure() noexcept {
+    return std::exchange(accept_failure_, {});
+  }
 
   /// One non-blocking iteration: up to `max` events, then up to `max` due timers once all ready descriptors were
   /// served. Returns how many it handled. Remaining work keeps `fd()` readable.
@@ -88,6 +101,7 @@ class LoopDriver final : public Scheduler, private Poller::Handler {
   std::shared_ptr<Inbox> inbox_;
   std::unique_ptr<Doorbell> doorbell_;  ///< created on demand
   TlsBuffers tls_buffers_;
+  std::optional<AcceptFailure> accept_failure_;
   std::optional<Seconds> armed_for_;  ///< the timerfd's deadline, if armed
   std::size_t seen_ = 0;              ///< events since timers last ran
   bool polled_ = true;                ///< the last turn polled descriptors and timers

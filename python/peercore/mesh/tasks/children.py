@@ -18,6 +18,7 @@ from contextlib import ExitStack, suppress
 from typing import Any
 
 from peercore.base.fork import reset_after_fork
+from peercore.base.open_files import restore_limit_of
 from peercore.base.waiting import poll_until
 from peercore.mesh.tasks import child
 from peercore.mesh.tasks.run import Run
@@ -50,6 +51,7 @@ class Child:
             self._process = subprocess.Popen(
                 command, stdin=subprocess.DEVNULL, pass_fds=(far.fileno(), held), start_new_session=True
             )
+            restore_limit_of(self._process.pid)
             fcntl.fcntl(held, fcntl.F_SETOWN, -self._process.pid)
             fcntl.fcntl(held, fcntl.F_SETSIG, signal.SIGKILL)
             fcntl.fcntl(held, fcntl.F_SETFL, os.O_ASYNC)
