@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-import resource
 import time
 from collections.abc import AsyncIterator, Sequence
 from pathlib import Path
@@ -13,6 +12,7 @@ from typing import NamedTuple
 
 from benchmarks.mesh.past import OPTIONS
 from peercore import Mesh
+from peercore.base.open_files import raise_limit
 from peercore.base.waiting import poll_until
 from peercore.bench.rounds import ResultsDiffer
 
@@ -89,8 +89,7 @@ class _Crowd:
 
 async def joins(root: Path, sizes: Sequence[int], rounds: int, window_s: float) -> AsyncIterator[Join]:
     """Grow one mesh, and measure `rounds` joins around each of the sizes."""
-    _, limit = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (limit, limit))  # the usual 1,024 descriptors are too few
+    raise_limit()  # the usual 1,024 descriptors are too few
     crowd = _Crowd(root)
     try:
         for size in sizes:
