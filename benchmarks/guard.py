@@ -50,12 +50,13 @@ _METHODS = (
 )
 _REQUEST, _POST = "Node: request over TCP on loopback", "Node: post over TCP on loopback"
 _MESH = {
-    "Mesh: call, 64 at once": (pair.call, 10_000),
-    "Mesh: send, 64 at once": (pair.mail, 5000),
-    "Mesh: task, 64 at once": (pair.task, 1000),
+    "Mesh: call, 64 at once": (pair.call, 10_000, 64),
+    "Mesh: send, 64 at once": (pair.mail, 5000, 64),
+    "Mesh: task, 64 at once": (pair.task, 1000, 64),
+    "Mesh: a single task": (pair.task, 200, 1),
 }
-_TOPIC = "Mesh: a topic's message"
-ROWS = (*_METHODS, _REQUEST, _POST, *_MESH, _TOPIC)
+_TOPIC, _WRITES = "Mesh: a topic's message", "Mesh: bulk writes to a space"
+ROWS = (*_METHODS, _REQUEST, _POST, *_MESH, _TOPIC, _WRITES)
 
 
 def _serve(scale: Scale) -> None:
@@ -67,14 +68,16 @@ def _serve(scale: Scale) -> None:
         node = NodeSender(shared_memory=False)
         for context in (nothing_logged(), connected(loop, {PEERCORE: node}), bench.running()):
             stack.enter_context(context)
+        writes = scale.pick(50_000, 100)
         sides = {
             _REQUEST: Side(_REQUEST, lambda: 1000 * request_side(loop, PEERCORE, node, scale.pick(500, 10)).sample()),
             _POST: Side(_POST, lambda: loop.run_until_complete(time_one_way(node, scale.pick(20_000, 100), burst=100))),
             _TOPIC: Side(_TOPIC, lambda: loop.run_until_complete(pair.time_topic(scale.pick(50_000, 100)))),
+            _WRITES: Side(_WRITES, lambda: loop.run_until_complete(pair.time_writes(writes, disk.folder))),
         }
 
-        def time_mesh(work: pair.Work, count: int) -> float:
-            return loop.run_until_complete(pair.time_each(work, scale.pick(count, 1), disk.folder))
+        def time_mesh(work: pair.Work, count: int, at_once: int) -> float:
+            return loop.run_until_complete(pair.time_each(work, scale.pick(count, 1), disk.folder, at_once))
 
         sides |= {name: Side(name, partial(time_mesh, *how)) for name, how in _MESH.items()}
         for name in _METHODS:

@@ -70,8 +70,30 @@ async def time_topic(count: int) -> float:
         return (time.perf_counter_ns() - begun) / count
 
 
-async def time_each(work: Work, count: int, disk: Path) -> float:
-    """Return the nanoseconds for each of about `count` pieces of work, of which 64 run at once."""
+async def time_writes(count: int, disk: Path) -> float:
+    """Return the nanoseconds for each of `count` writes to a space, until the other member has handled them."""
+    handled, done = itertools.count(1), asyncio.Event()
+
+    def handle(change: object) -> None:
+        if next(handled) == count:
+            done.set()
+
+    with TemporaryDirectory(dir=disk) as folder:
+        async with (
+            Mesh(f"{folder}/writer", create=True, name="writer", **_OPTIONS) as writer,
+            Mesh(f"{folder}/reader", join=await writer.invite(), **_OPTIONS) as reader,
+        ):
+            (await reader.space("plan")).on_change(handle)
+            await (space := await writer.space("plan")).sync()
+            shared, begun = space.map("numbers"), time.perf_counter_ns()
+            for number in range(count):
+                shared[f"key-{number}"] = number
+            await asyncio.wait_for(done.wait(), 60)
+            return (time.perf_counter_ns() - begun) / count
+
+
+async def time_each(work: Work, count: int, disk: Path, at_once: int = _AT_ONCE) -> float:
+    """Return the nanoseconds for each of about `count` pieces of work, of which `at_once` run together."""
 
     async def repeat(times: int) -> None:
         for number in range(times):
@@ -85,6 +107,6 @@ async def time_each(work: Work, count: int, disk: Path) -> float:
             server.tasks.serve(Increment, concurrency=_AT_ONCE)
             async with Mesh(f"{folder}/client", join=await server.invite(), **_OPTIONS) as client:
                 await repeat(10)
-                times, begun = max(count // _AT_ONCE, 1), time.perf_counter_ns()
-                await asyncio.gather(*(repeat(times) for _ in range(_AT_ONCE)))
-                return (time.perf_counter_ns() - begun) / (times * _AT_ONCE)
+                times, begun = max(count // at_once, 1), time.perf_counter_ns()
+                await asyncio.gather(*(repeat(times) for _ in range(at_once)))
+                return (time.perf_counter_ns() - begun) / (times * at_once)
