@@ -11,7 +11,7 @@ from waiting import until
 from peercore.base.task_group import TaskGroup
 from peercore.mesh.spaces.channel import Gone
 from peercore.mesh.spaces.exchange import Exchange
-from peercore.mesh.spaces.partners import choose
+from peercore.mesh.spaces.overlay import Overlay
 
 pytestmark = pytest.mark.integration
 
@@ -45,7 +45,7 @@ class Copy:
     def __init__(self, network):
         self.id, self.network, self.channel, self.items = network.rng.randbytes(32).hex(), network, self, Items()
         self.parts, self.spawn = [self.items], network.tasks.spawn
-        self.exchange = Exchange(self, self.id)
+        self.holders, self.exchange = set(), Exchange(self, self.id)
 
     def write(self, item):
         self.items.add(item)
@@ -156,8 +156,8 @@ def test_the_chosen_links_are_few_and_connect_all_though_half_cannot_be_dialled(
     rng = random.Random(size)
     ids = [rng.randbytes(32).hex() for _ in range(size)]
     hidden = set(ids[1::2])
-    chosen = {each: choose(each, set(ids) - {each}, hidden) - hidden for each in ids}
+    chosen = {each: Overlay(each).choose(set(ids) - {each}, hidden) - hidden for each in ids}
     reached = {ids[0]}
     for _ in range(10):
         reached = reached.union(*({one, *others} for one, others in chosen.items() if reached & {one, *others}))
-    assert (len(reached), max(map(len, chosen.values())) <= 7) == (size, True)
+    assert (len(reached), max(map(len, chosen.values())) <= 3) == (size, True)

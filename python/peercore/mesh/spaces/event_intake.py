@@ -89,17 +89,19 @@ class Receiver:
     def __init__(self, log: EventLog) -> None:
         self._log, self._frame = log, log.frame
         self._unstored: dict[bytes, int] = {}  # by chain, the highest number on its way to the disk
+        self._forwarded: dict[bytes, int] = {}  # by chain, the number of its latest news
         self._unstored_bytes = self._early_bytes = 0
         self._early: deque[Batch] = deque()
 
     def take(self, news: bytes) -> bool:
         """As `Part.take`."""
         batch = Batch.open(self._frame.space_id, cbor.decode(news))
-        if self._has(batch.header.ref):
-            return False
-        if not self._offer(batch):
+        ref = batch.header.ref
+        if not self._has(ref) and not self._offer(batch):
             raise Behind
-        return True
+        if is_first := ref.seq > self._forwarded.get(ref.chain, 0):
+            self._forwarded[ref.chain] = ref.seq
+        return is_first
 
     def retry(self) -> None:
         """Take the news that came during a pull. Without it, a member would never catch up with steady appends."""

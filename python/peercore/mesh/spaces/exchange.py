@@ -1,7 +1,8 @@
 """How one copy of a space keeps up with its partners' copies: news, digests, pulls and `sync`. It knows no socket.
 
 News is only a shortcut. The copies agree because digests are compared when a partner comes, when news is withheld, and
-a while after any news or a partner's leaving. A part whose digest differs is pulled.
+a while after any news or a partner's leaving. A part whose digest differs is pulled. The `Overlay` says which partners
+get news and digests.
 
 Peer and part  In `_followed`  It leaves when
 -------------  --------------  --------------
@@ -19,7 +20,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 from collections import deque
-from collections.abc import Callable, Coroutine, Iterable
+from collections.abc import Callable, Coroutine, Iterable, Set
 from contextlib import ExitStack, suppress
 from functools import partial
 from typing import Any, Protocol
@@ -30,14 +31,15 @@ from peercore.base.attempts import Attempts
 from peercore.mesh.spaces.authors import Authors
 from peercore.mesh.spaces.channel import Channel, Gone
 from peercore.mesh.spaces.definition import Definition
+from peercore.mesh.spaces.overlay import DIGESTS, NEWS, NOTHING, Overlay
 from peercore.mesh.spaces.part import Behind, Part
 from peercore.signed import FromLaterRelease, fields
 
 _MAX_FORWARDED_BYTES = 16 << 10
-"""Several members may forward the same news. Larger news is therefore left to a pull, which fetches it once."""
+"""Outside a tree, several members may forward the same news. Larger news is left to a pull, which fetches it once."""
 _NEWS_OVERHEAD_BYTES = 100
 _DIGEST_DELAY_S = 0.05
-_AUDIT_DELAY_S, _AUDITED = 1.0, 8
+_AUDIT_DELAY_S = 1.0
 _STALLED_S = 2.0
 _MAX_PROOFS, _MAX_REACHED = 32, 16_384
 _DIGITS = 12  # of a peer id, in the lists of those who need not be told
@@ -51,6 +53,7 @@ class Copy(Protocol):
     parts: list[Part]
     channel: Channel
     authors: Authors
+    holders: set[str]
     is_open: bool
 
     def name_of(self, key: bytes) -> str | None: ...
@@ -65,13 +68,14 @@ class Exchange:
     """`partners` are the linked peers that hold the space. Its methods raise ValueError for bad input."""
 
     def __init__(self, replica: Copy, own_id: str) -> None:
-        self.partners: set[str] = set()
+        self.overlay = Overlay(own_id)
+        self.partners = self.overlay.partners
         self._replica, self._parts, self._tag = replica, replica.parts, replica.tag
         self._channel, self._own_id = replica.channel, own_id
         self._turns = [asyncio.Lock() for _ in self._parts]
         self._followed: dict[tuple[str, int], bool] = {}  # by peer and part: whether another pull is due
         self._to_compare: set[str] = set()
-        self._news_count, self._is_audit_due, self._must_audit_all = 0, False, False
+        self._news_count, self._is_audit_due = 0, False
         self._waves: deque[bytes] = deque(maxlen=1024)
 
     def set_partner(self, peer_id: str, is_partner: bool) -> None:
@@ -79,37 +83,37 @@ class Exchange:
         if is_partner and peer_id not in self.partners:
             self.partners.add(peer_id)
             self._compare_soon([peer_id])
-        elif not is_partner and peer_id in self.partners:
-            self.partners.remove(peer_id)
-            self._audit_soon()
+        elif not is_partner:
+            if self.overlay.carries(peer_id, DIGESTS):
+                self._audit_soon()
+            self.partners.discard(peer_id)
+            self.overlay.their_wishes.pop(peer_id, None)
+
+    def arrange(self, compared: Set[str]) -> None:
+        """As `Overlay.arrange`. The digests that tell a new wish also bring what was missed before it."""
+        self._compare_soon(self.overlay.arrange(self._replica.holders, compared))
 
     def publish(self, part: int, news: bytes, told: Iterable[str] = ()) -> None:
-        """Send news to the partners that were not `told`. Those that lag behind get a digest, and pull later."""
+        """Send news to its receivers that were not `told`. Those that lag behind get a digest, and pull later."""
         self._news_count += 1
-        receivers, now_told = self._remaining(told)
+        peer_ids = self.overlay.receivers(NEWS)
+        are_branches = self.overlay.are_branches(peer_ids)
+        receivers, now_told = self._remaining(peer_ids, told, are_branches)
         size = len(news) + _NEWS_OVERHEAD_BYTES + _DIGITS * len(now_told)
+        is_pushed = are_branches or not told or len(news) <= _MAX_FORWARDED_BYTES
         for peer_id in receivers:
-            if (not told or len(news) <= _MAX_FORWARDED_BYTES) and self._channel.reserve(peer_id, self._tag, size):
+            if is_pushed and self._channel.reserve(peer_id, self._tag, size):
                 self._channel.tell(peer_id, self._tag, "news", part, news, now_told)
             else:
                 self._compare_soon([peer_id])
         self._audit_soon()
 
-    async def sync(self, wave: bytes = b"", told: Iterable[str] = ()) -> set[str]:
+    async def sync(self) -> set[str]:
         """Exchange all changes with the partners, and through them with theirs. Return whom. Raises OSError."""
-        # A wave is passed on once. Otherwise a sync would go round each circle of partners for ever.
-        self._waves.append(wave := wave or randomness.token(8))
-        with suppress(OSError):  # what is not on disk can still be sent
-            await self._replica.flush()
-        if not told:  # only now, since a link may have broken during the flush
-            await self._replica.connect()
-        receivers, told = self._remaining(told)
-        syncs = [self._sync_with(peer_id, wave, told) for peer_id in receivers]
-        reached: set[str] = set()
-        for outcome in await asyncio.gather(*syncs, return_exceptions=True):
-            if isinstance(outcome, BaseException):
-                raise outcome
-            reached.update(outcome)
+        holders, along_tree = set(self._replica.holders), self.overlay.is_tree
+        reached = await self._pass_wave(randomness.token(8), [], along_tree)
+        if along_tree and (holders & self._replica.holders) - reached:  # the tree is broken, so try every link
+            reached |= await self._pass_wave(randomness.token(8), [], False)
         return reached
 
     def on_notice(self, peer_id: str, notice: list[Any]) -> None:
@@ -117,19 +121,23 @@ class Exchange:
         match notice:
             case ["news", int(part), bytes(news), told, *_] if 0 <= part < len(self._parts):
                 fields([told], [str])
+                if not self.overlay.carries(peer_id, NEWS) and peer_id in self.overlay.their_wishes:
+                    self._compare_soon([peer_id])  # it has forgotten this holder's wish
                 try:
                     if self._parts[part].take(news):
                         self.publish(part, news, told)
                 except Behind:
                     self.pull_soon(peer_id, part)
-            case ["digests", list(theirs), bool(is_reply), *_]:
+            case ["digests", list(theirs), bool(is_reply), *further]:
+                if further and further[0] in (NOTHING, DIGESTS, NEWS):
+                    self.overlay.their_wishes[peer_id] = further[0]
                 ours, theirs = self._digests(), theirs[: len(self._parts)]
                 for part, (own, other) in enumerate(zip(ours, theirs, strict=True)):
                     if own != other:
                         self.pull_soon(peer_id, part)
                 # A digest does not say who is ahead, so both sides pull.
                 if ours != theirs and not is_reply:
-                    self._channel.tell(peer_id, self._tag, "digests", ours, True)
+                    self._channel.tell(peer_id, self._tag, "digests", ours, True, self.overlay.wish_for(peer_id))
             case _ if not self._is_later(notice, ("news",), ("digests",)):
                 raise ValueError("expected news or digests")
 
@@ -143,10 +151,12 @@ class Exchange:
             case ["authors", list(keys), *_] if len(keys) <= _MAX_PROOFS:
                 fields([keys], [bytes])
                 return [await self._replica.authors.proof_of(key, self._replica.definition) for key in keys]
-            case ["sync", bytes(wave), told, *_] if len(wave) == 8:
+            case ["sync", bytes(wave), told, *further] if len(wave) == 8:
                 fields([told], [str])
                 await self._pull_all(peer_id)
-                return [] if wave in self._waves else sorted(await self.sync(wave, told))[:_MAX_REACHED]
+                if wave in self._waves:  # or a sync would go round each circle of partners for ever
+                    return []
+                return sorted(await self._pass_wave(wave, told, further[:1] == [True]))[:_MAX_REACHED]
         if self._is_later(request, ("summary", "pull"), ("authors", "sync")):
             raise FromLaterRelease("this release does not know the request, or the part that it names")
         raise ValueError("expected a request for a summary, a pull, authors or a sync")
@@ -160,16 +170,34 @@ class Exchange:
                 return kind not in (*kinds_with_part, *other_kinds)
         return False
 
-    def _remaining(self, told: Iterable[str]) -> tuple[list[str], list[str]]:
-        """Return the partners that were not told, and the list for them to go by."""
-        known = {*told, self._own_id[:_DIGITS]}
-        remaining = [peer_id for peer_id in self.partners if peer_id[:_DIGITS] not in known]
-        return remaining, [*known, *(peer_id[:_DIGITS] for peer_id in remaining)]
+    def _remaining(self, peer_ids: set[str], told: Iterable[str], are_branches: bool) -> tuple[list[str], list[str]]:
+        """Return the peers that were not told, and the list for them to go by. Branches need only know the sender."""
+        known = {*told, own := self._own_id[:_DIGITS]}
+        remaining = [peer_id for peer_id in peer_ids if peer_id[:_DIGITS] not in known]
+        return remaining, [own] if are_branches else [*known, *(peer_id[:_DIGITS] for peer_id in remaining)]
 
-    async def _sync_with(self, peer_id: str, wave: bytes, told: list[str]) -> list[str]:
+    # -- syncs
+
+    async def _pass_wave(self, wave: bytes, told: list[str], along_tree: bool) -> set[str]:
+        self._waves.append(wave)
+        with suppress(OSError):  # what is not on disk can still be sent
+            await self._replica.flush()
+        if not told:  # only now, since a link may have broken during the flush
+            await self._replica.connect()
+        peer_ids = self.overlay.receivers(NEWS) if along_tree else self.partners
+        receivers, told = self._remaining(peer_ids, told, along_tree and self.overlay.are_branches(peer_ids))
+        syncs = [self._sync_with(peer_id, ["sync", wave, told, along_tree]) for peer_id in receivers]
+        reached: set[str] = set()
+        for outcome in await asyncio.gather(*syncs, return_exceptions=True):
+            if isinstance(outcome, BaseException):
+                raise outcome
+            reached.update(outcome)
+        return reached
+
+    async def _sync_with(self, peer_id: str, request: list[object]) -> list[str]:
         for _ in range(2):  # word of a peer's restart also fails the first requests to its new run
             try:
-                further = await self._channel.request(peer_id, self._tag, "sync", wave, told, may_last=True)
+                further = await self._channel.request(peer_id, self._tag, *request, may_last=True)
                 await self._pull_all(peer_id)
                 further = further[:_MAX_REACHED] if type(further) is list else []  # 0.7.0 names nobody
                 return [peer_id, *(each for each in further if type(each) is str)]
@@ -194,10 +222,10 @@ class Exchange:
     def _compare(self) -> None:
         peer_ids, self._to_compare, digests = self._to_compare & self.partners, set(), self._digests()
         for peer_id in peer_ids:
-            self._channel.tell(peer_id, self._tag, "digests", digests, False)
+            self._channel.tell(peer_id, self._tag, "digests", digests, False, self.overlay.wish_for(peer_id))
 
     def _audit_soon(self) -> None:
-        """Compare after a while, because news may have reached only some of those whom it lists as told."""
+        """Compare after a while, because news may have reached only some of the holders."""
         if not self._is_audit_due:
             self._is_audit_due = True
             self._replica.call_later(_AUDIT_DELAY_S, partial(self._audit, self._news_count))
@@ -205,20 +233,17 @@ class Exchange:
     def _audit(self, news_count: int) -> None:
         """While news flows, digests always differ, and each comparison costs two pulls. So most wait for a pause."""
         self._is_audit_due = False
+        peer_ids = sorted(self.overlay.receivers(DIGESTS))
         if self._news_count != news_count:
-            count = 1
+            peer_ids = randomness.source.sample(peer_ids, min(len(peer_ids), 1))
             self._audit_soon()
-        else:
-            count = len(self.partners) if self._must_audit_all else _AUDITED
-            self._must_audit_all = False
-        self._compare_soon(randomness.source.sample(sorted(self.partners), min(len(self.partners), count)))
+        self._compare_soon(peer_ids)
 
     def _pass_on(self, source: str, news_count: int) -> None:
         """Tell the others that a part has changed during a pull. If news came meanwhile, that may be all it was."""
         if self._news_count == news_count:
-            self._compare_soon(self.partners - {source})
+            self._compare_soon(self.overlay.receivers(DIGESTS) - {source})
         else:
-            self._must_audit_all = True
             self._audit_soon()
 
     # -- pulls
@@ -254,7 +279,7 @@ class Exchange:
         with ExitStack() as turn:
             await self._turns[part].acquire()
             turn.callback(self._turns[part].release)
-            before, news_count = self._digests()[part], self._news_count
+            before, news_count = self._parts[part].summary(), self._news_count
             try:
                 # This is asked only with the turn, since the pull before may have brought everything.
                 if self._parts[part].lacks(summary):
@@ -266,7 +291,7 @@ class Exchange:
                 self._channel.on_invalid(peer_id, error)
             finally:
                 # What is pulled is not forwarded as news, and a pull that failed may have brought some of it.
-                if self._replica.is_open and self._digests()[part] != before:
+                if self._replica.is_open and self._parts[part].summary() != before:
                     self._pass_on(peer_id, news_count)
 
 

@@ -118,7 +118,10 @@ class Part(Protocol):
         """Read what the database has. It is the first call."""
 
     def take(self, news: bytes) -> bool:
-        """Take what a member has published, and return whether it was new, and so is to be forwarded. Raises Behind."""
+        """Take what a member has published, and return whether it is to be forwarded. Raises Behind.
+
+        News is forwarded once, even if a pull has overtaken it, since the holders further on still wait for it.
+        """
 
     def summary(self) -> Any:
         """Return a small CBOR value, such as a version vector or a digest, which is equal for equal copies."""

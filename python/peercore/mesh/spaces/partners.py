@@ -4,10 +4,10 @@ Peer         It is in                 It leaves when
 -----------  -----------------------  --------------
 unknown      nothing                  it lives and its record has the section, or it greets
 running      `_runs`                  its record lists the space, or a greeting succeeds in either direction
-holder       `holders`                it is linked, which makes it a partner, or `choose` picks it
+holder       `holders`                it is linked, which makes it a partner, or the overlay chooses it
 missing      `_missing`, `_dialling`  it becomes a partner, or is no longer wanted
-unreachable  `_unreachable` as well   a link opens; meanwhile the next holder in the ring stands in for it
-partner      `holders`, `partners`    the link closes
+unreachable  `_unreachable` as well   a link opens; meanwhile the next best holder stands in for it
+partner      `holders`, `partners`    the link closes, or is released because no space uses it
 
 A hub is missing even before it is a holder, because the greeting makes it take a copy. A peer is unknown again when it
 dies, stops its spaces or begins a new run. It is no holder of a space that is not open to its present name.
@@ -17,13 +17,14 @@ While this member is removed, all peers are unknown. A space that is no longer o
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
 
 from peercore.base import randomness
 from peercore.base.attempts import Attempts
 from peercore.members import Entry, Members
 from peercore.mesh.member_list import Member, MemberList
+from peercore.mesh.spaces import overlay
 from peercore.mesh.spaces.channel import Channel
 from peercore.mesh.spaces.definition import TAG_BYTES
 from peercore.mesh.spaces.replica import Replica
@@ -32,27 +33,9 @@ from peercore.node.protocol import Protocol
 
 SECTION = "spaces"
 _RUN_BYTES = 8
-_FEW = 7
-_SUCCESSORS, _SHORTCUTS, _MAX_TRIED = 3, 3, 16
-_RING = 1 << 256
-_REVIEW_DELAY_S = 0.05
+_REVIEW_DELAY_S, _RELEASE_DELAY_S = 0.05, 10.0
 _MANY_SPACES, _RECORD_DELAY_S = 32, 0.25
 _GREETING_S, _DIAL_S = 0.5, 5.0
-
-
-def choose(own_id: str, holders: Collection[str], unreachable: Collection[str]) -> set[str]:
-    """Return the holders to dial: all while they are few, else the next ones in the ring of ids and some far ones."""
-    if len(holders) <= _FEW:
-        return set(holders)
-    distance = {each: (int(each, 16) - int(own_id, 16)) % _RING for each in holders}
-    ring = sorted(holders, key=distance.__getitem__)
-    reachable = [each for each in ring if each not in unreachable]
-    # Those that are passed over are tried again, since they may be the only way to the other side of a partition.
-    end = ring.index(reachable[_SUCCESSORS - 1]) if len(reachable) >= _SUCCESSORS else len(ring)
-    chosen = {*ring[: min(end, _MAX_TRIED)], *reachable[:_SUCCESSORS]}
-    for step in range(1, _SHORTCUTS + 1):
-        chosen.update([each for each in ring if distance[each] >= _RING >> step][:1])
-    return chosen
 
 
 def count_held(entry: Entry) -> int:
@@ -70,15 +53,17 @@ class Partners(Protocol):
         self._runs: dict[str, bytes] = {}  # of the living peers that know spaces
         self._hubs: set[str] = set()
         self._linked: set[str] = set()
+        self._opened: set[str] = set()  # the links that a greeting has opened; the others belong to somebody else
         self._unreachable: set[str] = set()
         self._missing: dict[str, list[Replica]] = {}  # the peers that ought to be partners, and in which spaces
         self._dialling: dict[str, asyncio.Task[None]] = {}
-        self._is_review_due = self._is_record_due = False
+        self._is_review_due = self._is_record_due = self._is_release_due = False
 
     def on_start(self) -> None:
         """Follow the records and the names of the members."""
         self._watches = [self._membership.watch(lambda it: self._refresh(it.peer_id))]
         self._watches.append(self._members.watch(self._on_member))
+        self._watches.append(self._membership.watch_neighbours(lambda *_: self._review_soon()))
         self._own_name, self._channel.is_suspended = self._standing()
         self.announce([])
 
@@ -95,6 +80,7 @@ class Partners(Protocol):
             self._unreachable.discard(peer_id)
         else:
             self._linked.discard(peer_id)
+            self._opened.discard(peer_id)
             self._channel.on_link_lost(peer_id)
         self._refresh(peer_id)
 
@@ -122,11 +108,12 @@ class Partners(Protocol):
         if self.running and self.may_hold(peer_id, replica):
             replica.holders.add(peer_id)
             replica.exchange.set_partner(peer_id, peer_id in self._linked)
+            self._review_soon()
 
     async def introduce(self, replica: Replica) -> None:
         """Greet the members nearby, so that two that open a space at the same moment know of each other."""
         nearby = {each for each in self._runs if self.may_hold(each, replica)}
-        if len(nearby) > _FEW:
+        if len(nearby) > overlay.FEW:
             nearby = (nearby & self._linked) | self._wanted(replica)
         await self._greet_all(nearby - self._unreachable, replica, _GREETING_S)
 
@@ -183,6 +170,7 @@ class Partners(Protocol):
     def _forget(self, peer_id: str) -> None:
         self._runs.pop(peer_id, None)
         self._hubs.discard(peer_id)
+        self._opened.discard(peer_id)
         self._unreachable.discard(peer_id)
         self._channel.forget(peer_id)
         if dialling := self._dialling.pop(peer_id, None):
@@ -194,7 +182,7 @@ class Partners(Protocol):
     def _wanted(self, replica: Replica) -> set[str]:
         """Return the chosen holders, and the hubs that have yet to take a copy."""
         hubs = {each for each in self._hubs - replica.holders if self.may_hold(each, replica)}
-        return choose(self.node.peer_id, replica.holders, self._unreachable) | hubs
+        return replica.exchange.overlay.choose(replica.holders, self._unreachable) | hubs
 
     def _review_soon(self) -> None:
         if self._replicas and not self._is_review_due:
@@ -204,13 +192,34 @@ class Partners(Protocol):
     def _review(self) -> None:
         self._is_review_due, self._missing = False, {}
         for replica in self._replicas.values():
-            assert replica.exchange.partners <= replica.holders, "only those who may hold a space get its news"
-            for peer_id in self._wanted(replica) - replica.exchange.partners:
+            partners, wanted = replica.exchange.partners, self._wanted(replica)
+            assert partners <= replica.holders, "only those who may hold a space get its news"
+            for peer_id in wanted - partners:
                 self._missing.setdefault(peer_id, []).append(replica)
+            # Where not all can dial each other, the only way to some may be a link of the membership, or any other.
+            has_gap = not wanted.isdisjoint(self._unreachable)
+            replica.exchange.arrange(partners if has_gap else wanted.union(self._membership.neighbours))
+            if replica.exchange.overlay.is_tree:
+                self._release_soon()
         for peer_id in self._dialling.keys() - self._missing:
             self._dialling.pop(peer_id).cancel()
         for peer_id in self._missing.keys() - self._dialling:
             self._dialling[peer_id] = self.spawn(self._keep_greeting(peer_id))
+
+    def _release_soon(self) -> None:
+        if self._opened and not self._is_release_due:
+            self._is_release_due = True
+            self.call_later(_RELEASE_DELAY_S, self._release)
+
+    def _release(self) -> None:
+        """Close the links that were opened for a space, and that neither end wishes to use any more."""
+        self._is_release_due = False
+        for peer_id in (self._opened & self._linked).difference(
+            self._membership.neighbours, self._hubs, self.added_peers()
+        ):
+            if not any(each.exchange.overlay.carries(peer_id, overlay.DIGESTS) for each in self._replicas.values()):
+                self.release_link(peer_id)
+        self._release_soon()
 
     async def _keep_greeting(self, peer_id: str) -> None:
         async for _ in Attempts(0.5, 120.0):
@@ -226,6 +235,8 @@ class Partners(Protocol):
     async def _greet(self, peer_id: str, replica: Replica) -> None:
         if self._membership.is_standing_by:  # a dial would take a link from the newer run with this key
             return
+        if peer_id not in self._linked:
+            self._opened.add(peer_id)
         with suppress(ConnectionError):
             await self._channel.request(peer_id, "hello", *replica.definition)
             self.add_holder(peer_id, replica)

@@ -10,6 +10,7 @@ from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING
 
 from peercore.errors import NotPermitted
+from peercore.mesh.spaces import overlay
 from tests.sim.mesh.judge.faults import DISK_RETRY_S, between, hits
 from tests.sim.mesh.judge.judge import Finding, Rules, is_of_a_full_disk, is_own_doing
 from tests.sim.mesh.judge.records import now
@@ -62,10 +63,11 @@ class SpaceRules(Rules):
 
     def judge_spread(self, entry: Entry) -> Iterator[Finding]:
         """Judge an entry `SPREAD_S` after it was made."""
+        paths_s = _path_delays(_news_links(self._present(entry.copy.room)), entry.app)
         for copy in self._reachable(entry):
             if entry in copy.has and copy.opened_at < entry.begun and isinstance(entry, Write | Append):
                 line_s = entry.app.host.usual_line.delay_s + copy.app.host.usual_line.delay_s
-                self._delays[entry.verb].append(copy.has[entry] - entry.ended - line_s)
+                self._delays[entry.verb].append(copy.has[entry] - entry.ended - paths_s.get(copy.app, line_s))
             yield from self._demand("space-spreads", copy, [entry], entry.copy.room.pruned_until())
         for copy in entry.shut_out:
             if copy.app.mesh.is_removed:
@@ -127,6 +129,7 @@ class SpaceRules(Rules):
         sizes: defaultdict[App, list[list[int]]] = defaultdict(list)
         for room in self.rooms:
             copies, contents, histories = self._present(room), {}, {}
+            yield from _judge_tree(copies)
             for source, target in itertools.permutations(copies, 2):
                 if target.is_open and _can_link(source, target):
                     since = max(source.pruned_until(), target.pruned_until())
@@ -213,6 +216,37 @@ class SpaceRules(Rules):
             holders = [app.host for app, copy in use.copy.room.copies.items() if copy.may_be_held]
             return is_of_a_full_disk(use, holders)
         return is_own_doing(use) or (isinstance(error, OSError) and use.verb != "write" and is_of_a_full_disk(use))
+
+
+def _news_links(copies: list[Copy]) -> dict[App, list[App]]:
+    """Return to whom each holder sends news."""
+    tag = next((each.space._replica.tag for each in copies if each.is_open), None)
+    replicas = {each.app: replica for each in copies if (replica := each.app.mesh._spaces._run._by_tag.get(tag))}
+    apps = {app.peer_id: app for app in replicas}
+    return {
+        app: [apps[each] for each in replica.exchange.overlay.receivers(overlay.NEWS) if each in apps]
+        for app, replica in replicas.items()
+    }
+
+
+def _path_delays(links: dict[App, list[App]], author: App) -> dict[App, float]:
+    """Return the holders that an author's news reaches, and how long the lines on the way take."""
+    delays, senders = {author: 0.0}, [author]
+    for sender in senders:
+        for app in links.get(sender, ()):
+            if app not in delays:
+                delays[app] = delays[sender] + sender.host.usual_line.delay_s + app.host.usual_line.delay_s
+                senders.append(app)
+    return delays
+
+
+def _judge_tree(copies: list[Copy]) -> Iterator[Finding]:
+    """Judge the links that carry news. Digests would hide a gap among them, and nothing else shows a circle."""
+    links = _news_links(copies)
+    if len(links) > overlay.FEW + 1 and all(app.host.seat.listens for app in links):
+        reached, count = len(_path_delays(links, next(iter(links)))), sum(map(len, links.values())) / 2
+        found = f"{count:g} links reach {reached} of {len(links)} holders"
+        yield "space-tree", reached == len(links) == count + 1, copies[0].room, found
 
 
 def _unpruned(entries: Iterable[Entry], since: float) -> list[Entry]:

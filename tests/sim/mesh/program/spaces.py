@@ -10,7 +10,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from peercore.mesh.spaces import channel, event_intake, event_pull, event_store, partners
+from peercore.mesh.spaces import channel, event_intake, event_pull, event_store, overlay, partners
 from peercore.mesh.spaces.state import changes, snapshots, state, storage
 from tests.sim.mesh.judge.faults import CUT, FULL_DISK, KILL, POWER, RESTORE, STOP, hits, recovered_at
 from tests.sim.mesh.judge.records import Script, now
@@ -34,7 +34,6 @@ _SMALL_LIMITS = (
     (event_pull, "_MAX_RANGES", 3),
     (event_pull, "_MAX_TIPS", 4),
     (event_store, "MAX_BATCHES", 16),
-    (partners, "_FEW", 3),
     (partners, "_MANY_SPACES", 2),
     (snapshots, "MAX_LISTED_WRITERS", 3),
     (snapshots, "_RESPONSE_BYTES", 8000),
@@ -65,6 +64,8 @@ class Spaces(Subject):
         self.has_small_limits = self.dice.random() < 0.4
         for limit in _SMALL_LIMITS if self.has_small_limits else ():
             setattr(*limit)
+        if self.dice.random() < 0.5:  # so that even three holders form a tree
+            overlay.FEW = self.dice.choice((1, 1, 3))
 
     def options(self, app: App) -> dict[str, Any]:
         if app.dice.random() < 0.85:

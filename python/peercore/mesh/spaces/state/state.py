@@ -52,6 +52,7 @@ class State:
         self._bytes = 0  # with the pending writes
         self._early: deque[StateBatch] = deque()
         self._early_bytes = 0
+        self._forwarded = {self._writer: sys.maxsize}  # by writer, the end of its latest news
 
     # -- for users
 
@@ -197,11 +198,12 @@ class State:
     def take(self, news: bytes) -> bool:
         """As `Part.take`."""
         batch = encoding.read_batch(news[:WRITER_BYTES], news[WRITER_BYTES:])
-        if batch.first < self._store.seen(batch.writer) or self._is_too_late(False):
+        if batch.first < self._forwarded.get(batch.writer, 0) or self._is_too_late(False):
             return False
         encoding.check_batch(batch, self._frame.space_id)
-        if not self._apply(batch):
+        if batch.first >= self._store.seen(batch.writer) and not self._apply(batch):
             raise Behind
+        self._forwarded[batch.writer] = batch.end
         for subscription in list(self._subscriptions):
             subscription.deliver_early()
         return True

@@ -1,0 +1,78 @@
+"""Which links between the holders of a space carry news, which carry only digests, and which are left alone.
+
+A few holders all send news to each other. Many form one tree for all authors, so that an event does not overtake its
+parents. Each holder finds its place from the peer ids alone, and one that comes or goes moves only those next to it.
+Digests also go round the ring of ids, and so repair what a broken tree has lost.
+
+Each end tells the other its *wish* for their link, and the greater wish counts.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Set
+
+NOTHING, DIGESTS, NEWS = range(3)
+FEW = 7
+_SUCCESSORS, _MAX_TRIED = 2, 16
+_FAN_OUT = 4
+
+
+class Overlay:
+    """One holder's wishes, and those of its partners.
+
+    Attributes
+    ----------
+    partners
+        The linked peers that hold the space.
+    their_wishes
+        A partner that has told none gets news, as 0.8.0 expects.
+    """
+
+    def __init__(self, own_id: str) -> None:
+        self.partners: set[str] = set()
+        self.their_wishes: dict[str, int] = {}
+        self.is_tree = False
+        self._own_id = own_id
+        self._own_wishes: dict[str, int] = {}
+
+    def choose(self, holders: Collection[str], unreachable: Collection[str]) -> set[str]:
+        """Return the holders to dial: all while they are few, else a parent and the next ones in the ring."""
+        if len(holders) <= FEW:
+            return set(holders)
+        ring = sorted(holders, key=lambda each: (each < self._own_id, each))
+        successors = [each for each in ring if each not in unreachable][:_SUCCESSORS]
+        # Those that are passed over are tried again, since they may be the only way to the other side of a partition.
+        end = ring.index(successors[-1]) if len(successors) == _SUCCESSORS else len(ring)
+        parents = self._parents_among(holders)
+        substitutes = [each for each in parents if each not in unreachable]
+        return {*ring[: min(end, _MAX_TRIED)], *successors, *parents[:1], *substitutes[:1]}
+
+    def arrange(self, holders: Collection[str], compared: Set[str]) -> list[str]:
+        """Wish for news from a parent and for digests from `compared`. Return the partners whose wish has changed."""
+        before = {each: self.wish_for(each) for each in self.partners}
+        self.is_tree = len(holders) > FEW
+        # The root turns to the next holder. That is its child anyway, unless the root cannot be dialled.
+        parents = self._parents_among(self.partners) or sorted(self.partners)
+        self._own_wishes = dict.fromkeys(compared, DIGESTS) | dict.fromkeys(parents[:1], NEWS)
+        return [each for each, wish in before.items() if wish != self.wish_for(each)]
+
+    def wish_for(self, peer_id: str) -> int:
+        """Return what this holder wants the link to a peer to carry."""
+        return self._own_wishes.get(peer_id, NOTHING) if self.is_tree else NEWS
+
+    def carries(self, peer_id: str, traffic: int) -> bool:
+        """Return whether a peer is a partner whose link carries `DIGESTS` or `NEWS`."""
+        return peer_id in self.partners and max(self.their_wishes.get(peer_id, NEWS), self.wish_for(peer_id)) >= traffic
+
+    def receivers(self, traffic: int) -> set[str]:
+        """Return the partners that get `DIGESTS` or `NEWS`."""
+        return {each for each in self.partners if self.carries(each, traffic)} if self.is_tree else self.partners
+
+    def are_branches(self, peer_ids: Set[str]) -> bool:
+        """Return whether these partners pass news along the tree, so that nobody gets it from two of them."""
+        return self.is_tree and peer_ids <= self.their_wishes.keys()
+
+    def _parents_among(self, peer_ids: Collection[str]) -> list[str]:
+        """Return the possible parents, the best first. As in a heap, they have lower ids, so no circle can form."""
+        place = int(self._own_id, 16) // _FAN_OUT
+        return sorted((each for each in peer_ids if each < self._own_id), key=lambda each: abs(int(each, 16) - place))

@@ -1,0 +1,31 @@
+"""A space with so many holders that those of this release form a tree, which those of the last one know nothing of."""
+
+import pytest
+
+from tests.python.release.team import LAST, NEW
+
+pytestmark = pytest.mark.released
+
+SPACE = "(await mesh.space('plan'))"
+CONTENT = f"[{SPACE}.counter('writes').value, len({SPACE}.history())]"
+WRITE = f"{SPACE}.counter('writes').add() or {SPACE}.append('note', bytes({{}}))"
+
+
+async def test_news_and_syncs_reach_the_holders_of_both_releases(team):
+    members = {"m0": await team.start(NEW, "m0", create=True)}
+    for number in range(1, 11):
+        members[f"m{number}"] = await team.join(LAST if number % 3 == 1 else NEW, f"m{number}", members["m0"])
+    for member in members.values():
+        await member.ask(SPACE)
+    for member in members.values():
+        await member.until(f"len({SPACE}._replica.holders)", 10)
+        await member.ask(WRITE.format(20_000))
+    for member in members.values():
+        await member.until(CONTENT, [11, 11])
+    assert await members["m0"].ask(f"{SPACE}._replica.exchange.overlay.is_tree")
+
+    members.pop("m0").process.kill()
+    for count, name in enumerate(("m1", "m2"), 12):
+        await members[name].ask(WRITE.format(10))
+        assert await members[name].ask(f"{SPACE}.sync()") == sorted(members.keys() - {name})
+        assert [await each.ask(CONTENT) for each in members.values()] == [[count, count]] * 10

@@ -1,0 +1,191 @@
+"""Spaces with so many holders that their news travels along a tree."""
+
+import asyncio
+import itertools
+from collections import Counter
+from contextlib import ExitStack
+
+import pytest
+
+from peercore.mesh.spaces.exchange import Exchange
+from peercore.mesh.spaces.overlay import DIGESTS, NEWS
+from tests.sim.mesh.scenario import simulated, until
+
+pytestmark = pytest.mark.integration
+
+PROMPT_S = 0.2
+"""Too short for a comparison of digests."""
+
+
+class Holders:
+    """The members that hold one space, and their copies, by name."""
+
+    def __init__(self):
+        self.members, self.spaces = {}, {}
+
+    @classmethod
+    async def start(cls, team, size=14, *, every=1, options=lambda number: {}):
+        holders, first = cls(), await team.start("m0", create=True, **options(0))
+        for number in range(size):
+            member = await team.join(first, f"m{number}", **options(number)) if number else first
+            if number % every == 0:
+                await holders.add(member)
+        await asyncio.sleep(25)
+        return holders
+
+    async def add(self, member):
+        self.members[member.name], self.spaces[member.name] = member, await member.space("plan")
+
+    def receivers(self, name, traffic=NEWS):
+        peer_ids = self.spaces[name]._replica.exchange.overlay.receivers(traffic)
+        return [each for each, member in self.members.items() if member.node.peer_id in peer_ids]
+
+    def leaf_and_fork(self):
+        """Return the holders with the fewest and the most branches."""
+        names = sorted(self.spaces, key=lambda name: len(self.receivers(name)))
+        return names[0], names[-1]
+
+    def drop(self, name):
+        del self.members[name], self.spaces[name]
+
+    async def write(self, name, key, value=True):
+        self.spaces[name].map("notes")[key] = value
+        await self.spaces[name].append(key, value)
+
+    def have(self, key):
+        spaces = self.spaces.values()
+        return all(key in each.map("notes") for each in spaces) and all(
+            key in [event.kind for event in each.history()] for each in spaces
+        )
+
+    async def spread(self, name, key, within=PROMPT_S):
+        await self.write(name, key)
+        await until(lambda: self.have(key), within)
+
+    async def assert_sync(self, name, key):
+        await self.write(name, key)
+        assert await self.spaces[name].sync() == sorted(self.spaces.keys() - {name})
+        assert self.have(key)
+
+
+def count_messages():
+    """Return the notices and requests that all members get from now on, by their kind."""
+
+    def counted(method):
+        def call(exchange, peer_id, message):
+            counts[message[0]] += 1
+            return method(exchange, peer_id, message)
+
+        return call
+
+    counts = Counter()
+    Exchange.on_notice, Exchange.respond = counted(Exchange.on_notice), counted(Exchange.respond)
+    return counts
+
+
+@pytest.mark.parametrize("every", [1, 3])
+@simulated
+async def test_each_holder_gets_a_change_an_event_and_a_sync_once(team, every):
+    holders = await Holders.start(team, 28, every=every, options=lambda number: {"hub": number == 0})
+    counts, others = count_messages(), len(holders.spaces) - 1
+    for length in (10, 10, 50_000):
+        await asyncio.gather(*(holders.write(name, name, bytes(length)) for name in ("m0", "m3", "m6")))
+    await asyncio.sleep(5)
+    assert all(map(holders.have, ("m0", "m3", "m6")))
+    assert len(await holders.spaces["m9"].sync()) == others
+    assert (counts["news"], counts["sync"], counts["pull"]) == (18 * others, others, 0)
+    assert counts["digests"] < 12 * others
+
+
+@simulated
+async def test_the_links_of_a_space_that_has_grown_are_released(team):
+    holders = await Holders.start(team, 24)
+    del holders.spaces["m0"]  # all have joined through it, so its links are not those of the space
+    for name in holders.spaces:
+        used = {holders.members[each].node.peer_id for each in ("m0", *holders.receivers(name, DIGESTS))}
+        assert not holders.members[name]._spaces._run.partners._opened - used
+    assert sum(len(holders.members[name].node.links) for name in holders.spaces) < 9 * 24
+    counts = count_messages()
+    await asyncio.sleep(30)
+    assert not counts
+
+
+@pytest.mark.parametrize("fault", ["kill", "stop", "freeze", "full disk"])
+@simulated
+async def test_news_gets_round_a_holder_that_fails_to_forward_it(team, fault):
+    holders = await Holders.start(team)
+    leaf, fork = holders.leaf_and_fork()
+    member = holders.members[fork]
+    holders.drop(fork)
+    with ExitStack() as stack:
+        stack.enter_context(team.frozen(fork) if fault == "freeze" else team.slow(fork, delay_s=0.1))
+        team.disk(fork).is_full = fault == "full disk"
+        await holders.write(leaf, "on its way")
+        if fault in ("kill", "stop"):
+            await (team.kill(fork) if fault == "kill" else member.stop())
+        await until(lambda: holders.have("on its way"), 4)
+        await asyncio.sleep(20)
+        await holders.spread(leaf, "later", 4 if fault == "full disk" else PROMPT_S)
+    team.disk(fork).is_full = False
+    await holders.add(await team.restart(fork) if fault in ("kill", "stop") else member)
+    await asyncio.sleep(30)
+    counts = count_messages()
+    await holders.spread(leaf, "healed")
+    assert holders.have("later")
+    assert counts["news"] == 2 * 13
+
+
+@simulated
+async def test_a_sync_reaches_those_behind_a_holder_that_falls_silent(team):
+    holders = await Holders.start(team)
+    leaf, fork = holders.leaf_and_fork()
+    holders.drop(fork)
+    with team.network.cut(fork):
+        await holders.assert_sync(leaf, "note")
+
+
+@simulated
+async def test_news_that_a_pull_has_overtaken_is_still_forwarded(team):
+    holders = await Holders.start(team)
+    leaf, _ = holders.leaf_and_fork()
+    counts = count_messages()
+    with team.network.dropping([leaf], holders.receivers(leaf)):
+        await holders.spread(leaf, "note", 4)
+    await until(lambda: counts["news"] == 2 * 13)
+
+
+@simulated
+async def test_each_side_of_a_partition_has_its_tree_and_they_merge(team):
+    holders, sides = await Holders.start(team, 20), (Holders(), Holders())
+    for side, member in zip(itertools.cycle(sides), holders.members.values()):
+        await side.add(member)
+    even, odd = (list(side.spaces) for side in sides)
+    with team.network.dropping(even, odd), team.network.dropping(odd, even):
+        await sides[0].assert_sync("m2", "even")
+        await asyncio.sleep(30)
+        await sides[1].spread("m1", "odd")
+    await asyncio.sleep(60)
+    assert (holders.have("even"), holders.have("odd")) == (True, True)
+    counts = count_messages()
+    await holders.spread("m1", "all")
+    assert counts["news"] == 2 * 19
+
+
+@pytest.mark.parametrize(("listening", "has_hub"), [(1, False), (5, False), (1, True)])
+@simulated
+async def test_holders_that_cannot_dial_each_other(team, listening, has_hub):
+    holders = await Holders.start(team, options=lambda n: {"hub": has_hub} if n < listening else {"listen": None})
+    counts = count_messages()
+    await holders.spread("m13", "news")
+    assert counts["news"] < 3 * 13
+    await holders.assert_sync("m12", "sync")
+
+
+@simulated
+async def test_two_sites_that_only_one_holder_connects(team):
+    east, west = [f"m{number}" for number in range(1, 8)], [f"m{number}" for number in range(8, 14)]
+    with team.network.dropping(east, west), team.network.dropping(west, east):
+        holders = await Holders.start(team)
+        await holders.spread("m1", "east", 4)
+        await holders.spread("m13", "west", 4)
+        await holders.assert_sync("m2", "sync")
