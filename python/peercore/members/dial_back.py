@@ -65,7 +65,9 @@ class DialBack:
 
     def on_search(self, peer_id: str) -> None:
         """Ask a member that the node has been dialling for a while, with messages waiting all the time."""
-        if not (self._view.own.addresses and self._protocol.node.get_stats()["waiting_bytes"]):
+        # Without a neighbour the request would reach nobody, until the way is open again and it is needless.
+        can_ask = self._view.own.addresses and self._view.neighbours
+        if not (can_ask and self._protocol.node.get_stats()["waiting_bytes"]):
             self._sought.pop(peer_id, None)
         elif clock.monotonic() >= self._sought.setdefault(peer_id, clock.monotonic()) + ASK_AFTER_S:
             self.ask(peer_id)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
@@ -19,7 +19,7 @@ from peercore.node.nat.hole_punch import HolePunch
 from peercore.node.nat.relay_client import RelayClient, check_address, client_for
 from peercore.node.nat.reservation import Reservation
 from peercore.node.nat.udp_addresses import serve_stun
-from peercore.node.protocol import Protocol
+from peercore.node.protocol import Protocol, Timer
 from peercore.transports.addresses import is_loopback, public_form
 
 if TYPE_CHECKING:
@@ -31,6 +31,8 @@ logger = get_logger("peercore.mesh")
 SECTION = "hub"
 MEASURE_INTERVAL_S = 30.0
 """One hub is measured at a time, so the cost does not grow with their number."""
+ABSENCE_S = 30.0
+"""A lost reservation keeps its addresses for so long, since each change sends a new record to every member."""
 _CHOSEN = 2
 _MAX_TRIED = 8
 """Addresses of one hub by TCP, and again by WebSockets."""
@@ -47,8 +49,9 @@ class Hubs(Protocol):
         self._members, self._member_list, self._is_hub = Members.of(node), member_list, is_hub
         self._hubs: dict[str, Entry] = {}
         self._samples: dict[str, list[float]] = {}  # each hub's last two round trips; the stalest hub comes first
-        self._chosen: list[str] = []
+        self._ranking: list[str] = []  # all hubs, of which the first two are chosen
         self._reservations: dict[str, _HubReservation] = {}
+        self._addresses: list[str] = []  # those that the reservations have added to the node's
         self._replaced = 0
         if is_hub:
             self._members.set_section(SECTION, True)
@@ -57,14 +60,14 @@ class Hubs(Protocol):
 
     def nearest(self) -> list[str]:
         """Return the peer ids of up to two other living hubs."""
-        return [peer_id for peer_id in self._chosen if self._hubs[peer_id].is_living]
+        return [peer_id for peer_id in self._ranking if self._hubs[peer_id].is_living][:_CHOSEN]
 
     def get_stats(self) -> dict[str, int]:
         """Return how many other hubs are `known`, `living` and hold `reservations` for us, or were `replaced`."""
         return {
             "known": len(self._hubs),
             "living": sum(hub.is_living for hub in list(self._hubs.values())),
-            "reservations": sum(bool(each.addresses) for each in list(self._reservations.values())),
+            "reservations": sum(each.is_held for each in list(self._reservations.values())),
             "replaced": self._replaced,
         }
 
@@ -88,7 +91,7 @@ class Hubs(Protocol):
     def on_stop(self) -> None:
         """Give the reservations up."""
         self._stop_watching()
-        self._chosen, self._hubs, self._samples = [], {}, {}
+        self._ranking, self._hubs, self._samples = [], {}, {}
         self._reserve_at([])
 
     async def find_addresses(self, peer_id: str) -> list[str]:
@@ -113,6 +116,8 @@ class Hubs(Protocol):
             self._hubs[peer_id] = entry
         elif self._hubs.pop(peer_id, None) is None:
             return
+        if member.status == "alive" and peer_id in self._reservations:
+            self._reservations[peer_id].on_hub_alive()
         living = {each for each, hub in self._hubs.items() if hub.is_living}
         if peer_id not in living:
             self._samples.pop(peer_id, None)
@@ -136,64 +141,97 @@ class Hubs(Protocol):
 
     def _choose(self) -> None:
         """A hub that is away is kept while no living one can replace it, since it may be the only way back in."""
-        chosen = sorted(self._hubs, key=self._rank)[:_CHOSEN]
-        self._replaced += len(set(self._chosen).difference(chosen))
-        self._chosen = chosen
+        before, self._ranking = self._ranking, sorted(self._hubs, key=self._rank)
+        self._replaced += len(set(before[:_CHOSEN]).difference(self._ranking[:_CHOSEN]))
         if not self._is_hub:
-            self._reserve_at(chosen)
+            self._reserve_at(self._ranking[:_CHOSEN])
 
     def _rank(self, peer_id: str) -> tuple[bool, float, bool, int]:
         """Lower is better. A chosen hub has a margin, since each change sends a new record to every member."""
-        samples, is_chosen = self._samples.get(peer_id), peer_id in self._chosen
+        samples, is_chosen = self._samples.get(peer_id), peer_id in self._ranking[:_CHOSEN]
         round_trip = min(samples or [0.0]) * 0.7 - 0.005 if is_chosen else max(samples or [_RESPONSE_TIMEOUT_S])
         spread = int(peer_id, 16) ^ int(self.node.peer_id, 16)
-        return not self._hubs[peer_id].is_living, round_trip, not is_chosen, spread
+        return not (self._hubs[peer_id].is_living or self._is_awaited(peer_id)), round_trip, not is_chosen, spread
+
+    def _is_awaited(self, peer_id: str) -> bool:
+        """Return whether a hub may only be restarting, while this member can still be called through another."""
+        held = (self._hubs.get(each) for each, reservation in self._reservations.items() if reservation.is_held)
+        is_recent = peer_id in self._reservations and bool(self._reservations[peer_id].addresses)
+        return is_recent and any(hub and hub.is_living for hub in held)
 
     def _reserve_at(self, chosen: list[str]) -> None:
         for peer_id in set(self._reservations).difference(chosen):
             self._reservations.pop(peer_id).detach()
         for peer_id in chosen:
             if peer_id not in self._reservations:
-                self._reservations[peer_id] = _HubReservation(self.node, self._hubs[peer_id], self._member_list)
+                hub = self._hubs[peer_id]
+                self._reservations[peer_id] = _HubReservation(self.node, hub, self._member_list, self._choose)
                 self._reservations[peer_id].attach()
+        # Two reservations share an address when a new hub has taken the place of an old one.
+        before, self._addresses = self._addresses, [at for each in self._reservations.values() for at in each.addresses]
+        for address in set(before).difference(self._addresses):
+            self.node.transport_host.remove_address(address)
+        for address in self._addresses:
+            self.node.transport_host.add_address(address)
 
 
 class _HubReservation(Reservation):
-    """A reservation at whichever of a hub's addresses works.
+    """A reservation at whichever of a hub's addresses works. `on_change` is called when its attributes have changed.
 
     Attributes
     ----------
     addresses
-        What it has added to the node's: the address in use, and the hub's first of each kind, which is its most public
+        Where the member can be called: the address in use, and the hub's first of each kind, which is its most public
         one. So a caller that has only the web reaches a member that came by TCP, and the other way round.
+        They stay for `ABSENCE_S` after `is_held` has become False.
     """
 
-    def __init__(self, node: Node, hub: Entry, member_list: MemberList) -> None:
+    def __init__(self, node: Node, hub: Entry, member_list: MemberList, on_change: Callable[[], None]) -> None:
         super().__init__(node, "")
         self.addresses: list[str] = []
-        self._hub, self._member_list = hub, member_list
+        self.is_held = False
+        self._hub, self._member_list, self._on_change = hub, member_list, on_change
+        self._expiry: Timer | None = None
+
+    def on_stop(self) -> None:
+        self.is_held = False  # so that the stop does not count as a loss
+        super().on_stop()
+
+    def on_hub_alive(self) -> None:
+        """Try again at once, since callers that hear the same news will ask the hub for this member."""
+        if self.running and not self.is_held:
+            self._relay_is_back.set()
 
     async def _choose_address(self) -> None:
         addresses = _relays_of(self._hub, self._member_list)
-        self._address = addresses[0] if len(addresses) == 1 else (await first_to_respond(addresses))[0]
-        if not self._address:
+        found = addresses[0] if len(addresses) == 1 else (await first_to_respond(addresses))[0]
+        if found and self.addresses and (last := self.addresses[-1]) != found and last in addresses:
+            # The hub may have come back in the middle of that race, and another winner would change the record.
+            found = (await first_to_respond(sorted([last, found], key=addresses.index)))[0]
+        if not found:
             raise ConnectionError("none of its addresses responds")
+        self._address = found
 
     async def _reserve(self, relay: RelayClient) -> None:
         # Under one name at all addresses, so that it replaces a reservation whose end the hub has not noticed.
         await relay.reserve(self._address, self.node.identity, name=self._hub.peer_id)
 
     def _set_held(self, held: bool) -> None:
-        host, members = self.node.transport_host, Members.of(self.node)
-        for address in self.addresses:
-            host.remove_address(address)
-        kinds = _by_kind(_relays_of(self._hub, self._member_list))
-        self.addresses = [*(kind[0] for kind in kinds), self._address] if held else []
-        for address in self.addresses:
-            host.add_address(address)
+        was_held, self.is_held = self.is_held, held
         if held:
-            members.announce()
-            members.suggest(self._hub.peer_id, self._hub.addresses)
+            if self._expiry:
+                self._expiry.cancel()
+            kinds = _by_kind(_relays_of(self._hub, self._member_list))
+            self._set_addresses([*(kind[0] for kind in kinds), self._address])
+            Members.of(self.node).announce()
+            Members.of(self.node).suggest(self._hub.peer_id, self._hub.addresses)
+        elif was_held:
+            self._expiry = self.call_later(ABSENCE_S, lambda: self._set_addresses([]))
+            self._on_change()
+
+    def _set_addresses(self, addresses: list[str]) -> None:
+        self.addresses = addresses
+        self._on_change()
 
     def _log_failure(self, reason: str) -> None:
         logger.info("No reservation at the hub %s, which is tried again: %s", self._hub.peer_id, reason)

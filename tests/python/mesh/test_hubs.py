@@ -10,6 +10,7 @@ from waiting import until
 
 from benchmarks.node.nat import MIDDLE, ORDINARY, SYMMETRIC, Machine, internet
 from peercore import Mesh, Relay
+from peercore.members import Members
 from peercore.mesh import hubs
 
 
@@ -19,6 +20,11 @@ def relays_of(mesh):
 
 def at(*chosen):
     return {hubs.relay_addresses(hub.addresses)[0] for hub in chosen}
+
+
+def record_of(mesh):
+    (members := Members.of(mesh.node)).announce()
+    return members.own.signed
 
 
 def echoing(mesh):
@@ -45,7 +51,56 @@ async def test_a_member_that_only_dials_invites_and_is_reached(meshes):
     await until(lambda: hub.node.get_stats()["relay_reservations"] == 1)
 
 
-async def test_members_return_to_a_hub_that_restarts(meshes):
+@pytest.mark.parametrize("count", [1, 2, 3])
+async def test_the_restart_of_a_hub_changes_no_record_of_a_member(meshes, monkeypatch, count):
+    async def equally_near(addresses):
+        return addresses[0], 0.01
+
+    def reservations():
+        return member.get_stats()["hubs_reservations"]
+
+    monkeypatch.setattr(hubs, "first_to_respond", equally_near)
+    by_folder = {"server": (founder := await meshes.found(hub=True))}
+    by_folder |= {name: await meshes.join(founder, name, hub=True) for name in "bc"[: count - 1]}
+    member, held = await meshes.join(founder, "member"), min(count, 2)
+    await until(lambda: reservations() == held and member.get_stats()["hubs_living"] == count)
+    record = record_of(member)
+    for folder, hub in [each for each in by_folder.items() if at(each[1]) <= relays_of(member)]:
+        await hub.stop()
+        await until(lambda: reservations() == held - 1 and member.get_stats()["hubs_living"] == count - 1)
+        assert len(member.hubs.nearest()) == count - 1  # mail does not wait for it
+        assert record_of(member) == record
+        await meshes.start(folder, hub=True)
+        await until(lambda: reservations() == held and member.get_stats()["hubs_living"] == count)
+    assert record_of(member) == record
+
+
+async def test_a_member_that_loses_both_of_its_hubs_waits_for_neither(meshes, monkeypatch):
+    monkeypatch.setattr(hubs, "ABSENCE_S", 3600.0)
+    founder = await meshes.found()
+    all_hubs = [await meshes.join(founder, name, hub=True) for name in "abc"]
+    member = await meshes.join(founder, "member", listen=None)
+    await until(lambda: len(relays_of(member)) == 2)
+    spare, *chosen = sorted(all_hubs, key=lambda hub: at(hub) <= relays_of(member))
+    for hub in chosen:
+        await hub.stop()
+    await until(lambda: at(spare) <= relays_of(member))
+
+
+async def test_a_new_hub_keeps_the_address_that_it_has_taken_over(meshes):
+    founder = await meshes.found()
+    old = await meshes.join(founder, "old", hub=True)
+    await until(lambda: relays_of(founder) == at(old))
+    address = old.addresses[0]
+    await old.stop()
+    new = await meshes.join(founder, "new", hub=True, listen=address)
+    await until(lambda: new.node.get_stats()["relay_reservations"] and founder.get_stats()["hubs_reservations"])
+    await founder.remove("old")
+    assert relays_of(founder) == at(new)
+
+
+async def test_members_return_to_a_hub_after_a_long_absence(meshes, monkeypatch):
+    monkeypatch.setattr(hubs, "ABSENCE_S", 0.05)
     hub = await meshes.found(hub=True)
     one, other = [echoing(await meshes.join(hub, name, listen=None)) for name in ("one", "other")]
     assert await reaches(one, other)
@@ -81,6 +136,7 @@ async def test_the_two_nearest_living_hubs_are_chosen_and_jitter_changes_nothing
     round_trips, measured = {}, []
     monkeypatch.setattr(hubs, "first_to_respond", measure)
     monkeypatch.setattr(hubs, "MEASURE_INTERVAL_S", 0.01)
+    monkeypatch.setattr(hubs, "ABSENCE_S", 0.05)
     a = await meshes.found(hub=True)
     b, c = [await meshes.join(a, name, hub=True) for name in "bc"]
     set_round_trips(0.2, 0.05, 0.05)
@@ -125,7 +181,8 @@ def test_only_sound_addresses_are_relays():
 
 
 @pytest.mark.parametrize(("nat", "scheme"), [(ORDINARY, "tcp"), (SYMMETRIC, "relay")], ids=["ordinary", "symmetric"])
-def test_members_behind_two_nats_meet_through_a_hub(namespaces, tmp_path, nat, scheme):
+@pytest.mark.parametrize("absence_s", [0.5, 5.0], ids=["brief", "until dead"])
+def test_members_behind_two_nats_meet_through_a_hub(namespaces, tmp_path, nat, scheme, absence_s):
     async def make(name, **options):
         return echoing(Mesh(tmp_path / name, **options))
 
@@ -143,8 +200,16 @@ def test_members_behind_two_nats_meet_through_a_hub(namespaces, tmp_path, nat, s
         left.run(until(lambda: alice.node.transports.get(bob.node.peer_id) == scheme))
         assert right.run(reaches(bob, alice))
 
+        records = [Members.of(each.node).own.signed for each in (alice, bob)]
         middle.run(hub.stop())
-        right.run(asyncio.sleep(0.5))  # in which the members turn to each other's private addresses, which are silent
+        right.run(asyncio.sleep(absence_s))  # the members turn to each other's private addresses, which are silent
+        hub = start(middle, "hub", hub=True, listen="tcp://0.0.0.0:7400")
+        assert middle.run(reaches(hub, bob))
+        assert right.run(reaches(bob, alice))
+        left.run(until(lambda: all(each.get_stats()["hubs_reservations"] for each in (alice, bob))))
+        assert [Members.of(each.node).own.signed for each in (alice, bob)] == records
+
+        middle.run(hub.stop())
         hub = start(middle, "hub", hub=True, listen="tcp://[::]:7400")
         assert middle.run(reaches(hub, bob))
         assert right.run(reaches(bob, alice))

@@ -51,7 +51,7 @@ async def test_members_that_only_dial_call_invite_and_return_after_a_restart(mes
     other = await hidden(meshes, one, "other")
     assert await echoes(one, other, os.urandom(3_000_000))
     await hub.stop()
-    await until(lambda: not other.addresses)
+    await until(lambda: not other.get_stats()["hubs_reservations"] and not other.node.links)
     hub = await meshes.start("server", hub=True, listen=address)
     assert await echoes(one, other)
     assert await echoes(hub, other)

@@ -44,6 +44,7 @@ class Reservation(Protocol):
     def on_start(self) -> None:
         """Begin to reserve."""
         self.tried, self._logged = asyncio.Event(), ""
+        self._relay_is_back = asyncio.Event()
         self._keeping = self.spawn(self._keep())
         for hole_punch in self.attached(HolePunch):
             hole_punch.make_offers()
@@ -56,7 +57,7 @@ class Reservation(Protocol):
 
     async def _keep(self) -> None:
         # Not every success counts: two nodes with one identity take the reservation from each other.
-        async for attempt in Attempts(_FIRST_RETRY_S, _MAX_RETRY_S, stable_s=2 * _MAX_RETRY_S):
+        async for attempt in Attempts(_FIRST_RETRY_S, _MAX_RETRY_S, stable_s=2 * _MAX_RETRY_S, wake=self._relay_is_back):
             try:
                 await self._choose_address()
                 with client_for(self._address) as relay:
