@@ -6,10 +6,11 @@ import asyncio
 import heapq
 import itertools
 import math
+from collections import OrderedDict
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-from peercore.base import clock
+from peercore.base import clock, randomness
 from peercore.base.attempts import Attempts
 from peercore.base.backoff import backoff_delay
 from peercore.base.waiting import wait_for
@@ -26,6 +27,8 @@ _RESPONSE_S = 2.0
 _FIRST_RETRY_S, _MAX_RETRY_ALONE_S, _MAX_RETRY_S = 0.25, 1.5, 15.0
 _RETRY_SPACING_S = 1.0
 """Between any two retries of a node that has neighbours, however many members are absent."""
+_LONG_PAST, _FIRST_SEARCH_S, _DRAW_SPACING_S = 64, 30.0, 15.0
+"""When so many have left, most are gone for good. After a run's first search, one of them is drawn now and then."""
 _MAX_FIRST_GREETINGS = 8
 _MAX_HASTY_GREETINGS = 16
 """After so many, absent members are greeted only at ticks, and not whenever somebody waits for the first attempts."""
@@ -66,10 +69,14 @@ class _Absent:
         return candidate
 
     def first(
-        self, count: int, is_due: Callable[[str, _Candidate], bool], *, also_tried: bool
+        self, count: int, is_due: Callable[[str, _Candidate], bool], *, also_tried: bool, also_left: bool
     ) -> dict[str, _Candidate]:
         """Return the first `count` of each queue that are due."""
-        queues = [queue for (_, was_tried), queue in self._queues.items() if also_tried or not was_tried]
+        queues = [
+            queue
+            for (has_left, was_tried), queue in self._queues.items()
+            if (also_tried or not was_tried) and (also_left or not has_left)
+        ]
         due = ((each for each in queue.items() if is_due(*each)) for queue in queues if queue)
         return {peer_id: candidate for each in due for peer_id, candidate in itertools.islice(each, count)}
 
@@ -97,12 +104,13 @@ class Joiner:
         self._outcomes: dict[str, asyncio.Future[bool]] = {}
         self._peers: dict[str, _Candidate] = {}  # added or linked
         self._absent = _Absent()
+        self._left: OrderedDict[str, _Candidate] = OrderedDict()  # those of the absent, the last to leave first
         self._lost: dict[str, _Candidate] = {}  # the last that were forgotten after falling silent
         self._suggested: dict[str, _Candidate] = {}
         self._linked = set(self._protocol.node.links)  # without those that have dialled since: they greet by themselves
         self._unanswered: dict[str, float] = {}  # greeted on their present link, and when
         self._first: set[str] = set()
-        self._retried_at = -math.inf
+        self._retried_at = self._drawn_at = -math.inf
         self._left_must_wait = True
         self._greetings = 0
         self._started_at = clock.monotonic()
@@ -183,6 +191,7 @@ class Joiner:
     def forget(self, peer_id: str) -> None:
         """Stop trying a peer, unless the application has named it."""
         self._absent.pop(peer_id)
+        self._left.pop(peer_id, None)
         self._lost.pop(peer_id, None)
         self._suggested.pop(peer_id, None)
 
@@ -197,6 +206,9 @@ class Joiner:
         candidate.has_left = entry.status == "left"
         if not entry.is_forgotten:
             self._absent.put(entry.peer_id, candidate)
+            if candidate.has_left:
+                self._left[entry.peer_id] = candidate
+                self._left.move_to_end(entry.peer_id, last=not entry.is_gone)  # a folder gives the newest first
         elif entry.status == "dead" and not entry.is_gone:
             candidate.addresses = entry.addresses
             _put(self._lost, entry.peer_id, candidate)
@@ -251,10 +263,14 @@ class Joiner:
         self._peers = {peer_id: self._peers.get(peer_id) or _Candidate() for peer_id in named}
         now, is_alone = clock.monotonic(), not self._view.neighbours
         may_retry = now >= self._retried_at + (_FIRST_RETRY_S / 2 if is_alone else _RETRY_SPACING_S)
+        draws = not is_alone and len(self._left) >= _LONG_PAST and now >= self._started_at + _FIRST_SEARCH_S
+        if draws and now >= self._drawn_at + _DRAW_SPACING_S:
+            self._drawn_at = now
+            self._greet_one_that_left()
         absent = {}
         if with_absent and (is_alone or may_retry):
             absent = self._absent.first(
-                _MAX_FIRST_GREETINGS if is_alone else 1, self._is_absent_due, also_tried=may_retry
+                _MAX_FIRST_GREETINGS if is_alone else 1, self._is_absent_due, also_tried=may_retry, also_left=not draws
             )
         # A peer in several states gets the schedule of the last, which has the strongest reason to try it.
         candidates = self._lost | absent | self._suggested | self._peers
@@ -267,6 +283,13 @@ class Joiner:
                 self._greet(peer_id, candidate)
             elif may_retry:
                 may_retry, self._retried_at, self._left_must_wait = False, now, candidate.has_left
+                self._greet(peer_id, candidate)
+
+    def _greet_one_that_left(self) -> None:
+        """The last to leave are the likeliest to be back, so the nth of them has a chance in proportion to 1/n."""
+        place = int((len(self._left) + 1) ** randomness.source.random())
+        for peer_id, candidate in list(itertools.islice(self._left.items(), place - 1, place)):
+            if self._is_absent_due(peer_id, candidate):
                 self._greet(peer_id, candidate)
 
     def _is_absent_due(self, peer_id: str, candidate: _Candidate) -> bool:

@@ -8,7 +8,7 @@ from agent_mesh import Probe
 
 from peercore import Identity, Node
 from peercore.agents.directory import PROPAGATION_S
-from peercore.members import Members
+from peercore.members import Members, records
 from tests.sim.mesh.scenario import simulated, until
 
 pytestmark = pytest.mark.integration
@@ -45,6 +45,26 @@ async def test_a_member_that_has_left_is_not_dialled(team):
     await seed.node.stop()
     await asyncio.sleep(120)
     assert len(failures) <= 1  # the node itself may have had one scheduled
+
+
+@simulated(limit_s=4000)
+async def test_a_long_past_costs_few_dials_and_the_last_to_leave_is_still_found(team):
+    seed, dialled = await start(team, "seed"), []
+    _, last = await start(team, "other", seed), await start(team, "last", listen="sim://last:1")
+    seed.keep(bool)
+    for number in range(2000):
+        gone = records.sign(Identity.create(), 1, 1, bytes(records.RUN_BYTES), [f"sim://other:{9000 + number}"], {})
+        seed.remember(gone.signed, has_left=True, was_checked=True)
+    seed.suggest(last.own.peer_id, last.node.addresses)
+    await agree(seed, last)
+    await last.node.stop()
+    await asyncio.sleep(60)
+    seed.on_dial_failed = lambda peer_id, *_: dialled.append(peer_id)
+    await asyncio.sleep(60)
+    assert 1 <= len(set(dialled)) <= 5
+    with team.network.refusing("seed"), team.network.refusing("other"):
+        await last.node.start()
+        await until(lambda: seed.get(last.own.peer_id).is_living, within=1500)
 
 
 @pytest.mark.parametrize("addresses", [[], ["sim://hidden:1"]], ids=["no address", "a refusing address"])
