@@ -27,6 +27,8 @@ _RESPONSE_S = 2.0
 _FIRST_RETRY_S, _MAX_RETRY_ALONE_S, _MAX_RETRY_S = 0.25, 1.5, 15.0
 _RETRY_SPACING_S = 1.0
 """Between any two retries of a node that has neighbours, however many members are absent."""
+_CROWD = 16
+"""From so many living members on, they spread their retries of an absent one over the longest period."""
 _LONG_PAST, _FIRST_SEARCH_S, _DRAW_SPACING_S = 64, 30.0, 15.0
 """When so many have left, most are gone for good. After a run's first search, one of them is drawn now and then."""
 _MAX_FIRST_GREETINGS = 8
@@ -46,6 +48,7 @@ class _Candidate:
     max_attempts: float = math.inf
     addresses: list[str] = field(default_factory=list)
     has_left: bool = False
+    first_retry_s: float = _FIRST_RETRY_S
 
 
 class _Absent:
@@ -103,6 +106,7 @@ class Joiner:
         self._seeds: dict[str, tuple[asyncio.Task[None], asyncio.Future[bool]]] = {}
         self._outcomes: dict[str, asyncio.Future[bool]] = {}
         self._peers: dict[str, _Candidate] = {}  # added or linked
+        self._living: set[str] = set()
         self._absent = _Absent()
         self._left: OrderedDict[str, _Candidate] = OrderedDict()  # those of the absent, the last to leave first
         self._lost: dict[str, _Candidate] = {}  # the last that were forgotten after falling silent
@@ -199,10 +203,15 @@ class Joiner:
         """A member that is dead may only be cut off, and one that has left may be unable to dial when it is back."""
         candidate = self._absent.pop(entry.peer_id) or _Candidate()
         self.forget(entry.peer_id)
+        (self._living.add if entry.is_living else self._living.discard)(entry.peer_id)
         if entry.is_living or not entry.addresses:
             return
         if entry.is_gone or entry.is_refusing:  # it has only just left or refused, so an attempt now would be wasted
             candidate.attempts, candidate.tried_at = candidate.attempts + 1, clock.monotonic()
+        if len(self._living) >= _CROWD:
+            # Or all would greet a member that restarts, and each would send it every record.
+            candidate.attempts, candidate.first_retry_s = candidate.attempts + 1, _MAX_RETRY_S
+            candidate.tried_at = clock.monotonic() - randomness.source.uniform(0, _MAX_RETRY_S)
         candidate.has_left = entry.status == "left"
         if not entry.is_forgotten:
             self._absent.put(entry.peer_id, candidate)
@@ -268,7 +277,7 @@ class Joiner:
             self._drawn_at = now
             self._greet_one_that_left()
         absent = {}
-        if with_absent and (is_alone or may_retry):
+        if with_absent and (not self._is_getting_records() if is_alone else may_retry):
             absent = self._absent.first(
                 _MAX_FIRST_GREETINGS if is_alone else 1, self._is_absent_due, also_tried=may_retry, also_left=not draws
             )
@@ -284,6 +293,11 @@ class Joiner:
             elif may_retry:
                 may_retry, self._retried_at, self._left_must_wait = False, now, candidate.has_left
                 self._greet(peer_id, candidate)
+
+    def _is_getting_records(self) -> bool:
+        """Return whether several greeted peers are responding. Each further one would send all records again."""
+        responding = filter(self._view.core.is_in_contact, self._links.linked - self._unanswered.keys())
+        return len(list(responding)) >= _MAX_FIRST_GREETINGS // 2
 
     def _greet_one_that_left(self) -> None:
         """The last to leave are the likeliest to be back, so the nth of them has a chance in proportion to 1/n."""
@@ -304,7 +318,7 @@ class Joiner:
             if not is_wanted or (peer_id in self._links.linked and candidate.attempts):
                 return False
         max_delay = _MAX_RETRY_S if self._view.neighbours or peer_id in self._lost else _MAX_RETRY_ALONE_S
-        due = candidate.tried_at + backoff_delay(candidate.attempts - 1, _FIRST_RETRY_S, max_delay)
+        due = candidate.tried_at + backoff_delay(candidate.attempts - 1, candidate.first_retry_s, max_delay)
         return candidate.attempts < candidate.max_attempts and clock.monotonic() >= due
 
     def _greet(self, peer_id: str, candidate: _Candidate) -> None:

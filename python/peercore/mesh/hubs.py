@@ -9,6 +9,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from peercore import _core
+from peercore.base import randomness
 from peercore.base.logs import get_logger
 from peercore.base.race import first_success
 from peercore.base.url import ascii_url, parse_url, scheme_of
@@ -39,6 +40,7 @@ _MAX_TRIED = 8
 _HEAD_START_S = 0.25
 _RESPONSE_TIMEOUT_S = 5.0
 _FIRST_ATTEMPT_S = 3.0
+_TURN_S = 0.2
 
 
 class Hubs(Protocol):
@@ -222,12 +224,18 @@ class _HubReservation(Reservation):
             if self._expiry:
                 self._expiry.cancel()
             kinds = _by_kind(_relays_of(self._hub, self._member_list))
+            self._greet_hub()
             self._set_addresses([*(kind[0] for kind in kinds), self._address])
             Members.of(self.node).announce()
-            Members.of(self.node).suggest(self._hub.peer_id, self._hub.addresses)
         elif was_held:
             self._expiry = self.call_later(ABSENCE_S, lambda: self._set_addresses([]))
             self._on_change()
+
+    def _greet_hub(self) -> None:
+        """Members that are in touch take turns, since one greeting tells all that the hub is back."""
+        members = Members.of(self.node)
+        delay = randomness.source.uniform(0, _TURN_S * members.get_stats()["alive"]) if members.neighbours else 0
+        self.call_later(delay, lambda: members.suggest(self._hub.peer_id, self._hub.addresses))
 
     def _set_addresses(self, addresses: list[str]) -> None:
         self.addresses = addresses

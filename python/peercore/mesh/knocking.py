@@ -6,7 +6,6 @@ import asyncio
 import itertools
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
-from functools import partial
 from typing import Any, TypeVar
 
 from peercore import cbor
@@ -57,9 +56,17 @@ class Knocker(Protocol):
     async def join(self, application: Application, contacts: Contacts) -> tuple[list[Admission], Contacts]:
         """Return the joiner's proof of membership, and where it got that. Raises InvalidTicket or ConnectionError."""
 
+        async def apply(peer_id: str, address: str) -> tuple[list[Admission], Contacts]:
+            if len(contacts) == 1:
+                return await self._apply(application, peer_id, address)
+            # Each that gets the application signs an admission, which all members then verify and store for good.
+            await self._ask(peer_id, address, IDENTIFY, application.invitation.mesh_id)
+            async with one_at_a_time:
+                return await self._apply(application, peer_id, address)
+
         async def apply_to_anybody(peer_id: str, address: str) -> tuple[list[Admission], Contacts]:
             try:
-                return await self._apply(application, peer_id, address)
+                return await apply(peer_id, address)
             except WrongPeerError as error:
                 found, invitation = {error.answered: [address]}, application.invitation
                 if error.answered not in contacts:
@@ -67,8 +74,9 @@ class Knocker(Protocol):
                         found |= await self._identify(Roster(invitation.mesh_id), error.answered, address, invitation)
                     except (OSError, ValueError):
                         raise error from None
-            return await _first_of(found, partial(self._apply, application))
+            return await _first_of(found, apply)
 
+        one_at_a_time = asyncio.Lock()
         try:
             return await _first_of(contacts, apply_to_anybody)
         except ConnectionError as error:

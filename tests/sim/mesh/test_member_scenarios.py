@@ -88,6 +88,32 @@ async def test_a_member_that_cannot_be_dialled_dials_back_for_a_message(team, ad
 
 
 @simulated
+async def test_a_distant_joiner_of_a_fleet_is_admitted_once_and_waits_for_no_silent_member(team):
+    ann = await team.start("ann", create=True)
+    hubs = [await team.join(ann, name, hub=True) for name in ("hub", "hub2")]
+    ticket = await ann.invite(uses=None)
+    with team.slow("far", delay_s=0.1), team.network.cut("ann"):
+        joining = asyncio.create_task(team.start("far", join=ticket))
+        await until(lambda: any(hub.get_stats()["door_admitted"] for hub in hubs), within=3)
+        await joining
+    assert sum(hub.get_stats()["door_admitted"] for hub in hubs) == 1
+
+
+@simulated
+async def test_a_large_mesh_does_not_dial_an_absent_member_all_at_once(team):
+    mesh, dialled_at = [await start(team, "seed")], {}
+    mesh += [await start(team, f"m{number}", mesh[0]) for number in range(30)]
+    await asyncio.sleep(3)
+    leaving, begun = mesh.pop(), team.now
+    for number, each in enumerate(mesh):
+        each.keep(bool)
+        each.on_dial_failed = lambda *_, number=number: dialled_at.setdefault(number, team.now - begun)
+    await leaving.node.stop()
+    await until(lambda: len(dialled_at) == len(mesh), within=16)
+    assert sum(seconds < 2 for seconds in dialled_at.values()) < len(mesh) / 2
+
+
+@simulated
 async def test_a_call_waits_for_an_agent_whose_start_is_announced_after_it(team):
     server = await team.start("server", create=True)
     laptop = await team.join(server, "laptop")

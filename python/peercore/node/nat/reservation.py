@@ -57,7 +57,9 @@ class Reservation(Protocol):
 
     async def _keep(self) -> None:
         # Not every success counts: two nodes with one identity take the reservation from each other.
-        async for attempt in Attempts(_FIRST_RETRY_S, _MAX_RETRY_S, stable_s=2 * _MAX_RETRY_S, wake=self._relay_is_back):
+        async for attempt in Attempts(
+            _FIRST_RETRY_S, _MAX_RETRY_S, stable_s=2 * _MAX_RETRY_S, wake=self._relay_is_back
+        ):
             try:
                 await self._choose_address()
                 with client_for(self._address) as relay:

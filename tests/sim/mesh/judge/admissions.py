@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from peercore.errors import InvalidTicket, NodeClosed, NotPermitted, UnknownPeer
-from tests.sim.mesh.judge.faults import APART, DOWN, FULL_DISK, POWER, RESET, SLOW_DISK, STILL, between, hits
+from tests.sim.mesh.judge.faults import APART, DOWN, FULL_DISK, JOIN, POWER, RESET, SLOW_DISK, STILL, between, hits
 from tests.sim.mesh.judge.judge import Finding, is_of_a_full_disk, is_own_doing
 from tests.sim.mesh.judge.news import DETOUR_S, TRAVEL_S, is_calm, remembers_address
 from tests.sim.mesh.judge.records import Operation, now
@@ -117,6 +117,9 @@ def judge_start(app: App, ticket: Ticket | None, name: str, begun: float) -> Ite
         yield "joiner-name", mesh.name == name, about
     else:
         yield "joiner-name", re.fullmatch(rf"{name}(-\d+)?", mesh.name), about
+    if ticket and all(each.kind == JOIN for each in app.program.faults):
+        known = (each for admitter in ticket.admitters for each in admitter.app.mesh._roster.admissions())
+        yield "admitted-once", len({each.id for each in known if each.peer_id == mesh.node.peer_id}) <= 1, about
     others = [each for each in app.program.present() if each.started_at < begun - TRAVEL_S]
     is_sound = not hits(host, (*APART, RESET, SLOW_DISK), begun - DETOUR_S, now())
     if is_sound and is_calm(begun, host) and all(each.app in others for each in app.program.team() if each is not host):
