@@ -155,6 +155,9 @@ sim-breaks: test-package  ## that the simulator notices deliberate breaks
 sim-flat: test-package  ## that nothing grows over 100,000 simulated operations
 	$(VENV_PYTHON) -m tests.sim.mesh.flat
 
+sim-fleet: test-package  ## 250 simulated members that start at once, work, and lose a hub
+	$(VENV_PYTHON) -m tests.sim.mesh.fleet
+
 sim-lines: test-package $(STAMPS)/extra-coverage  ## the lines of the protocols that the simulator does not reach
 	@.ci/sim-lines $(SIM_ARGS)
 

@@ -58,6 +58,7 @@ class Network:
         self.addresses: dict[str, str] = {}
         self.ports: dict[str, Port] = {}  # of the process that runs on each host
         self.listeners: dict[tuple[Port, int], SimTransport] = {}
+        self.sent: Counter[str] = Counter()  # bytes, by host
         self.numbers = itertools.count(1024)
         self._dropped: Counter[tuple[str, str]] = Counter()
         self._refusing: Counter[str] = Counter()
@@ -169,6 +170,7 @@ class End:
 
     def write(self, data: bytes) -> None:
         self._send(data)
+        self._network.sent[self.port.host] += len(data)
         self._unconfirmed += len(data)
         if self._unconfirmed > _WINDOW_BYTES and not self._is_paused:
             self._is_paused = True

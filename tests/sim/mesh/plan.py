@@ -26,6 +26,7 @@ class Plan:
     """work, faults: the weight of each kind. pace: pieces of work a second, of all members together.
 
     fault_every_s: the mean time between two faults. absences: how often a sender is kept away afterwards.
+    look_every_s: how often the judge reads each member's list of the others.
     """
 
     seed: int
@@ -35,6 +36,7 @@ class Plan:
     pace: float
     fault_every_s: float
     absences: int
+    look_every_s: float = 1.5
 
     @classmethod
     def draw(cls, seed: int, only: Collection[str] = (), without: Collection[str] = ()) -> Plan:

@@ -55,16 +55,16 @@ def _run(plan: Plan, sender: Connection) -> None:
     sender.send(Simulation(plan).run())
 
 
-def show(outcome: Outcome, events: int) -> None:
-    """Print a line, and for a failure its problems and last events."""
+def show(outcome: Outcome, events: int, replay: str = "") -> None:
+    """Print a line, and for a failure its problems and last events. replay: the command, if no seed drew the plan."""
     seed = outcome.plan.seed
     if outcome.problems:
         print(*outcome.events[max(len(outcome.events) - events, 0) :], f"Seed {seed}: {outcome.plan}", sep="\n")
         print(*(f"  fault: {text}" for text in outcome.faults), sep="\n")
         print(*(f"  {text}" for text in outcome.problems[:_PROBLEMS_SHOWN]), sep="\n")
         is_usual = outcome.plan == Plan.draw(seed)
-        replay = f"make sim SEED={seed}" if is_usual else f"python -m tests.sim.mesh {seed}, with the same options"
-        print(f"{len(outcome.problems)} problems. To replay the run: {replay}")
+        by_seed = f"make sim SEED={seed}" if is_usual else f"python -m tests.sim.mesh {seed}, with the same options"
+        print(f"{len(outcome.problems)} problems. To replay the run: {replay or by_seed}")
     print(
         f"Seed {seed} {'FAILED' if outcome.problems else 'passed'}: {len(outcome.plan.seats)} members, "
         f"{outcome.operations} operations and {len(outcome.faults)} faults in {outcome.seconds:.0f} s, "

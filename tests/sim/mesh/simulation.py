@@ -93,10 +93,16 @@ class Simulation(logging.Handler):
         return Outcome(self._plan, judge.problems, world.digest(), *figures, *story, judge.judged, self._used, struck)
 
     async def _direct(self, root: Path) -> None:
-        plan = self._plan
-        program = self.program = Program(plan, self.world, self._judge, root)
-        trouble = Trouble(program)
+        program = self.program = Program(self._plan, self.world, self._judge, root)
         program.spawn(_collect_garbage())
+        await self._play()
+        await self._stop_all()
+        for subject in program.subjects.values():
+            self._judge.take(subject.rules.in_hindsight())
+        gc.collect()  # which reports the exceptions that nobody has retrieved
+
+    async def _play(self) -> None:
+        plan, program, trouble = self._plan, self.program, Trouble(self.program)
         await program.members.found()
         await self._recover()
         for subject in program.subjects.values():
@@ -118,10 +124,6 @@ class Simulation(logging.Handler):
         await asyncio.sleep(_AFTERMATH_S)
         working.cancel()
         await self._rest()
-        await self._stop_all()
-        for subject in program.subjects.values():
-            self._judge.take(subject.rules.in_hindsight())
-        gc.collect()  # which reports the exceptions that nobody has retrieved
 
     async def _stop_under_failing_code(self) -> None:
         """Restart a member whose code of each subject raises half a second into the stop."""

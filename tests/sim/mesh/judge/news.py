@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from typing import TYPE_CHECKING
 
 from tests.sim.mesh.judge.faults import APART, DOWN, JOIN, MOVE, RESET, between, hits, recovered_at
@@ -26,7 +27,9 @@ def is_calm(since: float, but_for: Host) -> bool:
             return True
         return any(each.kind in (*APART, RESET) and since < recovered_at(each) for each in host.faults)
 
-    return not any(stirs(host) for host in but_for.program.hosts if host is not but_for)
+    # In a large mesh, most hosts have had no fault but their join.
+    troubled = [host for host in but_for.program.hosts if len(host.faults) > 1 or host.removed_at < math.inf]
+    return not any(stirs(host) for host in troubled if host is not but_for)
 
 
 def remembers_address(app: App, host: Host) -> bool:

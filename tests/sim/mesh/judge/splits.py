@@ -20,9 +20,10 @@ _CAUSES = {*DOWN, *APART} - {SPLIT}
 def note_splits(program: Program) -> None:
     """Begin and end splits. It looks into the membership, since `mesh.members` shows no neighbours or addresses."""
     sides = _sides_of(program.present())
+    is_whole = all(len(side) == len(sides) for side in sides.values())
     pairs = [
         pair
-        for one, other in itertools.combinations(sides, 2)
+        for one, other in itertools.combinations(() if is_whole else sides, 2)
         if other not in sides[one]
         if _lack_a_go_between(one, other)
         or _need_new_neighbours(one, other)
@@ -47,11 +48,16 @@ def _sides_of(apps: list[App]) -> dict[App, set[App]]:
         passes = not app.loop.is_frozen and app.program.network.passes(app.host.name, other.host.name)
         return passes and other.peer_id in app.mesh._membership.neighbours
 
-    sides = {app: {app} for app in apps}
-    for one, other in itertools.combinations(apps, 2):
-        if other not in sides[one] and tells(one, other) and tells(other, one):
-            sides |= dict.fromkeys(side := sides[one] | sides[other], side)
-    return sides
+    by_id, sides = {app.peer_id: app for app in apps}, {}
+    for first in (app for app in apps if app not in sides):
+        side, unvisited = {first}, [first]
+        while unvisited:
+            sides[one := unvisited.pop()] = side
+            for other in filter(None, map(by_id.get, one.mesh._membership.neighbours)):
+                if other not in side and tells(one, other) and tells(other, one):
+                    side.add(other)
+                    unvisited.append(other)
+    return {app: sides[app] for app in apps}
 
 
 def _need_new_neighbours(one: App, other: App) -> bool:

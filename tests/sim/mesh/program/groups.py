@@ -51,6 +51,9 @@ class Groups(Subject):
 
     async def prepare(self) -> None:
         await GroupDrills(self).run()
+        await self.found_two()
+
+    async def found_two(self) -> None:
         for is_steady in (True, False):
             owner, admin, *others = cast(self)[: _MAX_MEMBERS - 1]
             chat = Chat(Step(owner), [admin, *others], is_steady=is_steady)

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from tests.sim.mesh.program.program import Program
 
 _PUBLISHED_PORT, _MAX_PRESENCE_BYTES = 740, 4096
-_LOOK_EVERY_S, _SETTLE_S, _CALLBACKS_S = 1.5, 3.0, 1.0
+_SETTLE_S, _CALLBACKS_S = 3.0, 1.0
 
 
 class Members(Subject):
@@ -103,7 +103,7 @@ class Members(Subject):
             self._judge(app, self.rules.judge_list(app))
             if app.removed_at > now():
                 self._judge(app, self._views[app].judge_list())
-            await asyncio.sleep(_LOOK_EVERY_S)
+            await asyncio.sleep(self.program.plan.look_every_s)
 
     async def _react(self, app: App, member: Member) -> None:
         """Only some changes get a script, since a script may itself change a member."""

@@ -61,6 +61,7 @@ class Spaces(Subject):
         self._plan, self._feed = self.rules.rooms = [Room("plan"), Room("feed")]
         self.quotas: dict[App, int] = {}
         self._only_serving: set[App] = set()  # the lives that open no space for now
+        self._max_load: float = _MAX_LOAD
         self.has_small_limits = self.dice.random() < 0.4
         for limit in _SMALL_LIMITS if self.has_small_limits else ():
             setattr(*limit)
@@ -93,6 +94,12 @@ class Spaces(Subject):
                 await story(6 * self.dice.random())
             await asyncio.sleep(max(recovered_at(each) for each in program.faults if each.ended < now()) - now())
 
+    async def open_everywhere(self) -> None:
+        """Let all members hold "plan", and leave out no work from now on."""
+        self._max_load = math.inf
+        openings = (self.program.run_on(app, self._use(Step(app), self._plan)) for app in self.program.present())
+        await asyncio.gather(*openings)
+
     async def before_rest(self) -> None:
         for app in self.program.present():
             self._open_some(app)
@@ -109,7 +116,7 @@ class Spaces(Subject):
 
     async def _use(self, step: Step, room: Room | None = None) -> SpaceUser | None:
         """Return a user of a space, or None. Without `room`, it leaves out the work that would pass `_MAX_LOAD`."""
-        share = _MAX_LOAD / (self.program.plan.pace * len(self.program.plan.seats) ** 2)
+        share = self._max_load / (self.program.plan.pace * len(self.program.plan.seats) ** 2)
         is_wanted = step.dice.random() < share and step.app not in self._only_serving
         if not (room or self.program.receiver or is_wanted):
             return None
