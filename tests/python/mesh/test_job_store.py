@@ -674,3 +674,27 @@ async def test_closing_ends_the_reads_that_wait(shared):
     await opened.close()
     with pytest.raises(NodeClosed):
         await reading
+
+
+async def test_a_job_that_was_given_up_goes_only_to_a_member_that_wants_it_or_can_end_it(shared):
+    (a, first), (b, second) = await shared.open("a", kinds=()), await shared.open("b")
+    await asyncio.gather(*(a.add(job(each)) for each in ("x", "y", "z", "changed")))
+    a.save(job("changed", attempt=1))
+    assert await a.give_up(["x", "y", "z", "changed"])
+    await rounds_pass(b)
+    assert (first.jobs, second.jobs) == (dict.fromkeys("xyz", "lost"), {})
+    b.take(["x", "changed"])
+    await until(lambda: second.jobs)
+    await b.request("y", "cancel")
+    await until(lambda: list(second.jobs) == ["x", "y"])
+    assert [each.id for each in await b.list_given_up()] == ["z"]
+
+
+async def test_a_job_comes_back_if_giving_it_up_fails_and_goes_if_the_commit_lands_late(shared):
+    opened, owner = await shared.open()
+    await opened.add(job("x"))
+    with patch.object(opened._takeover, "give_up", side_effect=OSError("cut")):
+        await opened.give_up(["x"])
+    await until(lambda: owner.jobs["x"] != "lost")
+    await opened._takeover.give_up(["x"])
+    await until(lambda: owner.jobs["x"] == "lost")

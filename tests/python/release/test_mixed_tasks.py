@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.python.release.team import MIXED, NEW, OLD
+from tests.python.release.team import LAST, MIXED, NEW, OLD
 
 pytestmark = pytest.mark.released
 
@@ -78,3 +78,20 @@ async def test_the_old_release_gets_no_typed_job_but_a_typed_input(team, queue_u
     after = "[await mesh.tasks.get('typed')]"
     await new.ask(f"await mesh.tasks.submit(Double(5), id='next', where='old', after={after})")
     assert await new.ask(RESULT.format("next")) == 10
+
+
+@pytest.mark.parametrize(("author", "successor"), [(LAST, NEW), (NEW, LAST)])
+async def test_either_release_runs_and_repeats_a_job_that_an_heir_has_given_up(team, queue_url, author, successor):
+    worker = await team.start(LAST, "worker", create=True)
+    await worker.ask("mesh.tasks.serve(Double, allow=[])")
+    heir = await team.join(NEW, "heir", worker, tasks_url=queue_url)
+    web = await team.join(author, "web", worker, tasks_url=queue_url)
+    await web.ask("mesh.tasks.submit(Double(4), id='a', where='worker')")
+    await web.stop()
+    await worker.ask("mesh.tasks.serve(Double, allow=['web', 'web2'])")
+    await heir.until(HELD, ["a"])
+    await heir.until(HELD, [])
+    await team.join(successor, "web2", worker, tasks_url=queue_url)
+    assert await heir.ask(RESULT.format("a")) == 8
+    await heir.ask("(await mesh.tasks.get('a')).repeat()")
+    assert await heir.ask(RESULT.format("a")) == 8

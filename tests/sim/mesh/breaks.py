@@ -156,6 +156,11 @@ BREAKS = {
     "after-is-ignored": Break(
         "mesh/tasks/tasks.py", "inputs = () if after == () else", "inputs = () if True else", ("tasks",)
     ),
+    "an-heir-keeps-its-jobs": Break("mesh/tasks/heir.py", "_GIVE_UP_S = 10.0", "_GIVE_UP_S = 1e9", ("tasks",)),
+    "an-heir-takes-what-it-cannot-place": Break("mesh/tasks/heir.py", " if lane in admitted", "", ("tasks",)),
+    "a-job-to-repeat-is-final": Break(
+        "mesh/tasks/recovery.py", " if _is_to_repeat(record) else", " if False else", ("tasks",)
+    ),
     "stored-jobs-are-not-resumed": Break(
         "mesh/tasks/recovery.py", "self._adopted[job] = job.number", "pass", ("tasks",)
     ),

@@ -1,6 +1,8 @@
 """Jobs that come from the store: repeated chains, and heirs that cannot place what they have taken over."""
 
 import asyncio
+import gc
+import logging
 from unittest.mock import Mock
 
 import pytest
@@ -108,3 +110,120 @@ async def test_a_waiting_job_that_has_the_old_result_waits_for_the_new_one(team,
     await fetch.repeat()
     steps.tasks.serve(Step)
     assert (await report.result())[-2:] == [250, 250]
+
+
+# -- heirs
+
+
+async def inherit(database, task=None, **options):
+    """Return a member that has taken the job "a" over from the member "web"."""
+    heir, web = await database.join("heir"), await database.join("web")
+    await web.tasks.submit(task or Step("a"), id="a", **{"delay": 5} | options)
+    await asyncio.sleep(1)
+    await web.stop()
+    await until(lambda: database.owners == ["web", "heir"])
+    return heir
+
+
+@simulated
+async def test_an_heir_leaves_a_due_job_to_a_member_that_the_worker_admits(team):
+    database = Database(team, steps := await steps_of(team))
+    await steps.worker(allow=["web", "web2"])
+    due_at = team.now + 30
+    job = await (await inherit(database, delay=30)).tasks.get("a")
+    await until(lambda: "nobody" in database.owners)
+    assert 10 < team.now - due_at < 14
+    await database.join("dashboard")
+    await asyncio.sleep(100)
+    assert team.logged("heir", logging.WARNING) == [
+        "Jobs of the task Step are left to any member that can place them: "
+        "the allow= of the worker worker does not admit heir"
+    ]
+    await database.join("web2")
+    await until(lambda: job.status == "done", within=6)
+    assert (database.owners, steps.hooks) == (["web", "heir", "nobody", "web2"], [("a", "success")])
+
+
+@simulated
+async def test_an_heir_keeps_a_job_for_a_busy_worker_and_an_author_for_none(team):
+    database = Database(team, steps := await steps_of(team))
+    await steps.worker()
+    await steps.submit("long", waits=True)
+    await (await inherit(database)).tasks.submit(Fetch())
+    await asyncio.sleep(60)
+    assert database.owners == ["web", "heir"]
+
+
+@simulated
+async def test_an_heir_leaves_a_job_to_a_member_that_reaches_the_worker(team):
+    database = Database(team, steps := await steps_of(team))
+    await steps.worker()
+    await inherit(database, delay=10)
+    other = await database.join("other")
+    with team.network.cut("heir"):
+        await result_of(other, "a")
+    assert database.owners == ["web", "heir", "nobody", "other"]
+
+
+@pytest.mark.parametrize("admitted", [None, "web", "heir"])
+@simulated
+async def test_an_heir_takes_a_job_again_when_a_worker_admits_it(team, admitted):
+    database = Database(team, steps := await steps_of(team))
+    if admitted:
+        steps.tasks.serve(Step, allow=[admitted])
+    await inherit(database)
+    await asyncio.sleep(50)
+    assert database.owners == ["web", "heir", "nobody"]
+    steps.tasks.serve(Step)
+    await until(lambda: steps.hooks, within=5)
+
+
+@simulated
+async def test_a_function_in_allow_may_change_its_mind_about_the_author(team):
+    database, admitted = Database(team, steps := await steps_of(team)), {"heir"}
+    await steps.worker(allow=admitted.__contains__)
+    await inherit(database)
+    await until(lambda: "nobody" in database.owners)
+    admitted.add("web")
+    await until(lambda: steps.hooks, within=65)
+
+
+@simulated
+async def test_a_function_in_where_still_chooses_for_a_job_that_was_given_up(team):
+    database, options = Database(team, steps := await steps_of(team)), {"where": lambda member: member.name == "late"}
+    await (await inherit(database, **options)).tasks.submit(Step("a"), id="a", **options)
+    await until(lambda: "nobody" in database.owners)
+    await asyncio.sleep(5)
+    gc.collect()
+    await steps.worker("late")
+    await until(lambda: steps.hooks)
+
+
+@simulated
+async def test_a_job_that_was_given_up_is_cancelled_with_its_hook_and_its_dependant(team):
+    database = Database(team, steps := await steps_of(team))
+    heir = await inherit(database)
+    await heir.tasks.submit(Step("b"), after=[job := await heir.tasks.get("a")])
+    await until(lambda: "nobody" in database.owners)
+    assert await job.cancel()
+    await until(lambda: sorted(steps.hooks) == [("a", "TaskCancelled"), ("b", "TaskCancelled")])
+
+
+@simulated
+async def test_an_heir_ends_a_job_whose_result_turns_up_at_a_worker_that_does_not_admit_it(team):
+    database = Database(team, steps := await steps_of(team))
+    await steps.worker(allow=["web"])
+    heir = await inherit(database, Step("a", waits=True), delay=0)
+    with team.network.cut("worker"):
+        await until(lambda: "nobody" in database.owners)
+        steps.gates["a"].set()
+    assert await asyncio.wait_for(result_of(heir, "a"), 60) == ["a", "worker", 1]
+
+
+@simulated
+async def test_an_author_takes_back_a_job_that_was_given_up(team):
+    await inherit(database := Database(team, await steps_of(team)))
+    await until(lambda: "nobody" in database.owners)
+    await team.restart("web")
+    await asyncio.sleep(30)
+    assert database.owners == ["web", "heir", "nobody", "web"]

@@ -19,9 +19,12 @@ def sign(host: Host, job_id: str, kind: str, fields: bytes) -> list[Any]:
     return [record, [] if host.members.own.is_lasting else host.members.proof]
 
 
-def claimed_by(signature: Any) -> str:
-    """Return the peer id that a signature names, without checking it. Raises ValueError."""
-    return _FORMAT.read_unchecked(_parts_of(signature)[0]).author
+def unless_own(host: Host, signature: Any, is_taken: bool) -> str | None:
+    """Return the peer id of a stored job's author without checking it, or None for this member. Raises ValueError."""
+    if not signature:
+        return UNKNOWN if is_taken else None
+    author = _FORMAT.read_unchecked(_parts_of(signature)[0]).author
+    return None if author == host.node.peer_id else author
 
 
 def verify(host: Host, signature: Any, job_id: str, kind: str, fields: bytes) -> tuple[str, str | None]:

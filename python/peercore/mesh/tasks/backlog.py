@@ -70,6 +70,11 @@ class Backlog:
             self._head(entry[2])
         return entry is not None
 
+    def jobs_in(self, lanes: list[Lane]) -> list[JobState]:
+        """Return the jobs that wait in these lanes."""
+        entries = ((self._jobs.get(number), lane) for lane in lanes for *_, number in self.lanes[lane])
+        return list(dict.fromkeys(entry[0] for entry, lane in entries if entry and entry[2] == lane))
+
     def choose(
         self, suits: Callable[[Lane], bool], room: Room, limit: int, now: float, max_size: float = math.inf
     ) -> Choice:

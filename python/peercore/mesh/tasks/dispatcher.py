@@ -33,6 +33,7 @@ from peercore.mesh.tasks.room import Room, amounts_in
 from peercore.mesh.tasks.search import Search
 from peercore.mesh.tasks.store import JobStore
 from peercore.mesh.tasks.values import as_plain, decode_result
+from peercore.mesh.tasks.verdicts import Verdicts
 from peercore.mesh.tasks.wire import (
     MAX_RESULT_BYTES,
     RESET,
@@ -88,6 +89,7 @@ class _Remote(Session):
     capacity: Room
     held: dict[Key, bool]  # what it has listed so far, and whether each is done
     refusals: dict[Lane, tuple[float, str]]  # when and why
+    verdicts: Verdicts
     denied: frozenset[str] = frozenset()  # the routes whose `allow` does not admit this member
     is_ready = False  # it has listed all
     ready_at = math.inf  # a worker ends the session when it takes this member for dead
@@ -170,7 +172,7 @@ class Dispatcher:
         for peer_id in peer_ids:
             (old := self.workers[peer_id]).close()
             new = self._open(peer_id, old.run)
-            new.names, new.capacity, new.refusals = old.names, old.capacity, old.refusals
+            new.names, new.capacity, new.refusals, new.verdicts = old.names, old.capacity, old.refusals, old.verdicts
 
     def enqueue(self, job: JobState) -> None:
         """Queue a job that could start, and ask for offers."""
@@ -203,6 +205,36 @@ class Dispatcher:
                 worker.send("ping")
         if not self._members.own.is_removed:
             self._report_unserved(now)
+
+    def is_admitted(self, lane: Lane) -> bool:
+        """Return whether a worker has just said that it takes the queued jobs of a lane, be it busy or not."""
+        return any(lane not in each.refusals and self._admits(each, lane) for each in self.workers.values())
+
+    def why_not_admitted(self, lane: Lane) -> str:
+        """Return the cause, for the log."""
+        return self._why_unserved(lane) or "no worker that suits them responds"
+
+    def probe(self, lanes: set[Lane]) -> set[Lane]:
+        """Return the lanes whose jobs a worker would take if they were queued, and ask again for the next call."""
+        self.activate()
+        admitted: set[Lane] = set()
+        now = self._wire.loop.time()
+        for worker in self.workers.values():
+            if suitable := [each for each in lanes if self._may_get(worker, each)]:
+                admitted.update(
+                    each
+                    for each in suitable
+                    if self._admits(worker, each) and not worker.verdicts.has_refused(each, now)
+                )
+                if worker.is_ready:
+                    worker.send("want")  # only then does the response have a verdict
+                worker.send("ping")
+        return admitted
+
+    def _admits(self, worker: _Remote, lane: Lane) -> bool:
+        if not worker.takes_more:  # 0.7.0 gives no verdict
+            return worker.is_ready and self._may_get(worker, lane)
+        return worker.verdicts.admits_owner(lane, self._wire.loop.time()) and self._may_get(worker, lane)
 
     def _may_get(self, worker: _Remote, lane: Lane) -> bool:
         """Return whether a worker is to be given the jobs of a lane when it has room."""
@@ -325,6 +357,7 @@ class Dispatcher:
     def _open(self, peer_id: str, run: bytes) -> _Remote:
         worker = self.workers[peer_id] = _Remote(self._wire, peer_id, TO_WORKER, randomness.token(8))
         worker.run, worker.held, worker.refusals, store = run, {}, {}, self._submitter.store
+        worker.verdicts = Verdicts()
         # With the secret itself, one worker could read and drop the results that the others hold.
         scope = hashlib.sha256((store.scope + peer_id).encode()).hexdigest() if store.is_shared else ""
         # The record that names this run also says what it understands. The worker's record of this member may be old.
@@ -380,8 +413,10 @@ class Dispatcher:
                 self._on_ready(worker, crashed)
             case ["ready", *_]:
                 self._on_ready(worker, [])
-            case ["ping", list(denied), *_]:
+            case ["ping", list(denied), *more]:
                 worker.denied = frozenset(each for each in denied if isinstance(each, str))
+                revision = more[0] if more and type(more[0]) is int else None
+                worker.verdicts.on_ping(worker.denied, revision, self._wire.loop.time())
             case ["ping", *_]:
                 pass
             case _:
@@ -394,6 +429,7 @@ class Dispatcher:
                 if job.shape.is_typed:  # without chance, each worker might get the same job every time
                     job.turn = now + randomness.source.uniform(0, 2 * _REFUSAL_S)
                 worker.refusals[lane_of(job)] = now, printable(reason[:200])
+                worker.verdicts.on_refusal(lane_of(job), now)
                 return
 
     def _on_ready(self, worker: _Remote, crashed: list[Any]) -> None:

@@ -83,11 +83,13 @@ class Recovery:
             self._submitter.await_repetitions(repeated)
 
     def lose(self, ids: Collection[str]) -> None:
-        """Only watch the jobs that another member has taken over."""
+        """Only watch the jobs that another member has taken over, or that this one has given up."""
         for job_id in ids:
             if job := self._submitter.jobs.pop(job_id, None):
                 self._submitter.release(job)
                 self._follow(job)
+                if job.where and job.id in self._foreign:
+                    self._awaited[job.id] = job
 
     def recall(self, job_id: str) -> tuple[Record, Sequence[str]] | None:
         """Return one of this member's jobs with its spec, and the ids of its inputs."""
@@ -132,9 +134,7 @@ class Recovery:
             self._submitter.save(job)
 
     def _take(self, job: JobState, record: Record) -> None:
-        own_id, signature = self._host.node.peer_id, job.spec.signature
-        author = authors.claimed_by(signature) if signature else authors.UNKNOWN if record.is_taken else own_id
-        job.foreign_author = None if author == own_id else author
+        job.foreign_author = authors.unless_own(self._host, job.spec.signature, record.is_taken)
         job.inputs, job.missing_inputs = (), 1  # so that nothing queues it before `_resume` does
         self._submitter.own(job)
         if job.where:

@@ -38,6 +38,7 @@ from peercore.mesh.tasks.hooks import Hooks
 from peercore.mesh.tasks.host import Host
 from peercore.mesh.tasks.job_state import DEATHS_UNTIL_ALONE, FINAL, JobState, Placement
 from peercore.mesh.tasks.store import JobStore, Record
+from peercore.mesh.tasks.store.takeover import NOBODY
 from peercore.mesh.tasks.wire import MAX_INPUTS_BYTES, Key, Wire, encode_error
 from peercore.node.errors import NodeClosed
 from peercore.node.protocol import Timer
@@ -92,7 +93,7 @@ class Submitter:
         self.is_open = False
         self._unwatch()
         self.dispatcher.stop()
-        self._save_changes()
+        self.save_changes()
         self.blame.stop()
         self.hooks.cancel()
         try:
@@ -261,6 +262,7 @@ class Submitter:
         async def drop() -> None:
             with suppress(OSError, NodeClosed):
                 records = await self.store.get([key[0] for key in keys])
+                self.store.take([each.id for each in records.values() if each.owner == NOBODY])  # it can end those
                 for key in keys:
                     if key[0] not in records or records[key[0]].status in FINAL:
                         self.dispatcher.send(peer_id, "drop", key)
@@ -419,12 +421,13 @@ class Submitter:
         self._unsaved.pop(job, None)
         return self.store.save(job.record(is_settled=job.status in FINAL and not job.spec.has_hooks))
 
-    def _save_changes(self) -> None:
+    def save_changes(self) -> None:
+        """Store now what would wait for the next round."""
         for job in list(self._unsaved):
             self.save(job)
 
     def _round(self) -> None:
-        self._save_changes()
+        self.save_changes()
         assert len(self.dispatcher.backlog) <= len(self.unfinished) <= len(self.jobs), "a released job is in no queue"
         if next(self._rounds) % _ROUNDS_PER_CHECK == 0:
             self.blame.check()

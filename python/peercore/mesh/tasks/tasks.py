@@ -18,6 +18,7 @@ from peercore.groups.errors import NotPermitted
 from peercore.mesh.member_list import REMOVED, Member
 from peercore.mesh.tasks import authors, classes
 from peercore.mesh.tasks.base_task import BaseTask, has_hooks, route_of
+from peercore.mesh.tasks.heir import Heir
 from peercore.mesh.tasks.host import Host
 from peercore.mesh.tasks.job_state import FINAL, JobState, Spec
 from peercore.mesh.tasks.recovery import Recovery
@@ -184,6 +185,8 @@ class Tasks:
             stack.push_async_callback(submitter.stop)
             await self._store.open(self._host.members.mesh_id, self._host.node.peer_id, recovery)
             submitter.dispatcher.start()
+            if self._store.is_shared:
+                self._wire.spawn(Heir(submitter, self._host, recovery.knows).run())
             stack.push_async_callback(self._stop_worker)
             self._is_stopping = False
             self._submitter, self._recovery, self._worker, self._exit = submitter, recovery, None, stack.pop_all()

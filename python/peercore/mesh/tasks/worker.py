@@ -116,6 +116,7 @@ class Worker:
     def __init__(self, host: Host, wire: Wire, services: dict[str, Service], folder: Path | None) -> None:
         self._host, self._wire, self._services = host, wire, services
         self._run, self._context = randomness.token(8), contextvars.copy_context()
+        self._revision = 0  # counts the calls of `serve`, after which a refusal may no longer hold
         self._mark = RunMark(folder, self._run)
         self._clients: dict[str, _Client] = {}
         self._claims: dict[_Client, Claim] = {}  # only the oldest holds, or two would block each other
@@ -135,6 +136,7 @@ class Worker:
 
     def announce(self) -> None:
         """Tell the mesh what is served."""
+        self._revision += 1
         for route in [route for route, (service, _) in self._children.items() if service is not self._services[route]]:
             self._wire.spawn(self._children.pop(route)[1].close())
         membership = Members.of(self._host.node)
@@ -266,7 +268,8 @@ class Worker:
             case ["ping", *_]:
                 client.has_seen_room = False  # claims and the verdicts of `allow` change with time
                 if client.takes_more and client.wants:
-                    client.send("ping", [route for route in self._services if not self._allows(client, route)])
+                    denied = [route for route in self._services if not self._allows(client, route)]
+                    client.send("ping", denied, self._revision)
                 client.ping()
             case _:
                 check_unknown(item, _ITEMS)

@@ -25,6 +25,8 @@ _DEADLINES_S = {
     "takeover-of-the-gone": 5.0,
     "takeover-of-the-silent": 38.0,
     "takeover-ends": 8.0,
+    "heir-gives-up": 15.0,
+    "heir-takes-again": 8.0,
 }
 _SILENT = kinds.CUT, *STILL
 _NOTICE_S = 15.0
@@ -52,6 +54,8 @@ class Deadlines:
     def can_end(self, job: Job) -> bool:
         """Return whether the members that run now are enough for a job."""
         owner, inputs = self.owner_of(job), [self._jobs.outcome_of(each) for each in job.after]
+        if self._jobs.is_given_up(job):
+            return any(self._workers_for(job, heir) for heir in self.heirs_of(job))
         if owner is None:
             return bool(self.heirs_of(job))
         if any(each and each.status != "done" for each in inputs):
@@ -189,13 +193,26 @@ class Deadlines:
             return False
         return sum(each.kind == job.kind for each in working) < service.concurrency
 
+    def _is_stuck(self, job: Job, owner: App) -> bool:
+        """Return whether a job is due, and no worker even admits its owner."""
+        is_due = all(map(self._jobs.outcome_of, job.after)) and now() > self._due_at(job, owner)
+        has_worker = any(
+            kind == job.kind and app.ended_at > now() and service.admits(owner, app) and job.is_meant_for(app)
+            for (app, kind), service in self._jobs.services.items()
+        )
+        return self._jobs.unsettled[job.key] == "waiting" and is_due and not has_worker
+
     def _judge_owner(self, job: Job, well: list[App]) -> Iterator[Finding]:
         owner = self._program.latest.get(self._jobs.tenures(job)[-1][1])
         is_down = owner is None or (owner.ended_at < now() and not (owner.host.folder and owner.host.is_running))
         if owner in well and owner.peer_id == job.app.peer_id and self._jobs.has_moved(job):
             yield "takeover-ends", True, job
+        if owner in well and owner.peer_id != job.app.peer_id and self._is_resumed(job, owner):
+            yield "heir-gives-up", not self._is_stuck(job, owner), job, owner
         for heir in (app for app in self.heirs_of(job) if app in well and app is not owner):
-            if is_down or hits(owner.host, _SILENT, now(), now()) or heir.mesh.members.is_removed(owner.peer_id):
+            if self._jobs.is_given_up(job):
+                yield "heir-takes-again", not any(each in well for each in self._workers_for(job, heir)), job, heir
+            elif is_down or hits(owner.host, _SILENT, now(), now()) or heir.mesh.members.is_removed(owner.peer_id):
                 yield "takeover-of-the-gone", False, job, heir
             elif cuts := hits(owner.host, [NO_DATABASE], now(), now()):
                 yield "takeover-of-the-silent", False, job, heir, cuts[0]

@@ -202,6 +202,9 @@ class Jobs(list[Job]):
         peers = [peer for (at, peer), end in zip(tenures, ends, strict=True) if at < until and since < end]
         return [app for peer in peers if (app := self.life_of(peer, until))]
 
+    def is_given_up(self, job: Job) -> bool:
+        return self.tenures(job)[-1][1] == "nobody" and self.unsettled.get(job.key) == "waiting"
+
     def has_moved(self, job: Job, since: float = 0.0, until: float = math.inf) -> bool:
         return any(since < at < until for at, _ in self.tenures(job)[1:])
 

@@ -17,7 +17,7 @@ from peercore.base.waiting import end_task
 from peercore.mesh.member_list import logger
 from peercore.mesh.tasks.store.sqlite import Sqlite
 from peercore.mesh.tasks.store.table import KEEP_S, MAX_ROWS, JobTable, Record, backend_for
-from peercore.mesh.tasks.store.takeover import GONE_ROUNDS, SILENT_ROUNDS, Takeover
+from peercore.mesh.tasks.store.takeover import GONE_ROUNDS, MAX_MOVED, SILENT_ROUNDS, GivenUp, Takeover
 from peercore.node.errors import NodeClosed
 
 ROUND_S = 0.5
@@ -41,7 +41,7 @@ class Owner(Protocol):
         """
 
     def lose(self, ids: Collection[str]) -> None:
-        """Stop running jobs that another member has taken over."""
+        """Stop running jobs that another member has taken over, or that are given up."""
 
     def recall(self, job_id: str) -> tuple[Record, Sequence[str]] | None:
         """Return what `add` would take for a job that the store has lost, or None if the owner has forgotten it."""
@@ -209,6 +209,35 @@ class JobStore:
     def hurry(self) -> None:
         """Hand the stored requests to the owner now, and not in the next round."""
         self._start(self._serve_requests)
+
+    # -- the jobs of nobody
+
+    async def give_up(self, ids: Sequence[str]) -> bool:
+        """Lose waiting jobs at once, and leave them to nobody. Return whether there were any.
+
+        It keeps those with an unwritten change, and all during an outage. If the write fails, they are adopted again.
+        """
+        self._check_open()
+        ids = [each for each in ids if each not in self._changes][:MAX_MOVED]
+        if not ids or self._is_reload_due():
+            return False
+        self._lose(ids)
+        await self._try(self._takeover.give_up(ids))
+        return True
+
+    @property
+    def epoch_of_nobody(self) -> int | None:
+        """It changes when jobs are given up or taken again, and is None if there are none."""
+        return self._takeover.epoch_of_nobody
+
+    async def list_given_up(self) -> list[GivenUp]:
+        """As `Takeover.list_given_up`. Raises OSError."""
+        self._check_open()
+        return await self._takeover.list_given_up()
+
+    def take(self, ids: Iterable[str]) -> None:
+        """Try in the next round to take jobs that were given up."""
+        self._takeover.wanted |= dict.fromkeys(ids)
 
     # -- writing
 
@@ -394,7 +423,7 @@ class JobStore:
                 await self._restore([job_id])
                 if not await self._may_go_on():
                     return
-        for ids in _split_by_size({each: size for each, size in own.items() if each not in self._held}):
+        for ids in split_by_size({each: size for each, size in own.items() if each not in self._held}):
             # A round hands each request over again, and only a cancellation can be done twice.
             records = await self._read_own(ids)
             self._hand_over([each._replace(request=None) if each.request == "repeat" else each for each in records])
@@ -452,7 +481,7 @@ def _size_of(change: Record) -> int:
     return len(change.state) + len(change.outcome or b"")
 
 
-def _split_by_size(sizes: dict[str, int]) -> Iterator[list[str]]:
+def split_by_size(sizes: dict[str, int]) -> Iterator[list[str]]:
     """Split jobs into the ids that one transaction reads."""
     ids: list[str] = []
     total = 0
