@@ -5,11 +5,15 @@ from __future__ import annotations
 import itertools
 import math
 from collections.abc import Iterator
+from typing import TYPE_CHECKING
 
 from tests.sim.mesh.judge.faults import APART, DOWN, STEP, STILL, between, hits, may_seem_dead, recovered_at
-from tests.sim.mesh.judge.jobs import ROLL_CALL_S, TIMES_OUT, TRAVEL_S, Attempt, Job, Jobs
+from tests.sim.mesh.judge.jobs import NO_DATABASE, ROLL_CALL_S, TIMES_OUT, TRAVEL_S, Attempt, Job, Jobs
 from tests.sim.mesh.judge.judge import Finding
 from tests.sim.mesh.judge.records import CANCELLED, KILLED, Run, now
+
+if TYPE_CHECKING:
+    from tests.sim.mesh.program.app import App
 
 _SURVIVED_S = 2.0
 """Nobody is taken for dead after a shorter silence."""
@@ -21,6 +25,12 @@ AVOID_S = 30.0
 def retry_delay(failures: int) -> float:
     """Return about how long a job waits after so many failures."""
     return 0.25 * 2 ** (failures - 1)
+
+
+def _stops_starting_at(owner: App, lost_at: float) -> float:
+    """An owner without the database goes on for 30 s, even if the author has taken its job back meanwhile."""
+    cuts = hits(owner.host, [NO_DATABASE], lost_at, lost_at + TRAVEL_S)
+    return max([lost_at, *(min(each.ended, each.begun + 30) for each in cuts)])
 
 
 class AttemptRules:
@@ -154,7 +164,7 @@ class AttemptRules:
     def _count_rival_owners(self, job: Job) -> int:
         """Return how often a job was taken from a running member, which may just have started it."""
         return sum(
-            old.ended_at > at and job.attempts[0].run.begun < at + TRAVEL_S
+            old.ended_at > at and job.attempts[0].run.begun < _stops_starting_at(old, at) + TRAVEL_S
             for (_, peer_id), (at, _) in itertools.pairwise(self._jobs.tenures(job))
             if (old := self._jobs.life_of(peer_id, at))
         )
