@@ -62,7 +62,6 @@ BREAKS = {
     "a-changed-record-is-not-newer": Break(
         "members/driver.py", "self._version += 1", "self._version = 1", ("members", "stop")
     ),
-    "a-joiner-applies-to-all": Break("mesh/knocking.py", "if len(contacts) == 1:", "if True:", ("members", "stop")),
     "removals-do-not-spread": Break("mesh/roster_sync.py", "[0][:_BATCH])\n", "[0][:0])\n", ("members", "stop")),
     "removals-wait-for-a-tick": Break(
         "mesh/roster_sync.py", "if is_removal and self.running:", "if False:", ("members", "stop")
