@@ -125,7 +125,7 @@ test-integration-cpp: cpp-tests
 	$(call step,C++ simulations and fuzz regressions)
 	$(CTEST) build/unit --progress -R $(INTEGRATION_CTESTS)
 
-test-integration-python: test-package deps build/mcp-proxy/bin/mcp-proxy
+test-integration-python: test-package $(STAMPS)/extra-examples deps build/mcp-proxy/bin/mcp-proxy
 	$(call step,Python integration tests)
 	$(VENV_PYTHON) -m pytest $(WORKERS) -p slowest_files -m "(integration or slow) and $(ON_EVERY_CHANGE)" $(PYTEST_ARGS)
 
@@ -305,8 +305,8 @@ deps-check: deps  ## those of bench, lint, sanitize and fuzz as well
 
 # What the stages of CI share. pip mostly waits or uses one core, so it works beside the compiler.
 prepare-ci: deps-check
-	@$(MAKE) -j 3 $(STAMPS)/extra-test,lint,docs,dist package unit-tests build/mcp-proxy/bin/mcp-proxy
-	@touch $(addprefix $(STAMPS)/extra-,test lint docs dist demo,mcp)
+	@$(MAKE) -j 3 $(STAMPS)/extra-test,examples,lint,docs,dist package unit-tests build/mcp-proxy/bin/mcp-proxy
+	@touch $(addprefix $(STAMPS)/extra-,test examples lint docs dist demo,mcp)
 
 $(STAMPS)/tools: FORCE
 	@$(PYTHON) -c 'import sys; print(sys.base_prefix, sys.version, sys.argv[1:])' $(BUILD_TOOLS) | { $(keep); }

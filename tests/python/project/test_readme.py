@@ -74,6 +74,14 @@ def test_mypy_accepts_the_python_examples(tmp_path: Path) -> None:
     assert result.returncode == 0, result.stdout + result.stderr
 
 
+def test_the_recipes_for_frameworks_are_excerpts_of_the_tested_applications() -> None:
+    page = (ROOT / "docs/how-to/frameworks.md").read_text()
+    recipes = re.findall(r'```python title="(.*?)"\n(.*?)```', page, re.S)
+    assert len(recipes) == page.count("```") // 2 > 0
+    for name, text in recipes:
+        assert f"\n{text}" in "\n" + (ROOT / "docs/examples" / name).read_text(), name
+
+
 def test_documented_names_are_there_after_a_plain_import(tmp_path: Path) -> None:
     left_out = ("changelog.md", "api.md")  # `make docs` imports what api.md lists
     text = "".join(page.read_text() for page in PAGES if page.name not in left_out and page.parent.name != "formats")

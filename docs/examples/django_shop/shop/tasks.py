@@ -1,0 +1,27 @@
+from peercore.tasks import Task
+from shop.database import fresh_async_connections, fresh_connections, retry_during_outage
+from shop.mesh import mesh
+from shop.models import Order, Product
+
+
+class Bill(Task):
+    order_id: str
+
+    @fresh_connections()
+    def process(self):
+        order = Order.objects.get(id=self.order_id)
+        cents = order.quantity * Product.objects.get(name=order.product).cents
+        mesh.send("ledger", "billed", {"order_id": order.id, "cents": cents})
+        return cents
+
+    async def success(self, result):
+        await set_state(self.order_id, "billed")
+
+    async def failure(self, error):
+        await set_state(self.order_id, "failed")
+
+
+@retry_during_outage
+@fresh_async_connections()
+async def set_state(order_id, state):
+    await Order.objects.filter(id=order_id).aupdate(state=state)
