@@ -18,6 +18,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+import threading
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from contextvars import ContextVar
@@ -27,10 +28,13 @@ from weakref import ref
 
 from peercore.base import clock
 from peercore.base.logs import get_logger
+from peercore.base.waiting import is_set_within
 
 logger = get_logger("peercore.mesh")
 
 _POLL_S, _LONG_WAIT_S = 0.01, 10.0
+_EXIT_S = 10.0
+"""How long a stop is expected once Python exits. The wait must end, since threads may keep the program running."""
 
 awaited_by: ContextVar[Callable[[], object]] = ContextVar("peercore.awaited_by", default=bool)
 """Returns the call or session that awaits the current task, if any. Generators and MCP tools run in such tasks."""
@@ -71,6 +75,7 @@ class Gate:
         self.held_up: Counter[object] = Counter()
         """The calls and sessions whose generators or tools await `stop`. They are cancelled without a wait."""
         self._changed = asyncio.Event()
+        self._stop_expected_by = math.inf
         self.enter(Stage.OPEN)
 
     def enter(self, stage: Stage) -> None:
@@ -101,6 +106,10 @@ class Gate:
         An error does not show its cause: a call to another member fails too if that one cannot call back. True is
         returned only when no more is taken, or the same message would come again at once.
         """
+        if self._stage is Stage.OPEN and getattr(threading, "_SHUTTING_DOWN", False):
+            # Python's exit ends all executors, which fails their users, and only then stops a `SyncMesh`.
+            self._stop_expected_by = min(self._stop_expected_by, clock.monotonic() + _EXIT_S)
+            await is_set_within(self._changed, max(self._stop_expected_by - clock.monotonic(), 0))
         if self._stage is Stage.OPEN or asyncio.current_task() in self.stoppers:
             return False
         while self._stage is Stage.DRAINING:
