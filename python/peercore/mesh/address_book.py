@@ -25,10 +25,15 @@ _ABSENT = "peercore.mesh.1.absent"
 _MAX_ASKED, _MAX_RESPONSE_BYTES = 256, 4 << 20
 _ASK_S = 5.0
 _SAVE_S = 0.5
+_MAX_FLEET_SAVED = 4
 
 
 class AddressBook(Protocol):
-    """Stores the records of the members that have a folder. This one's is among them, so commands find it."""
+    """Stores the records of the members that have a folder. This one's is among them, so commands find it.
+
+    A hub also stores where a few members without a folder listen. After a restart it would otherwise show newcomers
+    an empty mesh, until its fleet tries it again.
+    """
 
     def __init__(self, node: Node, roster: Roster, folder: Folder) -> None:
         super().__init__(node)
@@ -36,10 +41,13 @@ class AddressBook(Protocol):
         self._archive = Archive(self._members, self._describe, self._lasts)
         self._checked = CheckedRows(folder, "checked_records")
         self._verified: dict[str, bytes] = {}  # the archive also keeps the rows that are damaged
+        self._fleet: Contacts = {}
+        self._saved_fleet: Contacts = {}
         self._throttle = LogThrottle(1, 60.0)
         self.claim(_ABSENT, self._on_absent)
 
     async def __aenter__(self) -> AddressBook:
+        self._fleet, self._saved_fleet = {}, {}
         await self._checked.load()
         rows = await self._folder.records()
         self._archive.load({peer_id: Sighting(record, has_left=bool(has_left)) for peer_id, record, has_left in rows})
@@ -77,9 +85,16 @@ class AddressBook(Protocol):
         self._archive.note(self._members.own)
         try:
             await self._archive.save(self._write)
+            await self._save_fleet()
         except OSError as error:
             if self._throttle.admit() is not None:
                 logger.error("The members' addresses are not saved, because %s", error)
+
+    async def _save_fleet(self) -> None:
+        fleet = dict(itertools.islice(self._fleet.items(), _MAX_FLEET_SAVED))
+        if fleet != self._saved_fleet and "hub" in self._members.own.sections:
+            await self._folder.set(fleet=fleet)
+            self._saved_fleet = fleet
 
     async def ask_for_absent(self) -> None:
         """Get the last records of the absent members from a neighbour, since only those of the living travel.
@@ -108,9 +123,17 @@ class AddressBook(Protocol):
     def _describe(self, entry: Entry) -> Sighting | None:
         if not self._lasts(entry.peer_id):
             self._verified.pop(entry.peer_id, None)
+            self._note_fleet(entry)
             return None
         self._verified[entry.peer_id] = entry.signed
         return Sighting(entry.signed, has_left=entry.status == "left")
+
+    def _note_fleet(self, entry: Entry) -> None:
+        direct = [each for each in entry.addresses if not each.startswith("relay")]
+        if direct and entry.is_living and entry.peer_id in self._roster.members:
+            self._fleet[entry.peer_id] = direct
+        else:
+            self._fleet.pop(entry.peer_id, None)
 
     async def _write(self, changed: dict[str, Sighting | None]) -> None:
         await self._folder.set_records({key: seen and (seen.record, seen.has_left) for key, seen in changed.items()})

@@ -168,6 +168,7 @@ class Participant:
         if not (self.is_removed and has_new_ticket):
             await self._start_parts(stack)
             hints = _merged(self._ticket.contacts if self._ticket else {}, settings.get("contacts", {}))
+            hints = _merged(hints, settings.get("fleet", {}))
             await self._meet(hints, _FIRST_EXCHANGE_S if is_new else self._search_s)
             await self._address_book.save()
         return not (self.is_removed and has_new_ticket)

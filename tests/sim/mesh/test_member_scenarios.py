@@ -87,6 +87,23 @@ async def test_a_member_that_cannot_be_dialled_dials_back_for_a_message(team, ad
     await until(lambda: "dial" not in sender.own.sections)
 
 
+@pytest.mark.parametrize("away_s", [20, 600])
+@simulated
+async def test_whoever_joins_at_a_restarted_hub_finds_the_members_without_folders(team, away_s):
+    hub = await team.start("hub", create=True, hub=True)
+    fleet = {"join": await hub.invite(uses=None), "folder": None}
+    for host in "abcde":
+        await (await team.start(host, **fleet)).stop()
+    for host in "fg":  # two, since a member that is alone looks for the hub much more often
+        (await team.start(host, **fleet)).register_agent("probe", Probe())
+    await asyncio.sleep(5)
+    await hub.stop()
+    await asyncio.sleep(away_s)
+    await hub.start()
+    newcomer = await team.start("newcomer", **fleet)
+    assert len(await newcomer.find_agents("probe")) == 2
+
+
 @simulated
 async def test_a_distant_joiner_of_a_fleet_is_admitted_once_and_waits_for_no_silent_member(team):
     ann = await team.start("ann", create=True)
