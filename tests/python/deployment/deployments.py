@@ -100,8 +100,17 @@ class Deployment(ExitStack):
     @contextmanager
     def request(self, path, body=None, headers=None):
         with closing(http.client.HTTPConnection("127.0.0.1", self.port, timeout=SAFETY_S)) as connection:
-            connection.request("GET" if body is None else "POST", path, body, headers or {})
-            with connection.getresponse() as response:
+
+            def send():
+                connection.request("GET" if body is None else "POST", path, body, headers or {})
+                return connection.getresponse()
+
+            try:
+                response = send()
+            except (ConnectionResetError, BrokenPipeError):  # a worker that stops closes connections it has not read
+                connection.close()
+                response = send()
+            with response:
                 yield response
 
     @contextmanager

@@ -90,7 +90,6 @@ def shop(request, tmp_path):
         shop.open()
         yield shop
         assert "too many clients" not in (database.folder / "server.log").read_text()
-        print("USAGE", shop.max_threads, shop.max_files, len(shop.accepted), len(shop.refused))
         assert 1 < shop.max_threads <= 25
         assert shop.max_files <= 70
 
@@ -145,7 +144,7 @@ def test_no_accepted_order_is_lost_while_everything_restarts(shop, options):
     assert web.log.count("Cannot serve /orders") == len(shop.refused)
     assert re.search(r"Retrying .*\.book .*OperationalError", shop.ledger.log)
     assert re.search(r"Retrying .*\.set_state .*OperationalError", shop.logs)
-    assert re.search(r"peercore.*Bill.*OperationalError", shop.logs)
+    assert re.search(r"the Bill job .* has failed with OperationalError", shop.worker.log)
 
 
 BACKLOG = """
@@ -167,4 +166,4 @@ def test_a_backlog_with_failing_tasks_leaks_no_connection(shop):
         shop.start("submitter", "manage.py", "shell", "--command", BACKLOG)
         shop.check([each for each in range(400) if each % 4])
         shop.until(lambda: shop.query("SELECT count(*) FROM shop_order WHERE state = 'failed'") == [(100,)])
-    assert "Product matching query does not exist" in shop.logs
+    assert "Product matching query does not exist" in shop.worker.log

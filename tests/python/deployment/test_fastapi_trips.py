@@ -79,7 +79,6 @@ def test_no_accepted_stream_is_cut_short_while_everything_restarts(tmp_path):
             trips.until_grown(trips.done)
 
         assert "Traceback" not in trips.logs
-        print("USAGE", trips.max_threads, trips.max_files, len(trips.done))
         assert 1 < trips.max_threads <= 20
         assert trips.max_files <= 60
         check_failures(trips, web, planner)
