@@ -8,6 +8,7 @@ import subprocess
 import sys
 import threading
 import time
+from contextlib import closing
 from decimal import Decimal
 from pathlib import Path
 
@@ -88,6 +89,21 @@ class Act(Task):
     def leave_a_thread(self):
         threading.Thread(target=time.sleep, args=(600,), daemon=True).start()
         raise LookupError
+
+    def leave_an_alarm(self):
+        signal.alarm(600)
+        raise LookupError
+
+    def leave_an_orphan(self):
+        subprocess.run(["sh", "-c", "sleep 600 &"], check=True)
+        raise LookupError
+
+    def close_the_loop(self):
+        with closing(asyncio.get_event_loop()) as loop:
+            return loop.run_until_complete(self.use_the_executor())
+
+    def unset_the_loop(self):
+        return asyncio.run(self.use_the_executor())
 
     def leave_a_program(self):
         os.posix_spawnp("sleep", ["sleep", "600"], os.environ)

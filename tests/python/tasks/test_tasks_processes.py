@@ -72,7 +72,9 @@ async def test_one_child_runs_attempt_after_attempt_and_ends_with_the_mesh(team)
     assert not is_running(pid)
 
 
-@pytest.mark.parametrize("what", ["a_task", "a_timer", "a_thread", "a_program", "work_in_the_executor"])
+@pytest.mark.parametrize(
+    "what", ["a_task", "a_timer", "a_thread", "a_program", "an_orphan", "an_alarm", "work_in_the_executor"]
+)
 async def test_what_a_failed_attempt_has_left_running_ends_with_its_child(team, tmp_path, what):
     team.tasks.serve(Act, processes=True)
     pid = await run(team, "use_the_executor" if "executor" in what else "pid")
@@ -81,6 +83,12 @@ async def test_what_a_failed_attempt_has_left_running_ends_with_its_child(team, 
     assert not is_running(pid)
     assert (tmp_path / "cleaned up").exists() == (what == "a_task")
     assert await run(team, "pid") != pid
+
+
+async def test_an_attempt_that_closes_the_childs_loop_fails_no_later_one(team):
+    team.tasks.serve(Act, processes=True)
+    acts = "close_the_loop", "close_the_loop", "unset_the_loop", "close_the_loop", "use_the_executor"
+    assert len({await run(team, each) for each in acts}) == 1
 
 
 async def test_typed_values_reach_a_child_and_come_back(team):

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import ast
 import asyncio
+import glob
 import importlib
 import inspect
 import math
@@ -124,6 +125,7 @@ def main(descriptor: int) -> None:
         while not is_spent:
             run, trace = receive(connection)
             _discard_unread_output()
+            loop = _replace_if_closed(loop)
             # An executor's thread does not show whose work it does, so it always counts as new.
             earlier = {each for each in _activities(loop) if each not in _threads_queues}
             with tracing.continuing(trace if tracing.provider() else ""):
@@ -131,10 +133,25 @@ def main(descriptor: int) -> None:
             for stream in (sys.stdout, sys.stderr):
                 with suppress(OSError, ValueError, AttributeError):
                     stream.flush()
-            is_spent = ending[0] == "failed" and (not _activities(loop) <= earlier or _has_children())
+            is_spent = ending[0] == "failed" and _has_leftovers(loop, earlier)
             send(connection, *ending, is_spent)
         if cancelled := [each for each in asyncio.all_tasks(loop) if each.cancel()]:
             loop.run_until_complete(asyncio.wait(cancelled))
+
+
+def _replace_if_closed(loop: asyncio.AbstractEventLoop) -> asyncio.AbstractEventLoop:
+    """Much plain code closes or unsets its thread's loop when it is done, which would fail all later attempts."""
+    loop = asyncio.new_event_loop() if loop.is_closed() else loop
+    with suppress(RuntimeError):
+        if not asyncio.get_event_loop().is_closed():
+            return loop
+    asyncio.set_event_loop(loop)
+    return loop
+
+
+def _has_leftovers(loop: asyncio.AbstractEventLoop, earlier: set[object]) -> bool:
+    has_alarm = any(signal.getitimer(signal.ITIMER_REAL))
+    return has_alarm or not _activities(loop) <= earlier or _has_programs()
 
 
 def _activities(loop: asyncio.AbstractEventLoop) -> set[object]:
@@ -143,10 +160,15 @@ def _activities(loop: asyncio.AbstractEventLoop) -> set[object]:
     return {*threading.enumerate(), *asyncio.all_tasks(loop), *(each for each in callbacks if not each.cancelled())}
 
 
-def _has_children() -> bool:
+def _has_programs() -> bool:
     with suppress(ChildProcessError):
         os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)
         return True
+    # The timeout of `subprocess.run` kills only the shell. Its programs get another parent, but stay in this group.
+    for pid in map(int, glob.glob("[0-9]*", root_dir="/proc")):
+        with suppress(OSError):
+            if os.getpgid(pid) == os.getpid() != pid:
+                return True
     return False
 
 
