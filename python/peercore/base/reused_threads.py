@@ -49,10 +49,15 @@ class Lease:
                     raise
                 cancellation = error
         self.is_busy = False
-        self.has_raised |= outcome.exception() is not None
-        if cancellation:
-            raise cancellation
-        return outcome.result()
+        self.has_raised |= (failure := outcome.exception()) is not None
+        try:
+            if cancellation:
+                raise cancellation
+            if failure is not None:  # `result` overlooks an exception whose length is 0
+                raise failure
+            return outcome.result()
+        finally:
+            del outcome, failure  # a cycle would keep the function's variables alive, such as an open transaction
 
 
 class ReusedThreads:

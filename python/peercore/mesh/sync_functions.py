@@ -66,24 +66,34 @@ class _PlainAgent(FunctionAgent):
     async def stream(self, method: str, params: Any, writer: Writer) -> None:
         _POOL.set(self._pool)
         with self._pool.lease() as thread:
-            if isinstance(items := await thread.call(self._function, method, params), Generator):
+            if isinstance(items := await thread.call(_guarded, self._function, method, params), Generator):
                 try:
                     return await writer.run(_step_through(items, thread), shares_frames=True)
                 finally:
                     if self._pool.may_abandon():
                         thread.submit(items.close)
                     else:
-                        await thread.call(items.close)
+                        await thread.call(_guarded, items.close)
         await self._send(items, writer)
 
 
 async def _call(pool: ReusedThreads, function: Callable[..., Any], *arguments: Any) -> Any:
     _POOL.set(pool)
     with pool.lease() as thread:
-        result = await thread.call(function, *arguments)
+        result = await thread.call(_guarded, function, *arguments)
     return await result if inspect.isawaitable(result) else result  # from an async def behind a plain decorator
 
 
+def _guarded(function: Callable[..., Any], *arguments: Any) -> Any:
+    """On the loop, gevent's `Timeout` or a Rust library's panic would get no response, and its mail would repeat."""
+    try:
+        return function(*arguments)
+    except (Exception, SystemExit, KeyboardInterrupt):
+        raise
+    except BaseException as error:
+        raise RuntimeError(f"the function has raised {error!r}") from error
+
+
 async def _step_through(items: Generator[Any, None, object], thread: Lease) -> AsyncGenerator[Any, None]:
-    while (item := await thread.call(next, items, _END)) is not _END:
+    while (item := await thread.call(_guarded, next, items, _END)) is not _END:
         yield item

@@ -2,7 +2,10 @@
 
 import asyncio
 import contextvars
+import gc
 import threading
+import weakref
+from contextlib import suppress
 
 import pytest
 from waiting import SAFETY_S, until
@@ -29,6 +32,31 @@ async def test_a_thread_is_reused_until_its_function_raises(threads):
         await call(threads, int, "x")
     assert await call(threads) is not first
     await until(lambda: not first.is_alive())
+
+
+async def test_an_exception_that_is_false_is_raised_too(threads):
+    class Problems(Exception):
+        def __len__(self):
+            return 0
+
+    def fail():
+        raise Problems
+
+    with pytest.raises(Problems):
+        await call(threads, fail)
+
+
+async def test_the_variables_of_a_failed_function_are_freed_without_the_collector(threads, request):
+    def fail():
+        alive.add(_variable := threading.Event())
+        raise LookupError
+
+    alive = weakref.WeakSet()
+    request.addfinalizer(gc.enable)
+    gc.disable()
+    with suppress(LookupError):
+        await call(threads, fail)
+    await until(lambda: not alive)
 
 
 async def test_nothing_waits_for_a_thread_and_idle_ones_end(threads, monkeypatch):

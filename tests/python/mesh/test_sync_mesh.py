@@ -226,6 +226,24 @@ def test_a_handler_that_exits_gets_the_next_message(server, client, is_async):
     assert sorted(seen) == [f"{kind} {number}" for kind in kinds for number in "12"]
 
 
+@pytest.mark.parametrize("kind", [BaseException, asyncio.CancelledError])
+def test_whatever_a_plain_function_raises_is_a_failure(server, client, kind):
+    def fail(*_):
+        raise kind("panic")
+
+    def fail_to_yield(*_):
+        yield fail()
+
+    server.register_agent("call", fail)
+    server.register_agent("stream", fail_to_yield)
+    server.on("note", fail)
+    with pytest.raises(RpcError, match="panic"):
+        client.call("server:call", "go", timeout=SAFETY_S)
+    with pytest.raises(RpcError, match="panic"):
+        list(client.stream("server:stream", "go", timeout=SAFETY_S))
+    client.send("server", "note")  # which raises unless the message counts as handled
+
+
 def test_an_agent_of_an_async_mesh_can_end_its_program():
     program = """
         import asyncio, sys
