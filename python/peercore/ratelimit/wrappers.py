@@ -10,6 +10,8 @@ import types
 from collections.abc import AsyncGenerator, Callable, Generator, Iterator
 from typing import Any, Protocol
 
+from peercore.base.lazy_annotations import signature_of
+
 Function = Callable[..., Any]
 
 
@@ -151,11 +153,7 @@ def _signature(func: Function) -> inspect.Signature | None:
     with contextlib.suppress(Exception):  # a name that exists only for type checkers, or not yet
         return inspect.signature(func, eval_str=True)
     with contextlib.suppress(ValueError):  # a builtin
-        if sys.version_info >= (3, 14):
-            from annotationlib import Format
-
-            return inspect.signature(func, annotation_format=Format.FORWARDREF)
-        return inspect.signature(func)
+        return signature_of(func)
     return None
 
 

@@ -12,6 +12,7 @@ from typing_extensions import NotRequired, TypeAliasType
 from waiting import until
 
 from peercore import cbor
+from peercore.mesh.tasks.enums import restore_enums
 from peercore.mesh.tasks.values import build_task, encode_fields
 from peercore.tasks import Task
 
@@ -75,6 +76,22 @@ def test_a_field_arrives_as_it_was_given_without_pydantic(monkeypatch, annotatio
     fields, shape = encode_fields(cls(value))
     assert (cbor.decode(fields), shape.is_typed) == ({"value": value}, False)  # so every release reads it
     assert repr(build_task(cls, fields).value) == repr(value)
+
+
+def test_data_without_enums_is_not_walked():
+    cls, numbers = make_dataclass("Work", [("value", tuple[Mode, list[float]])]), [0.5]
+    mode, same = restore_enums(cls, "value", ["live", numbers])
+    assert mode is Mode.LIVE
+    assert same is numbers
+
+
+@pytest.mark.skipif(sys.version_info < (3, 14), reason="annotations are evaluated lazily from Python 3.14 on")
+def test_another_annotation_may_name_what_only_type_checkers_import():
+    class Lazy(Task):
+        mode: Mode
+        options: OnlyForTypeCheckers  # noqa: F821
+
+    assert build_task(Lazy, encode_fields(Lazy(Mode.LIVE, {}))[0]).mode is Mode.LIVE
 
 
 async def test_the_task_its_hook_and_its_result_get_the_enum(team):

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import typing
-from collections.abc import Awaitable, Coroutine, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
 from contextlib import suppress
 from enum import EnumMeta
-from functools import lru_cache, reduce
+from functools import lru_cache, partial
 from types import UnionType
 from typing import Any
 
@@ -17,42 +17,65 @@ _QUALIFIERS = ("Annotated", "Final", "Required", "NotRequired", "ReadOnly")  # b
 
 def restore_enums(cls: type, name: str, value: Any) -> Any:
     """Return a decoded field or result with the enums that its annotation names. All else stays as it is."""
-    annotation = _annotation_with_enums(cls, name)
-    return value if annotation is None else _restore(value, annotation)
+    return _restorer_of(cls, name)(value)
 
 
 @lru_cache(maxsize=1024)
-def _annotation_with_enums(cls: type, name: str) -> Any:
+def _restorer_of(cls: type, name: str) -> Callable[[Any], Any]:
     with suppress(Exception):  # it may name what only type checkers import
-        parts = [annotation_of(cls, name)]
-        for part in parts:
-            if isinstance(part, EnumMeta):
-                return parts[0]
-            inner = _alternatives(part) or [*typing.get_args(part), *_fields(part).values()]
-            parts += [each for each in inner if each not in parts]
-    return None
+        return _restorer(annotation_of(cls, name), {})
+    return _unchanged
 
 
-def _restore(value: Any, annotation: Any) -> Any:
+def _restorer(annotation: Any, known: dict[int, _Composite]) -> Callable[[Any], Any]:
+    """Read an annotation once, and not for each item: a large value would block the event loop for seconds."""
     if isinstance(annotation, EnumMeta):
-        return _member(value, annotation)
-    if alternatives := _alternatives(annotation):
-        return reduce(_restore, alternatives, value)
-    kind, inner = typing.get_origin(annotation) or annotation, typing.get_args(annotation)
-    if not isinstance(kind, type):
+        return partial(_member, annotation)
+    if not _names_enum(annotation):
+        return _unchanged
+    return (known.get(id(annotation)) or _Composite(annotation, known)).restore
+
+
+class _Composite:
+    """A container, a union or a wrapper. It may contain itself, so `known` has those that were begun."""
+
+    def __init__(self, annotation: Any, known: dict[int, _Composite]) -> None:
+        known[id(annotation)], self._annotation = self, annotation  # kept, so that no other gets its id
+        kind, inner = typing.get_origin(annotation) or annotation, typing.get_args(annotation)
+        kind = kind if isinstance(kind, type) else object
+        self._alternatives = [_restorer(each, known) for each in _alternatives(annotation)]
+        self._inner = [_restorer(each, known) for each in inner]
+        self._fields = {name: _restorer(each, known) for name, each in _fields(kind).items()}
+        self._is_mapping = issubclass(kind, Mapping)
+        self._is_collection = issubclass(kind, Iterable) and not self._is_mapping
+        self._is_by_position = issubclass(kind, tuple) and ... not in inner
+
+    def restore(self, value: Any) -> Any:
+        for alternative in self._alternatives:
+            value = alternative(value)
+        if self._is_mapping and type(value) is dict:
+            of_keys, of_values, *_ = *self._inner, _unchanged, _unchanged
+            return {of_keys(key): self._fields.get(key, of_values)(each) for key, each in value.items()}
+        if self._is_collection and type(value) in (list, tuple, set, frozenset):
+            places = (self._inner or self._fields.values()) if self._is_by_position else self._inner[:1] * len(value)
+            if len(places) == len(value):
+                return type(value)(restore(each) for restore, each in zip(places, value, strict=True))
         return value
-    if type(value) is dict and issubclass(kind, Mapping):
-        fields, (of_keys, of_values, *_) = _fields(kind), (*inner, Any, Any)
-        return {_restore(key, of_keys): _restore(each, fields.get(key, of_values)) for key, each in value.items()}
-    if type(value) in (list, tuple, set, frozenset) and issubclass(kind, Iterable) and not issubclass(kind, Mapping):
-        is_by_position = issubclass(kind, tuple) and ... not in inner
-        places = (inner or _fields(kind).values()) if is_by_position else inner[:1] * len(value)
-        if len(places) == len(value):
-            return type(value)(map(_restore, value, places))
+
+
+def _names_enum(annotation: Any) -> bool:
+    parts = [annotation]
+    for part in parts:
+        inner = _alternatives(part) or [*typing.get_args(part), *_fields(part).values()]
+        parts += [each for each in inner if each not in parts]
+    return any(isinstance(part, EnumMeta) for part in parts)
+
+
+def _unchanged(value: Any) -> Any:
     return value
 
 
-def _member(value: Any, kind: Any) -> Any:
+def _member(kind: Any, value: Any) -> Any:
     if issubclass(kind, type(value)):
         with suppress(Exception):  # its `_missing_` may raise anything, or put a default in place of an unknown value
             if (member := kind(value)) == value:

@@ -6,10 +6,10 @@ A task may use the whole `Mesh`, so this module lies above it. The parts of the 
 from __future__ import annotations
 
 import dataclasses
-import inspect
 from dataclasses import is_dataclass
 from typing import TYPE_CHECKING, Any
 
+from peercore.base.lazy_annotations import own_annotations, signature_of
 from peercore.mesh.tasks import classes
 from peercore.mesh.tasks.base_task import BaseTask
 
@@ -50,9 +50,9 @@ class Task(BaseTask):
 
     def __init_subclass__(cls, kw_only: bool = False, **options: Any) -> None:
         super().__init_subclass__(**options)
-        reserved = {*inspect.get_annotations(BaseTask), *vars(BaseTask), *vars(Task)}
+        reserved = {*own_annotations(BaseTask), *vars(BaseTask), *vars(Task)}
         inherited = {each.name for base in cls.__mro__[1:] if is_dataclass(base) for each in dataclasses.fields(base)}
-        if taken := (inspect.get_annotations(cls).keys() | inherited) & reserved:
+        if taken := (own_annotations(cls).keys() | inherited) & reserved:
             raise TypeError(f"{cls.__name__} cannot have a field {min(taken)!r}, because Task uses that name")
         declared = {name: each for name, each in vars(cls).items() if isinstance(each, dataclasses.Field)}
         if "__dataclass_fields__" not in vars(cls):
@@ -65,6 +65,7 @@ class Task(BaseTask):
 
 def _check_arguments(cls: Any) -> None:
     """Refuse an `__init__` or an `InitVar` whose arguments would not reach the worker."""
-    signature = inspect.getfullargspec(cls.__init__)
-    if lost := {*signature.args[1:], *signature.kwonlyargs} - {each.name for each in dataclasses.fields(cls)}:
+    parameters = list(signature_of(cls.__init__, follow_wrapped=False).parameters.values())[1:]
+    named = {each.name for each in parameters if each.kind not in (each.VAR_POSITIONAL, each.VAR_KEYWORD)}
+    if lost := named - {each.name for each in dataclasses.fields(cls)}:
         raise TypeError(f"{cls.__name__} must declare {min(lost)!r} as a field, because only fields reach the worker")

@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 from uuid import UUID
 
 from peercore.base.extras import needs_extra
+from peercore.base.lazy_annotations import own_annotations
 
 if TYPE_CHECKING:
     from typing_extensions import TypeVar
@@ -145,8 +146,8 @@ def annotation_of(cls: Any, name: str) -> Any:
     if name == RESULT:
         owner = inspect.unwrap(cls.process)
     else:
-        owner = next((each for each in cls.__mro__ if name in inspect.get_annotations(each)), object)
-    if name not in (annotations := inspect.get_annotations(owner)):
+        owner = next((each for each in cls.__mro__ if name in own_annotations(each)), object)
+    if name not in (annotations := own_annotations(owner)):
         return _NO_ANNOTATION
     # The module goes first, because `date: date = None` also makes an attribute of the class.
     names = {key: each for base in cls.__mro__[::-1] for key, each in vars(base).items() if inspect.isclass(each)}

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import dataclasses
-import inspect
 from collections.abc import Callable
 from functools import lru_cache
 from typing import Any, NamedTuple
 
 from peercore import cbor
 from peercore._core import decode_cbor_with_tags, encode_cbor_in_order
+from peercore.base.lazy_annotations import signature_of
 from peercore.mesh.tasks import typed
 from peercore.mesh.tasks.base_task import BaseTask
 from peercore.mesh.tasks.enums import restore_enums
@@ -83,7 +83,7 @@ def build_task(cls: type[BaseTask], fields: bytes) -> BaseTask:
         return cls(**values)
     except TypeError:
         try:
-            inspect.signature(cls).bind(**values)
+            signature_of(cls).bind(**values)
         except TypeError as error:
             raise Unfit(f"the class there does not take their fields ({error})") from None
         raise  # it comes from `__post_init__`
