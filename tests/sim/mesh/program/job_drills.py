@@ -48,9 +48,10 @@ class JobDrills:
         await self._program.run_on(app, self._client.submit(stuck := Job(Step(app), "Chore", Script(), where=["none"])))
         job = await self._submit(app, delay=45)
         with app.host.kept_down(STOP):
-            await self._until_moved(job)
+            await self._program.until(lambda: app.ended_at < now(), f"{app} has stopped")
             if all(each.attempts and each.outcomes for each in chain):
                 await self._repeat(other, *chain)
+            await self._until_moved(job)
             await self._program.until(lambda: self._jobs.is_given_up(stuck), f"{stuck} is given up")
             await asyncio.sleep(2 * TRAVEL_S)
             other.check("heir-leaves-it", self._jobs.is_given_up(stuck), stuck)
@@ -67,7 +68,7 @@ class JobDrills:
         return first, second
 
     async def _repeat(self, app: App, first: Job, second: Job) -> None:
-        """The owner of the first job is gone, so the second is repeated sooner."""
+        """The owner of the first job has just gone, so the second is repeated sooner."""
 
         async def repeat(job: Job, after_s: float) -> None:
             await asyncio.sleep(after_s)
@@ -75,7 +76,7 @@ class JobDrills:
 
         begun = now()
         await asyncio.gather(
-            self._program.run_on(app, repeat(first, 0)), self._program.run_on(app, repeat(second, 0.5))
+            self._program.run_on(app, repeat(first, 0)), self._program.run_on(app, repeat(second, 0.2))
         )
         await asyncio.sleep(TRAVEL_S)
         if (run := second.attempts[-1].run).begun > begun:
