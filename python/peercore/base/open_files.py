@@ -5,12 +5,15 @@ The usual soft limit of 1,024 protects programs that use `select`. So a server r
 
 from __future__ import annotations
 
+import asyncio
 import errno
 import os
 import resource
+import socket
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
+from typing import Any
 
 from peercore.base.log_throttle import LogThrottle
 from peercore.base.logs import get_logger
@@ -51,3 +54,37 @@ def log_accept_failure(address: str, number: int | None) -> None:
             limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
             cause += f". Raise the limit of {limit} with `ulimit -n`, or with systemd's LimitNOFILE"
         logger.error("Cannot accept connections at %s: %s", address, cause)
+
+
+class LoopListener(socket.socket):
+    """Takes over a listening socket for asyncio, which then tries only once a second while files are lacking.
+
+    asyncio would repeat a failed accept as often as the backlog is long, each time with a traceback and a new timer.
+    """
+
+    def __init__(self, listener: socket.socket) -> None:
+        super().__init__(fileno=listener.detach())
+        self.setblocking(False)
+        self._has_raised = False
+
+    def accept(self) -> tuple[socket.socket, Any]:
+        """As for any socket, but the call after a failure finds no client, which ends asyncio's round."""
+        if self._has_raised:
+            self._has_raised = False
+            raise BlockingIOError
+        try:
+            return super().accept()
+        except OSError as error:
+            if not isinstance(error, BlockingIOError | ConnectionAbortedError):
+                self._has_raised = True
+                log_accept_failure(f"port {self.getsockname()[1]}", error.errno)
+            raise
+
+
+async def create_server(factory: Callable[[], Any], host: str | None, port: int, backlog: int = 100) -> asyncio.Server:
+    """As the running loop's method, with a `LoopListener` for each address. Raises OSError."""
+    server = await asyncio.get_running_loop().create_server(factory, host, port, backlog=backlog, start_serving=False)
+    if hasattr(server, "_sockets"):  # uvloop accepts without Python's sockets
+        server._sockets = [LoopListener(each) for each in server._sockets]
+    await server.start_serving()
+    return server

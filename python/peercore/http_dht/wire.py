@@ -15,6 +15,7 @@ from typing import Any, cast
 
 from peercore.base.extras import needs_extra
 from peercore.base.logs import get_logger
+from peercore.base.open_files import create_server
 from peercore.http_dht.records import MALFORMED
 from peercore.http_dht.types import K, NodeID, NodeInfo, endpoint_of
 
@@ -148,7 +149,7 @@ async def serve(
     await runner.setup()
     loop = asyncio.get_running_loop()
     try:
-        server = await loop.create_server(cast("web.Server", runner.server), *address)
+        server = await create_server(cast("web.Server", runner.server), *address)
     except BaseException:
         await runner.cleanup()
         raise

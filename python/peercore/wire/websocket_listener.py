@@ -10,6 +10,7 @@ from collections.abc import Callable
 from typing import Any
 
 from peercore import _core
+from peercore.base.open_files import create_server
 from peercore.wire.errors import HandshakeError
 from peercore.wire.websocket_connection import WebSocketConnection, close_lost
 
@@ -42,7 +43,7 @@ class WebSocketListener:
 
     async def start(self, host: str | None, port: int, ssl: ssl_module.SSLContext | None = None) -> int:
         """Listen on every address of `host` and return the port; for 0, a free one. Raises OSError."""
-        self._server = server = await asyncio.get_running_loop().create_server(
+        self._server = server = await create_server(
             lambda: _TlsHandshake(self, ssl) if ssl else _Handshake(self), host, port, backlog=_BACKLOG
         )
         ports: list[int] = [each.getsockname()[1] for each in server.sockets]

@@ -79,6 +79,7 @@ async def test_a_listener_without_files_logs_the_cause_and_accepts_later(address
         resource.prlimit(process.pid, resource.RLIMIT_NOFILE, (3, HARD))
         async with Node(Identity.create()) as client:
             dial = asyncio.create_task(client.dial(first["addresses"][0]))
-            await until(lambda: "Too many open files" in (tmp_path / "log").read_text())
+            await until(lambda: "Too many open files. Raise the limit" in (tmp_path / "log").read_text())
             resource.prlimit(process.pid, resource.RLIMIT_NOFILE, (HARD, HARD))
             assert await dial == first["peer_id"]
+    assert (tmp_path / "log").read_text().count("Too many open files") < 100  # not one for each place in the backlog

@@ -12,6 +12,7 @@ import uvicorn
 from uvicorn.protocols.http.h11_impl import H11Protocol
 
 from peercore.base import clock
+from peercore.base.open_files import LoopListener
 from peercore.mesh.gateway.app import Gateway
 from peercore.mesh.gateway.guard import AUTHORITY
 
@@ -81,7 +82,8 @@ async def serving(gateway: Gateway, host: str, port: int) -> AsyncIterator[str]:
         server_header=False,
     )
     gateway.guard.hosts.add(host)
-    with socket.create_server((host, port), family=socket.AF_INET6 if ":" in host else socket.AF_INET) as listener:
+    family = socket.AF_INET6 if ":" in host else socket.AF_INET
+    with LoopListener(socket.create_server((host, port), family=family)) as listener:
         listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # asyncio sets it only on sockets of its own
         server, shown = _Server(config), _LOOPBACK_FOR.get(host, host)
         shown = f"[{shown}]" if ":" in shown else shown
