@@ -43,7 +43,7 @@ class Shared:
     connect: Callable[[Replica], Awaitable[None]]
     quota: int
     size: int = 0
-    sizes: dict[object, int] = field(default_factory=dict)  # of each part; `size` is their sum
+    sizes: dict[int, list[int]] = field(default_factory=dict)  # of each space's parts; `size` is their sum
     counters: Counter[str] = field(default_factory=lambda: Counter(dict.fromkeys(COUNTERS, 0)))
     unheard: Budget = field(default_factory=Budget)
     handler_tasks: TaskGroup = field(default_factory=TaskGroup)
@@ -151,6 +151,7 @@ class _Frame:
         self.lent_room, self.check_loop = shared.store.lent_room, replica.check_loop
         self.gate, self.handler_tasks = shared.protocol.node._gate, shared.handler_tasks
         self._shared, self._replica, self._part = shared, replica, part
+        self._sizes = shared.sizes.setdefault(replica.number, [0, 0])
 
     def check_write(self, growth: int) -> None:
         self.check_open()
@@ -166,9 +167,8 @@ class _Frame:
             )
 
     def set_size(self, size: int) -> None:
-        shared, key = self._shared, (self.number, self._part)
-        shared.size += size - shared.sizes.get(key, 0)
-        shared.sizes[key] = size
+        self._shared.size += size - self._sizes[self._part]
+        self._sizes[self._part] = size
 
     def publish(self, news: bytes) -> None:
         if self._replica.is_open and self._shared.protocol.running:

@@ -153,9 +153,9 @@ class Replicas(Protocol):
 
     def overview(self, peer_id: str) -> list[list[Any]]:
         """Return the spaces that are open to a peer: name, whether private, living copies, and each part's bytes."""
+        sizes = self._shared.sizes
         return [
-            [each.definition.name, each.definition.members is not None, len(each.holders) + 1]
-            + [self._shared.sizes.get((each.number, part), 0) for part in range(len(each.parts))]
+            [each.definition.name, each.definition.members is not None, len(each.holders) + 1, *sizes[each.number]]
             for each in self._by_tag.values()
             if self.partners.may_hold(peer_id, each)
         ]

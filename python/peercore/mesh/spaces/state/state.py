@@ -164,8 +164,10 @@ class State:
         pending[key], self._written_at = value, clock.wall()
         self._bytes += growth
         self._frame.set_size(self._bytes)
-        if self._subscriptions or self.unheard.is_collecting:
+        if self._subscriptions or (self.unheard.is_collecting and not self.unheard.is_offered):
             self._report([(collection, key, value, self._writer)], is_own=True)
+        if self.unheard.is_offered:  # the program knows of its own write, which replaces the merged one
+            self.unheard.authors.pop((collection, key), None)
         if len(pending) == _MAX_PENDING_KEYS:
             self._commit()
 
@@ -301,9 +303,7 @@ class State:
             elif collection[0] in TYPE_NAMES:
                 reported.append((collection, key, value, authors.get(writer)))
         reported += [(each, None, cbor.encode(self.total(each)), author) for each, author in counters.items()]
-        if is_own and self.unheard.is_offered:  # the program knows of its own write, which replaces the merged one
-            self.unheard.authors.pop(changes[0][:2], None)
-        elif self.unheard.is_collecting:
+        if self.unheard.is_collecting and not (is_own and self.unheard.is_offered):
             self.unheard.add(reported)
         for subscription in self._subscriptions:
             subscription.post(reported)
