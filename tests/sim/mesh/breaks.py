@@ -135,7 +135,7 @@ BREAKS = {
     ),
     "spaces-compare-no-digests": Break("mesh/spaces/exchange.py", "if own != other:", "if False:", ("spaces",)),
     "news-floods-every-link": Break("mesh/spaces/overlay.py", "(parents[:1], NEWS)", "(parents, NEWS)", ("spaces",)),
-    "a-parent-ignores-its-children": Break("mesh/spaces/exchange.py", "] = further[0]", "] = DIGESTS", ("spaces",)),
+    "a-parent-ignores-its-children": Break("mesh/spaces/overlay.py", "] = wish", "] = DIGESTS", ("spaces",)),
     "a-failed-save-is-forgotten": Break(
         "mesh/spaces/state/storage.py", "(self._unsaved | self._store", "({} | self._store", ("spaces", "kill")
     ),

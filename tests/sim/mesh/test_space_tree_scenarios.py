@@ -136,6 +136,21 @@ async def test_news_gets_round_a_holder_that_fails_to_forward_it(team, fault):
 
 
 @simulated
+async def test_lost_news_is_repaired_while_other_news_flows(team):
+    holders = await Holders.start(team)
+    leaf, fork = holders.leaf_and_fork()
+    holders.drop(fork)
+    busy = [space for name, space in holders.spaces.items() if name != leaf]
+    with team.network.cut(fork):
+        await holders.write(leaf, "lost")
+        for space in itertools.islice(itertools.cycle(busy), 40):
+            space.counter("writes").add()
+            await asyncio.sleep(0.2)
+        assert holders.have("lost")
+        await until(lambda: all(each.counter("writes").value == 40 for each in busy), 4)
+
+
+@simulated
 async def test_a_sync_reaches_those_behind_a_holder_that_falls_silent(team):
     holders = await Holders.start(team)
     leaf, fork = holders.leaf_and_fork()

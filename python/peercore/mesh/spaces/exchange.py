@@ -31,7 +31,7 @@ from peercore.base.attempts import Attempts
 from peercore.mesh.spaces.authors import Authors
 from peercore.mesh.spaces.channel import Channel, Gone
 from peercore.mesh.spaces.definition import Definition
-from peercore.mesh.spaces.overlay import DIGESTS, NEWS, NOTHING, Overlay
+from peercore.mesh.spaces.overlay import DIGESTS, NEWS, Overlay
 from peercore.mesh.spaces.part import Behind, Part
 from peercore.signed import FromLaterRelease, fields
 
@@ -121,23 +121,20 @@ class Exchange:
         match notice:
             case ["news", int(part), bytes(news), told, *_] if 0 <= part < len(self._parts):
                 fields([told], [str])
-                if not self.overlay.carries(peer_id, NEWS) and peer_id in self.overlay.their_wishes:
-                    self._compare_soon([peer_id])  # it has forgotten this holder's wish
                 try:
                     if self._parts[part].take(news):
                         self.publish(part, news, told)
                 except Behind:
                     self.pull_soon(peer_id, part)
             case ["digests", list(theirs), bool(is_reply), *further]:
-                if further and further[0] in (NOTHING, DIGESTS, NEWS):
-                    self.overlay.their_wishes[peer_id] = further[0]
+                lacks_wish = self.overlay.take_wishes(peer_id, further)
                 ours, theirs = self._digests(), theirs[: len(self._parts)]
                 for part, (own, other) in enumerate(zip(ours, theirs, strict=True)):
                     if own != other:
                         self.pull_soon(peer_id, part)
                 # A digest does not say who is ahead, so both sides pull.
-                if ours != theirs and not is_reply:
-                    self._channel.tell(peer_id, self._tag, "digests", ours, True, self.overlay.wish_for(peer_id))
+                if (ours != theirs or lacks_wish) and not is_reply:
+                    self._channel.tell(peer_id, self._tag, "digests", ours, True, *self.overlay.wishes_to_tell(peer_id))
             case _ if not self._is_later(notice, ("news",), ("digests",)):
                 raise ValueError("expected news or digests")
 
@@ -222,7 +219,7 @@ class Exchange:
     def _compare(self) -> None:
         peer_ids, self._to_compare, digests = self._to_compare & self.partners, set(), self._digests()
         for peer_id in peer_ids:
-            self._channel.tell(peer_id, self._tag, "digests", digests, False, self.overlay.wish_for(peer_id))
+            self._channel.tell(peer_id, self._tag, "digests", digests, False, *self.overlay.wishes_to_tell(peer_id))
 
     def _audit_soon(self) -> None:
         """Compare after a while, because news may have reached only some of the holders."""

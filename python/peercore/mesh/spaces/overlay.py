@@ -49,20 +49,34 @@ class Overlay:
 
     def arrange(self, holders: Collection[str], compared: Set[str]) -> list[str]:
         """Wish for news from a parent and for digests from `compared`. Return the partners whose wish has changed."""
-        before = {each: self.wish_for(each) for each in self.partners}
+        before = {each: self._wish_for(each) for each in self.partners}
         self.is_tree = len(holders) > FEW
         # The root turns to the next holder. That is its child anyway, unless the root cannot be dialled.
         parents = self._parents_among(self.partners) or sorted(self.partners)
         self._own_wishes = dict.fromkeys(compared, DIGESTS) | dict.fromkeys(parents[:1], NEWS)
-        return [each for each, wish in before.items() if wish != self.wish_for(each)]
+        return [each for each, wish in before.items() if wish != self._wish_for(each)]
 
-    def wish_for(self, peer_id: str) -> int:
+    def _wish_for(self, peer_id: str) -> int:
         """Return what this holder wants the link to a peer to carry."""
         return self._own_wishes.get(peer_id, NOTHING) if self.is_tree else NEWS
 
+    def wishes_to_tell(self, peer_id: str) -> tuple[int, int | None]:
+        """Return this holder's wish, and what it knows of the peer's, which a restart on either side may have lost."""
+        return self._wish_for(peer_id), self.their_wishes.get(peer_id)
+
+    def take_wishes(self, peer_id: str, told: list[object]) -> bool:
+        """Take a peer's `wishes_to_tell`, and return whether it has to be told this holder's wish again."""
+        match told:
+            case [int(wish), known, *_] if NOTHING <= wish <= NEWS:
+                self.their_wishes[peer_id] = wish
+                return self.is_tree and known != self._wish_for(peer_id)
+        return False
+
     def carries(self, peer_id: str, traffic: int) -> bool:
         """Return whether a peer is a partner whose link carries `DIGESTS` or `NEWS`."""
-        return peer_id in self.partners and max(self.their_wishes.get(peer_id, NEWS), self.wish_for(peer_id)) >= traffic
+        return (
+            peer_id in self.partners and max(self.their_wishes.get(peer_id, NEWS), self._wish_for(peer_id)) >= traffic
+        )
 
     def receivers(self, traffic: int) -> set[str]:
         """Return the partners that get `DIGESTS` or `NEWS`."""
