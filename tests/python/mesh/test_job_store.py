@@ -8,7 +8,7 @@ import shutil
 import sqlite3
 import time
 from pathlib import Path
-from unittest.mock import patch
+from unittest.mock import Mock, patch
 
 import asyncpg
 import pytest
@@ -698,3 +698,14 @@ async def test_a_job_comes_back_if_giving_it_up_fails_and_goes_if_the_commit_lan
     await until(lambda: owner.jobs["x"] != "lost")
     await opened._takeover.give_up(["x"])
     await until(lambda: owner.jobs["x"] == "lost")
+
+
+async def test_a_transaction_that_is_cancelled_before_its_first_step_leaves_no_coroutine_behind():
+    session = postgres_store._JobSession(Mock(), Mock(), writes=False)
+    before, operation = asyncio.all_tasks(), asyncio.sleep(0)
+    running = asyncio.create_task(session.run(operation, max_idle_ms=1))
+    await asyncio.sleep(0)
+    for task in asyncio.all_tasks() - before:
+        task.cancel()
+    await asyncio.wait([running])
+    assert operation.cr_frame is None

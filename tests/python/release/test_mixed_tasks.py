@@ -93,5 +93,5 @@ async def test_either_release_runs_and_repeats_a_job_that_an_heir_has_given_up(t
     await heir.until(HELD, [])
     await team.join(successor, "web2", worker, tasks_url=queue_url)
     assert await heir.ask(RESULT.format("a")) == 8
-    await heir.ask("(await mesh.tasks.get('a')).repeat()")
+    await heir.ask("await (await mesh.tasks.get('a')).repeat()")
     assert await heir.ask(RESULT.format("a")) == 8

@@ -166,8 +166,10 @@ class Session:
         """
         self.counted.clear()
         if self._begin or max_idle_ms:
-            operation = self._in_transaction(operation, max_idle_ms or _MAX_IDLE_MS)
-        task = asyncio.ensure_future(operation)
+            task = asyncio.ensure_future(self._in_transaction(operation, max_idle_ms or _MAX_IDLE_MS))
+            task.add_done_callback(lambda _: operation.close())  # the task may end before it has begun that
+        else:
+            task = asyncio.ensure_future(operation)
         watchdog = asyncio.ensure_future(self._until_silent(_IDLE_TIMEOUT_S + size / _MIN_BYTES_PER_S))
         try:
             await asyncio.wait((task, watchdog), return_when=asyncio.FIRST_COMPLETED)
@@ -186,17 +188,16 @@ class Session:
 
     async def _in_transaction(self, operation: Coroutine[Any, Any, Any], max_idle_ms: int) -> Any:
         begin = f"BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL {_MAX_IDLE} = {max_idle_ms}; {self._begin}"
-        with contextlib.closing(operation):
-            try:
-                if await self.connection.execute(begin) == "SELECT 0":
-                    await self.connection.execute("ROLLBACK")
-                    self.abort()
-                    raise ServerReplaced(f"{self.url}: the server behind the pooler has changed")
-                result = await operation
-            except Exception:
-                if not self.connection.is_closed():
-                    await self.connection.execute("ROLLBACK")
-                raise
+        try:
+            if await self.connection.execute(begin) == "SELECT 0":
+                await self.connection.execute("ROLLBACK")
+                self.abort()
+                raise ServerReplaced(f"{self.url}: the server behind the pooler has changed")
+            result = await operation
+        except Exception:
+            if not self.connection.is_closed():
+                await self.connection.execute("ROLLBACK")
+            raise
         await self.connection.execute("COMMIT")
         return result
 
