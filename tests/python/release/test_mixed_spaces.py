@@ -8,7 +8,7 @@ pytestmark = pytest.mark.released
 
 SPACE = "(await mesh.space('plan'))"
 CONTENT = f"[{SPACE}.counter('writes').value, len({SPACE}.history())]"
-WRITE = f"{SPACE}.counter('writes').add() or {SPACE}.append('note', bytes({{}}))"
+WRITE = f"{SPACE}.counter('writes').add() or await {SPACE}.append('note', bytes({{}}))"
 
 
 async def test_news_and_syncs_reach_the_holders_of_both_releases(team):
@@ -27,5 +27,5 @@ async def test_news_and_syncs_reach_the_holders_of_both_releases(team):
     members.pop("m0").process.kill()
     for count, name in enumerate(("m1", "m2"), 12):
         await members[name].ask(WRITE.format(10))
-        assert await members[name].ask(f"{SPACE}.sync()") == sorted(members.keys() - {name})
+        assert await members[name].ask(f"await {SPACE}.sync()") == sorted(members.keys() - {name})
         assert [await each.ask(CONTENT) for each in members.values()] == [[count, count]] * 10
