@@ -9,6 +9,7 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Iterable
 from dataclasses import dataclass
+from functools import lru_cache
 from typing import NamedTuple
 
 from peercore.base import randomness
@@ -52,6 +53,7 @@ class Invitation(NamedTuple):
         return cls.read(_INVITATION.sign(identity, *terms))
 
     @classmethod
+    @lru_cache(16)  # all admissions of a fleet have the same one
     def read(cls, record: bytes, was_checked: bool = False) -> Invitation:
         """Return the invitation in a record."""
         inviter, _, terms = _INVITATION.open(record, was_checked)
