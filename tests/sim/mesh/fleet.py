@@ -16,7 +16,9 @@ from contextlib import contextmanager
 
 from tests.sim.mesh.judge.faults import POWER, STOP
 from tests.sim.mesh.judge.records import now
+from tests.sim.mesh.judge.topics import Publication
 from tests.sim.mesh.plan import WORK, Plan
+from tests.sim.mesh.program.app import Step
 from tests.sim.mesh.runs import fix_hashes, show
 from tests.sim.mesh.seats import FLEET, FOUNDER, Seat
 from tests.sim.mesh.simulation import Simulation
@@ -50,13 +52,14 @@ class Fleet(Simulation):
 
     async def _play(self) -> None:
         program = self.program
+        self.world.max_turns *= len(self._plan.seats) // 10
         with self._measured("start"):
             await program.members.found()
             await self._recover()
             await asyncio.sleep(_SETTLE_S)
         with self._measured("idle"):
             await asyncio.sleep(_SETTLE_S)
-        with self._measured("prepare"):
+        with self._measured("all open a space"):
             await program.subjects["groups"].found_two()
             await program.subjects["tasks"].prepare()
             await program.subjects["spaces"].open_everywhere()
@@ -74,6 +77,17 @@ class Fleet(Simulation):
         working.cancel()
         with self._measured("the hub returns, and all rest"):
             await self._rest()
+        await self._publish(1)  # the first message takes every link, which builds the tree
+        with self._measured("ten topic messages of 100 B"):
+            await self._publish(10)
+
+    async def _publish(self, count: int) -> None:
+        """Publish one message after the other, to which nobody subscribes."""
+        app = self.program.hosts[0].app
+        for _ in range(count):
+            (publication := Publication(Step(app), "$unheard")).length = 100
+            await self.program.run_on(app, self.program.subjects["topics"].send(publication))
+            await asyncio.sleep(0.5)
 
     @contextmanager
     def _measured(self, part: str) -> Iterator[None]:

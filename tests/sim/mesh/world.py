@@ -41,6 +41,7 @@ class World:
         self.seed, self.now, self.is_over = seed, ORIGIN, False
         self.events: deque[str] = deque(maxlen=_KEPT_EVENTS)
         self.runnable: deque[Loop] = deque()
+        self.max_turns = _MAX_TURNS  # of all loops together, without a moment in which all rest
         self._digest = hashlib.sha256()
         self._schedule: list[tuple[float, int, Callable[[], object]]] = []
         self.lag = 0.0  # of the monotonic clock of the loop whose turn it is
@@ -92,7 +93,7 @@ class World:
                 action()
             elif not runnable:
                 raise Stuck("all processes wait, and no timer is set")
-            elif (turns := turns + 1) > _MAX_TURNS:
+            elif (turns := turns + 1) > self.max_turns:
                 raise Stuck(f"the loop of {runnable[0].name} never rests")
             else:
                 self.now += _TURN_S
