@@ -10,7 +10,7 @@ from task_steps import Step
 from waiting import until
 
 from peercore.errors import TaskFailed
-from peercore.mesh.tasks import authors, dispatcher, recovery, tasks
+from peercore.mesh.tasks import authors, dispatcher, recovery, remote_worker, tasks
 from peercore.mesh.tasks.store import store, takeover
 from peercore.tasks import Task
 
@@ -29,7 +29,8 @@ class Refund(Task):
 def join(team, queue_url, monkeypatch):
     monkeypatch.setattr(store, "ROUND_S", 0.02)
     monkeypatch.setattr(store, "_RELOAD_ROUNDS", ())  # they would make up for any reload that is missing
-    monkeypatch.setattr(dispatcher, "_REFUSAL_S", 0.05)
+    for module in (dispatcher, remote_worker):
+        monkeypatch.setattr(module, "PAUSE_S", 0.05)
     return lambda name, tasks_url=queue_url: team.meshes.join(team.boss, name, tasks_url=tasks_url)
 
 
@@ -51,7 +52,7 @@ async def test_allow_must_admit_the_author_and_the_new_owner(team, join, queue_u
     await until(lambda: refusals_to(heir))
     assert refusals_to(heir) == [f"its allow= does not admit their author, {author.name}"]
     worker.tasks.serve(Refund, allow=[author.name])
-    await until(lambda: heir.tasks._submitter.dispatcher.workers[worker.node.peer_id].denied)
+    await until(lambda: heir.tasks._submitter.dispatcher.workers[worker.node.peer_id].verdicts.denied)
     worker.tasks.serve(Refund, allow=[author.name, "heir"])
     assert await (await heir.tasks.get("a")).result() == author.name
     await until(lambda: team.hooks == [("heir", author.name)])
@@ -91,7 +92,12 @@ async def test_an_owner_without_a_heartbeat_starts_no_job_that_was_taken_over(te
     owner, heir, worker = await join("owner"), await join("heir"), await team.worker()
     owners_dispatcher, owners_store = owner.tasks._submitter.dispatcher, owner.tasks._store
     monkeypatch.setattr(heir.tasks._store._takeover, "_knows", lambda kind: kind == "Step")
-    monkeypatch.setattr(owners_dispatcher, "_may_get", may_get := Mock(return_value=False))
+    may_get, usual = Mock(return_value=False), remote_worker.RemoteWorker.may_get
+    monkeypatch.setattr(
+        remote_worker.RemoteWorker,
+        "may_get",
+        lambda self, lane: may_get() if self._wire is owner.tasks._wire else usual(self, lane),
+    )
     taken, kept = await owner.tasks.submit(Step("a"), id="a"), await owner.tasks.submit(Refund(1))
     await until(lambda: any(each.ready_at < owners_store._confirmed_at for each in owners_dispatcher.workers.values()))
     with patch.object(owners_store._takeover, "beat", side_effect=OSError("no connection")):

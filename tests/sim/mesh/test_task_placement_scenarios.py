@@ -27,14 +27,14 @@ async def with_workers(team, names, **options):
 
 
 def record_asked(monkeypatch):
-    asked, send = set(), dispatcher._Remote.send
+    asked, send = set(), dispatcher.RemoteWorker.send
 
     def recording(worker, *item, **options):
         if item[0] == "want":
             asked.add(worker.names[0])
         send(worker, *item, **options)
 
-    monkeypatch.setattr(dispatcher._Remote, "send", recording)
+    monkeypatch.setattr(dispatcher.RemoteWorker, "send", recording)
     return asked
 
 
@@ -77,6 +77,19 @@ async def test_a_frozen_worker_delays_only_one_job_and_that_briefly(team):
 
 
 @simulated
+async def test_a_slow_first_response_does_not_make_later_jobs_wait_as_long(team):
+    steps = await steps_of(team)
+    await steps.worker("a")
+    await steps.worker("b", concurrency=2)
+    await steps.submit("long", waits=True, where="b")
+    for name in ("first", "second"):
+        await asyncio.sleep(20)
+        with team.frozen("a"):
+            await asyncio.wait_for(steps.run(name), 1)
+            await asyncio.sleep(2)
+
+
+@simulated
 async def test_single_jobs_go_to_the_near_worker(team):
     with team.slow("a", delay_s=0.1), team.slow("c", delay_s=0.1):
         steps = await with_workers(team, "abc")
@@ -101,6 +114,16 @@ async def test_a_retry_waits_for_a_busy_worker_and_holds_up_no_other_job(team, r
     if restarts:
         job = await (await team.restart("boss")).tasks.get("a")
         await asyncio.sleep(15)
+    steps.gates["long"].set()
+    assert await job.result() == ["a", "busy", 2]
+
+
+@simulated
+async def test_a_retry_goes_on_waiting_during_the_roll_call_of_a_takeover(team):
+    steps, job = await failed_beside_a_busy_worker(team)
+    with team.slow("busy", delay_s=0.6):
+        steps.tasks._submitter.dispatcher.call_roll()
+        await asyncio.sleep(10)
     steps.gates["long"].set()
     assert await job.result() == ["a", "busy", 2]
 

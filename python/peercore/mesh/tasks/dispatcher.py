@@ -18,7 +18,7 @@ import asyncio
 import hashlib
 import math
 from collections.abc import Iterator
-from functools import cache, partial
+from functools import cache
 from typing import Any, Protocol
 
 from peercore.base import clock, randomness
@@ -29,11 +29,11 @@ from peercore.mesh.tasks.backlog import Backlog, Choice, Lane, lane_of
 from peercore.mesh.tasks.base_task import kind_of
 from peercore.mesh.tasks.blame import Blame
 from peercore.mesh.tasks.job_state import JobState, Placement
+from peercore.mesh.tasks.remote_worker import PAUSE_S, RemoteWorker, Verdicts
 from peercore.mesh.tasks.room import Room, amounts_in
 from peercore.mesh.tasks.search import Search
 from peercore.mesh.tasks.store import JobStore
 from peercore.mesh.tasks.values import as_plain, decode_result
-from peercore.mesh.tasks.verdicts import Verdicts
 from peercore.mesh.tasks.wire import (
     MAX_RESULT_BYTES,
     RESET,
@@ -42,7 +42,6 @@ from peercore.mesh.tasks.wire import (
     TO_SUBMITTER,
     TO_WORKER,
     Key,
-    Session,
     Wire,
     check_unknown,
     encode_exception,
@@ -54,10 +53,6 @@ from peercore.mesh.tasks.wire import (
 _ITEMS = ("held", "ready", "offer", "report", "ping")
 _UNSERVED_S = 30.0
 """How long jobs wait without a suitable worker before the log says so. A worker that restarts is back sooner."""
-_MIN_BUDGET_BYTES, _BUDGET_S = 64_000, 0.5
-"""An offer gets what the line carries in this time and two round trips. So an urgent job overtakes a burst."""
-_REFUSAL_S = 5.0
-"""How long a worker gets no job like one that it has refused. Its class or the verdict of its `allow` may change."""
 _AVOID_S = 30.0
 """How long a retry that is due waits for a worker on which the job has not failed."""
 _MAX_LANES = 64
@@ -80,30 +75,6 @@ class Jobs(Protocol):
     def on_lost(self, job: JobState, *, may_have_died: bool) -> None: ...
 
 
-class _Remote(Session):
-    """The session with a worker."""
-
-    run: bytes
-    takes_more: bool  # it skips the fields that it does not know, which 0.7.0 refuses
-    names: tuple[str, str]
-    capacity: Room
-    held: dict[Key, bool]  # what it has listed so far, and whether each is done
-    refusals: dict[Lane, tuple[float, str]]  # when and why
-    verdicts: Verdicts
-    denied: frozenset[str] = frozenset()  # the routes whose `allow` does not admit this member
-    is_ready = False  # it has listed all
-    ready_at = math.inf  # a worker ends the session when it takes this member for dead
-    is_wanted = False
-    asked_at: float | None = None  # while a search awaits its response
-    round_trip = 0.0  # of such responses; until it is known, the worker counts as near
-    budget: float = _MIN_BUDGET_BYTES  # for the jobs of one offer, which may exceed it by one job
-    last_burst: tuple[float, int] | None = None  # when the budget was used up, and by how many bytes
-
-    def measure(self, round_trip: float) -> None:
-        """Note how long a response has taken. One pause does not make a near worker a distant one."""
-        self.asked_at, self.round_trip = None, min(round_trip, 2 * self.round_trip or math.inf)
-
-
 class Dispatcher:
     """Has a session with each living worker, from the first job on."""
 
@@ -111,7 +82,7 @@ class Dispatcher:
         self._submitter, self._wire, self._members = submitter, wire, members
         self._membership = Members.of(wire.node)
         self.backlog = Backlog()
-        self.workers: dict[str, _Remote] = {}
+        self.workers: dict[str, RemoteWorker] = {}
         self._searches: dict[Lane, Search] = {}
         self._avoiding: dict[JobState, None] = {}
         self._unwatch: list[Any] = []
@@ -171,8 +142,7 @@ class Dispatcher:
         """Begin new sessions, in which the workers list again what they hold."""
         for peer_id in peer_ids:
             (old := self.workers[peer_id]).close()
-            new = self._open(peer_id, old.run)
-            new.names, new.capacity, new.refusals, new.verdicts = old.names, old.capacity, old.refusals, old.verdicts
+            self._open(peer_id, old.run).continue_from(old)
 
     def enqueue(self, job: JobState) -> None:
         """Queue a job that could start, and ask for offers."""
@@ -199,54 +169,21 @@ class Dispatcher:
         for worker in self.workers.values():
             if worker.refusals:
                 # A refusal outlasts its pause, so that the next one continues it and the warning is not put off.
-                worker.refusals = {key: each for key, each in worker.refusals.items() if now < each[0] + 2 * _REFUSAL_S}
+                worker.refusals = {key: each for key, each in worker.refusals.items() if now < each[0] + 2 * PAUSE_S}
                 self._ask(worker, *self.backlog.lanes)
             if worker.is_wanted or not worker.is_ready or worker.peer_id in self._submitter.placed:
-                worker.send("ping")
+                worker.expect_response()
         if not self._members.own.is_removed:
             self._report_unserved(now)
 
-    def is_admitted(self, lane: Lane) -> bool:
-        """Return whether a worker has just said that it takes the queued jobs of a lane, be it busy or not."""
-        return any(lane not in each.refusals and self._admits(each, lane) for each in self.workers.values())
-
-    def why_not_admitted(self, lane: Lane) -> str:
-        """Return the cause, for the log."""
-        return self._why_unserved(lane) or "no worker that suits them responds"
+    def has_worker(self, lane: Lane) -> bool:
+        """Return whether a reachable worker admits the jobs of a lane, be it busy or not."""
+        return any(each.is_worth_waiting_for(lane) for each in self.workers.values())
 
     def probe(self, lanes: set[Lane]) -> set[Lane]:
-        """Return the lanes whose jobs a worker would take if they were queued, and ask again for the next call."""
+        """As `RemoteWorker.probe`, for all workers."""
         self.activate()
-        admitted: set[Lane] = set()
-        now = self._wire.loop.time()
-        for worker in self.workers.values():
-            if suitable := [each for each in lanes if self._may_get(worker, each)]:
-                admitted.update(
-                    each
-                    for each in suitable
-                    if self._admits(worker, each) and not worker.verdicts.has_refused(each, now)
-                )
-                if worker.is_ready:
-                    worker.send("want")  # only then does the response have a verdict
-                worker.send("ping")
-        return admitted
-
-    def _admits(self, worker: _Remote, lane: Lane) -> bool:
-        if not worker.takes_more:  # 0.7.0 gives no verdict
-            return worker.is_ready and self._may_get(worker, lane)
-        return worker.verdicts.admits_owner(lane, self._wire.loop.time()) and self._may_get(worker, lane)
-
-    def _may_get(self, worker: _Remote, lane: Lane) -> bool:
-        """Return whether a worker is to be given the jobs of a lane when it has room."""
-        refusal = worker.refusals.get(lane) if worker.refusals else None
-        if refusal and self._wire.loop.time() < refusal[0] + _REFUSAL_S:
-            return False
-        return (worker.takes_more or not lane.shape.is_typed) and lane.suits(worker.names, worker.capacity)
-
-    def _has_worker(self, lane: Lane) -> bool:
-        """Return whether a reachable worker admits the jobs of a lane, be it busy or not."""
-        ready = (each for each in self.workers.values() if each.is_ready and lane not in each.refusals)
-        return any(lane.demand.route not in each.denied and self._may_get(each, lane) for each in ready)
+        return {lane for each in self.workers.values() for lane in each.probe(lanes)}
 
     # -- retries
 
@@ -256,14 +193,14 @@ class Dispatcher:
         job.avoided = frozenset(job.failed_on)
         if len(self.backlog.lanes) >= _MAX_LANES and lane_of(job) not in self.backlog.lanes:
             job.avoided = frozenset(job.failed_on[-1:])
-        if now < job.avoids_until and self._has_worker(lane_of(job)):
+        if now < job.avoids_until and self.has_worker(lane_of(job)):
             self._avoiding[job] = None
         else:
             job.avoided = frozenset()
 
     def _release_retries(self, now: float) -> None:
         """Let a retry go to any worker once its time is up, or no other worker is left."""
-        has_worker = cache(self._has_worker)
+        has_worker = cache(self.has_worker)
         self._avoiding = {job: None for job in self._avoiding if job.avoided and job in self.backlog}
         for job in list(self._avoiding):
             if now >= (job.avoids_until or 0) or not has_worker(lane_of(job)):
@@ -285,24 +222,24 @@ class Dispatcher:
         """Yield the suitable workers while the lane has jobs. One that becomes suitable later is asked at that time."""
         placed = self._submitter.placed
 
-        def rank(worker: _Remote) -> tuple[bool, int, float]:
+        def rank(worker: RemoteWorker) -> tuple[bool, int, float]:
             # One that is still wanted has had no room, or has not responded.
             return worker.is_wanted, len(placed.get(worker.peer_id, ())), worker.round_trip
 
         for worker in sorted(self.workers.values(), key=rank):
             if lane not in self.backlog.lanes:
                 return
-            if worker.is_open and worker.is_ready and self._may_get(worker, lane):
+            if worker.is_open and worker.is_ready and worker.may_get(lane):
                 yield worker.peer_id
 
     def _ask_for_response(self, peer_id: str) -> float:
         worker = self.workers[peer_id]
         worker.is_wanted, worker.asked_at = True, worker.asked_at or self._wire.loop.time()
         worker.send("want")
-        worker.send("ping")  # a worker without room responds only to this
+        worker.expect_response()
         return worker.round_trip
 
-    def _on_response(self, worker: _Remote, asked_at: float) -> None:
+    def _on_response(self, worker: RemoteWorker, asked_at: float) -> None:
         worker.measure(self._wire.loop.time() - asked_at)
         self._end_searches()
         for search in self._searches.values():
@@ -325,6 +262,10 @@ class Dispatcher:
         # Every member may read this, and the reason for a refusal may quote a field.
         return (self._why_unserved(lane_of(job)) or "all workers that suit it are busy").partition(": ")[0]
 
+    def why_no_worker(self, lane: Lane) -> str:
+        """Return why `has_worker` is false."""
+        return self._why_unserved(lane) or "no worker that suits them responds"
+
     def _report_unserved(self, now: float) -> None:
         """Warn once for each class and cause. A forgotten `serve` or a misspelt name would otherwise just hang."""
         found = ((lane.demand.route, cause) for lane in self.backlog.lanes if (cause := self._why_unserved(lane)))
@@ -338,8 +279,8 @@ class Dispatcher:
         for worker in self.workers.values():
             if lane in worker.refusals:
                 causes.append(f"the worker {worker.names[0]} refuses such jobs: {worker.refusals[lane][1]}")
-            elif self._may_get(worker, lane):
-                if route in worker.denied:
+            elif worker.may_get(lane):
+                if route in worker.verdicts.denied:
                     causes.append(f"the allow= of the worker {worker.names[0]} does not admit {self._members.own.name}")
                 elif self._submitter.store.may_have_lost_jobs(living_since=worker.ready_at):
                     causes.append("PostgreSQL has not confirmed that they are still this member's")
@@ -354,8 +295,8 @@ class Dispatcher:
 
     # -- sessions
 
-    def _open(self, peer_id: str, run: bytes) -> _Remote:
-        worker = self.workers[peer_id] = _Remote(self._wire, peer_id, TO_WORKER, randomness.token(8))
+    def _open(self, peer_id: str, run: bytes) -> RemoteWorker:
+        worker = self.workers[peer_id] = RemoteWorker(self._wire, peer_id, TO_WORKER, randomness.token(8))
         worker.run, worker.held, worker.refusals, store = run, {}, {}, self._submitter.store
         worker.verdicts = Verdicts()
         # With the secret itself, one worker could read and drop the results that the others hold.
@@ -365,14 +306,14 @@ class Dispatcher:
         worker.send("hello", run, scope, *((True,) if worker.takes_more else ()))
         return worker
 
-    def _describe(self, worker: _Remote, member: Member, routes: list[str]) -> None:
+    def _describe(self, worker: RemoteWorker, member: Member, routes: list[str]) -> None:
         worker.names = member.name, member.peer_id
         worker.capacity = Room(dict.fromkeys(routes, 1), amounts_in(member.labels))
         self._submitter.reconsider(member)
         self._ask(worker, *self.backlog.lanes)
 
-    def _ask(self, worker: _Remote, *lanes: Lane) -> None:
-        if worker.is_ready and any(self._may_get(worker, lane) for lane in lanes):
+    def _ask(self, worker: RemoteWorker, *lanes: Lane) -> None:
+        if worker.is_ready and any(worker.may_get(lane) for lane in lanes):
             worker.is_wanted = True
             worker.send("want")
 
@@ -391,13 +332,13 @@ class Dispatcher:
         elif not worker.is_next(number):
             self.reopen(peer_id)
         else:
-            asked_at = worker.asked_at
+            asked_at, worker.silent_since = worker.asked_at, math.inf
             for item in items:
                 self._on_item(worker, item)
             if asked_at is not None and any(item[0] in ("offer", "ping") for item in items):
                 self._on_response(worker, asked_at)
 
-    def _on_item(self, worker: _Remote, item: Any) -> None:
+    def _on_item(self, worker: RemoteWorker, item: Any) -> None:
         match item:
             case ["report", key, status, part, outcome, *_] if type(status) is str and type(outcome) is bytes:
                 if part is not None and not (type(part) is float and 0 <= part <= 1):
@@ -414,25 +355,25 @@ class Dispatcher:
             case ["ready", *_]:
                 self._on_ready(worker, [])
             case ["ping", list(denied), *more]:
-                worker.denied = frozenset(each for each in denied if isinstance(each, str))
+                routes = frozenset(each for each in denied if isinstance(each, str))
                 revision = more[0] if more and type(more[0]) is int else None
-                worker.verdicts.on_ping(worker.denied, revision, self._wire.loop.time())
+                worker.verdicts.on_ping(routes, revision, self._wire.loop.time())
             case ["ping", *_]:
                 pass
             case _:
                 check_unknown(item, _ITEMS)
 
-    def _on_refusal(self, worker: _Remote, key: Key, reason: str) -> None:
+    def _on_refusal(self, worker: RemoteWorker, key: Key, reason: str) -> None:
         for job in self._submitter.placed.get(worker.peer_id, ()):
             if job.id == key[0]:
                 now = self._wire.loop.time()
                 if job.shape.is_typed:  # without chance, each worker might get the same job every time
-                    job.turn = now + randomness.source.uniform(0, 2 * _REFUSAL_S)
+                    job.turn = now + randomness.source.uniform(0, 2 * PAUSE_S)
                 worker.refusals[lane_of(job)] = now, printable(reason[:200])
                 worker.verdicts.on_refusal(lane_of(job), now)
                 return
 
-    def _on_ready(self, worker: _Remote, crashed: list[Any]) -> None:
+    def _on_ready(self, worker: RemoteWorker, crashed: list[Any]) -> None:
         held, worker.held = worker.held, {}
         for job in self._submitter.running_at(worker.peer_id):
             if job.placement and job.key() not in held:
@@ -443,7 +384,7 @@ class Dispatcher:
         worker.is_ready, worker.ready_at = True, clock.uptime()
         self._ask(worker, *self.backlog.lanes)
 
-    def _on_offer(self, worker: _Remote, room: Room) -> None:
+    def _on_offer(self, worker: RemoteWorker, room: Room) -> None:
         if self._submitter.store.may_have_lost_jobs(living_since=worker.ready_at):
             worker.send("pass", worker.is_wanted, False)  # the next ping brings a new offer
             return
@@ -451,11 +392,8 @@ class Dispatcher:
         share = math.ceil(len(self.backlog) / max(1, sum(each.is_wanted for each in self.workers.values())))
         now = self._wire.loop.time()
         if worker.last_burst:  # this offer shows that all of it has arrived
-            (sent_at, size), worker.last_burst = worker.last_burst, None
-            rate = size / max(now - sent_at, 0.001)
-            seconds = _BUDGET_S + 2 * (self._members[worker.peer_id].rtt or 0)
-            worker.budget = max(_MIN_BUDGET_BYTES, min(rate * seconds, 4 * size))
-        choice = self.backlog.choose(partial(self._may_get, worker), room, share, now, worker.budget)
+            worker.on_burst_arrived(*worker.last_burst, self._members[worker.peer_id].rtt or 0)
+        choice = self.backlog.choose(worker.may_get, room, share, now, worker.budget)
         if choice.size >= worker.budget:
             worker.last_burst = now, choice.size
         for job in choice.jobs:
@@ -470,7 +408,7 @@ class Dispatcher:
         else:
             self._give(worker, choice, ask_again=len(choice.jobs) == share or worker.last_burst is not None)
 
-    def _give(self, worker: _Remote, choice: Choice, ask_again: bool) -> None:
+    def _give(self, worker: RemoteWorker, choice: Choice, ask_again: bool) -> None:
         for job in choice.jobs:
             # The job may have been cancelled or lost while its placement was written.
             if job.placement and job.placement.peer_id == worker.peer_id:

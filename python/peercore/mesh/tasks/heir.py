@@ -54,8 +54,8 @@ class Heir:
             await asyncio.sleep(_ROUND_S)
 
     def _find_overdue(self, now: float) -> list[JobState]:
-        backlog, is_admitted = self._dispatcher.backlog, self._dispatcher.is_admitted
-        lanes = [each for each in backlog.lanes if each.foreign_author is not None and not is_admitted(each)]
+        backlog, has_worker = self._dispatcher.backlog, self._dispatcher.has_worker
+        lanes = [each for each in backlog.lanes if each.foreign_author is not None and not has_worker(each)]
         queued = backlog.jobs_in(lanes)
         tried = list(filter(self._is_tried_again, self._stuck))
         self._stuck = {job: self._stuck.get(job, now) for job in queued + tried}
@@ -74,7 +74,7 @@ class Heir:
         if await self._store.give_up([job.id for job in jobs]):
             for kind, lane in lanes.items():
                 if self._log_throttle.admit() is not None:
-                    cause = self._dispatcher.why_not_admitted(lane)
+                    cause = self._dispatcher.why_no_worker(lane)
                     logger.warning("Jobs of the task %s are left to any member that can place them: %s", kind, cause)
 
     async def _list(self, now: float) -> None:
