@@ -7,14 +7,16 @@ import pytest
 from task_steps import Step
 from waiting import until
 
+from peercore.base.log_throttle import LogThrottle
 from peercore.mesh.tasks import classes
 from peercore.tasks import Task
 
 
 @pytest.fixture(autouse=True)
-def _no_earlier_namesakes():
+def _no_earlier_namesakes(monkeypatch):
     classes.CLASSES.pop("Delete", None)
-    classes._log_once.cache_clear()
+    monkeypatch.setattr(classes, "_logged", set())
+    monkeypatch.setattr(classes, "_log_throttle", LogThrottle(30, 60))
 
 
 def define(module, outer=""):
@@ -42,6 +44,14 @@ async def test_a_namesake_within_one_module_is_served_with_a_warning(team, caplo
     assert "serves shop.Users.Delete in place of shop.Drafts.Delete" in caplog.text
 
 
+async def test_a_second_class_from_one_factory_is_served_with_a_warning(team, caplog):
+    team.tasks.serve(first := define("shop", "make.<locals>."))
+    team.tasks.serve(first, concurrency=2)
+    assert "in place of" not in caplog.text
+    team.tasks.serve(define("shop", "make.<locals>."))
+    assert "in place of shop.Delete" in caplog.text
+
+
 async def test_a_script_is_no_other_module_than_its_import(team, monkeypatch):
     monkeypatch.setitem(sys.modules, "__mp_main__", SimpleNamespace(__file__="/srv/shop.py"))
     team.tasks.serve(define("__mp_main__"))
@@ -51,8 +61,16 @@ async def test_a_script_is_no_other_module_than_its_import(team, monkeypatch):
 
 async def test_a_worker_warns_once_that_it_runs_a_namesake(team, caplog):
     await team.worker(cls=define("users"))
-    assert [each async for each in team.tasks.map([define("drafts")()] * 2)] == ["users"] * 2
-    assert caplog.text.count("runs users.Delete for the jobs of drafts.Delete") == 1
+    task = define("drafts")()
+    del classes.CLASSES["Delete"]["drafts"]  # the worker's process has never imported it
+    assert [each async for each in team.tasks.map([task] * 2)] == ["users"] * 2
+    lines = [each for each in caplog.records if "runs users.Delete for the jobs of drafts.Delete" in each.message]
+    assert [each.levelname for each in lines] == ["WARNING"]
+
+
+def test_a_subclass_of_the_same_name_stands_in_without_a_warning(caplog):
+    classes.report_stand_in(type("Delete", (define("drafts"),), {"__module__": "worker"}), "drafts")
+    assert not caplog.text
 
 
 @pytest.mark.parametrize(("own", "other"), [(["drafts"], ["users"]), (["shop", "Drafts."], ["shop", "Users."])])

@@ -14,6 +14,8 @@ from peercore.mesh.tasks.base_task import BaseTask
 
 CLASSES: dict[str, dict[str, type[BaseTask]]] = {}
 """By name and origin, with the latest last. The classes of stored jobs are found here, never what a worker runs."""
+_MAX_LOGGED = 1024
+_logged: set[str] = set()
 _log_throttle = LogThrottle(30, 60.0)
 
 
@@ -63,19 +65,22 @@ def check_replacement(served: type[BaseTask], cls: type[BaseTask]) -> None:
     old, new = (f"{origin_of(each)}.{each.__name__}" for each in (served, cls))
     if _import_name(served.__module__) != _import_name(cls.__module__):
         raise ValueError(f"cannot serve both {old} and {new}, because jobs find their class by its name: rename one")
-    if old != new:
-        _log_once(logging.WARNING, f"This member now serves {new} in place of {old}, which has the same name")
+    if old != new or (cls is not served and "<locals>" in cls.__qualname__):  # a factory's second class is no reload
+        _log_once(logging.WARNING, f"This member now serves {new} in place of {old}, another class of that name")
 
 
 def report_stand_in(served: type[BaseTask], origin: object) -> None:
-    """Log that a worker runs the jobs of another module's class. If it lacks that class, it has probably moved."""
-    if isinstance(origin, str) and origin != origin_of(served):
-        meant = CLASSES.get(kind := served.__name__, {}).get(origin)
-        level = logging.WARNING if meant and not issubclass(served, meant) else logging.INFO
-        _log_once(level, f"This worker runs {origin_of(served)}.{kind} for the jobs of {origin[:200]}.{kind}")
+    """Warn that a worker runs the jobs of another module's class. It cannot tell a namesake from a moved class."""
+    kind = served.__name__
+    if isinstance(origin, str) and origin not in (origin_of(each) for each in served.__mro__ if each.__name__ == kind):
+        text = f"This worker runs {origin_of(served)}.{kind} for the jobs of {origin[:200]}.{kind}"
+        _log_once(logging.WARNING, f"{text}: rename one of them, unless they are the same task")
 
 
-@lru_cache(maxsize=256)
 def _log_once(level: int, text: str) -> None:
-    if level > logging.INFO or _log_throttle.admit() is not None:  # only those lines are for a peer to choose
+    """Peers choose the origins, so the rate and the memory are bounded. A line that is left out may come later."""
+    if text not in _logged and _log_throttle.admit() is not None:
+        if len(_logged) >= _MAX_LOGGED:
+            _logged.clear()
+        _logged.add(text)
         logger.log(level, "%s", printable(text))
