@@ -112,6 +112,24 @@ async def test_a_waiting_job_that_has_the_old_result_waits_for_the_new_one(team,
     assert (await report.result())[-2:] == [250, 250]
 
 
+@pytest.mark.parametrize("pause", [0, 10])
+@pytest.mark.parametrize("is_shared", [False, True])
+@simulated
+async def test_a_job_that_is_submitted_with_an_old_handle_gets_the_new_result(team, is_shared, pause):
+    database = Database(team, steps := await steps_of(team))
+    steps.tasks.serve(Fetch)
+    steps.tasks.serve(Step)
+    app, script = [await database.join(each) if is_shared else steps.boss for each in ("app", "script")]
+    fetch = await script.tasks.submit(Fetch(), id="a")
+    await fetch.result()
+    old = await app.tasks.get("a")
+    Fetch.price = 250
+    await fetch.repeat()
+    await asyncio.sleep(pause)
+    report = await app.tasks.submit(Step("report"), after=[old])
+    assert (await old.result(), (await report.result())[-1]) == (100, 250)
+
+
 # -- heirs
 
 

@@ -102,6 +102,12 @@ class Recovery:
         records = await self._store.get([each for each in ids if each not in found or found[each].is_final])
         return found | {each.id: self.state_of(each) for each in records.values()}
 
+    async def latest(self, jobs: list[JobState]) -> list[JobState]:
+        """Return the jobs, with the new run in place of each that has been repeated since its end. Raises OSError."""
+        found = await self.find([each.id for each in jobs if each.is_final])
+        pairs = ((each, found.get(each.id, each)) for each in jobs)
+        return [old if new.is_final and new.generation == old.generation else new for old, new in pairs]
+
     def state_of(self, record: Record) -> JobState:
         """Return the object that follows a stored job."""
         own = self._submitter.jobs.get(record.id)

@@ -120,8 +120,8 @@ class Job(Generic[Result]):
     async def repeat(self) -> None:
         """Start a job that has ended again, under the same id. From then on, this object follows the new run.
 
-        Other objects for the job keep their old outcome. Waiting jobs that have this one in ``after=`` wait for the new
-        result. But another member's job that has seen it end may get either result, so cancel and repeat that job too.
+        Other objects for the job keep their old outcome. Waiting and later jobs with this one in ``after=`` get the new
+        result. But another member's waiting job may get either result, so cancel and repeat that job too.
 
         Raises
         ------
@@ -355,7 +355,7 @@ class Tasks:
         job_id, cls = next(submitter.new_ids) if id is None else _check_id(id), type(task)
         if isinstance(after, Job):
             raise TypeError("after takes a list of jobs: write after=[job]")
-        inputs = () if after == () else tuple([await self._read_input(each) for each in after])
+        inputs = () if after == () else await recovery.latest([await self._read_input(each) for each in after])
         spec = Spec(
             fields,
             check_int("priority", priority, minimum=0),

@@ -178,8 +178,8 @@ class JobStore:
     async def get(self, ids: Sequence[str]) -> dict[str, Record]:
         """Return those of the jobs that are on disk, whoever owns them. Raises OSError."""
         self._check_open()
-        if not (ids and self.is_shared):
-            return await self._table.get(ids)
+        if not ids:
+            return {}
         self._lookups[future := self._loop.create_future()] = ids
         self._start(self._look_up)
         try:
@@ -189,7 +189,7 @@ class JobStore:
         return {each: found[each] for each in ids if each in found}
 
     async def _look_up(self) -> None:
-        """Let the calls that come during one read share the next, so that a distant server builds up no queue."""
+        """Let the calls that come during one read share the next, which saves round trips and copies of results."""
         while futures := [each for each in self._lookups if not each.done()]:
             ids = list(dict.fromkeys(job_id for each in futures for job_id in self._lookups[each]))
             try:
