@@ -18,4 +18,5 @@ def run_until_terminated():
     signal.signal(signal.SIGTERM, lambda *_: sys.exit())
     with mesh:
         print(f"{mesh.name} is ready", flush=True)
-        signal.pause()
+        while True:
+            signal.pause()  # It returns after any signal that has a handler.
