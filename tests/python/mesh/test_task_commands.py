@@ -53,7 +53,9 @@ async def test_a_worker_serves_its_module_and_finishes_before_it_stops(meshes, t
         job = await server.tasks.submit(ReadFile("a"), needs={"gpu": 1})
         await until(lambda: job.progress)
         worker.terminate()
-        assert await ending(worker) == (0, "", "")
+        status, output, errors = await ending(worker)
+        assert (status, output, errors.count("\n")) == (0, "", 1)
+        assert "runs work.ReadFile for the jobs of test_task_commands.ReadFile" in errors
     assert await asyncio.wait_for(job.result(), SAFETY_S) == "A"
     assert server.members["w"].labels == {"gpu": 2, "os": "linux"}
 
