@@ -33,16 +33,25 @@ def test_a_limiter_goes_back_to_redis_after_an_outage():
     )
 
 
-def test_a_queue_on_postgresql_says_that_it_cannot_work():
+@pytest.mark.parametrize(
+    "start",
+    [
+        "asyncio.run(PersistentOfflineQueue(url).initialize())",
+        "SyncMesh(None, create=True, listen=None, tasks_url=url).start()",
+    ],
+)
+def test_a_store_on_postgresql_says_that_it_cannot_work(start):
     said = run_code(
         f"""
         import gevent.monkey
         gevent.monkey.patch_all()
         import asyncio, signal
+        from peercore import SyncMesh
         from peercore.services.persistent_offline_queue import PersistentOfflineQueue
         signal.alarm(60)
+        url = "postgresql://127.0.0.1:{servers.free_port()}/db"
         try:
-            asyncio.run(PersistentOfflineQueue("postgresql://127.0.0.1:{servers.free_port()}/db").initialize())
+            {start}
         except RuntimeError as error:
             print(error)
         """

@@ -23,7 +23,7 @@ from peercore.base.logs import get_logger
 from peercore.queue.location import ServerUrl
 from peercore.queue.options import QueueOptions
 from peercore.queue.postgres import admission, leases, reads, rows, writes
-from peercore.queue.postgres.server import LoginRefused, Loop, Server, ServerReplaced, Unavailable
+from peercore.queue.postgres.server import LoginRefused, Loop, Server, ServerReplaced, Unavailable, check_real_threads
 from peercore.queue.postgres.session import Session
 
 logger = get_logger("services.persistent_offline_queue")
@@ -98,10 +98,7 @@ class PostgresEngine:
     def __init__(
         self, url: ServerUrl, options: QueueOptions, on_change: Callable[[str | None], None], owner: object
     ) -> None:
-        if threading.get_ident.__module__ != "_thread":  # a greenlet could not run our loop beside the caller's
-            raise RuntimeError(
-                "a queue on PostgreSQL needs real threads, but gevent has patched them; use other workers"
-            )
+        check_real_threads("a queue on PostgreSQL")
         self._url, self._options, self._on_change = url, options, on_change
         self._server = Server(url, options.read_only)
         self._writer = _Lane(Session(self._server, options, writes=True))

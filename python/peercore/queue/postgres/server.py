@@ -11,6 +11,7 @@ import socket
 import sqlite3
 import ssl
 import struct
+import threading
 from contextvars import ContextVar
 from dataclasses import dataclass
 from datetime import datetime
@@ -54,6 +55,12 @@ class Loop(asyncio.SelectorEventLoop):
         if options.get("ssl"):
             options.setdefault("server_hostname", host)
         return await super().create_connection(factory, _address.get() or host, port, **options)
+
+
+def check_real_threads(feature: str) -> None:
+    """Raise RuntimeError if a thread would be a greenlet, which could not run a `Loop` beside the caller's loop."""
+    if threading.get_ident.__module__ != "_thread":
+        raise RuntimeError(f"{feature} needs real threads, but gevent has patched them; use other workers")
 
 
 class Unavailable(sqlite3.OperationalError):

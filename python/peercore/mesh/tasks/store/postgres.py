@@ -26,7 +26,7 @@ with needs_extra("postgres", "tasks_url"):
     from asyncpg import InterfaceError, InternalClientError, PostgresConnectionError
 
     from peercore.queue.postgres import schema
-    from peercore.queue.postgres.server import Loop, Server, ServerReplaced, Unavailable
+    from peercore.queue.postgres.server import Loop, Server, ServerReplaced, Unavailable, check_real_threads
     from peercore.queue.postgres.session import Session
 
 _DIALECT = {"serial": "bigserial", "blob": "bytea"} | dict.fromkeys(("now", "age"), "date_part('epoch', now())")
@@ -145,6 +145,7 @@ class Postgres:
         self, work: Callable[[Sequence[Statement]], Coroutine[Any, Any, list[Any]]], statements: Sequence[Statement]
     ) -> list[Any]:
         if self._loop is None:
+            check_real_threads("tasks_url")
             self._loop, self._lock, self._reader_lock = Loop(), asyncio.Lock(), asyncio.Lock()
             self._session = _MainSession(self._server, QueueOptions(), writes=False)
             self._reader = _JobSession(self._server, QueueOptions(), writes=False)
