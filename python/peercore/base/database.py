@@ -100,7 +100,7 @@ class Database:
         else:
             self._waiting.append((work, future))
             if len(self._waiting) == 1:
-                self._thread.submit(self._drain)
+                self._thread.post(self._drain)
         return future
 
     def read(self, query: str, *values: object) -> asyncio.Future[list[Any]]:

@@ -7,10 +7,12 @@ import threading
 import weakref
 from collections.abc import Callable
 from concurrent.futures import Future
+from contextlib import suppress
+from functools import partial
 from typing import Any, TypeVar
 
 _Result = TypeVar("_Result")
-_Item = tuple[Callable[[], Any], Future[Any]] | None
+_Item = Callable[[], None] | None
 
 
 class SerialThread:
@@ -24,8 +26,13 @@ class SerialThread:
 
     def submit(self, work: Callable[[], _Result]) -> Future[_Result]:
         """Run `work` after all earlier work."""
-        self._queue.put((work, future := Future[_Result]()))
+        future: Future[_Result] = Future()
+        self._queue.put(partial(_fulfil, future, work))
         return future
+
+    def post(self, work: Callable[[], None]) -> None:
+        """As `submit`, but without the cost of a future, for work that reports its outcome by itself."""
+        self._queue.put(work)
 
     def end(self) -> None:
         """Have the thread end after its work, without a wait."""
@@ -38,11 +45,16 @@ class SerialThread:
 
 
 def _serve(items: queue.SimpleQueue[_Item]) -> None:
-    while item := items.get():
-        work, future = item
-        try:
-            if future.set_running_or_notify_cancel():
-                future.set_result(work())
-        except BaseException as error:
-            future.set_exception(error)
-        del item, work, future  # they may refer to the owner, whose end is to end this thread
+    while work := items.get():
+        with suppress(BaseException):  # later work must not wait for ever
+            work()
+        del work  # it may refer to the owner, whose end is to end this thread
+
+
+def _fulfil(future: Future[Any], work: Callable[[], Any]) -> None:
+    try:
+        if future.set_running_or_notify_cancel():
+            future.set_result(work())
+    except BaseException as error:
+        future.set_exception(error)
+        del future, work  # the error's traceback has this frame

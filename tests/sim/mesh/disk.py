@@ -106,7 +106,7 @@ class _Thread:
                 result = self._waiting.popleft()()
         return result
 
-    shutdown = result
+    post, shutdown = submit, result
 
     def _later(self, action: Callable[[], None]) -> None:
         world = self._disk.world

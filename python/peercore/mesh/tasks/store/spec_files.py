@@ -29,6 +29,11 @@ class SpecFiles:
         self._transact, self._folder = backend.transact, folder / "jobs"
         self._new: set[Path] = set()  # their rows may be yet to come
 
+    @staticmethod
+    def are_needed(specs: list[bytes]) -> bool:
+        """Return whether any of the specs is too large for its row."""
+        return max(map(len, specs)) > _MAX_INLINE_BYTES
+
     @asynccontextmanager
     async def put(self, specs: list[bytes]) -> AsyncIterator[list[bytes]]:
         """Write the large specs, and yield what the rows are to hold. The block stores the rows."""
@@ -46,8 +51,7 @@ class SpecFiles:
 
         self._new.update(files)
         try:
-            if files:
-                await self._transact(write)
+            await self._transact(write)
             yield stored
         except OSError:
             with suppress(OSError):

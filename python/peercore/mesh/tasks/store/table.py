@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
+from itertools import chain
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -94,9 +95,11 @@ class JobTable:
 
     async def insert(self, records: Sequence[Record], inputs: Mapping[str, Sequence[str]]) -> dict[str, Record]:
         """Store waiting jobs with the ids of their inputs. Return the stored jobs that had one of the ids already."""
-        if self._files is None:
-            return await self._records_of(await self._insert(records, [each.spec for each in records], inputs))
-        async with self._files.put([each.spec for each in records]) as specs:
+        specs = [each.spec for each in records]
+        if self._files is None or not self._files.are_needed(specs):
+            found = await self._insert(records, specs, inputs)
+            return await self._records_of(found) if found else {}
+        async with self._files.put(specs) as specs:
             found = await self._insert(records, specs, inputs)
         # Outside the block, where an error would delete the files of the rows that are now stored.
         existing = await self._records_of(found)
@@ -237,4 +240,4 @@ def batches(items: Sequence[Any]) -> Iterator[Sequence[Any]]:
 def _for_rows(sql: str, row_sql: str, rows: Sequence[tuple[Any, ...]], *last: object) -> Iterator[Statement]:
     """Put many rows into each statement, since sqlite3 has to get the GIL back after every one."""
     for some in batches(rows):
-        yield sql % ", ".join([row_sql] * len(some)), [*(value for row in some for value in row), *last]
+        yield sql % ", ".join([row_sql] * len(some)), [*chain.from_iterable(some), *last]
