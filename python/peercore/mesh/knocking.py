@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+from collections import defaultdict
 from collections.abc import Callable, Coroutine
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from typing import Any, TypeVar
 
 from peercore import cbor
-from peercore.base import randomness
+from peercore.base import clock, randomness
 from peercore.base.attempts import Attempts
 from peercore.base.log_throttle import LogThrottle
 from peercore.base.race import first_success
@@ -33,6 +34,8 @@ ADMITTED, INVALID, REMOVED, UNAVAILABLE = "admitted", "invalid ticket", "removed
 
 _HEAD_START_S = 0.1
 """Of each address before the next is tried too."""
+_ADMISSION_S = 2.0
+"""A member has so long to admit a joiner, beside the time on the network, before the next is asked too."""
 _MAX_CAUSES_SHOWN = 4
 _PAUSE_S = 1.0
 """Between two knocks at a peer that goes on refusing the link."""
@@ -60,9 +63,15 @@ class Knocker(Protocol):
             if len(contacts) == 1:
                 return await self._apply(application, peer_id, address)
             # Each that gets the application signs an admission, which all members then verify and store for good.
+            asked_at = clock.monotonic()
             await self._ask(peer_id, address, IDENTIFY, application.invitation.mesh_id)
-            async with one_at_a_time:
-                return await self._apply(application, peer_id, address)
+            turn_s = _ADMISSION_S + 2 * (clock.monotonic() - asked_at)
+            async with own_turns[peer_id]:
+                with ExitStack() as turn:
+                    await turns.acquire()
+                    turn.callback(turns.release)
+                    turn.callback(self.call_later(turn_s, turn.close).cancel)
+                    return await self._apply(application, peer_id, address)
 
         async def apply_to_anybody(peer_id: str, address: str) -> tuple[list[Admission], Contacts]:
             try:
@@ -76,7 +85,8 @@ class Knocker(Protocol):
                         raise error from None
             return await _first_of(found, apply)
 
-        one_at_a_time = asyncio.Lock()
+        turns = asyncio.Lock()
+        own_turns = defaultdict[str, asyncio.Lock](asyncio.Lock)  # or a member would get a turn for each address
         try:
             return await _first_of(contacts, apply_to_anybody)
         except ConnectionError as error:

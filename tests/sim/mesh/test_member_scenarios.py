@@ -9,6 +9,7 @@ from agent_mesh import Probe
 from peercore import Identity, Node
 from peercore.agents.directory import PROPAGATION_S
 from peercore.members import Members, records
+from peercore.mesh.door import Door
 from tests.sim.mesh.scenario import simulated, until
 
 pytestmark = pytest.mark.integration
@@ -114,6 +115,23 @@ async def test_a_distant_joiner_of_a_fleet_is_admitted_once_and_waits_for_no_sil
         await until(lambda: any(hub.get_stats()["door_admitted"] for hub in hubs), within=3)
         await joining
     assert sum(hub.get_stats()["door_admitted"] for hub in hubs) == 1
+
+
+@simulated
+async def test_a_joiner_turns_from_a_member_that_responds_but_does_not_admit(team, monkeypatch):
+    ann = await team.start("ann", create=True, listen=[f"sim://ann:{port}" for port in (1, 2, 3)])
+    with team.slow("hub", delay_s=0.05):  # so all addresses of the inviter respond first
+        await team.join(ann, "hub", hub=True)
+        ticket, admit, stuck_id = await ann.invite(uses=None), Door._admit, ann.node.peer_id
+
+        async def admit_or_hang(door, application):
+            await asyncio.sleep(60 if door.node.peer_id == stuck_id else 0)
+            return await admit(door, application)
+
+        monkeypatch.setattr(Door, "_admit", admit_or_hang)
+        begun = team.now
+        await team.start("joiner", join=ticket)
+        assert 2 < team.now - begun < 4
 
 
 @simulated
