@@ -25,7 +25,7 @@ _ABSENT = "peercore.mesh.1.absent"
 _MAX_ASKED, _MAX_RESPONSE_BYTES = 256, 4 << 20
 _ASK_S = 5.0
 _SAVE_S = 0.5
-_MAX_FLEET_SAVED = 4
+_MAX_FLEET_SAVED, _FLEET_RETURN_S = 4, 60.0
 
 
 class AddressBook(Protocol):
@@ -42,7 +42,7 @@ class AddressBook(Protocol):
         self._checked = CheckedRows(folder, "checked_records")
         self._verified: dict[str, bytes] = {}  # the archive also keeps the rows that are damaged
         self._fleet: Contacts = {}
-        self._saved_fleet: Contacts = {}
+        self._saved_fleet: Contacts | None = {}
         self._throttle = LogThrottle(1, 60.0)
         self.claim(_ABSENT, self._on_absent)
 
@@ -54,6 +54,7 @@ class AddressBook(Protocol):
         self._archive.start(self._checked.has)
         self.attach()
         self.every(_SAVE_S, self.save)
+        self.call_later(_FLEET_RETURN_S, self._expire_saved_fleet)
         self.spawn(self._save_checked())
         return self
 
@@ -95,6 +96,10 @@ class AddressBook(Protocol):
         if fleet != self._saved_fleet and "hub" in self._members.own.sections:
             await self._folder.set(fleet=fleet)
             self._saved_fleet = fleet
+
+    def _expire_saved_fleet(self) -> None:
+        """Have the next save replace an earlier run's fleet, or every start would wait for one that is gone."""
+        self._saved_fleet = None
 
     async def ask_for_absent(self) -> None:
         """Get the last records of the absent members from a neighbour, since only those of the living travel.

@@ -106,6 +106,19 @@ async def test_whoever_joins_at_a_restarted_hub_finds_the_members_without_folder
 
 
 @simulated
+async def test_a_hub_forgets_a_fleet_that_has_ended_in_its_absence(team):
+    hub = await team.start("hub", create=True, hub=True)
+    await team.join(hub, "worker", folder=None)
+    await hub.stop()
+    await team.kill("worker", loses_power=True)
+    for must_wait in (True, False):
+        begun = team.now
+        async with hub:
+            assert (team.now - begun > 1) == must_wait
+            await asyncio.sleep(90)
+
+
+@simulated
 async def test_a_distant_joiner_of_a_fleet_is_admitted_once_and_waits_for_no_silent_member(team):
     ann = await team.start("ann", create=True)
     hubs = [await team.join(ann, name, hub=True) for name in ("hub", "hub2")]
