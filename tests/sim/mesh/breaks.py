@@ -149,7 +149,7 @@ BREAKS = {
     "priorities-are-reversed": Break(
         "mesh/tasks/backlog.py", " job.spec.priority,", " -job.spec.priority,", ("tasks",)
     ),
-    "retries-return-to-their-worker": Break("mesh/tasks/dispatcher.py", "if job.failed_on:", "if False:", ("tasks",)),
+    "retries-return-to-their-worker": Break("mesh/tasks/retries.py", "_AVOID_S = 30.0", "_AVOID_S = 0.0", ("tasks",)),
     "only-one-worker-is-asked": Break("mesh/tasks/search.py", "_GROWTH = 4", "_GROWTH = 1", ("tasks",)),
     "equal-needs-count-once": Break("mesh/tasks/room.py", "need * count", "need", ("tasks",)),
     "after-is-ignored": Break(

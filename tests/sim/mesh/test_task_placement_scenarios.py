@@ -6,7 +6,7 @@ import logging
 import pytest
 from task_steps import Step
 
-from peercore.mesh.tasks import dispatcher, search
+from peercore.mesh.tasks import dispatcher, retries, search
 from tests.sim.mesh.scenario import simulated, until
 from tests.sim.mesh.test_task_scenarios import steps_of
 
@@ -165,7 +165,7 @@ async def test_retries_try_each_worker_before_any_gets_a_second_try(team):
 
 @simulated
 async def test_an_outage_of_all_workers_makes_no_lane_for_each_job(team, monkeypatch):
-    monkeypatch.setattr(dispatcher, "_MAX_LANES", 4)
+    monkeypatch.setattr(retries, "_MAX_LANES", 4)
     steps = await with_workers(team, "abcdefgh")
     jobs = await asyncio.gather(*(steps.submit(number, fails=4, retries=4) for number in range(100)))
     await until(lambda: len(steps.starts) == 400)
@@ -174,3 +174,19 @@ async def test_an_outage_of_all_workers_makes_no_lane_for_each_job(team, monkeyp
     assert 4 <= len(steps.tasks._submitter.dispatcher.backlog.lanes) <= 4 + 8
     steps.gates["long"].set()
     await until(lambda: all(each.status == "done" for each in jobs), within=2)
+
+
+@pytest.mark.parametrize("recovers", [False, True])
+@simulated
+async def test_a_broken_worker_does_not_use_up_the_retries_of_a_long_backlog(team, monkeypatch, recovers):
+    async def process(self):
+        if self.mesh.name == "a" and not (recovers and team.now > 20):
+            raise OSError("the disk is full")
+        await asyncio.sleep(4)
+        return self.mesh.name
+
+    steps = await with_workers(team, "abc")
+    monkeypatch.setattr(Step, "process", process)
+    jobs = await asyncio.gather(*(steps.submit(number, retries=2) for number in range(60)))
+    workers = [await each.result() for each in jobs]
+    assert (workers.count("a") >= 10) is recovers

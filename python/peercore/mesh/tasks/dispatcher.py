@@ -18,7 +18,6 @@ import asyncio
 import hashlib
 import math
 from collections.abc import Iterator
-from functools import cache
 from typing import Any, Protocol
 
 from peercore.base import clock, randomness
@@ -30,6 +29,7 @@ from peercore.mesh.tasks.base_task import kind_of
 from peercore.mesh.tasks.blame import Blame
 from peercore.mesh.tasks.job_state import JobState, Placement
 from peercore.mesh.tasks.remote_worker import PAUSE_S, RemoteWorker, Verdicts
+from peercore.mesh.tasks.retries import Retries
 from peercore.mesh.tasks.room import Room, amounts_in
 from peercore.mesh.tasks.search import Search
 from peercore.mesh.tasks.store import JobStore
@@ -53,10 +53,6 @@ from peercore.mesh.tasks.wire import (
 _ITEMS = ("held", "ready", "offer", "report", "ping")
 _UNSERVED_S = 30.0
 """How long jobs wait without a suitable worker before the log says so. A worker that restarts is back sooner."""
-_AVOID_S = 30.0
-"""How long a retry that is due waits for a worker on which the job has not failed."""
-_MAX_LANES = 64
-"""Beyond so many lanes, a retry avoids only its last worker. Each set of workers is a lane, and an offer reads all."""
 
 
 class Jobs(Protocol):
@@ -84,7 +80,7 @@ class Dispatcher:
         self.backlog = Backlog()
         self.workers: dict[str, RemoteWorker] = {}
         self._searches: dict[Lane, Search] = {}
-        self._avoiding: dict[JobState, None] = {}
+        self._retries = Retries(self.backlog, self.has_worker)
         self._unwatch: list[Any] = []
         self._warn_at: dict[tuple[str, str], float] = {}  # by route and cause, while such jobs find no worker
 
@@ -149,7 +145,7 @@ class Dispatcher:
         assert job.status == "waiting", "a job that runs or has ended is not queued"
         assert not job.missing_inputs, "a job is queued only when its inputs are done"
         if job.failed_on:
-            self._avoid_failed_workers(job)
+            self._retries.choose_avoided(job, self._wire.loop.time())
         lane, is_new = self.backlog.add(job)
         if is_new:
             self._begin_search(lane)
@@ -164,7 +160,9 @@ class Dispatcher:
     def check(self) -> None:
         """Look for lost frames, renew claims, and report the jobs that no worker can take."""
         now = self._wire.loop.time()
-        self._release_retries(now)
+        for job in self._retries.find_released(now):
+            self.backlog.discard(job)
+            self.enqueue(job)
         self._end_searches()
         for worker in self.workers.values():
             if worker.refusals:
@@ -184,28 +182,6 @@ class Dispatcher:
         """As `RemoteWorker.probe`, for all workers."""
         self.activate()
         return {lane for each in self.workers.values() for lane in each.probe(lanes)}
-
-    # -- retries
-
-    def _avoid_failed_workers(self, job: JobState) -> None:
-        now = self._wire.loop.time()
-        job.avoids_until = job.avoids_until or now + _AVOID_S
-        job.avoided = frozenset(job.failed_on)
-        if len(self.backlog.lanes) >= _MAX_LANES and lane_of(job) not in self.backlog.lanes:
-            job.avoided = frozenset(job.failed_on[-1:])
-        if now < job.avoids_until and self.has_worker(lane_of(job)):
-            self._avoiding[job] = None
-        else:
-            job.avoided = frozenset()
-
-    def _release_retries(self, now: float) -> None:
-        """Let a retry go to any worker once its time is up, or no other worker is left."""
-        has_worker = cache(self.has_worker)
-        self._avoiding = {job: None for job in self._avoiding if job.avoided and job in self.backlog}
-        for job in list(self._avoiding):
-            if now >= (job.avoids_until or 0) or not has_worker(lane_of(job)):
-                self.backlog.discard(job)
-                self.enqueue(job)
 
     # -- searches
 
@@ -399,7 +375,8 @@ class Dispatcher:
         for job in choice.jobs:
             assert job.status == "waiting", "a job that runs or has ended gets no further attempt"
             assert job.allowed is None or not job.allowed.isdisjoint(worker.names), "a job keeps to its `where`"
-            assert job.avoided.isdisjoint(worker.names), "a retry keeps away from the workers that it avoids"
+            if job.failed_on:
+                self._retries.on_placed(job, worker.names, now)
             self._submitter.place(job, worker.names[0], Placement(worker.peer_id, worker.run, job.attempt + 1))
         if choice.jobs and worker.peer_id == self._wire.node.peer_id:
             # A task that crashes this very process must leave a trace, or it would do so at every start.

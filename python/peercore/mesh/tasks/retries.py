@@ -1,0 +1,74 @@
+"""Keeps a retry from the workers on which its job has failed. It reads no clock and sends nothing.
+
+A retry waits `_AVOID_S` for another worker. But a broken worker fails a whole backlog at once, and the others need
+longer than that to work it off. So while they are taking such retries, only one overdue retry goes back, as a trial.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection
+from dataclasses import dataclass
+from functools import cache
+
+from peercore.mesh.tasks.backlog import Backlog, Lane, lane_of
+from peercore.mesh.tasks.job_state import JobState
+
+_AVOID_S = 30.0
+_MAX_LANES = 64
+"""Beyond so many lanes, a retry avoids only its last worker. Each set of workers is a lane, and an offer reads all."""
+
+
+@dataclass
+class _Trial:
+    job: JobState
+    expires_at: float
+    has_gone_back: bool = False  # its latest attempt is on a worker that its lane avoids
+
+
+class Retries:
+    """Keeps `JobState.avoided`. `has_worker` says whether a reachable worker admits the jobs of a lane."""
+
+    def __init__(self, backlog: Backlog, has_worker: Callable[[Lane], bool]) -> None:
+        self._backlog, self._has_worker = backlog, has_worker
+        self._waiting: dict[JobState, None] = {}
+        self._moved_at: dict[Lane, float] = {}
+        self._trials: dict[Lane, _Trial] = {}
+
+    def choose_avoided(self, job: JobState, now: float) -> None:
+        """Call this before a retry is queued."""
+        job.avoids_until = job.avoids_until or now + _AVOID_S
+        job.avoided = frozenset(job.failed_on)
+        if len(self._backlog.lanes) >= _MAX_LANES and lane_of(job) not in self._backlog.lanes:
+            job.avoided = frozenset(job.failed_on[-1:])
+        if now < job.avoids_until and self._has_worker(lane_of(job)):
+            self._waiting[job] = None
+        else:
+            job.avoided = frozenset()
+
+    def on_placed(self, job: JobState, names: Collection[str], now: float) -> None:
+        """Note that the worker with this name and id has got a retry."""
+        assert job.avoided.isdisjoint(names), "a retry keeps away from the workers that it avoids"
+        if job.avoided:
+            self._moved_at[lane_of(job)] = now
+        for lane, trial in self._trials.items():
+            if trial.job is job:
+                trial.has_gone_back = not lane.avoided.isdisjoint(names)
+
+    def find_released(self, now: float) -> list[JobState]:
+        """Return the queued retries that may now go to any worker. They are to be queued anew."""
+        self._waiting = {job: None for job in self._waiting if job.avoided and job in self._backlog}
+        self._moved_at = {lane: at for lane, at in self._moved_at.items() if now < at + _AVOID_S}
+        self._trials = {lane: trial for lane, trial in self._trials.items() if now < trial.expires_at}
+        has_worker = cache(self._has_worker)
+        lanes = ((job, lane_of(job)) for job in self._waiting)
+        return [job for job, lane in lanes if not has_worker(lane) or self._has_waited_enough(job, lane, now)]
+
+    def _has_waited_enough(self, job: JobState, lane: Lane, now: float) -> bool:
+        if now < (job.avoids_until or 0):
+            return False
+        if lane not in self._moved_at:
+            return True
+        if trial := self._trials.get(lane):
+            return trial.has_gone_back and trial.job.status == "done"
+        self._trials[lane] = _Trial(job, now + _AVOID_S)
+        return True
