@@ -18,7 +18,8 @@ logger = get_logger("peercore.mesh")
 SECTION, PRESENCE = "mesh", "presence"
 NOTES, BATCHES, WEB_RELAY, TRACES = "notes", "mail batches", "web relay", "traces"
 TASKS_2 = "tasks 2"
-UNDERSTOOD = NOTES, BATCHES, WEB_RELAY, TRACES, TASKS_2
+SPACE_TREES = "space trees"
+UNDERSTOOD = NOTES, BATCHES, WEB_RELAY, TRACES, TASKS_2, SPACE_TREES
 """What this release understands and 0.7.0 does not. A member sends such a thing only to one whose record lists it."""
 REMOVED = "this member was removed from the mesh"
 _PENALTY = 0.7

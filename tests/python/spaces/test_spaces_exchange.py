@@ -51,6 +51,9 @@ class Copy:
         self.items.add(item)
         self.exchange.publish(0, item)
 
+    def knows_trees(self, peer_id):
+        return True
+
     def count(self, counter):
         self.network.counts[counter] += 1
 

@@ -56,6 +56,7 @@ class Copy(Protocol):
     holders: set[str]
     is_open: bool
 
+    def knows_trees(self, peer_id: str) -> bool: ...
     def name_of(self, key: bytes) -> str | None: ...
     async def flush(self) -> None: ...
     async def connect(self) -> None: ...
@@ -134,7 +135,7 @@ class Exchange:
                         self.pull_soon(peer_id, part)
                 # A digest does not say who is ahead, so both sides pull.
                 if (ours != theirs or lacks_wish) and not is_reply:
-                    self._channel.tell(peer_id, self._tag, "digests", ours, True, *self.overlay.wishes_to_tell(peer_id))
+                    self._tell_digests(peer_id, ours, is_reply=True)
             case _ if not self._is_later(notice, ("news",), ("digests",)):
                 raise ValueError("expected news or digests")
 
@@ -183,7 +184,7 @@ class Exchange:
             await self._replica.connect()
         peer_ids = self.overlay.receivers(NEWS) if along_tree else self.partners
         receivers, told = self._remaining(peer_ids, told, along_tree and self.overlay.are_branches(peer_ids))
-        syncs = [self._sync_with(peer_id, ["sync", wave, told, along_tree]) for peer_id in receivers]
+        syncs = [self._sync_with(peer_id, wave, told, along_tree) for peer_id in receivers]
         reached: set[str] = set()
         for outcome in await asyncio.gather(*syncs, return_exceptions=True):
             if isinstance(outcome, BaseException):
@@ -191,7 +192,8 @@ class Exchange:
             reached.update(outcome)
         return reached
 
-    async def _sync_with(self, peer_id: str, request: list[object]) -> list[str]:
+    async def _sync_with(self, peer_id: str, wave: bytes, told: list[str], along_tree: bool) -> list[str]:
+        request = ["sync", wave, told, *([along_tree] if self._replica.knows_trees(peer_id) else [])]
         for _ in range(2):  # word of a peer's restart also fails the first requests to its new run
             try:
                 further = await self._channel.request(peer_id, self._tag, *request, may_last=True)
@@ -219,7 +221,11 @@ class Exchange:
     def _compare(self) -> None:
         peer_ids, self._to_compare, digests = self._to_compare & self.partners, set(), self._digests()
         for peer_id in peer_ids:
-            self._channel.tell(peer_id, self._tag, "digests", digests, False, *self.overlay.wishes_to_tell(peer_id))
+            self._tell_digests(peer_id, digests, is_reply=False)
+
+    def _tell_digests(self, peer_id: str, digests: list[bytes], is_reply: bool) -> None:
+        wishes = self.overlay.wishes_to_tell(peer_id) if self._replica.knows_trees(peer_id) else ()
+        self._channel.tell(peer_id, self._tag, "digests", digests, is_reply, *wishes)
 
     def _audit_soon(self) -> None:
         """Compare after a while, because news may have reached only some of the holders."""

@@ -13,7 +13,7 @@ from peercore.base.fork import reset_after_fork
 from peercore.base.task_group import TaskGroup
 from peercore.groups.errors import NotPermitted
 from peercore.identity import Identity
-from peercore.mesh.member_list import REMOVED
+from peercore.mesh.member_list import REMOVED, SPACE_TREES, MemberList
 from peercore.mesh.roster import Roster
 from peercore.mesh.spaces import events, state
 from peercore.mesh.spaces.authors import Authors
@@ -35,6 +35,7 @@ class Shared:
     """What all replicas of a member share during one run."""
 
     protocol: Protocol  # it owns their tasks and timers
+    members: MemberList
     roster: Roster
     identity: Identity
     store: Store
@@ -66,6 +67,7 @@ class Replica:
         self.authors, self.channel = shared.authors, shared.channel
         self.count, self.spawn, self.call_later = shared.count, shared.protocol.spawn, shared.protocol.call_later
         self._connect, self._roster, self._own_id = shared.connect, shared.roster, shared.identity.peer_id
+        self._members = shared.members
         self.holders: set[str] = set()
         self.is_open, self.refusal = True, self._find_refusal()
         self._thread, self.check_loop = threading.get_ident(), shared.protocol.node._check_loop
@@ -122,6 +124,10 @@ class Replica:
         self.is_open = False
         for part in self.parts:
             part.close()
+
+    def knows_trees(self, peer_id: str) -> bool:
+        """Return whether a peer takes the fields that the `Overlay` needs, which 0.7.0 would refuse."""
+        return self._members.understands(peer_id, SPACE_TREES)
 
     def name_of(self, key: bytes) -> str | None:
         """As `Frame.name_of`."""

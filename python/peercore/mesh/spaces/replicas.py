@@ -47,7 +47,7 @@ class Replicas(Protocol):
         self.channel = Channel(self, self._on_notice, self._on_request, self._on_invalid)
         self.partners = Partners(node, members, self.channel, self._by_tag)
         self._shared = Shared(
-            self, roster, self.identity, self.store, self.authors, self.channel, self.partners.connect, quota
+            self, members, roster, self.identity, self.store, self.authors, self.channel, self.partners.connect, quota
         )
 
     @property
