@@ -19,6 +19,10 @@ from peercore.base.serial_thread import SerialThread
 _IDLE_S = 60.0
 
 
+class NoThread(RuntimeError):
+    """The system has refused a new thread, so the function has not run."""
+
+
 class Lease:
     """The sole use of one thread. Its calls share a copy of the context in which it began."""
 
@@ -83,7 +87,10 @@ class ReusedThreads:
             thread, expiry = self._idle.popitem()  # the last one used, so that those of a burst expire
             expiry.cancel()
         else:
-            thread = SerialThread(self._name)
+            try:
+                thread = SerialThread(self._name)
+            except RuntimeError as error:
+                raise NoThread(*error.args) from None
         lease = Lease(thread, self.may_abandon)
         try:
             yield lease

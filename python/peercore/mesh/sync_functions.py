@@ -11,7 +11,9 @@ from weakref import WeakSet
 
 from peercore.agents.agent import FunctionAgent
 from peercore.agents.items import Writer
-from peercore.base.reused_threads import Lease, ReusedThreads
+from peercore.base.attempts import Attempts
+from peercore.base.reused_threads import Lease, NoThread, ReusedThreads
+from peercore.mesh.member_list import logger
 from peercore.node.arguments import check_handler
 from peercore.node.handlers import Handler
 
@@ -43,7 +45,7 @@ class PlainFunctions:
         check_handler(handler)
         if inspect.iscoroutinefunction(handler):
             return handler
-        return partial(_call, self._new_pool("peercore-handler"), handler)
+        return partial(_handle, self._new_pool("peercore-handler"), handler)
 
     def end_idle_threads(self) -> None:
         """Call this when the mesh's loop has ended."""
@@ -75,6 +77,16 @@ class _PlainAgent(FunctionAgent):
                     else:
                         await thread.call(_guarded, items.close)
         await self._send(items, writer)
+
+
+async def _handle(pool: ReusedThreads, handler: Handler, message: object) -> Any:
+    """Wait while the process is at its limit of threads, since an error would count the message as handled."""
+    async for attempt in Attempts(0.05, 2.0):
+        try:
+            return await _call(pool, handler, message)
+        except NoThread as error:
+            if not attempt.failures:
+                logger.warning("A message waits, because its handler gets no thread: %s", error)
 
 
 async def _call(pool: ReusedThreads, function: Callable[..., Any], *arguments: Any) -> Any:

@@ -424,6 +424,22 @@ def test_other_kinds_of_agents_work_as_on_a_mesh(server, agents):
     assert server.call("plan", "tools/list")["tools"]
 
 
+def test_mail_waits_while_no_thread_can_be_started(server, client, monkeypatch, caplog):
+    seen, start = [], threading.Thread.start
+
+    def start_unless_for_a_handler(thread):
+        if thread.name == "peercore-handler":
+            raise RuntimeError("can't start new thread")
+        start(thread)
+
+    server.on("note", lambda message: seen.append(message.payload))
+    with ThreadPoolExecutor(1) as sender, monkeypatch.context() as patch:
+        patch.setattr(threading.Thread, "start", start_unless_for_a_handler)
+        sender.submit(client.send, "server", "note", 1)
+        wait_until(lambda: "can't start new thread" in caplog.text)
+    wait_until(lambda: seen == [1])
+
+
 def test_plain_handlers_get_mail_in_order_and_one_at_a_time(server, client):
     seen = []
 
