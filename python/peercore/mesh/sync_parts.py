@@ -103,8 +103,9 @@ class SyncJob(Generic[Result]):
 class SyncTasks:
     """Submits and serves tasks as `Tasks` does. Use it as ``mesh.tasks`` of a `SyncMesh`."""
 
-    def __init__(self, run: Run, tasks: Callable[[], Tasks], serve: Callable[..., None]) -> None:
-        self._run, self._tasks, self._serve = run, tasks, serve
+    def __init__(self, run: Run, tasks: Callable[[], Tasks], serve: Callable[..., None] | None = None) -> None:
+        self._run, self._tasks = run, tasks
+        self._serve = serve or (lambda cls, **options: run(partial(tasks().serve, cls, **options)))
 
     def serve(
         self,
