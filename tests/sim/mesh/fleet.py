@@ -59,6 +59,9 @@ class Fleet(Simulation):
             await asyncio.sleep(_SETTLE_S)
         with self._measured("idle"):
             await asyncio.sleep(_SETTLE_S)
+        await self._publish(1)  # the first message takes every link, which builds the tree
+        with self._measured("ten topic messages of 100 B"):
+            await self._publish(10)
         with self._measured("all open a space"):
             await program.subjects["groups"].found_two()
             await program.subjects["tasks"].prepare()
@@ -77,9 +80,6 @@ class Fleet(Simulation):
         working.cancel()
         with self._measured("the hub returns, and all rest"):
             await self._rest()
-        await self._publish(1)  # the first message takes every link, which builds the tree
-        with self._measured("ten topic messages of 100 B"):
-            await self._publish(10)
 
     async def _publish(self, count: int) -> None:
         """Publish one message after the other, to which nobody subscribes."""
