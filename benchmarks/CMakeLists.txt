@@ -4,7 +4,7 @@ require_package(benchmark DEBIAN libbenchmark-dev)
 file(GLOB sources CONFIGURE_DEPENDS cpp/*_bench.cpp)
 foreach(source IN LISTS sources)
   cmake_path(GET source STEM name)
-  add_executable(${name} ${source})
+  add_executable(${name} ${source} cpp/without_assertions.cpp)
   target_link_libraries(
     ${name}
     PRIVATE
@@ -26,7 +26,7 @@ target_link_libraries(epoll_server PRIVATE OpenSSL::Crypto peercore_flags)
 set_target_properties(epoll_server PROPERTIES RUNTIME_OUTPUT_DIRECTORY "${CMAKE_BINARY_DIR}")
 
 # Ten thousand DHT nodes, on the unit tests' virtual network.
-add_executable(dht_simulation cpp/dht_simulation.cpp)
+add_executable(dht_simulation cpp/dht_simulation.cpp cpp/without_assertions.cpp)
 target_include_directories(dht_simulation PRIVATE "${PROJECT_SOURCE_DIR}/tests/cpp")
 target_link_libraries(dht_simulation PRIVATE peercore_dht peercore_flags)
 set_target_properties(dht_simulation PROPERTIES RUNTIME_OUTPUT_DIRECTORY "${CMAKE_BINARY_DIR}")

@@ -18,6 +18,9 @@ from typing import TYPE_CHECKING, Any
 import pytest
 from hypothesis import HealthCheck, settings
 
+# The extension reads this when it is imported, here and in the programs that tests start.
+os.environ["PEERCORE_ASSERTIONS"] = "1"
+
 collect_ignore = ["data"]  # the example stack there has tests of its own, which python/test_example_stack.py runs
 
 # By default Hypothesis fails an example that takes 200 ms, as any example can on a busy machine or under an emulator.

@@ -66,6 +66,8 @@ if(PEERCORE_FUZZ AND NOT (CMAKE_CXX_COMPILER_ID MATCHES "Clang" AND PEERCORE_SAN
 endif()
 if(PEERCORE_SANITIZE STREQUAL "address")
   set(sanitizers -fsanitize=address,undefined -fno-sanitize-recover=all -fno-omit-frame-pointer)
+  # ASAN sees neither an empty optional nor an index beyond a view, as long as the memory there is valid.
+  target_compile_definitions(peercore_flags INTERFACE _GLIBCXX_ASSERTIONS)
   if(CMAKE_CXX_COMPILER_ID MATCHES "Clang")
     # The fuzzers' counters in every instrumented build: all of them then share what the compiler cache has.
     list(APPEND sanitizers -fsanitize=fuzzer-no-link)

@@ -10,6 +10,7 @@ from typing import Any, final
 from typing_extensions import Buffer, disjoint_base
 
 __version__: str
+ASSERTIONS_ENABLED: bool
 
 def error_table() -> dict[str, type[Exception]]: ...
 def build_info() -> dict[str, Any]: ...

@@ -1,8 +1,11 @@
+#include <cstdlib>
 #include <string>
+#include <string_view>
 
 #include "base/bindings.hpp"
 #include "base/coroutine.hpp"
 #include "base/native_method.hpp"
+#include "peercore/base/assert.hpp"
 #include "peercore/storage/sqlite.hpp"
 
 namespace peercore::bindings {
@@ -51,6 +54,9 @@ pybind11::dict native_paths() {
     throw pybind11::import_error("peercore needs the GIL: start Python without PYTHON_GIL=0 and without -X gil=0");
   }
 #endif
+  const char* const assertions = std::getenv("PEERCORE_ASSERTIONS");
+  assertions_enabled = assertions != nullptr && std::string_view(assertions) == "1";
+  module.attr("ASSERTIONS_ENABLED") = assertions_enabled;
   if (init_coroutine_type() < 0 || init_native_method_type() < 0) {
     throw pybind11::error_already_set();
   }
