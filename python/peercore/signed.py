@@ -1,4 +1,4 @@
-"""The envelope of signed records (docs/formats/signed.md). Malformed or forged input is a ValueError."""
+"""The envelope of signed records (docs/internals/formats/signed.md). Malformed or forged input is a ValueError."""
 
 from __future__ import annotations
 

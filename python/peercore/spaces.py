@@ -1,4 +1,4 @@
-"""The classes behind `Mesh.space`, for annotations (docs/how-to/spaces.md)."""
+"""The classes behind `Mesh.space`, for annotations (docs/mesh/spaces.md)."""
 
 from peercore.mesh.spaces.events import Event, EventReader
 from peercore.mesh.spaces.space import Space

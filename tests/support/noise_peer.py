@@ -28,7 +28,7 @@ def framed(message: bytes) -> bytes:
 
 
 class NoisePeer:
-    """One side of a link, written from docs/formats/wire_format.md."""
+    """One side of a link, written from docs/internals/formats/wire_format.md."""
 
     def __init__(
         self,

@@ -13,7 +13,7 @@ namespace {
 
 constexpr char kEncoding = 1;  // first byte of every encoding: a later one differs in it
 
-// Writes an entry in the one form that all replicas hash (docs/formats/registry_gossip.md).
+// Writes an entry in the one form that all replicas hash (docs/internals/formats/registry_gossip.md).
 class Encoder {
  public:
   explicit Encoder(const EntryView& entry) {

@@ -1,4 +1,4 @@
-"""The items of an agent that yields, on their way to the caller (docs/formats/agents.md).
+"""The items of an agent that yields, on their way to the caller (docs/internals/formats/agents.md).
 
 A stream is a call that lasts until its last item has arrived. So it is admitted, counted, cancelled and lost as any
 call is, and only its response says that it is complete. The items travel beside it, in numbered frames.

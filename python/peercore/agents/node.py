@@ -43,7 +43,7 @@ _JOIN_WAIT_S = 3.0
 class P2PNode:
     """Offers agents to other nodes, and calls theirs, without the names and tickets of a `Mesh`.
 
-    Use it with ``async with``, or call `start` and `stop`. docs/how-to/p2p_node.md shows how to use it.
+    Use it with ``async with``, or call `start` and `stop`. docs/advanced/p2p_node.md shows how to use it.
 
     Parameters
     ----------

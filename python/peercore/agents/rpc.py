@@ -1,4 +1,4 @@
-"""JSON-RPC 2.0 as agents speak it, and the names and numbers of its messages on a link (docs/formats/agents.md)."""
+"""JSON-RPC 2.0 as agents speak it, and its messages' names and numbers (docs/internals/formats/agents.md)."""
 
 from __future__ import annotations
 

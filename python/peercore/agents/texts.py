@@ -1,7 +1,7 @@
 """Long texts travel beside a call's JSON, since escaping and parsing them is most of what such a call costs.
 
-A body in this form is the CBOR of ``[JSON, [[path, text], ...]]`` (docs/formats/agents.md). It stands for exactly the
-value that plain JSON would give. Whatever would make that hard to promise stays in the JSON.
+A body in this form is the CBOR of ``[JSON, [[path, text], ...]]`` (docs/internals/formats/agents.md). It stands for
+exactly the value that plain JSON would give. Whatever would make that hard to promise stays in the JSON.
 """
 
 from __future__ import annotations

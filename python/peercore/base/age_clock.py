@@ -1,4 +1,4 @@
-"""The clock by which stored things age. A step of the wall clock does not move it (docs/formats/mesh.md)."""
+"""The clock by which stored things age. A step of the wall clock does not move it (docs/internals/formats/mesh.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Whether a write-ahead log belongs to the database beside it (docs/formats/mesh.md).
+"""Whether a write-ahead log belongs to the database beside it (docs/internals/formats/mesh.md).
 
 SQLite applies any log that it finds, and a backup that is copied over a crash leaves the crash's log in place. So each
 opening gives the database file a random number, and a *mark* beside the log names that number. The mark lives as long

@@ -1,6 +1,6 @@
 """A Kademlia distributed hash table (DHT) that speaks the wire protocol of the ``kademlia`` package.
 
-docs/how-to/discovery.md shows how to use it.
+docs/advanced/discovery.md shows how to use it.
 """
 
 from peercore.dht.dht import Dht, Value

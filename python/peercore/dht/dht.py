@@ -195,8 +195,8 @@ class Dht:
     async def get_signed(self, digest: bytes) -> bytes | None:
         """Return the newest valid entries that the network has under a key, or None if it has none.
 
-        `Discovery` reads its records and provider pages with this method. docs/formats/dht.md describes both formats,
-        and how `digest` is derived.
+        `Discovery` reads its records and provider pages with this method. docs/internals/formats/dht.md describes both
+        formats, and how `digest` is derived.
         """
         value: bytes | None = (await self._call(_core.Dht.collect, digest, None))[1]
         return value

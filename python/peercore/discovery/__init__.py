@@ -1,6 +1,6 @@
 """Finds nodes by peer id or by capability, without a central registry.
 
-docs/how-to/discovery.md shows how to use it.
+docs/advanced/discovery.md shows how to use it.
 """
 
 from peercore.discovery.discovery import Discovery

@@ -1,4 +1,4 @@
-"""What nodes publish about themselves, and how it is found: docs/formats/dht.md."""
+"""What nodes publish about themselves, and how it is found: docs/internals/formats/dht.md."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """Groups of nodes with roles and end-to-end encryption: `Groups` is the protocol, and `Group` is one group.
 
-docs/how-to/groups.md shows how to use them.
+docs/advanced/groups.md shows how to use them.
 """
 
 # `changes`, `checkpoint` and `history` (the member list), `sending`, `receiving`, `copies` and `replica` (one member's

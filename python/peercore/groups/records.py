@@ -15,7 +15,7 @@ def _format(kind: str, *shapes: Any, added: tuple[Any, ...] = (), is_strict: boo
     return Format(f"group {kind}", VERSION, (*shapes, *added), previous_fields=len(shapes), is_strict=is_strict)
 
 
-# docs/formats/groups.md names the fields.
+# docs/internals/formats/groups.md names the fields.
 # Members of all releases must agree on which changes are valid, so none may accept a field that another refuses.
 CHANGE = _format(
     "change", [bytes], str, (str, type(None)), [bytes], added=(bytes, bytes, int, bytes, bytes), is_strict=True

@@ -1,1 +1,1 @@
-"""What v1.2's three DHT modules share: one table, lookup and store, on the wire of docs/formats/http_dht.md."""
+"""What v1.2's three DHT modules share: one table, lookup, store and wire (docs/internals/formats/http_dht.md)."""

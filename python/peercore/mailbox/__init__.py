@@ -1,6 +1,6 @@
 """A mailbox keeps encrypted messages on disk for nodes that are absent or cannot be dialled.
 
-`Mailbox` is the server, and `MailboxClient` sends and receives through it. docs/how-to/mailbox.md shows how to use
+`Mailbox` is the server, and `MailboxClient` sends and receives through it. docs/advanced/mailbox.md shows how to use
 them.
 """
 

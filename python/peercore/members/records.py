@@ -1,4 +1,4 @@
-"""The signed record of a member (docs/formats/members.md), and what protocols see of it."""
+"""The signed record of a member (docs/internals/formats/members.md), and what protocols see of it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Hubs: the members that relay for the others, and each member's choice of two (docs/how-to/nat.md, "Hubs")."""
+"""Hubs: the members that relay for the others, and each member's choice of two (docs/advanced/nat.md, "Hubs")."""
 
 from __future__ import annotations
 

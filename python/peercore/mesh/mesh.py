@@ -84,8 +84,8 @@ _EVERYWHERE = _Everywhere("tcp://0.0.0.0:0")
 class Mesh(Participant):
     """One member of a mesh, which is a team of processes that know each other by name.
 
-    Use it with ``async with``, or call `start` and `stop`. Only members get a link to it. docs/how-to/mesh.md shows how
-    to use it.
+    Use it with ``async with``, or call `start` and `stop`. Only members get a link to it. docs/advanced/members.md
+    shows how to use it.
 
     Parameters
     ----------
@@ -373,7 +373,7 @@ class Mesh(Participant):
         """Send a message to a member. If the member is absent, the message waits for it.
 
         The call returns when the receiver's handler has run. Failing that, it returns when the message is on a hub's
-        disk, or else on this member's disk. docs/how-to/mesh_messages.md has the details.
+        disk, or else on this member's disk. docs/mesh/messages.md has the details.
 
         Parameters
         ----------

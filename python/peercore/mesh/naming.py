@@ -1,4 +1,4 @@
-"""Who gets a name that several claim (docs/formats/mesh.md, "Names"). It does not depend on the order of arrival."""
+"""Who gets a name that several claim, whatever the order of arrival (docs/internals/formats/mesh.md, "Names")."""
 
 from __future__ import annotations
 

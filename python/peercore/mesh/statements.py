@@ -1,4 +1,4 @@
-"""The signed statements that decide who is a member (docs/formats/mesh.md).
+"""The signed statements that decide who is a member (docs/internals/formats/mesh.md).
 
 Reading one checks all that needs no other statement, and raises ValueError. The roster checks the rest. With
 `was_checked`, or a `checked_id`, the same bytes have been read before, and their signatures are not verified again.

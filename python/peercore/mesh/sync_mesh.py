@@ -52,7 +52,7 @@ class SyncMesh:
 
     Use it with ``with``, or call `start` and `stop`. Any thread may use it, except the mesh's own, on which hooks
     and async code run. Its methods wait for those of `Mesh` with the same name, and raise the same errors. Ctrl-C
-    ends such a wait and cancels its work. docs/how-to/synchronous_code.md shows how to use it.
+    ends such a wait and cancels its work. docs/advanced/sync_mesh.md shows how to use it.
 
     Attributes
     ----------

@@ -8,7 +8,7 @@ A component is an object such as a node, a queue or a rate limiter. You give eac
     monitor.health()                                                    # {"status": "healthy", "reasons": [], ...}
     app = monitor.asgi_app(app)                                         # GET /metrics and GET /health
 
-docs/how-to/monitoring.md shows how to serve the metrics and alert on them.
+docs/advanced/monitoring.md shows how to serve the metrics and alert on them.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Knocks: one request and one response on a connection of their own (docs/formats/wire_format.md, "Knocks")."""
+"""Knocks: one request and one response on a connection of their own (docs/internals/formats/wire_format.md)."""
 
 from __future__ import annotations
 

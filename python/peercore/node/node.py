@@ -68,7 +68,7 @@ class Node(_core.NodeCalls):
     """Exchanges messages and requests with other nodes, over encrypted and authenticated links.
 
     Use it with ``async with``, or call `start` and `stop`. A started node belongs to its event loop, and lives until it
-    is stopped or that loop is closed. docs/how-to/nodes.md shows how to use it.
+    is stopped or that loop is closed. docs/advanced/nodes.md shows how to use it.
 
     A payload is any value that `peercore.cbor` encodes. For a peer with an HTTP address, it must be JSON. An
     acknowledged message has arrived exactly once, unless the peer's process died. In that case the peer's next process
@@ -80,7 +80,7 @@ class Node(_core.NodeCalls):
         The node's key pair. Peers know this node by ``identity.peer_id``.
     listen
         The address or addresses to listen on, such as ``tcp://host:port`` or ``unix:///path``. Port 0 means any free
-        port. docs/how-to/transports.md has the other schemes. With None, nobody can dial this node.
+        port. docs/advanced/transports.md has the other schemes. With None, nobody can dial this node.
     allow
         The peer ids that get a link, whichever side dials, or a quick, plain function of the peer id. An empty list
         admits nobody.

@@ -43,7 +43,7 @@ class Protocol:
     """The base class for a protocol on a node. A protocol owns message types, timers and tasks.
 
     A protocol runs while it is attached to a running node, and runs again when that node restarts. To attach and detach
-    it, use ``async with``, or call `start` and `stop`. docs/how-to/nodes.md shows how to write a protocol.
+    it, use ``async with``, or call `start` and `stop`. docs/advanced/nodes.md shows how to write a protocol.
 
     A protocol sends with the methods of ``self.node``, such as `Node.send`, `Node.request` and `Node.post`. Its timers
     and tasks end when it stops. `call_later`, `every` and `spawn` raise `NodeClosed` while it is not running.

@@ -73,7 +73,7 @@ class _OnionProtocol(Protocol):
 class OnionRouter:
     """Sends and receives messages over relays, each of which learns only the nodes before and after it.
 
-    Use it as ``node.onion``, on the node's event loop. docs/how-to/onion_routing.md shows how.
+    Use it as ``node.onion``, on the node's event loop. docs/advanced/onion_routing.md shows how.
 
     A sender needs the `card` of the destination, and the cards of enough relays. Pass each card to `learn`, or call
     `join` to exchange the cards through a registry.

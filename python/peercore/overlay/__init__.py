@@ -6,7 +6,7 @@ Both give the same module object, ``peercore.services.<name>``.
 Two services have no module of their own in v1.2, but are a part of ``peer_service``. On request, the overlay replaces
 their names inside that module. ``replay_protection`` likewise replaces one method inside ``crypto``.
 
-The overlay loads no native code until a service is imported. docs/decisions/0003-overlay.md explains the design.
+The overlay loads no native code until a service is imported. docs/internals/decisions/0003-overlay.md says why.
 """
 
 from __future__ import annotations

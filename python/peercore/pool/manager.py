@@ -69,7 +69,7 @@ class PooledConnectionManager(_core.HttpPool):
     """Sends HTTP/1.1 requests to registered peers, and keeps the connections open for reuse.
 
     The pool retries failed requests, and has a `CircuitBreaker` for each peer. It works without `start`. Several event
-    loops may use it, and each connection belongs to the loop that opened it. docs/how-to/connection_pool.md shows how
+    loops may use it, and each connection belongs to the loop that opened it. docs/services/connection_pool.md shows how
     to use it.
 
     Parameters

@@ -1,4 +1,4 @@
-"""Token buckets on a Redis server or cluster (docs/formats/limiter_stores.md): the script, batches and outages."""
+"""Token buckets in Redis (docs/internals/formats/limiter_stores.md): the script, batches and outages."""
 
 from __future__ import annotations
 

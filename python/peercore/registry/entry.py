@@ -52,7 +52,7 @@ class RegistryEntry(_core.RegistryEntry):
     public_key
         The key of the entry's signer in base64, or None. v1.2 sets it on signed entries.
     signature_v2
-        The entry's second signature in base64, or None. See docs/formats/registry_gossip.md.
+        The entry's second signature in base64, or None. See docs/internals/formats/registry_gossip.md.
     """
 
     entity_id: str

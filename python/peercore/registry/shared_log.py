@@ -1,7 +1,7 @@
 """The file in shared memory that holds the change log of one folder's workers: opening it, and removing it.
 
 Every process that uses the file holds a shared `flock` on it, through its mapping. Whoever gets an exclusive one is
-therefore alone with it. `docs/formats/registry_file.md` has the format.
+therefore alone with it. `docs/internals/formats/registry_file.md` has the format.
 """
 
 from __future__ import annotations

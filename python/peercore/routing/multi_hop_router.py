@@ -58,7 +58,7 @@ _ACCEPTED = ("accepted", "accepted_ex")
 class MultiHopRouter(_core.HopRouter):
     """Sends messages to peers that only other peers can reach, and forwards the messages of other nodes.
 
-    docs/how-to/routers.md shows how to use it.
+    docs/services/routers.md shows how to use it.
 
     Parameters
     ----------

@@ -1,6 +1,6 @@
 """Publish and subscribe without a broker, with the topic names, filters and retained messages of MQTT 3.1.1.
 
-docs/how-to/topics.md shows how to use it.
+docs/advanced/topics.md shows how to use it.
 """
 
 # `overlay`, with its `neighbours` and `broadcast`, decides and knows no socket or clock. `topics` runs it on a node.

@@ -1,6 +1,6 @@
 """The interface for adding an address scheme. A transport gives a node the byte streams that carry its links.
 
-docs/how-to/transports.md shows how to add a scheme.
+docs/advanced/transports.md shows how to add a scheme.
 """
 
 from peercore.transports.host import Host, Transport

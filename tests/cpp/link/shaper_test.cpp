@@ -53,7 +53,7 @@ TEST(ShaperTest, AnUncompressedMessageLeavesNoTraceInTheContext) {
   EXPECT_EQ(cost_of_guess("token=8f3k2j9dk4l1m0zq"), cost_of_guess("token=qz0m1l4kd9j2k3f8"));
 }
 
-// By hand from docs/formats/wire_format.md. The zstd frames have a raw block each.
+// By hand from docs/internals/formats/wire_format.md. The zstd frames have a raw block each.
 TEST(ShaperTest, TheNewFramesAreReadAsDocumentedAndOnlyWithTheFeature) {
   using namespace std::string_literals;
   const std::string message = "\x05\x00\x01thi"s;

@@ -1,5 +1,5 @@
-// The example of docs/formats/wire_format.md, which another implementation made: each node in turn is ours, and says
-// what the file says when it hears the other's part.
+// The example of docs/internals/formats/wire_format.md, which another implementation made: each node in turn is ours,
+// and says what the file says when it hears the other's part.
 
 #include <gtest/gtest.h>
 

@@ -1,4 +1,5 @@
-// The vectors of docs/formats/onion.md, which another implementation made: ours makes the same packets, and reads them.
+// The vectors of docs/internals/formats/onion.md, which another implementation made: ours makes the same packets, and
+// reads them.
 
 #include <gtest/gtest.h>
 

@@ -23,7 +23,7 @@ using Fingerprints = std::vector<std::uint64_t>;
 
 constexpr std::uint64_t kOne = 0x0123456789ABCDEF;
 constexpr std::uint64_t kLargest = std::numeric_limits<std::uint64_t>::max();
-// Their cells on level 0, from the table in docs/formats/registry_gossip.md.
+// Their cells on level 0, from the table in docs/internals/formats/registry_gossip.md.
 constexpr std::size_t kCellsOfOne[] = {13, 31, 39, 58};
 constexpr std::uint32_t kCheckOfOne = 0x87CBFBFE;
 

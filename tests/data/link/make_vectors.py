@@ -1,4 +1,4 @@
-"""Make session.vectors from docs/formats/wire_format.md alone: a second implementation of the records."""
+"""Make session.vectors from docs/internals/formats/wire_format.md alone: a second implementation of the records."""
 
 import subprocess
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""Make packets.vectors from docs/formats/onion.md alone: a second, slow implementation of onion packets."""
+"""Make packets.vectors from docs/internals/formats/onion.md alone: a second, slow implementation of onion packets."""
 
 import hashlib
 import hmac

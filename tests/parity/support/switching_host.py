@@ -1,4 +1,4 @@
-"""One host of a stack that uses all five services, at any stage of docs/tutorials/switch_a_stack.md."""
+"""One host of a stack that uses all five services, at any stage of docs/services/switch_a_stack.md."""
 
 from __future__ import annotations
 

@@ -20,7 +20,7 @@ from peercore.services.multi_hop_router import MultiHopRouter
 
 pytestmark = pytest.mark.integration
 
-DOCUMENT = (Path(__file__).parents[3] / "docs/how-to/monitoring.md").read_text()
+DOCUMENT = (Path(__file__).parents[3] / "docs/advanced/monitoring.md").read_text()
 LEVELS = {"debug", "info", "warning", "error", "exception", "log"}
 
 

@@ -41,7 +41,7 @@ class Member:
 
 
 def sign(author, kind, *content, version=2):
-    """Return a record as docs/formats/groups.md describes it, with any content."""
+    """Return a record as docs/internals/formats/groups.md describes it, with any content."""
     body = cbor.encode([version, author.public_key, list(content)])
     return body + author.sign(b"peercore group %b\0%b" % (kind.encode(), body))
 

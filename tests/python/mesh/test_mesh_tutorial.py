@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 from waiting import SAFETY_S
 
-PAGE = (Path(__file__).parents[3] / "docs/tutorials/start_a_mesh.md").read_text(encoding="utf-8")
+PAGE = (Path(__file__).parents[3] / "docs/mesh/tutorial.md").read_text(encoding="utf-8")
 FILES = re.findall(r'```python title="(.*?)"\n(.*?)```', PAGE, re.S)
 STEPS = re.findall(r"```sh\n(.*?)```.*?```text\n(.*?)```", PAGE[PAGE.index("## 2. ") :], re.S)
 KEEPS_RUNNING = re.compile(r"^peercore mesh (up|worker) ", re.M)

@@ -21,7 +21,7 @@ from peercore.services.distributed_registry import DistributedRegistry
 from peercore.services.message_router import MessageRouter
 from peercore.services.multi_hop_router import MultiHopRouter
 
-OPERATIONS = (Path(__file__).parents[3] / "docs/how-to/operations.md").read_text()
+OPERATIONS = (Path(__file__).parents[3] / "docs/services/production.md").read_text()
 
 
 async def line(stack: AsyncExitStack, count: int) -> list[Node]:

@@ -172,7 +172,7 @@ def test_uvicorn_workers_serve_through_the_native_limiter(stack):
     assert len(set(re.findall(r"Started server process \[(\d+)\]", output))) == 2
 
 
-MONITORING = Path(__file__).parents[3] / "docs/how-to/monitoring.md"
+MONITORING = Path(__file__).parents[3] / "docs/advanced/monitoring.md"
 SLOW_SERVER = """\
 import asyncio, pathlib
 from services.api_server import app

@@ -29,7 +29,7 @@ def choose():
         ("tests/data/release_0_7_0/surface.lines", ["release/test_release"], "tasks/"),
         ("cpp/src/bandwidth/pacer.cpp", ["bandwidth/test_slow_line"], "test_cbor"),
         ("python/peercore/__main__.py", ["cli/test_cli_usage"], "tasks/"),
-        ("docs/how-to/registry.md", ["project/test_readme"], "registry/"),
+        ("docs/services/registry.md", ["project/test_readme"], "registry/"),
         ("pyproject.toml", ["tasks/", "registry/", "parity/"], "data/stack"),
     ],
 )

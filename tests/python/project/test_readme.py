@@ -75,7 +75,7 @@ def test_mypy_accepts_the_python_examples(tmp_path: Path) -> None:
 
 
 def test_the_recipes_for_frameworks_are_excerpts_of_the_tested_applications() -> None:
-    page = (ROOT / "docs/how-to/frameworks.md").read_text()
+    page = (ROOT / "docs/mesh/frameworks.md").read_text()
     recipes = re.findall(r'```python title="(.*?)"\n(.*?)```', page, re.S)
     assert len(recipes) == page.count("```") // 2 > 0
     for name, text in recipes:

@@ -1,4 +1,4 @@
-"""The commands of docs/tutorials/switch_a_stack.md run in their order, and print what the page shows."""
+"""The commands of docs/services/switch_a_stack.md run in their order, and print what the page shows."""
 
 import os
 import re
@@ -12,7 +12,7 @@ import pytest
 from benchmarks.servers import free_port
 
 ROOT = Path(__file__).parents[3]
-PAGE = (ROOT / "docs/tutorials/switch_a_stack.md").read_text()
+PAGE = (ROOT / "docs/services/switch_a_stack.md").read_text()
 # Installing needs the network, and the tests of `run` cover several workers on one store.
 LEFT_OUT = re.compile(r"^(make|pip|cd) |--workers|curl|/dev/shm")
 

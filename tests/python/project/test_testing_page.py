@@ -10,7 +10,7 @@ from waiting import SAFETY_S
 
 pytestmark = pytest.mark.integration
 
-PAGE = Path(__file__).parents[3] / "docs/how-to/testing.md"
+PAGE = Path(__file__).parents[3] / "docs/mesh/testing.md"
 
 
 def test_the_files_of_the_page_pass_under_its_command(tmp_path):

@@ -1,4 +1,4 @@
-"""docs/formats/queue_schema.md says what is in the file: its SQL against files that the queue made, its queries run."""
+"""docs/internals/formats/queue_schema.md has the SQL of the files that the queue makes, and its queries run."""
 
 import re
 import sqlite3
@@ -9,7 +9,7 @@ import pytest
 
 from peercore.services.persistent_offline_queue import PersistentOfflineQueue
 
-DOCUMENT = (Path(__file__).parents[3] / "docs/formats/queue_schema.md").read_text(encoding="utf-8")
+DOCUMENT = (Path(__file__).parents[3] / "docs/internals/formats/queue_schema.md").read_text(encoding="utf-8")
 SQL = re.findall(r"^```sql\n(.*?)^```$", DOCUMENT, re.DOTALL | re.MULTILINE)
 CREATED = "".join(block for block in SQL if "CREATE" in block)
 QUERIES = "".join(block for block in SQL if "CREATE" not in block)

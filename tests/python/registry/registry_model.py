@@ -58,7 +58,7 @@ def _time(value):
 
 
 def content_digest(item):
-    """SHA-256 of what docs/formats/registry_gossip.md calls content."""
+    """SHA-256 of what docs/internals/formats/registry_gossip.md calls content."""
     clock = sorted((node.encode(), count) for node, count in item.clock.items() if count)
     return hashlib.sha256(
         b"\x01"

@@ -34,7 +34,7 @@ struct Joined {
 [[nodiscard]] Winner v1_2_winner(const EntryView& mine, const EntryView& theirs);
 
 /// SHA-256 over everything but `last_heartbeat`, `version`, signatures and `public_key`. The bytes are in
-/// docs/formats/registry_gossip.md.
+/// docs/internals/formats/registry_gossip.md.
 [[nodiscard]] std::array<std::uint8_t, 32> content_digest(const EntryView& entry);
 
 /// First 8 bytes of SHA-256 over all of the entry, never 0: what replicas compare to find where they differ.

@@ -22,7 +22,7 @@ struct LinkPeer {
   NoiseCipher receive;
 };
 
-/// One side of the link handshake (docs/formats/wire_format.md), without I/O. Timeouts are the caller's.
+/// One side of the link handshake (docs/internals/formats/wire_format.md), without I/O. Timeouts are the caller's.
 ///
 /// Not thread-safe. Uses about 3 KB and buffers at most one message. Costs 250 us, plus 150 for an unknown identity.
 class LinkHandshake {

@@ -33,7 +33,7 @@ class LinkIdentity {
   [[nodiscard]] const PublicKey& public_key() const noexcept { return public_key_; }
   [[nodiscard]] std::uint32_t features() const noexcept { return features_; }
   [[nodiscard]] const DhKeyPair& static_key() const noexcept { return static_key_; }
-  /// The identity payload (docs/formats/wire_format.md).
+  /// The identity payload (docs/internals/formats/wire_format.md).
   [[nodiscard]] std::string_view payload() const noexcept { return payload_; }
   /// With a key, a handshake succeeds only with a peer that has the same. Set it before the first handshake.
   [[nodiscard]] const std::optional<Secret>& network_key() const noexcept { return network_key_; }

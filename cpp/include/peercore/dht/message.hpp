@@ -1,6 +1,6 @@
 #pragma once
 
-// The datagrams of the `kademlia` package: docs/formats/dht.md.
+// The datagrams of the `kademlia` package: docs/internals/formats/dht.md.
 
 #include <cstddef>
 #include <cstdint>

@@ -1,6 +1,6 @@
 #pragma once
 
-// Signed values: docs/formats/dht.md. Each determines its own key, so none can occupy the key of another.
+// Signed values: docs/internals/formats/dht.md. Each determines its own key, so none can occupy the key of another.
 //
 // A peer record has one entry, whose body the DHT does not read. A provider page has an entry for each peer that claims
 // a capability; a capability has kPages of them, and a peer's public key selects one.

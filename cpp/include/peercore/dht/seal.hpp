@@ -10,7 +10,7 @@
 
 namespace peercore::dht {
 
-/// Encrypts the datagrams of a private DHT with XChaCha20-Poly1305: docs/formats/dht.md. Not thread-safe.
+/// Encrypts the datagrams of a private DHT with XChaCha20-Poly1305: docs/internals/formats/dht.md. Not thread-safe.
 class Seal {
  public:
   static constexpr std::size_t kOverheadBytes = 42;

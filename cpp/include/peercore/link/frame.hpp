@@ -10,7 +10,7 @@
 
 namespace peercore::link {
 
-/// The first byte of a frame (docs/formats/wire_format.md).
+/// The first byte of a frame (docs/internals/formats/wire_format.md).
 enum class FrameKind : std::uint8_t {
   hello = 0x01,       ///< size, hello
   ping = 0x02,        ///< number

@@ -10,7 +10,7 @@
 
 namespace peercore::members {
 
-/// docs/formats/members.md says what each means.
+/// docs/internals/formats/members.md says what each means.
 enum class Kind : std::uint8_t { hello = 1, welcome, bye, spare, ping, ack, ask, vouch, news, want, digests };
 
 /// A frame is a sequence of items. Each kind uses only some of the fields.

@@ -28,7 +28,7 @@ struct Effects {
 };
 
 /// One run of one member: SWIM (Das et al., 2002) with Lifeguard (Dadgar et al., 2018).
-/// See docs/concepts/membership.md.
+/// See docs/advanced/membership.md.
 ///
 /// It is a decider, and not thread-safe. Call `advance` before a batch of events, and `poll` after it.
 ///

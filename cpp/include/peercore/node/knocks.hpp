@@ -18,7 +18,8 @@
 namespace peercore::node {
 
 /// A node's knocks, in both directions. A knock is a connection of its own with a handshake, one request and one
-/// response (docs/formats/wire_format.md). It is no link, so it also works between nodes that do not allow each other.
+/// response (docs/internals/formats/wire_format.md). It is no link, so it also works between nodes that do not allow
+/// each other.
 ///
 /// Incoming knocks have the limits and the timeout of handshakes. Not thread-safe. What it is given by reference
 /// outlives it. Destroying it closes all knocks without callbacks.

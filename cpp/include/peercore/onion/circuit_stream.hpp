@@ -11,8 +11,8 @@
 
 namespace peercore::onion {
 
-/// A circuit as its ends see it: a sequence of frames, each a number and a body (docs/formats/onion.md), cut into
-/// cells at one end and put together at the other. Not thread-safe, move-only.
+/// A circuit as its ends see it: a sequence of frames, each a number and a body (docs/internals/formats/onion.md), cut
+/// into cells at one end and put together at the other. Not thread-safe, move-only.
 class CircuitStream {
  public:
   struct Frame {

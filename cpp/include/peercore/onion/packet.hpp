@@ -8,7 +8,7 @@
 
 #include "peercore/crypto/x25519.hpp"
 
-/// Messages over several relays, of which none knows both sender and receiver (docs/formats/onion.md).
+/// Messages over several relays, of which none knows both sender and receiver (docs/internals/formats/onion.md).
 namespace peercore::onion {
 
 /// A peer id as bytes: SHA-256 of the node's public key.

@@ -10,8 +10,9 @@
 
 namespace peercore::ratelimit {
 
-/// Token buckets in a fixed block of memory that several processes map (docs/formats/limiter_stores.md). Decides and
-/// evicts as BucketTable does. A key is known by its 64-bit digest alone, so that any key takes the same room.
+/// Token buckets in a fixed block of memory that several processes map (docs/internals/formats/limiter_stores.md).
+/// Decides and evicts as BucketTable does. A key is known by its 64-bit digest alone, so that any key takes the same
+/// room.
 ///
 /// Not thread-safe: the caller holds one lock around every call. A process may die at any instruction. An entry changes
 /// only through a redo record, and everything else follows from the entries, so `repair` loses no bucket.

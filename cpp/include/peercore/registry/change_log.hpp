@@ -17,7 +17,7 @@ namespace peercore::registry {
 ///
 /// Not thread-safe, but any number of handles may use one file, and their processes may be killed at any moment. The
 /// log stays small: when it has grown, the records that were saved are dropped, and so are superseded heartbeats.
-/// docs/formats/registry_file.md has the layout.
+/// docs/internals/formats/registry_file.md has the layout.
 class ChangeLog {
  public:
   using Number = std::uint64_t;

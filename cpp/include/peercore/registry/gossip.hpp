@@ -23,7 +23,7 @@ namespace peercore::registry {
 ///
 /// A peer that has sent `stamps` gets digests without the list of versions: then a round costs what one sketch does,
 /// and an exchange what differs. Every other peer gets v1.2's digest. Push-pull: the receiver of a digest
-/// also asks for what it lacks. See docs/formats/registry_gossip.md.
+/// also asks for what it lacks. See docs/internals/formats/registry_gossip.md.
 ///
 /// Not thread-safe. Randomness and time are passed in. Effects are returned, in the order in which they are to be sent.
 class Gossip {

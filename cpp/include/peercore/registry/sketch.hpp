@@ -14,7 +14,7 @@ namespace peercore::registry {
 /// of their sketches, however many elements they share. One of n cells gives back about n / 1.5 differences.
 /// (Eppstein et al., "What's the Difference?", SIGCOMM 2011.) Not thread-safe. The text form is remote input: `decode`
 /// takes only what `encode` can have made, and `differences` ends whatever the cells hold. Format, hash functions and
-/// test vectors: docs/formats/registry_gossip.md.
+/// test vectors: docs/internals/formats/registry_gossip.md.
 class Sketch {
  public:
   /// Sizes a sketch may have, in cells: about 40, 340 and 2,700 differences.

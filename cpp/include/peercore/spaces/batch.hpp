@@ -48,7 +48,7 @@ struct Leaf {
 class Batch;
 using BatchPtr = std::shared_ptr<Batch>;
 
-/// Consecutive writes of one writer under one signature (docs/formats/space_state.md).
+/// Consecutive writes of one writer under one signature (docs/internals/formats/space_state.md).
 ///
 /// The signature covers the root of a Merkle tree, so it stays valid when leaves are pruned. A batch is immutable, and
 /// therefore thread-safe. Its leaves point into its record.

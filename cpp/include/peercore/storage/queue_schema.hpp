@@ -7,7 +7,8 @@
 
 namespace peercore::storage {
 
-/// Which of the lazily added parts a queue file has (docs/formats/queue_schema.md). v1.2 works with and without them.
+/// Which of the lazily added parts a queue file has (docs/internals/formats/queue_schema.md). v1.2 works with and
+/// without them.
 struct SchemaExtras {
   bool failed_at = false;      ///< column messages.failed_at
   bool leases = false;         ///< table peercore_leases

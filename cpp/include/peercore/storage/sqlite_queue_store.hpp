@@ -12,7 +12,8 @@
 
 namespace peercore::storage {
 
-/// The queue's messages in a v1.2 file (docs/formats/queue_schema.md): one method, one statement that is kept prepared.
+/// The queue's messages in a v1.2 file (docs/internals/formats/queue_schema.md): one method, one statement that is kept
+/// prepared.
 ///
 /// Opens no transaction of its own. `begin` has to be called at the start of every transaction: other processes may
 /// have added parts to the schema. Not thread-safe, as the connection it works on.

@@ -1,4 +1,4 @@
-"""Messages between members: in order, once, and through hubs to those that sleep (docs/how-to/mesh_messages.md)."""
+"""Messages between members: in order, once, and through hubs to those that sleep (docs/mesh/messages.md)."""
 
 from peercore.mesh.mail.mail import Mail
 

@@ -1,4 +1,4 @@
-"""How a holder's letters travel: in batches, and to release 0.7.0 one at a time (docs/formats/mesh_mail.md)."""
+"""How a holder's letters travel: in batches, and singly to 0.7.0 (docs/internals/formats/mesh_mail.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Finds the letter whose handler keeps ending the process (docs/formats/mesh_mail.md).
+"""Finds the letter whose handler keeps ending the process (docs/internals/formats/mesh_mail.md).
 
 A dying process writes nothing, so a crash is counted before the handler runs, and taken back if it does not come. That
 costs a synced write. So it is done only after a run that has crashed, and only for each sender's first letter, which is

@@ -1,4 +1,4 @@
-"""The latest marks of handled letters, in a ring of slots on disk (docs/formats/mesh_mail.md).
+"""The latest marks of handled letters, in a ring of slots on disk (docs/internals/formats/mesh_mail.md).
 
 A commit for each letter would cost more than all the rest of its way. A write without a sync outlives a killed process,
 and only a loss of power can take it. Marks are only ever set, so reading a slot again does no harm.

@@ -1,4 +1,4 @@
-"""A message as it is stored and sent: signed, then sealed for its receiver (docs/formats/mesh_mail.md)."""
+"""A message as it is stored and sent: signed, then sealed for its receiver (docs/internals/formats/mesh_mail.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The two files in which release 0.7.0 keeps mail (docs/formats/mesh_mail.md). Every function here blocks."""
+"""The two files in which release 0.7.0 keeps mail (docs/internals/formats/mesh_mail.md). Every function here blocks."""
 
 from __future__ import annotations
 

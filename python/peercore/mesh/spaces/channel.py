@@ -1,4 +1,4 @@
-"""Notices, requests and responses between members, in one order for each space (docs/formats/spaces.md)."""
+"""Notices, requests and responses between members, in one order for each space (docs/internals/formats/spaces.md)."""
 
 from __future__ import annotations
 

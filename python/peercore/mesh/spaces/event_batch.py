@@ -1,4 +1,4 @@
-"""Events as they are signed, stored and sent (docs/formats/space_events.md). Bad input is a ValueError.
+"""Events as they are signed, stored and sent (docs/internals/formats/space_events.md). Bad input is a ValueError.
 
 A *batch* is some consecutive events of one author under one signature. A *chain* is the batches that an author writes
 without a restart. A restored folder begins a new chain, so a chain and a number say what a copy has even after a fork.

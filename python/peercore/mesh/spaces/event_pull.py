@@ -1,4 +1,4 @@
-"""How a member fetches the events that it lacks, and how another responds (docs/formats/space_events.md).
+"""How a member fetches the events that it lacks, and how another responds (docs/internals/formats/space_events.md).
 
 A `Pull` goes through these steps. The source keeps nothing between requests, so a pull can end anywhere.
 

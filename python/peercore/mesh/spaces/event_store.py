@@ -1,4 +1,4 @@
-"""The events of a space in SQLite (docs/formats/space_events.md). It knows no event loop and no clock.
+"""The events of a space in SQLite (docs/internals/formats/space_events.md). It knows no event loop and no clock.
 
 A *tip* is the last batch of a chain, and a *head* a tip that no batch follows. A *hole* is a range of a chain without
 batches: either this member has pruned it, or it is a *gap*, which the others had pruned before this member got it.

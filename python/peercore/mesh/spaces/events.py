@@ -1,4 +1,4 @@
-"""The signed event log of a space (docs/how-to/spaces.md)."""
+"""The signed event log of a space (docs/mesh/spaces.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The database that all spaces of a member share (docs/formats/spaces.md)."""
+"""The database that all spaces of a member share (docs/internals/formats/spaces.md)."""
 
 from __future__ import annotations
 

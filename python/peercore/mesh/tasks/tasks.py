@@ -158,7 +158,7 @@ class Job(Generic[Result]):
 class Tasks:
     """Submits tasks to the mesh, and works on the tasks of other members.
 
-    Use it as ``mesh.tasks``, on the mesh's event loop. docs/how-to/tasks.md shows how.
+    Use it as ``mesh.tasks``, on the mesh's event loop. docs/mesh/tasks.md shows how.
     """
 
     _recovery: Recovery  # that of `_submitter`

@@ -1,1 +1,1 @@
-"""Waking a member that sleeps, by Web Push (docs/how-to/mesh_waking.md)."""
+"""Waking a member that sleeps, by Web Push (docs/advanced/waking.md)."""

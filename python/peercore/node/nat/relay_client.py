@@ -1,4 +1,4 @@
-"""What a node says to a relay itself (docs/formats/wire_format.md, "Relays")."""
+"""What a node says to a relay itself (docs/internals/formats/wire_format.md, "Relays")."""
 
 from __future__ import annotations
 

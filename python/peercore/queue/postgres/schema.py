@@ -1,4 +1,4 @@
-"""The queue's tables on PostgreSQL, as docs/formats/queue_postgres.md describes them."""
+"""The queue's tables on PostgreSQL, as docs/internals/formats/queue_postgres.md describes them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""``quic://``: a link's bytes in the first stream of a QUIC connection (docs/how-to/quic.md).
+"""``quic://``: a link's bytes in the first stream of a QUIC connection (docs/advanced/quic.md).
 
 `Host.quic_endpoints` has an `Endpoint` for each address that a node listens on. `connection` and `settings` import
 qh3, and are loaded at the first handshake: a node that merely listens does not pay for that import.

@@ -1,4 +1,4 @@
-"""The maps, sets and counters of a space (docs/how-to/spaces.md)."""
+"""The maps, sets and counters of a space (docs/mesh/spaces.md)."""
 
 from peercore.mesh.spaces.state.changes import Change
 from peercore.mesh.spaces.state.shared_types import SharedCounter, SharedMap, SharedSet

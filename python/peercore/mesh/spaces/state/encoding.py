@@ -1,4 +1,4 @@
-"""How the three types are written in the dot store (docs/formats/space_state.md)."""
+"""How the three types are written in the dot store (docs/internals/formats/space_state.md)."""
 
 from __future__ import annotations
 

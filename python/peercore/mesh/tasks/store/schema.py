@@ -1,4 +1,4 @@
-"""The tables of docs/formats/jobs.md, and what a database must do to hold them."""
+"""The tables of docs/internals/formats/jobs.md, and what a database must do to hold them."""
 
 from __future__ import annotations
 
