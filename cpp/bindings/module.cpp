@@ -14,7 +14,7 @@ PYBIND11_MODULE(_core, module) {
     throw pybind11::error_already_set();
   }
   pc::register_runtime(module);
-  pc::register_http_parser(module);
+  pc::register_url(module);
   pc::register_queue_messages(module);
   pc::register_queue_engine(module);
   pc::register_identity(module);

@@ -51,12 +51,12 @@ inline ByteView view_of(const pybind11::handle& object) {
 
 // These run once. Their definitions are marked cold, which keeps the compiler from inlining pybind11 into them.
 void register_runtime(pybind11::module_& module);
-void register_http_parser(pybind11::module_& module);
 void register_queue_messages(pybind11::module_& module);
 void register_queue_engine(pybind11::module_& module);
 void register_identity(pybind11::module_& module);
 void register_entry_verifier(pybind11::module_& module);
 void register_entry_table(pybind11::module_& module);
+void register_url(pybind11::module_& module);
 void register_websocket_handshake(pybind11::module_& module);
 /// Call it after all classes are registered.
 void refuse_pickling(pybind11::module_& module);

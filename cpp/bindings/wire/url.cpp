@@ -47,7 +47,7 @@ py::bytes spki_digest(std::string_view der) {
 
 }  // namespace
 
-[[gnu::cold]] void register_http_parser(pybind11::module_& module) {
+[[gnu::cold]] void register_url(pybind11::module_& module) {
   module.def("url_scheme", &wire::http::scheme_of, py::arg("text"), "Return the scheme in lower case, or ''.");
   module.def("parse_url", &url_parts, py::arg("text"),
              "Return the fields of peercore.base.url.Url. Raises ValueError.");
