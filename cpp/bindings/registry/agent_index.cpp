@@ -33,7 +33,7 @@ bool is_alive(std::int64_t heartbeat_us, const AgentQuery& query) noexcept {
 
 }  // namespace
 
-std::optional<std::string_view> plain_text(PyObject* object) {
+std::optional<std::string_view> comparable_text(PyObject* object) {
   const bool is_text = PyUnicode_Check(object) && Py_TYPE(object)->tp_richcompare == PyUnicode_Type.tp_richcompare;
   Py_ssize_t size = 0;
   const char* const text = is_text ? PyUnicode_AsUTF8AndSize(object, &size) : nullptr;
@@ -113,7 +113,7 @@ void AgentIndex::drop(Place place, std::vector<Ref>& garbage) {
   }
 }
 
-PyObject* AgentIndex::lend_all() {
+PyObject* AgentIndex::list_all() {
   all_are_lent_ = true;
   std::vector<Ref> garbage;
   const CollectionPaused no_collection;
@@ -264,7 +264,7 @@ bool AgentIndex::reindex(Place place) {
   }
   scratch_.clear();
   for (Py_ssize_t i = 0; i < PyList_GET_SIZE(entry.capabilities); ++i) {
-    const auto capability = plain_text(PyList_GET_ITEM(entry.capabilities, i));
+    const auto capability = comparable_text(PyList_GET_ITEM(entry.capabilities, i));
     if (!capability) {
       return false;
     }

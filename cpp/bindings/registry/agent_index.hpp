@@ -13,7 +13,7 @@
 namespace peercore::bindings {
 
 /// The UTF-8 of a str that compares as one, as the members of a StrEnum do. Else nothing, perhaps with an error set.
-[[nodiscard]] std::optional<std::string_view> plain_text(PyObject* object);
+[[nodiscard]] std::optional<std::string_view> comparable_text(PyObject* object);
 
 /// Which agents a query wants.
 struct AgentQuery {
@@ -40,14 +40,14 @@ class AgentIndex {
   /// Borrowed, for a lookup whose result does not reach a caller.
   [[nodiscard]] PyObject* agents() const noexcept { return agents_.get(); }
   /// The same for somebody who may change the dict.
-  [[nodiscard]] PyObject* lend_dict() noexcept {
+  [[nodiscard]] PyObject* escape_dict() noexcept {
     dict_is_lent_ = true;
     return agents_.get();
   }
   /// Stores an agent, or removes it if `agent` is null, at a constant cost. False with a Python error set.
   [[nodiscard]] bool put(PyObject* id, PyObject* agent);
   /// A new list of all agents.
-  [[nodiscard]] PyObject* lend_all();
+  [[nodiscard]] PyObject* list_all();
   /// A new list in order of arrival. None if an agent has values or methods that only Python can judge.
   [[nodiscard]] PyObject* select(const AgentQuery& query);
 

@@ -124,7 +124,7 @@ bool settle(PyObject* object) {
 }
 
 ChangeLog::Appended append_to(const Store& self, PyObject* id, ChangeLog::Record record, ChangeLog::Guard guard) {
-  const auto text = plain_text(id);
+  const auto text = comparable_text(id);
   if (!text || !self.state->log) {
     PyErr_Clear();
     return ChangeLog::Appended::refused;
@@ -249,7 +249,7 @@ PyObject* heartbeat(PyObject* object, PyObject* id) {
 }
 
 PyObject* all(PyObject* object, PyObject* /*unused*/) {
-  return settle(object) ? as_store(object).state->index.lend_all() : nullptr;
+  return settle(object) ? as_store(object).state->index.list_all() : nullptr;
 }
 
 bool read_seconds(PyObject* number, double& seconds) {
@@ -270,7 +270,7 @@ PyObject* select(PyObject* object, PyObject* const* arguments, Py_ssize_t count)
     return nullptr;
   }
   AgentQuery query{.now_us = now.us, .by_seconds_of_the_day = self.v1_2 != 0, .alive = arguments[0] == Py_True};
-  query.capability = count == 4 ? plain_text(arguments[3]) : std::nullopt;
+  query.capability = count == 4 ? comparable_text(arguments[3]) : std::nullopt;
   if ((count == 4 && !query.capability) || !read_seconds(arguments[1], query.timeout_s) ||
       !read_seconds(arguments[2], query.max_clock_skew_s)) {
     PyErr_Clear();
@@ -279,7 +279,9 @@ PyObject* select(PyObject* object, PyObject* const* arguments, Py_ssize_t count)
   return self.state->index.select(query);
 }
 
-PyObject* services(PyObject* object, void* /*unused*/) { return Py_NewRef(as_store(object).state->index.lend_dict()); }
+PyObject* services(PyObject* object, void* /*unused*/) {
+  return Py_NewRef(as_store(object).state->index.escape_dict());
+}
 
 Py_ssize_t length(PyObject* object) { return PyDict_GET_SIZE(as_store(object).state->index.agents()); }
 

@@ -22,7 +22,7 @@ int EntryTable::traverse(visitproc visit, void* arg) const {
 }
 
 void EntryTable::clear() noexcept {
-  loose_.clear();
+  watched_.clear();
   lent_.clear();
   const std::vector<PyObject*> objects = std::exchange(objects_, {});
   for (std::size_t slot = 0; slot < objects.size(); ++slot) {
@@ -104,7 +104,7 @@ PyObject* EntryTable::list_of_objects(const std::vector<Found>& found) {
 }
 
 void EntryTable::detach_object(PyObject* object, std::unique_ptr<crdt::Entry> content) noexcept {
-  forget_loose(*as_entry(object));
+  unwatch_parts(*as_entry(object));
   detach(*as_entry(object), std::move(content));
 }
 
@@ -118,42 +118,42 @@ Ref EntryTable::take_object(Slot slot, std::unique_ptr<crdt::Entry> content) {
   return object;
 }
 
-void EntryTable::note_loose(EntryObject& entry) {
-  if (!is_loose(entry)) {
-    entry.loose_at = static_cast<std::uint32_t>(loose_.size());
-    loose_.push_back(&entry);
+void EntryTable::watch_parts(EntryObject& entry) {
+  if (!is_watched(entry)) {
+    entry.watch_index = static_cast<std::uint32_t>(watched_.size());
+    watched_.push_back(&entry);
   }
   lent_[entry.slot] = 1;
 }
 
-void EntryTable::forget_loose(const EntryObject& entry) noexcept {
-  if (is_loose(entry)) {
-    loose_.back()->loose_at = entry.loose_at;
-    loose_[entry.loose_at] = loose_.back();
-    loose_.pop_back();
+void EntryTable::unwatch_parts(const EntryObject& entry) noexcept {
+  if (is_watched(entry)) {
+    watched_.back()->watch_index = entry.watch_index;
+    watched_[entry.watch_index] = watched_.back();
+    watched_.pop_back();
   }
 }
 
 void EntryTable::sync_id(PyObject* id) {
-  const Slot slot = loose_.empty() ? Registry::kNone : slot_of(id);
+  const Slot slot = watched_.empty() ? Registry::kNone : slot_of(id);
   if (slot < objects_.size() && objects_[slot] != nullptr) {
     sync_and_release(*as_entry(objects_[slot]));
   }
 }
 
-// Returns whether the entry has left `loose_`, because nothing else references its parts.
+// Returns whether the entry has left `watched_`, because nothing else references its parts.
 bool EntryTable::sync_and_release(EntryObject& entry) {
   const Ref keep = Ref::share(reinterpret_cast<PyObject*>(&entry));
   sync(entry);
-  if (is_loose(entry) && drop_unshared_parts(entry)) {
-    forget_loose(entry);
+  if (is_watched(entry) && drop_unshared_parts(entry)) {
+    unwatch_parts(entry);
   }
-  return !is_loose(entry);
+  return !is_watched(entry);
 }
 
 void EntryTable::sync() {
-  for (std::size_t i = 0; i < loose_.size();) {
-    i += sync_and_release(*loose_[i]) ? 0U : 1U;
+  for (std::size_t i = 0; i < watched_.size();) {
+    i += sync_and_release(*watched_[i]) ? 0U : 1U;
   }
 }
 
@@ -201,7 +201,7 @@ std::unique_ptr<crdt::Entry> EntryTable::copy_if_referenced(Slot slot) {
 
 Registry::Merged EntryTable::merge_read(EntryReader& reader, std::int64_t now) {
   Slot known = registry_.find(reader.id());
-  if (!loose_.empty() && known < objects_.size() && objects_[known] != nullptr &&
+  if (!watched_.empty() && known < objects_.size() && objects_[known] != nullptr &&
       has_parts(*as_entry(objects_[known]))) {
     reader.hold();  // syncing the parts may run Python code
     sync(*as_entry(Ref::share(objects_[known]).get()));
@@ -229,13 +229,13 @@ bool EntryTable::merge(PyObject* object, std::int64_t now) {
     // v1.2: of equal stamps the incoming one wins.
     return options_.registry.merge_policy == registry::MergePolicy::v1_2;
   }
-  if (entry != nullptr && entry->own != nullptr && entry->id_hash != 0 && !has_parts(*entry) && loose_.empty()) {
+  if (entry != nullptr && entry->own != nullptr && entry->id_hash != 0 && !has_parts(*entry) && watched_.empty()) {
     const crdt::EntryView view = entry->own->view();  // already read by `from_dict`
     const KeyView id{view.entity_id, entry->id_hash};
     return adopt(entry, merge_at(registry_.find(id), id, view, now));
   }
   if (entry != nullptr && entry->table != nullptr && Py_TYPE(object) == registry_types().entry && !has_parts(*entry) &&
-      loose_.empty()) {  // another registry of this process stores it
+      watched_.empty()) {  // another registry of this process stores it
     const crdt::EntryView view = entry->table->core().entry(entry->slot).view();
     const Ref text =
         Ref::steal(PyUnicode_FromStringAndSize(view.entity_id.data(), static_cast<Py_ssize_t>(view.entity_id.size())));

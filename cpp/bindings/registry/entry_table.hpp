@@ -69,17 +69,17 @@ class EntryTable {
   void sync(EntryObject& entry);
   /// The same for the entry with this id, if there is one.
   void sync_id(PyObject* id);
-  void note_loose(EntryObject& entry);
+  void watch_parts(EntryObject& entry);
 
   [[nodiscard]] int traverse(visitproc visit, void* arg) const;
   /// Detaches every object.
   void clear() noexcept;
 
  private:
-  [[nodiscard]] bool is_loose(const EntryObject& entry) const noexcept {
-    return entry.loose_at < loose_.size() && loose_[entry.loose_at] == &entry;
+  [[nodiscard]] bool is_watched(const EntryObject& entry) const noexcept {
+    return entry.watch_index < watched_.size() && watched_[entry.watch_index] == &entry;
   }
-  void forget_loose(const EntryObject& entry) noexcept;
+  void unwatch_parts(const EntryObject& entry) noexcept;
   bool sync_and_release(EntryObject& entry);
   void keep_object(Slot slot, PyObject* object);
   void detach_object(PyObject* object, std::unique_ptr<crdt::Entry> content) noexcept;
@@ -97,10 +97,10 @@ class EntryTable {
   registry::Gossip gossip_;
   std::int64_t last_silent_scan_ = 0;  ///< microseconds since the epoch
   EntryReader reader_;
-  bool reading_ = false;             ///< `reader_` is in use
-  std::vector<PyObject*> objects_;   ///< by slot, owned
-  std::vector<std::uint8_t> lent_;   ///< by slot: 0 if only the table has its object; saves merges a cache miss
-  std::vector<EntryObject*> loose_;  ///< those with parts handed out
+  bool reading_ = false;               ///< `reader_` is in use
+  std::vector<PyObject*> objects_;     ///< by slot, owned
+  std::vector<std::uint8_t> lent_;     ///< by slot: 0 if only the table has its object; saves merges a cache miss
+  std::vector<EntryObject*> watched_;  ///< those with parts handed out
 };
 
 /// The table of a `peercore._core.EntryTable`; null for any other object.

@@ -83,7 +83,7 @@ PyObject* held_part(EntryObject& entry, std::size_t field, const crdt::EntryView
     }
     part = made;
     if (entry.table != nullptr) {
-      entry.table->note_loose(entry);
+      entry.table->watch_parts(entry);
     }
   }
   return Py_NewRef(part);

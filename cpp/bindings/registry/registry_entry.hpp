@@ -19,14 +19,14 @@ class EntryTable;
 /// place, so the registry compares those still referenced elsewhere before each query (EntryTable::sync).
 struct EntryObject {
   PyObject_HEAD
-  PyObject** values;       ///< kEntryFields of them, or null
-  crdt::Entry* own;        ///< or null
-  EntryTable* table;       ///< that stores it; not owned: it detaches its entries before it is destroyed
-  std::uint32_t slot;      ///< there
-  std::uint32_t loose_at;  ///< its index in the table's `loose_`, while it is in that list
-  std::uint64_t id_hash;   ///< Python's hash of the id in `own`; 0: unknown
-  PyObject* capabilities;  ///< the list that was handed out, unless `values` are there
-  PyObject* clock;         ///< the same for the vector clock
+  PyObject** values;          ///< kEntryFields of them, or null
+  crdt::Entry* own;           ///< or null
+  EntryTable* table;          ///< that stores it; not owned: it detaches its entries before it is destroyed
+  std::uint32_t slot;         ///< there
+  std::uint32_t watch_index;  ///< its index in the table's `watched_`, while it is in that list
+  std::uint64_t id_hash;      ///< Python's hash of the id in `own`; 0: unknown
+  PyObject* capabilities;     ///< the list that was handed out, unless `values` are there
+  PyObject* clock;            ///< the same for the vector clock
 };
 
 [[nodiscard]] PyTypeObject* entry_base_type() noexcept;

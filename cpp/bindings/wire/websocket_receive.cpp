@@ -47,7 +47,7 @@ PyObject* value_of(Receive* self, PyObject* message) {
 PySendResult take_or_wait(Receive* self, WebSocketStream& stream, PyObject** result) {
   if (stream.has_message()) {
     finish(self);
-    *result = value_of(self, stream.take());
+    *result = value_of(self, stream.pop_message());
     return *result != nullptr ? PYGEN_RETURN : PYGEN_ERROR;
   }
   self->future = stream.wait();

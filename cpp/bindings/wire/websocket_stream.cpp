@@ -177,7 +177,7 @@ bool WebSocketStream::tell_owner(PyObject* method, int code, std::string_view te
   return static_cast<bool>(Ref::steal(PyObject_CallMethodObjArgs(owner_, method, number.get(), bytes.get(), nullptr)));
 }
 
-PyObject* WebSocketStream::take() {
+PyObject* WebSocketStream::pop_message() {
   Ref message = std::move(messages_.front());
   messages_.pop_front();
   queued_bytes_ -= size_of(message.get());

@@ -60,7 +60,7 @@ class WebSocketStream {
 
   [[nodiscard]] bool has_message() const noexcept { return !messages_.empty(); }
   /// A new reference to the oldest message.
-  [[nodiscard]] PyObject* take();
+  [[nodiscard]] PyObject* pop_message();
   /// A future (new reference) that is done when a message has come, which another may take first. Null with the error
   /// set that ended the connection.
   [[nodiscard]] PyObject* wait();
