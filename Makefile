@@ -15,9 +15,17 @@ export JOBS ?= $(shell nproc)
 FUZZ_S ?= 60
 SOAK_S ?= 1800
 DEMO_ACTS ?= switch team
-# Not the parity tests nor those of whole programs: the tests of the components make the same native calls in more ways.
-export SANITIZED ?= $(addprefix tests/python/,bandwidth base crypto dht http_dht members metrics nat node onion outbox \
-  pool queue ratelimit registry routing spaces/state transports wire)
+
+# The Python tests of each folder of bindings: those of the same name, unless others are given here. The parity tests and
+# those of whole programs are left out, because the tests of the components make the same native calls in more ways.
+BINDINGS := $(sort $(notdir $(shell find cpp/bindings -mindepth 1 -maxdepth 1 -type d)))
+TESTS_OF_base := base metrics
+TESTS_OF_dht := dht http_dht
+TESTS_OF_node := bandwidth nat node transports
+TESTS_OF_queue := outbox queue
+TESTS_OF_spaces := spaces/state
+tests_of = $(addprefix tests/python/,$(or $(TESTS_OF_$(1)),$(1)))
+export SANITIZED ?= $(foreach each,$(BINDINGS),$(call tests_of,$(each)))
 
 RELEASES := $(shell cut -d ' ' -f 1 .ci/releases)
 LAST_RELEASE := build/released/$(lastword $(RELEASES))
@@ -146,6 +154,7 @@ test-outside: test-package deps build/outside/installed $(STAMPS)/libp2p-venv  #
 test-all:  ## test, test-integration, test-releases, test-outside, then the Python tests under sanitizers
 	@for target in test test-integration test-releases test-outside sanitize-python; do $(MAKE) $$target; done
 
+sim sim-breaks: export PEERCORE_ASSERTIONS := 1
 sim: test-package  ## whole meshes in virtual time, under faults
 	$(VENV_PYTHON) -m tests.sim.mesh $(SIM_ARGS)
 
@@ -220,12 +229,21 @@ sanitize-thread: | deps-check
 	$(call build,build/tsan,--target $(addsuffix _tests,$(subst |, ,$(THREADED))))
 	$(CTEST) build/tsan -R '^($(THREADED))\.'
 
-sanitize-python: test-package | deps-check
+sanitize-python: test-package $(STAMPS)/sanitized-package
+	@.ci/sanitize-python $(PYTEST_ARGS)
+
+sanitize-changed:  ## pytest under ASAN, for each component whose bindings have not passed it as they are
+	@$(foreach each,$(BINDINGS), \
+	  .ci/unless-passed --bindings $(each) make sanitize-python SANITIZED='$(call tests_of,$(each))';)
+
+# This installation has a copy of the Python sources.
+$(STAMPS)/sanitized-package: $(STAMPS)/package $(shell find python -name '*.py') | deps-check
 	$(call step,Building the package with ASAN and UBSAN)
+	@touch $@.begun
 	@.ci/venv-on-top build/asan/venv
 	@.ci/install-package build/asan/venv build/asan/wheel install.strip=false cmake.build-type=RelWithDebInfo \
 	  cmake.define.PEERCORE_SANITIZE=address cmake.define.CMAKE_CXX_COMPILER=clang++-$(CLANG)
-	@.ci/sanitize-python $(PYTEST_ARGS)
+	@mv $@.begun $@
 
 fuzz: | deps-check  ## every fuzzer for FUZZ_S seconds (60); the corpus stays in build/fuzz/corpus
 	$(call step,Building the fuzzers)

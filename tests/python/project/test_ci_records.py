@@ -100,6 +100,33 @@ def test_each_kind_of_change_runs_a_check_again(clone, change):
     assert (clone.check().returncode, clone.runs()) == (0, 2)
 
 
+@pytest.mark.parametrize("baseline", ["record", "release"])
+@pytest.mark.parametrize(
+    ("changed", "checked"),
+    [
+        ("cpp/bindings/queue/calls.cpp", ["queue"]),
+        ("cpp/bindings/pool/new.hpp", ["pool"]),
+        ("cpp/bindings/wire/json.cpp", ["pool", "wire"]),
+        ("cpp/bindings/module.cpp", ["pool", "queue", "wire"]),
+        ("python/peercore/node.py", []),
+    ],
+)
+def test_bindings_are_checked_when_they_or_those_that_they_include_have_changed(clone, baseline, changed, checked):
+    def is_checked(component):
+        return clone.run(".ci/unless-passed", "--bindings", component, "echo", component).stdout == f"{component}\n"
+
+    components = ["pool", "queue", "wire"]
+    clone.write("cpp/bindings/pool/request.cpp", '#include "wire/json.hpp"\n')
+    clone.write("cpp/bindings/queue/calls.cpp", '#include "peercore/wire/json.hpp"\n')
+    clone.write("cpp/bindings/wire/json.cpp", '#include "wire/json.hpp"\n')
+    if baseline == "release":
+        clone.release()
+    else:
+        assert all(map(is_checked, components))
+    clone.write(changed, " ")
+    assert list(filter(is_checked, components)) == checked
+
+
 def test_without_a_record_only_the_release_check_repeats_what_was_released(clone):
     clone.release()
     for name in ("python/peercore/node.py", "pyproject.toml", "tests/data/release_1_0_0/surface.lines"):

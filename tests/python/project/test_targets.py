@@ -5,9 +5,12 @@ import os
 import re
 import shlex
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
+
+from peercore import _core
 
 ROOT = Path(__file__).parents[3]
 TESTS = [path for path in (ROOT / "tests").rglob("*.py") if not path.is_relative_to(ROOT / "tests/data")]
@@ -59,6 +62,22 @@ def test_the_integration_target_runs_the_cpp_tests_that_the_quick_one_leaves_out
 def test_every_simulation_and_fuzzer_is_built():
     for path in [*ROOT.glob("tests/sim/*_test.cpp"), *ROOT.glob("tests/fuzz/*_fuzz.cpp")]:
         assert path.name.removesuffix("_fuzz.cpp") in re.split(r"[\s()]", path.with_name("CMakeLists.txt").read_text())
+
+
+def test_ci_sanitizes_every_folder_of_bindings_with_tests_that_exist():
+    assert re.search(r"^stage \S+ make sanitize-changed$", (ROOT / ".ci/run").read_text(), re.MULTILINE)
+    printed = subprocess.check_output(["make", "-n", "sanitize-changed"], cwd=ROOT, env={"PATH": os.environ["PATH"]})
+    tests = dict(re.findall(r"--bindings (\w+) make sanitize-python SANITIZED='(.*?)'", printed.decode()))
+    assert tests.keys() == {path.parent.name for path in ROOT.glob("cpp/bindings/*/*.cpp")}
+    for folder in " ".join(tests.values()).split():
+        assert any((ROOT / folder).glob("test_*.py")), folder
+
+
+def test_the_tests_run_with_the_assertions_of_the_core_and_other_programs_without():
+    assert _core.ASSERTIONS_ENABLED
+    program = "from peercore import _core; print(_core.ASSERTIONS_ENABLED)"
+    printed = subprocess.check_output(["env", "-u", "PEERCORE_ASSERTIONS", sys.executable, "-c", program])
+    assert printed == b"False\n"
 
 
 def test_a_quick_test_cannot_start_a_server():
