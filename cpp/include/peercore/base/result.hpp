@@ -46,3 +46,11 @@ class [[nodiscard]] Result<void> {
 };
 
 }  // namespace peercore
+
+/// Evaluates an expression that gives a Result. If that is an error, the enclosing function returns the error.
+#define PEERCORE_RETURN_IF_ERROR(...)                                 \
+  do {                                                                \
+    if (const auto checked_result = (__VA_ARGS__); !checked_result) { \
+      return checked_result.error();                                  \
+    }                                                                 \
+  } while (false)
