@@ -5,8 +5,8 @@
 
 namespace peercore {
 
-/// Every bound on what others can make this process hold, in one place. A component takes the fields it needs;
-/// exceeding one is a counted, named event and never costs memory.
+/// Bounds on the memory and disk that remote input can occupy in the rate limiter, the offline queue and the validator
+/// of registry entries. Other components declare their limits beside their own code.
 struct Limits {
   /// "No bound", for callers who ask for v1.2's unbounded tables.
   static constexpr std::size_t kUnlimited = std::numeric_limits<std::size_t>::max();
@@ -35,7 +35,7 @@ struct Limits {
   /// Bytes of entries whose signatures were checked, kept by one validator: 10 000 of them are about 5 MB.
   std::size_t max_verified_bytes = std::size_t{16} << 20U;
 
-  /// What the pages of that text may take, once keys of changing length have left them half empty.
+  /// Bytes of the pages that hold key text. Keys of changing length can leave those pages half empty.
   [[nodiscard]] std::size_t max_key_page_bytes() const noexcept {
     constexpr std::size_t kPageOfEachSize = std::size_t{256} << 10U;
     return max_key_bytes > kUnlimited / 4 ? kUnlimited : 2 * max_key_bytes + kPageOfEachSize;
