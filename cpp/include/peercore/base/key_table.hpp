@@ -9,6 +9,7 @@
 #include <utility>
 #include <vector>
 
+#include "peercore/base/assert.hpp"
 #include "peercore/base/chunk_store.hpp"
 #include "peercore/base/prefetch.hpp"
 #include "peercore/base/text_pool.hpp"
@@ -88,6 +89,7 @@ class KeyTable {
   /// Adds a key that `find` did not find and makes it the most recently used one.
   template <class... Args>
   Slot insert(const KeyView& key, Args&&... args) {
+    PEERCORE_ASSERT(!full() && find(key) == kNone);
     if ((size_ + 1) * 5 > index_.size() * 4) {
       grow_index();
     }
@@ -104,6 +106,7 @@ class KeyTable {
   }
 
   void erase(Slot slot) noexcept {
+    PEERCORE_ASSERT(slot < slot_end_ && occupied(slot));
     texts_.release(text_of(slot));
     remove_from_index(slot);
     unlink(slot);

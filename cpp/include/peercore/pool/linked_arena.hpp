@@ -5,6 +5,8 @@
 #include <utility>
 #include <vector>
 
+#include "peercore/base/assert.hpp"
+
 namespace peercore::pool {
 
 /// Values under ids that are never given twice, some of them in one list, by order of joining it. All operations are
@@ -58,6 +60,7 @@ class LinkedArena {
   void link(Id id) noexcept {
     const std::uint32_t index = index_of(id);
     Node& node = nodes_[index];
+    PEERCORE_ASSERT(find(id) != nullptr && !node.linked);
     node.linked = true;
     node.previous = back_;
     node.next = kNone;
@@ -68,6 +71,7 @@ class LinkedArena {
 
   /// Leaves the list; nothing when not in it. Precondition: `find(id)`.
   void unlink(Id id) noexcept {
+    PEERCORE_ASSERT(find(id) != nullptr);
     Node& node = nodes_[index_of(id)];
     if (!node.linked) {
       return;
