@@ -99,6 +99,7 @@ async def test_a_post_is_sent_again_only_when_that_does_no_harm(delays: Delays, 
                 assert {each.body for each in server.requests} == {b'{"n": 1}'}
 
 
+@pytest.mark.usefixtures("both_paths")
 async def test_a_post_that_was_never_sent_is_tried_again(delays: Delays) -> None:
     with ScriptedServer(FLAWLESS) as server:
         url = server.url
@@ -249,6 +250,7 @@ async def test_no_retries_are_one_attempt() -> None:
             assert breaker.state is CircuitState.CLOSED
 
 
+@pytest.mark.usefixtures("both_paths")
 async def test_waiting_for_a_local_slot_is_no_failure_of_the_peer(delays: Delays) -> None:
     go = threading.Event()
     with ScriptedServer([request(), wait_for(go), send(WHOLE), *FLAWLESS]) as server:
@@ -263,6 +265,7 @@ async def test_waiting_for_a_local_slot_is_no_failure_of_the_peer(delays: Delays
             assert await manager.get(PEER, "/") == OK
 
 
+@pytest.mark.usefixtures("both_paths")
 async def test_failures_do_not_dilute_the_average() -> None:
     with ScriptedServer([request(), send(answer(status=503)), request(), pause(0.05), send(WHOLE)]) as server:
         async with manager_for(server.url) as manager:
@@ -387,6 +390,7 @@ async def test_the_end_of_a_peer_wakes_who_waits_to_try_again(stopped: bool) -> 
 
 
 @pytest.mark.parametrize("anew", [False, True])
+@pytest.mark.usefixtures("both_paths")
 async def test_unregistered_while_it_is_answered(anew: bool) -> None:
     here = threading.Event()
     with ScriptedServer([request(), tell(here), hang()]) as server:
@@ -484,6 +488,7 @@ async def test_bytes_on_an_idle_connection_are_nobodys_answer() -> None:
             assert [len(each.requests) for each in server.connections] == [1, 1]
 
 
+@pytest.mark.usefixtures("both_paths")
 async def test_json_that_is_nested_too_deeply_is_a_value_error() -> None:
     nested: list[Any] = []
     for _ in range(200_000):

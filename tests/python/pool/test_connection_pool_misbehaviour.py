@@ -86,6 +86,7 @@ async def test_no_connection_is_used_again_that_should_not_be(pool: PooledConnec
 
 
 @pytest.mark.parametrize("status", NO_BODY_STATUSES)
+@pytest.mark.usefixtures("both_paths")
 async def test_statuses_without_a_body(pool: PooledConnectionManager, status: int) -> None:
     with ScriptedServer(NO_BODY_STATUSES[status]) as server:
         register(pool, server.url)
@@ -93,6 +94,7 @@ async def test_statuses_without_a_body(pool: PooledConnectionManager, status: in
         assert await pool.get(PEER, "/") == OK
 
 
+@pytest.mark.usefixtures("both_paths")
 async def test_a_head_answer_has_no_body(pool: PooledConnectionManager) -> None:
     told = answer(headers={"Content-Type": "text/plain"}, content_length=1000)
     with ScriptedServer([request(), send(told), *FLAWLESS]) as server:
@@ -103,6 +105,7 @@ async def test_a_head_answer_has_no_body(pool: PooledConnectionManager) -> None:
 
 
 @pytest.mark.parametrize("kept", [1, 4])
+@pytest.mark.usefixtures("both_paths")
 async def test_a_get_survives_the_end_of_a_kept_connection(pool: PooledConnectionManager, kept: int) -> None:
     with ScriptedServer(closes_after(kept), FLAWLESS) as server:
         register(pool, server.url)
@@ -112,6 +115,7 @@ async def test_a_get_survives_the_end_of_a_kept_connection(pool: PooledConnectio
         assert (await pool.get_metrics(PEER))["retry_count"] == 0
 
 
+@pytest.mark.usefixtures("both_paths")
 async def test_a_post_is_not_sent_twice_on_a_kept_connection(pool: PooledConnectionManager) -> None:
     with ScriptedServer(closes_after(1), FLAWLESS) as server:
         register(pool, server.url, max_retries=3)

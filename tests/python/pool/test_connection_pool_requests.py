@@ -158,6 +158,7 @@ async def test_params(pool: PooledConnectionManager, register: Callable[..., Non
 
 
 @pytest.mark.parametrize("charset", ["utf8mb4", "binary", "hex", ""])
+@pytest.mark.usefixtures("both_paths")
 async def test_a_charset_that_python_does_not_know(
     pool: PooledConnectionManager, register: Callable[..., None], charset: str
 ) -> None:
@@ -185,6 +186,7 @@ async def test_no_timeout(pool: PooledConnectionManager, register: Callable[...,
         assert await pool.get(PEER, "/", timeout=timeout) == OK
 
 
+@pytest.mark.usefixtures("both_paths")
 async def test_a_calls_timeout_holds_after_a_redirect(
     pool: PooledConnectionManager, register: Callable[..., None]
 ) -> None:
@@ -284,6 +286,7 @@ async def test_a_post_is_not_repeated_because_of_where_its_answer_leads(
         assert [each.method for each in server.requests].count("POST") == 1
 
 
+@pytest.mark.usefixtures("both_paths")
 async def test_credentials_stay_with_their_origin(pool: PooledConnectionManager, register: Callable[..., None]) -> None:
     secrets = {"Authorization": "Bearer x", "Cookie": "a=b", "Proxy-Authorization": "Basic eA==", "X-Kept": "1"}
     with ScriptedServer(FLAWLESS) as other:
@@ -334,6 +337,7 @@ async def test_a_decompression_bomb(pool: PooledConnectionManager, register: Cal
 
 
 @pytest.mark.parametrize("told", [answer(bytes(2 << 20), headers=TEXT), answer(headers=TEXT, content_length=1 << 40)])
+@pytest.mark.usefixtures("both_paths")
 async def test_an_oversized_answer(pool: PooledConnectionManager, register: Callable[..., None], told: bytes) -> None:
     with ScriptedServer([request(), send(told), hang()], FLAWLESS) as server:
         register(server.url, max_retries=3, failure_threshold=1)  # neither fetched again nor held against the peer

@@ -61,6 +61,7 @@ async def test_errors_are_those_of_request(options: dict[str, Any]) -> None:
             assert tasks() == 1
 
 
+@pytest.mark.usefixtures("both_paths")
 async def test_what_failed_is_tried_again(delays: Delays) -> None:
     with ScriptedServer([request(), send(answer(status=503))], [request(), send(json_answer())]) as server:
         async with manager_for(server.url, max_retries=2) as pool:
@@ -68,6 +69,7 @@ async def test_what_failed_is_tried_again(delays: Delays) -> None:
             assert len(delays.waited) == 1
 
 
+@pytest.mark.usefixtures("both_paths")
 async def test_cancelling_gives_the_connection_and_the_permit_back() -> None:
     with ScriptedServer([forever(request(), hang())]) as server:
         async with manager_for(server.url, max_connections=1) as pool:

@@ -1,0 +1,96 @@
+"""The fast path and Python send the same first attempt, and make the same of its response."""
+
+import asyncio
+
+import aiohttp
+import pytest
+from pool_managers import OK, PEER, manager_for, outcome
+
+from peercore import __version__
+from tests.servers.scripted import ScriptedServer, answer, forever, hang, json_answer, request, send
+
+pytestmark = pytest.mark.usefixtures("both_paths")
+
+
+def typed(body, content_type):
+    return answer(body, headers={"Content-Type": content_type})
+
+
+# The response, the result or the error's name, and whether the fast path finishes the request without Python.
+RESPONSES = {
+    "JSON": (json_answer(), OK, True),
+    "JSON with a charset": (typed(b"[1]", "Application/JSON; Charset=UTF-8"), [1], True),
+    "JSON in Latin-1": (typed(b'"\xfc"', "application/json; charset=latin-1"), "ü", False),
+    "broken JSON": (json_answer(b"{"), "JSONDecodeError", False),
+    "another kind of JSON": (typed(b"[1]", "application/problem+json"), "[1]", True),
+    "text": (typed("ü".encode(), "text/plain"), "ü", True),
+    "text in Latin-1": (typed(b"\xc3\xbc", "text/plain; charset=latin-1"), "Ã¼", False),
+    "broken text": (typed(b"\xff", "text/plain; charset=utf-8"), "UnicodeDecodeError", False),
+    "a cookie": (json_answer(b"1", 200, {"Set-Cookie": "a=b"}), 1, False),
+    "300": (json_answer(b"1", 300, {"Location": "/"}), 1, True),
+    "302 without a location": (json_answer(b"1", 302), 1, False),
+    "429": (json_answer(b"1", 429), 1, True),
+    "429 with Retry-After": (json_answer(b"1", 429, {"Retry-After": "1"}), "TooManyRequests", False),
+    "499": (json_answer(b"1", 499), 1, True),
+    "500": (json_answer(b"1", 500), "ServerError", False),
+}
+FAILURES_OF_THE_PEER = ("JSONDecodeError", "UnicodeDecodeError", "ServerError")
+
+
+@pytest.mark.parametrize("call", ["request", "submit"])
+@pytest.mark.parametrize("name", RESPONSES)
+async def test_result_metrics_and_breaker(both_paths, name, call):
+    response, expected, finished_natively = RESPONSES[name]
+    with ScriptedServer([forever(request(), send(response))]) as server:
+        async with manager_for(server.url) as pool:
+            breaker, metrics = pool._circuit_breakers[PEER], pool._metrics[PEER]
+            assert await outcome(getattr(pool, call)(PEER, "GET", "/")) == expected
+            failed = expected in (*FAILURES_OF_THE_PEER, "TooManyRequests")
+            assert (metrics.successful_requests, metrics.failed_requests) == (not failed, failed)
+            assert (metrics.avg_response_time_ms > 0) == (not failed)
+            assert (breaker.failure_count, breaker._in_flight) == (expected in FAILURES_OF_THE_PEER, 0)
+    assert both_paths["_perform"] or both_paths["_continue"] == (not finished_natively)
+
+
+@pytest.mark.parametrize("method", ["GET", "PUT", "DELETE", "POST", "PATCH"])
+async def test_the_request_on_the_wire(method):
+    options = {"json": {"a": ["ü", None]}, "params": {"k": "ü&="}, "headers": {"accept": "a/b", "X-One": "1"}}
+    with ScriptedServer([forever(request(), send(json_answer()))]) as server:
+        async with manager_for(f"{server.url}/base/") as pool:
+            assert await pool.request(PEER, method, "path?x=y", **options) == OK
+        (sent,) = server.requests
+        assert (sent.method, sent.target) == (method, "/base/path?x=y&k=%C3%BC%26%3D")
+        assert sent.body == rb'{"a": ["\u00fc", null]}'
+        assert sent.headers == {
+            "host": f"127.0.0.1:{server.port}",
+            "connection": "keep-alive",
+            "keep-alive": "timeout=30",
+            "accept": "a/b",
+            "accept-encoding": "gzip, deflate, zstd",
+            "user-agent": f"peercore/{__version__}",
+            "x-one": "1",
+            "content-type": "application/json",
+            "content-length": str(len(sent.body)),
+        }
+
+
+@pytest.mark.parametrize(("status", "raises"), [(399, False), (400, True)])
+async def test_a_pool_that_raises_for_the_status(status, raises):
+    with ScriptedServer([forever(request(), send(json_answer(b"1", status)))]) as server:
+        async with manager_for(server.url, {"raise_for_status": True}) as pool:
+            if raises:
+                with pytest.raises(aiohttp.ClientResponseError, match=str(status)):
+                    await pool.get(PEER, "/")
+            else:
+                assert await pool.get(PEER, "/") == 1
+
+
+@pytest.mark.parametrize(
+    ("of_peer", "options"),
+    [(0.01, {}), (None, {"timeout": 0.01}), (None, {"timeout": aiohttp.ClientTimeout(total=0.01)})],
+)
+async def test_the_timeout_of_the_peer_or_the_call(of_peer, options):
+    with ScriptedServer([hang()]) as server:
+        async with manager_for(server.url, total_timeout=of_peer) as pool:
+            with pytest.raises(asyncio.TimeoutError):
+                await pool.get(PEER, "/", **options)
