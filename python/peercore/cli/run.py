@@ -175,7 +175,7 @@ def _url_variable(option: str, url: str) -> tuple[str, str]:
 
             store_url(url)
         else:
-            from peercore.queue.libpq import EXAMPLE
+            from peercore.postgres.libpq import EXAMPLE
             from peercore.queue.location import server_url
 
             if "://" not in url or server_url(url) is None:

@@ -10,7 +10,7 @@ from typing import Any
 from peercore.base.paths import is_address
 from peercore.base.url import with_escaped_options, without_credentials
 from peercore.base.variables import unquoted
-from peercore.queue.libpq import EXAMPLE, Parameters, read_url
+from peercore.postgres.libpq import EXAMPLE, Parameters, read_url
 
 DEFAULT_PATH = "data/offline_queue.db"
 URL_VARIABLE = "PEERCORE_QUEUE_URL"

@@ -620,7 +620,7 @@ async def test_round_trips(shared, postgres_server, monkeypatch, is_pooled, for_
         return (line.turns - before) / 2
 
     monkeypatch.setattr(JobStore, "_start_upkeep", lambda self: None)
-    monkeypatch.setattr("peercore.queue.postgres.session._STALL_S", 60)
+    monkeypatch.setattr("peercore.postgres.session._STALL_S", 60)
     with pgbouncer(postgres_server, "transaction") if is_pooled else contextlib.nullcontext(postgres_server) as server:
         async with proxy_to(f"tcp://127.0.0.1:{server.port}") as line:
             shared.url = shared.url.replace(f"127.0.0.1:{postgres_server.port}", line.address.removeprefix("tcp://"))

@@ -131,7 +131,7 @@ def test_lines_stay_readable() -> None:
 LAYERS = [
     {"_core", "base"},
     {"asgi", "cbor", "compat", "identity", "originals", "roles"},
-    {"dht", "outbox", "ratelimit", "sealing", "signed", "wire"},
+    {"dht", "outbox", "postgres", "ratelimit", "sealing", "signed", "wire"},
     {"pool", "queue"},
     {"transports"},
     {"node"},

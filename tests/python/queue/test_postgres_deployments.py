@@ -17,8 +17,8 @@ from stream_proxy import proxy_to
 from waiting import until
 
 from benchmarks.servers import postgres
+from peercore.postgres import session
 from peercore.queue.delivery import DeliveryWorker
-from peercore.queue.postgres import session
 
 pytestmark = pytest.mark.integration
 
@@ -408,7 +408,7 @@ async def test_a_queue_follows_its_name_away_from_a_running_primary(open_queue, 
         return resolve(address if host == "db.invalid" else host, *rest, **options)
 
     monkeypatch.setattr(socket, "getaddrinfo", moving)
-    monkeypatch.setattr("peercore.queue.postgres.server._LOOKUP_INTERVAL_S", 0.05, raising=False)
+    monkeypatch.setattr("peercore.postgres.server._LOOKUP_INTERVAL_S", 0.05, raising=False)
     with postgres("--fsync=off") as old, standby_of(old, "127.0.0.2", old.port) as new:
         sql(new.url, "SELECT pg_promote()")
         await put(queue := open_queue(old.url.replace("127.0.0.1", "db.invalid")))

@@ -11,7 +11,7 @@ from queue_servers import sql, tool
 
 from benchmarks.servers import free_port
 from peercore.bench.child_environment import without_preload
-from peercore.queue.libpq import Host, read_url
+from peercore.postgres.libpq import Host, read_url
 from peercore.queue.location import server_url
 
 

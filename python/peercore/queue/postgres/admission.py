@@ -9,11 +9,11 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Any
 
+from peercore.postgres.session import Session
 from peercore.queue.errors import MessageIdConflict, PayloadTooLarge, QueueFull
 from peercore.queue.options import QueueOptions
 from peercore.queue.postgres import rows
 from peercore.queue.postgres.rows import MAX_EXACT, MAX_KEY
-from peercore.queue.postgres.session import Session
 
 _EXACT_LIMIT = 100_000
 """Up to this limit on rows, writers take turns and count. Beyond it they may exceed it by their concurrent batches."""

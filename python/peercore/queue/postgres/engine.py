@@ -20,11 +20,11 @@ import asyncpg
 from peercore import _core
 from peercore.base.fork import reset_after_fork
 from peercore.base.logs import get_logger
+from peercore.postgres.server import LoginRefused, Loop, Server, ServerReplaced, Unavailable, check_real_threads
+from peercore.postgres.session import Session
 from peercore.queue.location import ServerUrl
 from peercore.queue.options import QueueOptions
 from peercore.queue.postgres import admission, leases, reads, rows, writes
-from peercore.queue.postgres.server import LoginRefused, Loop, Server, ServerReplaced, Unavailable, check_real_threads
-from peercore.queue.postgres.session import Session
 
 logger = get_logger("services.persistent_offline_queue")
 

@@ -8,11 +8,11 @@ from typing import Any
 
 from peercore import _core
 from peercore.outbox.store import Claim
+from peercore.postgres.session import Session
 from peercore.queue.messages import QueuedMessage
 from peercore.queue.postgres import reads, rows, writes
 from peercore.queue.postgres.reads import AVAILABLE, Factory
 from peercore.queue.postgres.schema import ORDER, STILL_PENDING
-from peercore.queue.postgres.session import Session
 
 _MAX_LOOKED_AT = 1024  # recipients, by one claim
 _MAX_WORKER_DEATHS = 5

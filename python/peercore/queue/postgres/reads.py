@@ -6,10 +6,10 @@ from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime
 from typing import Any
 
+from peercore.postgres.session import Session
 from peercore.queue.messages import QueuedMessage, QueueStats
 from peercore.queue.postgres import rows
 from peercore.queue.postgres.schema import ORDER, STILL_PENDING
-from peercore.queue.postgres.session import Session
 from peercore.queue.records import Record
 
 Factory = Callable[[rows.Row], QueuedMessage]

@@ -6,11 +6,11 @@ import sqlite3
 from typing import TYPE_CHECKING, Any
 
 from peercore.base.logs import get_logger
+from peercore.postgres.server import Unavailable
 from peercore.queue.errors import NoQueue, SchemaVersionError
-from peercore.queue.postgres.server import Unavailable
 
 if TYPE_CHECKING:
-    from peercore.queue.postgres.session import Session
+    from peercore.postgres.session import Session
 
 logger = get_logger("services.persistent_offline_queue")
 

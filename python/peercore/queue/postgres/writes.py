@@ -6,9 +6,9 @@ from datetime import datetime
 from typing import Any
 
 from peercore.base.backoff import backoff_delay
+from peercore.postgres.session import Session
 from peercore.queue.errors import MessageIdConflict
 from peercore.queue.postgres import reads, rows
-from peercore.queue.postgres.session import Session
 
 Deleted = tuple[int, int, int | None]
 """A slice's number of rows, how many of them were pending, and the next slice's cursor, or None at the end."""

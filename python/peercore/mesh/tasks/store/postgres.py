@@ -18,16 +18,16 @@ from peercore.base.options import check_text
 from peercore.base.waiting import poll_until
 from peercore.mesh.member_list import logger
 from peercore.mesh.tasks.store.schema import ADD_EXTRA, TABLES, VERSION, Statement
-from peercore.queue.libpq import EXAMPLE
+from peercore.postgres.libpq import EXAMPLE
 from peercore.queue.location import server_url
 from peercore.queue.options import QueueOptions
 
 with needs_extra("postgres", "tasks_url"):
     from asyncpg import InterfaceError, InternalClientError, PostgresConnectionError
 
+    from peercore.postgres.server import Loop, Server, ServerReplaced, Unavailable, check_real_threads
+    from peercore.postgres.session import Session
     from peercore.queue.postgres import schema
-    from peercore.queue.postgres.server import Loop, Server, ServerReplaced, Unavailable, check_real_threads
-    from peercore.queue.postgres.session import Session
 
 _DIALECT = {"serial": "bigserial", "blob": "bytea"} | dict.fromkeys(("now", "age"), "date_part('epoch', now())")
 _DIALECT["cutoff"] = _DIALECT["age"] + " - ?"

@@ -22,7 +22,7 @@ import asyncpg
 from asyncpg.connect_utils import SessionAttribute
 
 from peercore.base.waiting import wait_for
-from peercore.queue.libpq import Host
+from peercore.postgres.libpq import Host
 from peercore.queue.location import ServerUrl
 
 CONNECT_TIMEOUT_S = 5.0

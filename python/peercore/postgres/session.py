@@ -17,9 +17,9 @@ import asyncpg
 
 from peercore.base.logs import get_logger
 from peercore.base.waiting import wait_for
+from peercore.postgres.server import CONNECT_TIMEOUT_S, Backend, Server, ServerReplaced, Unavailable
 from peercore.queue.options import QueueOptions
 from peercore.queue.postgres import rows, schema
-from peercore.queue.postgres.server import CONNECT_TIMEOUT_S, Backend, Server, ServerReplaced, Unavailable
 
 logger = get_logger("services.persistent_offline_queue")
 
