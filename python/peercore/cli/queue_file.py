@@ -12,8 +12,9 @@ from typing import NamedTuple
 import typer
 
 from peercore.cli.commands import path_in
+from peercore.postgres.libpq import ServerUrl
 from peercore.queue.errors import NoQueue
-from peercore.queue.location import DEFAULT_PATH, ServerUrl, server_url
+from peercore.queue.location import DEFAULT_PATH, server_url
 from peercore.queue.offline_queue import PersistentOfflineQueue
 from peercore.queue.records import STATUSES, Record, pages
 

@@ -5,9 +5,11 @@ from __future__ import annotations
 import configparser
 import os
 import re
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import NamedTuple
 from urllib.parse import unquote, unquote_plus
+
+from peercore.base.url import with_escaped_options, without_credentials
 
 EXAMPLE = "postgresql://user:password@host:5432/database"
 
@@ -73,6 +75,28 @@ class Parameters:
     """Settings of the server that are sent with the login."""
     settings: dict[str, str]
     """The other settings. A pooler would refuse them at the login, or drop them."""
+
+
+@dataclass(frozen=True)
+class ServerUrl:
+    """A checked URL, which is shown without its credentials."""
+
+    secret: str = field(repr=False)
+    parameters: Parameters = field(repr=False, compare=False)
+
+    def __str__(self) -> str:
+        return without_credentials(self.secret)
+
+
+def parse_url(text: str) -> ServerUrl:
+    """Check a whole URL. Raises ValueError, which quotes no password."""
+    scheme, slashes, rest = text.strip().partition("://")
+    if not slashes or not re.fullmatch(r"[\w+.:-]+", scheme):
+        raise ValueError(f"a queue's URL needs two slashes, which pathlib.Path does not keep; write {EXAMPLE}")
+    if scheme.lower() not in ("postgresql", "postgres"):
+        raise ValueError(f"unknown scheme {scheme!r} for a queue; give a file's path, or {EXAMPLE}")
+    rest = with_escaped_options(rest)
+    return ServerUrl(f"{scheme.lower()}://{rest}", read_url(rest))
 
 
 def read_url(rest: str) -> Parameters:

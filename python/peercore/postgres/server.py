@@ -1,4 +1,4 @@
-"""Finds the host of a URL that a queue can use, and learns whether a pooler stands before it."""
+"""Finds the host of a URL that suits, and learns whether a pooler stands before it."""
 
 from __future__ import annotations
 
@@ -22,8 +22,7 @@ import asyncpg
 from asyncpg.connect_utils import SessionAttribute
 
 from peercore.base.waiting import wait_for
-from peercore.postgres.libpq import Host
-from peercore.queue.location import ServerUrl
+from peercore.postgres.libpq import Host, ServerUrl
 
 CONNECT_TIMEOUT_S = 5.0
 _LOOKUP_INTERVAL_S = 5.0
@@ -97,10 +96,10 @@ class Backend:
 
 
 class Server:
-    """Makes the connections of one queue. Belongs to the engine's loop."""
+    """Makes the connections of one queue or store of jobs. Belongs to one `Loop`."""
 
     def __init__(self, url: ServerUrl, read_only: bool) -> None:
-        self.url, self._read_only = url, read_only
+        self.url, self.read_only = url, read_only
         self._hosts = list(url.parameters.hosts)
         if url.parameters.shuffles_hosts:
             random.shuffle(self._hosts)
@@ -114,10 +113,10 @@ class Server:
         """Return a connection to the first host that suits, beginning with the last that did. Raises Unavailable."""
         target = self.url.parameters.target
         reasons: dict[Host, str] = {}
-        if not self._read_only and target in ("standby", "read-only"):
+        if not self.read_only and target in ("standby", "read-only"):
             raise Unavailable(f"{self.url}: target_session_attrs={target} suits only a queue with read_only=True")
         targets = ("standby", "any") if target == "prefer-standby" else (target,)
-        for wanted in targets if self._read_only else ("read-write",):
+        for wanted in targets if self.read_only else ("read-write",):
             for host in list(self._hosts):
                 if backend := await self._first_that_suits(host, wanted, reasons):
                     self._hosts.sort(key=lambda each: each != host)
@@ -128,7 +127,7 @@ class Server:
 
     async def follow_name(self) -> None:
         """Update `started` whenever the host's name has moved to another primary. The old one may still take writes."""
-        while not self._read_only:
+        while not self.read_only:
             await asyncio.sleep(_LOOKUP_INTERVAL_S)
             host, address = self._hosts[0], self._last_address
             with contextlib.suppress(OSError, asyncio.TimeoutError, Unavailable):  # the present server has to do

@@ -4,12 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import json
 import random
 import sqlite3
 import time
-from collections import Counter
-from collections.abc import Collection, Coroutine
+from collections.abc import Coroutine
 from datetime import datetime
 from typing import Any
 
@@ -18,8 +16,6 @@ import asyncpg
 from peercore.base.logs import get_logger
 from peercore.base.waiting import wait_for
 from peercore.postgres.server import CONNECT_TIMEOUT_S, Backend, Server, ServerReplaced, Unavailable
-from peercore.queue.options import QueueOptions
-from peercore.queue.postgres import rows, schema
 
 logger = get_logger("services.persistent_offline_queue")
 
@@ -27,8 +23,6 @@ _STALL_S = 1.0
 """An operation that takes longer makes us ask, on another connection, whether the server is working on it."""
 _IDLE_TIMEOUT_S, _MIN_BYTES_PER_S = 7.0, 100_000
 """For a request to reach a server that is there. After that only this connection is dead, as behind a firewall."""
-_MAX_NOTIFY_BYTES = 7900
-_MAX_UNREADABLE = 10_000
 
 _SETTINGS = {
     "default_transaction_isolation": "read committed",
@@ -37,39 +31,35 @@ _SETTINGS = {
 }
 _MAX_IDLE, _MAX_IDLE_MS = "idle_in_transaction_session_timeout", 30_000  # a host that vanishes must not keep its locks
 _DURABLE = "CASE current_setting('synchronous_commit') WHEN 'remote_apply' THEN 'remote_apply' ELSE 'on' END"
-_READER_SETTINGS = {"plan_cache_mode": "force_custom_plan"}
-# A queue's size changes faster than its statistics, and a plan made for an empty table must do for a full one.
-_WRITER_SETTINGS = {
-    "plan_cache_mode": "force_generic_plan",
-    **dict.fromkeys(("enable_seqscan", "enable_bitmapscan", "enable_hashjoin", "enable_mergejoin"), "off"),
-}
 # Only the user who logged in sees the state, not a role that it has taken. A shared process is known by a lock.
 _IS_WORKING = """BEGIN; SET LOCAL ROLE NONE; SELECT FROM pg_stat_activity WHERE pid IN ({})
     AND (state NOT LIKE 'idle%' OR state_change > now() - interval '1 s')"""
 _HOLDER = "SELECT pid FROM pg_locks WHERE locktype = 'advisory' AND classid::int8 << 32 | objid::int8 = {}"
 _NOW = "SELECT clock_timestamp(), current_setting('transaction_read_only')::bool"
-_HAS_RESTARTED = "SELECT true FROM peercore_queue WHERE server_started <> pg_postmaster_start_time()"
-_NOTE_RESTART = """UPDATE peercore_queue SET server_started = pg_postmaster_start_time()
-    WHERE server_started <> pg_postmaster_start_time() RETURNING true"""
-# Workers retry every 5 s at the most.
-_EXTEND_LEASES = """UPDATE peercore_messages SET lease_until = now() + interval '7 s' WHERE id = ANY(ARRAY(
-    SELECT id FROM peercore_messages WHERE lease_until BETWEEN $1 AND now() + interval '7 s' FOR UPDATE SKIP LOCKED))"""
+_SUBSCRIPTION = """SELECT quote_ident(subname) FROM pg_subscription s JOIN pg_subscription_rel ON srsubid = s.oid
+    WHERE srrelid = '{}'::regclass AND subenabled"""
+_IS_BEHIND = """SELECT CASE WHEN has_sequence_privilege(name, 'UPDATE') AND has_sequence_privilege(name, 'SELECT')
+    THEN (SELECT max({column}) FROM {table}) > coalesce(pg_sequence_last_value(name::regclass), 0) END
+    FROM pg_get_serial_sequence('{table}', '{column}') name"""
 
 
 class Session:
-    """One connection, and what operations on it need. Belongs to the engine's loop; one operation at a time."""
+    """One connection, which runs one operation at a time. Belongs to its server's loop.
 
-    def __init__(self, server: Server, options: QueueOptions, *, writes: bool) -> None:
-        self._server, self.url, self.options, self._writes = server, server.url, options, writes
+    A subclass knows the tables. `settings` are those of the server that its statements need.
+    """
+
+    _serial_key: str
+    """The constraint that an insert violates if the main table's sequence is behind."""
+    _sequence_remedy: str
+
+    def __init__(self, server: Server, settings: dict[str, str], lock_timeout_s: float) -> None:
+        self._server, self.url, self.read_only = server, server.url, server.read_only
+        self._settings, self._lock_timeout_s = settings, lock_timeout_s
         self.connection: Any = None
         self.backend: Backend
         self._begin = ""  # sets each operation's transaction up, if the backend is shared
         self._tag = random.SystemRandom().getrandbits(62)
-        self.queue_id = 0
-        self.counted: Counter[str] = Counter()  # by the current operation
-        self.unreadable: dict[int, str] = {}  # message ids by row id
-        self.last_free_id = 0  # no limit is reached before this row id is
-        self.recount_at = 0.0  # no sooner are all pending rows counted again
         self.clock_offset = time.time() - time.monotonic()
         self._last_contact: datetime | None = None
         self._outage_since: datetime | None = None
@@ -79,12 +69,7 @@ class Session:
         """Whether it is connected, as far as is known, and not to a primary that another session has seen replaced."""
         if self.connection is None or self.connection.is_closed():
             return False
-        return self.options.read_only or self.backend.server_started == self._server.started
-
-    @property
-    def channel(self) -> str:
-        """Where new messages are announced."""
-        return f"peercore_{self.queue_id & 0xFFFFFFFF}"
+        return self.read_only or self.backend.server_started == self._server.started
 
     async def open(self) -> None:
         """Connect, and make or check the tables. Raises sqlite3's errors."""
@@ -101,37 +86,28 @@ class Session:
             raise
 
     async def _open_tables(self) -> None:
-        """A subclass may keep other tables than a queue's."""
-        self.queue_id, path = await self.run(schema.open_tables(self))
-        await self._configure(self.url.parameters.settings | {"search_path": path})
-        self.last_free_id = 0
-        if self._writes and not self.options.read_only:
-            subscriber = schema.refuse_subscriber(self, "peercore_messages", "Use the publisher or read_only=True")
-            await self._maintain(subscriber, "tell whether a subscription fills its tables")
-            await self._maintain(schema.add_replica_identity(self), "prepare its tables for logical replication")
-            await self.run(schema.advance_sequences(self, "id", "peercore_messages", "peercore_attempts"))
-            await self._maintain(self._note_restart(), "extend the leases after the server's restart")
+        """A subclass makes or checks its tables here, on each new connection."""
 
     def _note_outage(self) -> None:
         self._outage_since = self._outage_since or self._last_contact
 
     async def _configure(self, given: dict[str, str]) -> None:
         """Apply the URL's settings and ours: to the session, or to each transaction if others share it."""
-        settings = given | _SETTINGS | (_WRITER_SETTINGS if self._writes else _READER_SETTINGS)
-        settings["lock_timeout"] = str(max(1, round(self.options.busy_timeout * 1000)))
+        settings = given | _SETTINGS | self._settings
+        settings["lock_timeout"] = str(max(1, round(self._lock_timeout_s * 1000)))
         values = [*((_literal(name), _literal(value)) for name, value in settings.items() if name != _MAX_IDLE)]
         values.append(("'synchronous_commit'", _DURABLE))
         sql = "SELECT " + ", ".join(f"set_config({name}, {value}, {self.backend.is_shared})" for name, value in values)
         if self.backend.is_shared:
             self._begin = f"{sql}, pg_advisory_xact_lock({self._tag})"
-            if not self.options.read_only:  # a new server may need what `open` does
+            if not self.read_only:  # a new server may need what `open` does
                 self._begin += f" WHERE pg_postmaster_start_time() = '{self.backend.server_started}'"
         else:
             self._begin = ""
             await self.run(self.connection.execute(f"{sql}; SET {_MAX_IDLE} = {_MAX_IDLE_MS}"))
 
     async def _maintain(self, operation: Coroutine[Any, Any, None], purpose: str) -> None:
-        """Run what the queue can do without, if its user lacks the right or a table is in use."""
+        """Run an optional operation. Only warn if the user lacks the right or a table is in use."""
         try:
             await self.run(operation)
         except Unavailable:
@@ -139,15 +115,25 @@ class Session:
         except sqlite3.OperationalError as error:
             logger.warning("The queue cannot %s: %s", purpose, error)
 
-    async def _note_restart(self) -> None:
-        if await self.connection.fetchval(_HAS_RESTARTED):
+    async def _refuse_subscriber(self, table: str, advice: str) -> None:
+        """A row of ours would collide with one of the publisher's, which stops the whole subscription."""
+        if subscription := await self.connection.fetchval(_SUBSCRIPTION.format(table)):
+            raise Unavailable(
+                f"{self.url} is a copy that logical replication fills. {advice}; "
+                f"to take over here, first run: ALTER SUBSCRIPTION {subscription} DISABLE"
+            )
+
+    async def _advance_sequences(self, column: str, *tables: str) -> None:
+        """Logical replication copies rows but no sequences, so a former subscriber would reuse ids."""
+        if await self.connection.fetchval(_IS_BEHIND.format(table=tables[0], column=column)):
             async with self.transaction():
-                if await self.connection.fetchval(_NOTE_RESTART):  # a new process has seen no outage itself
-                    self._outage_since = rows.EARLIEST
-                    await self.extend_leases_after_outage()
+                await self.connection.execute(f"LOCK {tables[0]} IN EXCLUSIVE MODE")
+                for table in tables:
+                    sequence = f"pg_get_serial_sequence('{table}', '{column}')"
+                    await self.connection.execute(f"SELECT setval({sequence}, max({column})) FROM {table}")
 
     async def _read_clock(self) -> None:
-        self.clock_offset = (await self.now(None)).timestamp() - time.monotonic()
+        self.clock_offset = (await self.server_time()).timestamp() - time.monotonic()
 
     def transaction(self) -> contextlib.AbstractAsyncContextManager[Any]:
         """Return a transaction, unless the whole operation is one."""
@@ -164,7 +150,6 @@ class Session:
         size: the bytes that it sends.
         max_idle_ms: makes it one transaction, which the server ends if it is idle for so long.
         """
-        self.counted.clear()
         if self._begin or max_idle_ms:
             task = asyncio.ensure_future(self._in_transaction(operation, max_idle_ms or _MAX_IDLE_MS))
             task.add_done_callback(lambda _: operation.close())  # the task may end before it has begun that
@@ -221,7 +206,7 @@ class Session:
                     return
                 is_working = True  # the response may have left no room on the line for a second connection
             # While nobody can tell, the operation may be waiting for a lock.
-            limit_s = idle_timeout_s if is_working is False else max(idle_timeout_s, self.options.busy_timeout + 2)
+            limit_s = idle_timeout_s if is_working is False else max(idle_timeout_s, self._lock_timeout_s + 2)
             if is_working:
                 last_working = time.monotonic()
             elif time.monotonic() - last_working > limit_s:
@@ -245,7 +230,7 @@ class Session:
         return True if found != "SELECT 0" else None if backend.is_shared else False
 
     def _translated(self, error: Exception) -> sqlite3.Error:
-        """Return the error that callers of a queue catch."""
+        """Return the matching error of sqlite3, whose classes the callers catch for a file too."""
         text = f"{self.url}: {getattr(error, 'message', None) or error}"
         state = getattr(error, "sqlstate", None) or "08"
         if isinstance(error, asyncpg.LockNotAvailableError):
@@ -254,8 +239,8 @@ class Session:
             return sqlite3.OperationalError(f"database or disk is full: {text}")
         if state.startswith(("22", "54")):
             return sqlite3.DataError(text)
-        if getattr(error, "constraint_name", None) == "peercore_messages_pkey":
-            text += "; its sequence is behind, as after logical replication: open the queue once as the owner"
+        if getattr(error, "constraint_name", None) == self._serial_key:
+            text += f"; its sequence is behind, as after logical replication: {self._sequence_remedy}"
         if state.startswith("23"):
             return sqlite3.IntegrityError(text)
         # Also a server that has become a standby, and tables that were dropped: a new connection may mend both.
@@ -264,45 +249,18 @@ class Session:
             return Unavailable(text)
         return sqlite3.OperationalError(text)
 
-    async def now(self, given_us: int | None) -> datetime:
-        """Return the time of the queue's `clock` if it has one, else the server's: those of hosts may differ."""
-        if (given := rows.instant(given_us)) is not None:
-            return given
+    async def server_time(self) -> datetime:
+        """Ask the server for its time. Raises Unavailable if it no longer accepts our writes."""
         asked = time.monotonic()
         row: tuple[datetime, bool] = await self.connection.fetchrow(_NOW)
         now, is_read_only = row
-        if is_read_only and not self.options.read_only:  # a connection that never writes would stay on it for ever
+        if is_read_only and not self.read_only:  # a connection that never writes would stay on it for ever
             self.abort()
             raise Unavailable(f"{self.url}: the server has become read-only")
         if (took := time.monotonic() - asked) < 0.1:
             self.clock_offset = now.timestamp() - asked - took / 2
         self._last_contact = now
         return now
-
-    async def extend_leases_after_outage(self) -> None:
-        """Give the owners of leases time to renew them, which they could not while the server was away."""
-        if self._outage_since is not None and self.options.clock is None:
-            await self.connection.execute(_EXTEND_LEASES, self._outage_since)
-        self._outage_since = None
-
-    def announcement(self, recipients: Collection[str] | None) -> tuple[str, str]:
-        """Return the arguments of pg_notify for these recipients' keys. An empty payload means any recipient."""
-        if recipients is None or max(map(len, recipients), default=0) > rows.MAX_KEY:
-            return self.channel, ""
-        payload = json.dumps(list(recipients))
-        return self.channel, payload if len(payload) <= _MAX_NOTIFY_BYTES else ""
-
-    async def announce(self, recipients: Collection[str] | None) -> None:
-        """Wake the workers of all hosts when the transaction commits."""
-        await self.connection.execute("SELECT pg_notify($1, $2)", *self.announcement(recipients))
-
-    def is_readable(self, row: rows.Row) -> bool:
-        """Whether a row is a message. If not, it is noted for the log."""
-        if rows.is_readable(row):
-            return True
-        if len(self.unreadable) < _MAX_UNREADABLE:
-            self.unreadable[row["id"]] = rows.text_of(row, "message_id")
-        return False
 
 
 def _literal(text: str) -> str:

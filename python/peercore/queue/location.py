@@ -4,13 +4,11 @@ from __future__ import annotations
 
 import os
 import re
-from dataclasses import dataclass, field
 from typing import Any
 
 from peercore.base.paths import is_address
-from peercore.base.url import with_escaped_options, without_credentials
 from peercore.base.variables import unquoted
-from peercore.postgres.libpq import EXAMPLE, Parameters, read_url
+from peercore.postgres.libpq import EXAMPLE, ServerUrl, parse_url
 
 DEFAULT_PATH = "data/offline_queue.db"
 URL_VARIABLE = "PEERCORE_QUEUE_URL"
@@ -20,24 +18,13 @@ _MISTYPED = re.compile(r"\s*(?:postgres(?:ql)?(?:;|:|//)|\$\{?\w+}?\s*$)", re.IG
 """A URL without its colon or slashes, or a variable that no shell has replaced."""
 
 
-@dataclass(frozen=True)
-class ServerUrl:
-    """A checked URL, which is shown without its credentials."""
-
-    secret: str = field(repr=False)
-    parameters: Parameters = field(repr=False, compare=False)
-
-    def __str__(self) -> str:
-        return without_credentials(self.secret)
-
-
 def server_url(db_path: Any) -> ServerUrl | None:
     """Return the URL that `db_path` is, or that the environment gives for the default path; None for a file.
 
     Raises
     ------
     ValueError
-        For any other address than a URL of PostgreSQL, and for one that `libpq.read_url` refuses.
+        For any other address than a URL of PostgreSQL, and for one that `parse_url` refuses.
     """
     text = os.fspath(db_path)
     if text == DEFAULT_PATH and (configured := unquoted(os.environ.get(URL_VARIABLE, ""))):
@@ -50,10 +37,4 @@ def server_url(db_path: Any) -> ServerUrl | None:
                 "or begin a file's path with ./"
             )
         return None
-    scheme, slashes, rest = text.strip().partition("://")
-    if not slashes or not re.fullmatch(r"[\w+.:-]+", scheme):
-        raise ValueError(f"a queue's URL needs two slashes, which pathlib.Path does not keep; write {EXAMPLE}")
-    if scheme.lower() not in ("postgresql", "postgres"):
-        raise ValueError(f"unknown scheme {scheme!r} for a queue; give a file's path, or {EXAMPLE}")
-    rest = with_escaped_options(rest)
-    return ServerUrl(f"{scheme.lower()}://{rest}", read_url(rest))
+    return parse_url(text)

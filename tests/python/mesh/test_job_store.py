@@ -701,7 +701,7 @@ async def test_a_job_comes_back_if_giving_it_up_fails_and_goes_if_the_commit_lan
 
 
 async def test_a_transaction_that_is_cancelled_before_its_first_step_leaves_no_coroutine_behind():
-    session = postgres_store._JobSession(Mock(), Mock(), writes=False)
+    session = postgres_store._JobSession(Mock(), {}, lock_timeout_s=5.0)
     before, operation = asyncio.all_tasks(), asyncio.sleep(0)
     running = asyncio.create_task(session.run(operation, max_idle_ms=1))
     await asyncio.sleep(0)

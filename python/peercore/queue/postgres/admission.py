@@ -9,11 +9,11 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Any
 
-from peercore.postgres.session import Session
 from peercore.queue.errors import MessageIdConflict, PayloadTooLarge, QueueFull
 from peercore.queue.options import QueueOptions
 from peercore.queue.postgres import rows
 from peercore.queue.postgres.rows import MAX_EXACT, MAX_KEY
+from peercore.queue.postgres.session import QueueSession
 
 _EXACT_LIMIT = 100_000
 """Up to this limit on rows, writers take turns and count. Beyond it they may exceed it by their concurrent batches."""
@@ -63,7 +63,7 @@ def new_message(options: QueueOptions, now_s: float, ttl_us: int, message_id: st
     return (*rows.to_row(dict(zip(_FIELDS, values, strict=True))).values(), ttl_us)
 
 
-async def enqueue(db: Session, batch: list[tuple[Message, int | None]]) -> list[Exception | None]:
+async def enqueue(db: QueueSession, batch: list[tuple[Message, int | None]]) -> list[Exception | None]:
     """Store messages with different ids, and return the error of each one that is refused."""
     messages, at = [message for message, _ in batch], batch[-1][1]
     stored = await _insert_far_from_limits(db, messages, at)
@@ -74,7 +74,7 @@ async def enqueue(db: Session, batch: list[tuple[Message, int | None]]) -> list[
     return [refused.get(message[_ID]) for message in messages]
 
 
-async def _insert(db: Session, messages: list[Message], at: int | None, max_id: int = 2**62) -> set[str] | None:
+async def _insert(db: QueueSession, messages: list[Message], at: int | None, max_id: int = 2**62) -> set[str] | None:
     """Return the ids of the messages that were new; None, with nothing stored, if row ids have passed `max_id`."""
     columns = list(zip(*messages, strict=True))
     unit = "microseconds" if db.options.precise_created_at else "second"
@@ -84,7 +84,7 @@ async def _insert(db: Session, messages: list[Message], at: int | None, max_id: 
     return set(stored) if has_room else None
 
 
-async def _insert_far_from_limits(db: Session, messages: list[Message], at: int | None) -> set[str]:
+async def _insert_far_from_limits(db: QueueSession, messages: list[Message], at: int | None) -> set[str]:
     """Insert without a lock while no limit can be reached: each message, from whichever host, uses up a row id."""
     options = db.options
     in_all, for_one = (
@@ -108,7 +108,7 @@ async def _insert_far_from_limits(db: Session, messages: list[Message], at: int 
     return await _insert(db, messages, at, db.last_free_id - len(messages)) or set()
 
 
-async def _admit(db: Session, messages: list[Message], at: int | None) -> dict[str, Exception]:
+async def _admit(db: QueueSession, messages: list[Message], at: int | None) -> dict[str, Exception]:
     """Store those that are new and have room, one writer at a time. Return the errors by message id."""
     await db.connection.execute("SELECT pg_advisory_xact_lock($1::bigint)", db.queue_id)
     refused: dict[str, Exception] = {}
@@ -148,7 +148,7 @@ class NoRoomYet(QueueFull):
     """The engine keeps the call, and tries again."""
 
 
-async def _without_known(db: Session, messages: list[Message], refused: dict[str, Exception]) -> list[Message]:
+async def _without_known(db: QueueSession, messages: list[Message], refused: dict[str, Exception]) -> list[Message]:
     """Return the messages whose ids are new. Of the others, those with other content are added to `refused`."""
     if not messages:
         return []
@@ -188,7 +188,7 @@ class _Usage:
 class _Room:
     """What is pending, in all and for some recipients, during one transaction."""
 
-    def __init__(self, db: Session, now: datetime) -> None:
+    def __init__(self, db: QueueSession, now: datetime) -> None:
         self._db, self._now = db, now
         self._total = _Usage()
         self._recipients: dict[str, _Usage] = {}

@@ -20,11 +20,11 @@ import asyncpg
 from peercore import _core
 from peercore.base.fork import reset_after_fork
 from peercore.base.logs import get_logger
+from peercore.postgres.libpq import ServerUrl
 from peercore.postgres.server import LoginRefused, Loop, Server, ServerReplaced, Unavailable, check_real_threads
-from peercore.postgres.session import Session
-from peercore.queue.location import ServerUrl
 from peercore.queue.options import QueueOptions
 from peercore.queue.postgres import admission, leases, reads, rows, writes
+from peercore.queue.postgres.session import QueueSession
 
 logger = get_logger("services.persistent_offline_queue")
 
@@ -81,7 +81,7 @@ class Call:
 class _Lane:
     """A session and the calls that wait for it."""
 
-    def __init__(self, session: Session) -> None:
+    def __init__(self, session: QueueSession) -> None:
         self.session = session
         self.calls: deque[Call] = deque()
         self.blocked: list[Call] = []  # enqueues that wait for room
@@ -101,8 +101,8 @@ class PostgresEngine:
         check_real_threads("a queue on PostgreSQL")
         self._url, self._options, self._on_change = url, options, on_change
         self._server = Server(url, options.read_only)
-        self._writer = _Lane(Session(self._server, options, writes=True))
-        self._reader = _Lane(Session(self._server, options, writes=False))
+        self._writer = _Lane(QueueSession(self._server, options, writes=True))
+        self._reader = _Lane(QueueSession(self._server, options, writes=False))
         self._counters = Counter(dict.fromkeys(_core.QUEUE_COUNTERS, 0))
         self._reported: set[int] = set()  # unreadable rows
         self._unreported: deque[str] = deque()
@@ -240,7 +240,7 @@ class PostgresEngine:
         _resolve((call, self._closed_error()) for call in lane.blocked)
         lane.session.abort()
 
-    async def _open(self, session: Session) -> None:
+    async def _open(self, session: QueueSession) -> None:
         try:
             await session.open()
         except LoginRefused as error:
@@ -279,6 +279,7 @@ class PostgresEngine:
     async def _run_batch(self, lane: _Lane, calls: list[Call], deadlocks: int = 0) -> list[tuple[Call, Any]]:
         """Return the calls that have ended, each with its result or exception. Raises Unavailable."""
         name, session = calls[0].name, lane.session
+        session.counted.clear()
         try:
             if name in _BATCHED:
                 batch = _BATCHED[name](session, [_arguments(call) for call in calls])
@@ -311,7 +312,7 @@ class PostgresEngine:
                 ended.append((call, refusal or call.message_id))
         return ended
 
-    def _count(self, session: Session, committed_calls: int) -> None:
+    def _count(self, session: QueueSession, committed_calls: int) -> None:
         counters = self._counters
         counters.update(session.counted)
         counters["commits"] += committed_calls > 0
@@ -324,7 +325,7 @@ class PostgresEngine:
 
     async def _keep_listening(self) -> None:
         await self._listens.wait()
-        session = Session(self._server, self._options, writes=False)
+        session = QueueSession(self._server, self._options, writes=False)
         while True:
             try:
                 await self._open(session)
@@ -346,7 +347,7 @@ class PostgresEngine:
             finally:
                 session.abort()
 
-    async def _poll(self, session: Session) -> None:
+    async def _poll(self, session: QueueSession) -> None:
         """Have the workers look for themselves, until there is a reason to connect again."""
         session.abort()  # in a pool of sessions it would keep a process
         while session.backend.server_started == self._server.started:

@@ -8,11 +8,11 @@ from typing import Any
 
 from peercore import _core
 from peercore.outbox.store import Claim
-from peercore.postgres.session import Session
 from peercore.queue.messages import QueuedMessage
 from peercore.queue.postgres import reads, rows, writes
 from peercore.queue.postgres.reads import AVAILABLE, Factory
 from peercore.queue.postgres.schema import ORDER, STILL_PENDING
+from peercore.queue.postgres.session import QueueSession
 
 _MAX_LOOKED_AT = 1024  # recipients, by one claim
 _MAX_WORKER_DEATHS = 5
@@ -53,14 +53,14 @@ ORDER BY place, rank"""
 _OWNED = f"message_id = ANY($1) AND lease_owner IN ($2, $2 || '{writes.ALONE}')"
 
 
-async def _lease(db: Session, found: list[Any], owner: str, lease_s: float, now: datetime) -> None:
+async def _lease(db: QueueSession, found: list[Any], owner: str, lease_s: float, now: datetime) -> None:
     if owner and found:
         sql = "UPDATE peercore_messages SET lease_owner = $2, lease_until = $3 WHERE id = ANY($1)"
         await db.connection.execute(sql, [row["id"] for row in found], owner, rows.shifted(now, lease_s))
 
 
 async def peer_online(
-    db: Session, factory: Factory, peer: str, limit: int, owner: str, lease_s: float, at: int | None
+    db: QueueSession, factory: Factory, peer: str, limit: int, owner: str, lease_s: float, at: int | None
 ) -> list[QueuedMessage]:
     async with db.transaction():
         await writes.set_peer(db, peer, True, at)
@@ -72,7 +72,7 @@ async def peer_online(
 
 
 async def take_due(
-    db: Session, factory: Factory, limit: Any, include_offline: bool, owner: str, lease_s: float, at: int | None
+    db: QueueSession, factory: Factory, limit: Any, include_offline: bool, owner: str, lease_s: float, at: int | None
 ) -> list[QueuedMessage]:
     async with db.transaction():
         now = await db.now(at)
@@ -82,7 +82,7 @@ async def take_due(
 
 
 async def claim(
-    db: Session,
+    db: QueueSession,
     factory: Factory,
     owner: str,
     lease_s: float,
@@ -119,14 +119,14 @@ async def claim(
     return Claim([*map(factory, taken)], cursor, next_due and next_due.timestamp(), corrupt, suspects)
 
 
-async def _pull_retries(db: Session, now: datetime) -> None:
+async def _pull_retries(db: QueueSession, now: datetime) -> None:
     """No retry is that far off. One that seems to be was scheduled before the clock was set back."""
     sql = "UPDATE peercore_messages SET next_retry_at = $1 WHERE status = 'pending' AND next_retry_at > $2"
     await db.connection.execute(sql, now, rows.shifted(now, 2 * writes.MAX_DELAY_S))
 
 
 async def _take(
-    db: Session, found: list[Any], in_order: bool, now: datetime
+    db: QueueSession, found: list[Any], in_order: bool, now: datetime
 ) -> tuple[list[Any], list[str], list[tuple[str, bool]]]:
     """Return the rows that may be sent, the ids of those that were unreadable, and the suspects."""
     taken, corrupt, suspects = [], [], []
@@ -151,7 +151,7 @@ async def _take(
     return taken, corrupt, suspects
 
 
-async def _count_death(db: Session, row: Any, now: datetime) -> tuple[Any, bool]:
+async def _count_death(db: QueueSession, row: Any, now: datetime) -> tuple[Any, bool]:
     """A worker died while it sent only this message. Return the row as it is then, and whether to give it up."""
     sql = "SELECT count(*) + 1 FROM peercore_attempts WHERE message = $1 AND error_message = $2"
     deaths = await db.connection.fetchval(sql, row["id"], _core.WORKER_DIED.encode())
@@ -161,7 +161,7 @@ async def _count_death(db: Session, row: Any, now: datetime) -> tuple[Any, bool]
     return {**row, "retry_count": row["retry_count"] + 1, "next_retry_at": now}, False
 
 
-async def renew(db: Session, owner: str, ids: list[str], lease_s: float, at: int | None, alone: bool) -> list[str]:
+async def renew(db: QueueSession, owner: str, ids: list[str], lease_s: float, at: int | None, alone: bool) -> list[str]:
     sql = f"""UPDATE peercore_messages SET lease_until = $3, lease_owner = coalesce($4, lease_owner)
         WHERE {_OWNED} RETURNING message_id"""
     by_key, until = {rows.key(each): each for each in ids}, rows.shifted(await db.now(at), lease_s)
@@ -169,7 +169,7 @@ async def renew(db: Session, owner: str, ids: list[str], lease_s: float, at: int
     return [by_key[key] for (key,) in kept]
 
 
-async def release(db: Session, owner: str, ids: list[str]) -> int:
+async def release(db: QueueSession, owner: str, ids: list[str]) -> int:
     sql = f"UPDATE peercore_messages SET lease_owner = NULL, lease_until = NULL WHERE {_OWNED} RETURNING recipient_id"
     async with db.transaction():
         released = await db.connection.fetch(sql, [*map(rows.key, ids)], owner)

@@ -6,10 +6,10 @@ from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime
 from typing import Any
 
-from peercore.postgres.session import Session
 from peercore.queue.messages import QueuedMessage, QueueStats
 from peercore.queue.postgres import rows
 from peercore.queue.postgres.schema import ORDER, STILL_PENDING
+from peercore.queue.postgres.session import QueueSession
 from peercore.queue.records import Record
 
 Factory = Callable[[rows.Row], QueuedMessage]
@@ -21,7 +21,7 @@ AVAILABLE = "(expires_at IS NULL OR expires_at > $1) AND (lease_until IS NULL OR
 """Neither expired nor leased. Its parameters are what `available` returns."""
 
 
-def available(db: Session, now: datetime, also_leased: bool = False) -> tuple[datetime, datetime]:
+def available(db: QueueSession, now: datetime, also_leased: bool = False) -> tuple[datetime, datetime]:
     """Return the parameters of `AVAILABLE`."""
     return rows.EARLIEST if db.options.return_expired else now, rows.LATEST if also_leased else now
 
@@ -39,7 +39,7 @@ def where(filter_: Filter) -> tuple[str, list[Any]]:
     return " AND ".join(sql.format(number) for number, sql in enumerate(given, 1)) or "true", [*given.values()]
 
 
-async def _select(db: Session, condition: str, values: Sequence[Any], limit: int, lock: bool = False) -> list[Any]:
+async def _select(db: QueueSession, condition: str, values: Sequence[Any], limit: int, lock: bool = False) -> list[Any]:
     """Return up to `limit` rows. Those that cannot be read are left out, and do not count."""
     locking = "FOR UPDATE SKIP LOCKED" if lock else ""
     sql = f"SELECT * FROM peercore_messages WHERE {condition} LIMIT ${len(values) + 1} {locking}"
@@ -59,7 +59,7 @@ def _count(limit: Any) -> int:
 
 
 async def select_pending(
-    db: Session, recipient: str, limit: int, now: datetime, *, only_due: bool = False, lock: bool = False
+    db: QueueSession, recipient: str, limit: int, now: datetime, *, only_due: bool = False, lock: bool = False
 ) -> list[Any]:
     """Return the first rows that wait for a recipient."""
     condition = f"""status = 'pending' AND recipient_id = $3 AND {AVAILABLE}
@@ -68,7 +68,9 @@ async def select_pending(
     return await _select(db, condition, values, limit, lock)
 
 
-async def select_due(db: Session, limit: Any, include_offline: bool, now: datetime, *, lock: bool = False) -> list[Any]:
+async def select_due(
+    db: QueueSession, limit: Any, include_offline: bool, now: datetime, *, lock: bool = False
+) -> list[Any]:
     """Return the first rows whose retry is due."""
     if limit is not None and not isinstance(limit, int):
         raise TypeError(f"limit must be an int or None, not {type(limit).__name__}")
@@ -79,47 +81,51 @@ async def select_due(db: Session, limit: Any, include_offline: bool, now: dateti
     return await _select(db, condition, (*available(db, now), now, bool(include_offline)), limit or NO_LIMIT, lock)
 
 
-async def pending(db: Session, factory: Factory, recipient: str, limit: int, at: int | None) -> list[QueuedMessage]:
+async def pending(
+    db: QueueSession, factory: Factory, recipient: str, limit: int, at: int | None
+) -> list[QueuedMessage]:
     return [*map(factory, await select_pending(db, recipient, limit, await db.now(at)))]
 
 
-async def due(db: Session, factory: Factory, limit: Any, include_offline: bool, at: int | None) -> list[QueuedMessage]:
+async def due(
+    db: QueueSession, factory: Factory, limit: Any, include_offline: bool, at: int | None
+) -> list[QueuedMessage]:
     return [*map(factory, await select_due(db, limit, include_offline, await db.now(at)))]
 
 
-async def pending_rows(db: Session, recipient: str, at: int | None, also_leased: bool = False) -> list[int]:
+async def pending_rows(db: QueueSession, recipient: str, at: int | None, also_leased: bool = False) -> list[int]:
     sql = f"""SELECT ARRAY(SELECT id FROM peercore_messages
         WHERE status = 'pending' AND recipient_id = $3 AND {AVAILABLE} ORDER BY {ORDER})"""
     return list(await db.connection.fetchval(sql, *available(db, await db.now(at), also_leased), _key(recipient)))
 
 
 async def fetch(
-    db: Session, factory: Factory, ids: list[int], at: int | None, also_leased: bool = False
+    db: QueueSession, factory: Factory, ids: list[int], at: int | None, also_leased: bool = False
 ) -> list[QueuedMessage]:
     sql = f"SELECT * FROM peercore_messages WHERE id = ANY($3) AND {STILL_PENDING} AND {AVAILABLE} ORDER BY {ORDER}"
     found = await db.connection.fetch(sql, *available(db, await db.now(at), also_leased), ids)
     return [factory(row) for row in found if db.is_readable(row)]
 
 
-async def all_pending_rows(db: Session, recipient: str, at: int | None) -> list[int]:
+async def all_pending_rows(db: QueueSession, recipient: str, at: int | None) -> list[int]:
     return await pending_rows(db, recipient, at, also_leased=True)
 
 
-async def fetch_any(db: Session, factory: Factory, row: int, at: int | None) -> list[QueuedMessage]:
+async def fetch_any(db: QueueSession, factory: Factory, row: int, at: int | None) -> list[QueuedMessage]:
     return await fetch(db, factory, [row], at, also_leased=True)
 
 
-async def find(db: Session, factory: Factory, message_id: str) -> QueuedMessage | None:
+async def find(db: QueueSession, factory: Factory, message_id: str) -> QueuedMessage | None:
     return next(map(factory, await _select(db, "message_id = $1", [_key(message_id)], 1)), None)
 
 
-async def dead(db: Session, factory: Factory, recipient: str | None, limit: int) -> list[QueuedMessage]:
+async def dead(db: QueueSession, factory: Factory, recipient: str | None, limit: int) -> list[QueuedMessage]:
     condition = "status = 'failed' AND ($1::text IS NULL OR recipient_id = $1) ORDER BY id"
     found = await _select(db, condition, [None if recipient is None else _key(recipient)], limit)
     return [factory(row) for row in found if rows.is_readable(row)]
 
 
-async def attempts(db: Session, message_id: str) -> list[dict[str, Any]]:
+async def attempts(db: QueueSession, message_id: str) -> list[dict[str, Any]]:
     sql = """SELECT attempted_at, error_message FROM peercore_attempts
         WHERE message = (SELECT id FROM peercore_messages WHERE message_id = $1) ORDER BY id"""
     return [
@@ -128,7 +134,7 @@ async def attempts(db: Session, message_id: str) -> list[dict[str, Any]]:
     ]
 
 
-async def records(db: Session, _columns: object, filter_: Filter, after_id: int, limit: int) -> list[Record]:
+async def records(db: QueueSession, _columns: object, filter_: Filter, after_id: int, limit: int) -> list[Record]:
     condition, values = where(filter_)
     sql = f"SELECT * FROM peercore_messages WHERE {condition} AND id > ${len(values) + 1} ORDER BY id"
     found = await db.connection.fetch(
@@ -137,7 +143,7 @@ async def records(db: Session, _columns: object, filter_: Filter, after_id: int,
     return [*map(rows.to_record, found)]
 
 
-async def attempt_records(db: Session, _columns: object, after_id: int, limit: int) -> list[Record]:
+async def attempt_records(db: QueueSession, _columns: object, after_id: int, limit: int) -> list[Record]:
     sql = """SELECT a.id, message_id, originals, attempted_at, a.error_message FROM peercore_attempts a
         JOIN peercore_messages m ON m.id = a.message WHERE a.id > $1 ORDER BY a.id LIMIT $2"""
     return [
@@ -146,7 +152,7 @@ async def attempt_records(db: Session, _columns: object, after_id: int, limit: i
     ]
 
 
-async def peer_records(db: Session, _columns: object) -> list[Record]:
+async def peer_records(db: QueueSession, _columns: object) -> list[Record]:
     sql = f"""SELECT peer_id, status, (SELECT originals FROM peercore_messages
         WHERE length(peer_id) > {rows.MAX_KEY} AND recipient_id = peer_id LIMIT 1) FROM peercore_peers"""
     return [
@@ -155,13 +161,13 @@ async def peer_records(db: Session, _columns: object) -> list[Record]:
     ]
 
 
-async def count(db: Session, filter_: Filter) -> dict[str, int]:
+async def count(db: QueueSession, filter_: Filter) -> dict[str, int]:
     condition, values = where(filter_)
     sql = f"SELECT status, count(*) FROM peercore_messages WHERE {condition} GROUP BY status ORDER BY status"
     return dict(await db.connection.fetch(sql, *values))
 
 
-async def stats(db: Session, _factory: Factory) -> QueueStats:
+async def stats(db: QueueSession, _factory: Factory) -> QueueStats:
     sql = f"""SELECT status, recipient_id, count(*), min(originals) FILTER (WHERE length(recipient_id) > {rows.MAX_KEY})
         FROM peercore_messages GROUP BY status, recipient_id ORDER BY recipient_id"""
     totals = dict.fromkeys(("pending", "delivered", "failed", "other"), 0)
@@ -173,7 +179,7 @@ async def stats(db: Session, _factory: Factory) -> QueueStats:
     return QueueStats(sum(totals.values()), totals["pending"], totals["delivered"], totals["failed"], by_recipient)
 
 
-async def size(db: Session) -> int:
+async def size(db: QueueSession) -> int:
     """Return the bytes of the tables with their indexes."""
     sql = """SELECT sum(pg_total_relation_size(name))::bigint
         FROM unnest('{peercore_messages,peercore_attempts,peercore_peers}'::regclass[]) name"""

@@ -3,14 +3,11 @@
 from __future__ import annotations
 
 import sqlite3
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from peercore.base.logs import get_logger
-from peercore.postgres.server import Unavailable
+from peercore.postgres.session import Session
 from peercore.queue.errors import NoQueue, SchemaVersionError
-
-if TYPE_CHECKING:
-    from peercore.postgres.session import Session
 
 logger = get_logger("services.persistent_offline_queue")
 
@@ -78,11 +75,6 @@ _FIND = """SELECT c.oid::int AS id, quote_ident(nspname) AS schema, nspname = cu
     ORDER BY array_position(current_schemas(false), nspname), nspname"""
 _LACKS_REPLICA_IDENTITY = """SELECT true FROM pg_class
     WHERE oid = 'peercore_queue'::regclass AND relreplident = 'd' AND pg_has_role(relowner, 'USAGE')"""
-_SUBSCRIPTION = """SELECT quote_ident(subname) FROM pg_subscription s JOIN pg_subscription_rel ON srsubid = s.oid
-    WHERE srrelid = '{}'::regclass AND subenabled"""
-_IS_BEHIND = """SELECT CASE WHEN has_sequence_privilege(name, 'UPDATE') AND has_sequence_privilege(name, 'SELECT')
-    THEN (SELECT max({column}) FROM {table}) > coalesce(pg_sequence_last_value(name::regclass), 0) END
-    FROM pg_get_serial_sequence('{table}', '{column}') name"""
 
 ORDER = "priority, priority_tie, created_at NULLS FIRST, id"
 """The order of delivery."""
@@ -90,14 +82,14 @@ STILL_PENDING = "status || '' = 'pending'"
 """For rows that are found by their key. With stale statistics the planner would scan a partial index instead."""
 
 
-async def open_tables(db: Session) -> tuple[int, str]:
+async def open_tables(db: Session, was_open: bool) -> tuple[int, str]:
     """Make the tables unless they exist, and check their version.
 
     Returns a number that identifies the queue, and a search path on which no new schema can come before it.
     """
     connection, name = db.connection, str(db.url)
     if (queue := _choose(db, await connection.fetch(_FIND))) is None:
-        if db.options.read_only:
+        if db.read_only:
             raise NoQueue(f"there is no queue in {name}")
         path, current = await connection.fetchrow("SELECT current_setting('search_path'), current_schema()")
         if current is None:
@@ -109,7 +101,7 @@ async def open_tables(db: Session) -> tuple[int, str]:
             if (queue := _choose(db, others := await connection.fetch(_FIND))) is None:
                 await connection.execute(_TABLES)
                 queue = _choose(db, await connection.fetch(_FIND))
-                if db.queue_id:
+                if was_open:
                     logger.error("The tables that %s had are not there any more. Made a new, empty queue.", name)
                 own = ", ".join(other["schema"] for other in others if other["is_own"])
                 if own and "search_path" not in db.url.parameters.settings:
@@ -143,28 +135,9 @@ def _choose(db: Session, queues: list[Any]) -> Any:
     return None
 
 
-async def refuse_subscriber(db: Session, table: str, advice: str) -> None:
-    """A row of ours would collide with one of the publisher's, and that stops the subscription for all its tables."""
-    if subscription := await db.connection.fetchval(_SUBSCRIPTION.format(table)):
-        raise Unavailable(
-            f"{db.url} is a copy that logical replication fills. {advice}; "
-            f"to take over here, first run: ALTER SUBSCRIPTION {subscription} DISABLE"
-        )
-
-
 async def add_replica_identity(db: Session) -> None:
     """Migrate the tables of release 0.6.0, if this user may."""
     if await db.connection.fetchval(_LACKS_REPLICA_IDENTITY):
         # Others would queue behind us while we wait for a backup to end.
         async with db.transaction():
             await db.connection.execute(f"SET LOCAL lock_timeout = '1s'; {_REPLICA_IDENTITY}")
-
-
-async def advance_sequences(db: Session, column: str, *tables: str) -> None:
-    """Logical replication copies rows but no sequences, so a former subscriber would give out ids that are taken."""
-    if await db.connection.fetchval(_IS_BEHIND.format(table=tables[0], column=column)):
-        async with db.transaction():
-            await db.connection.execute(f"LOCK {tables[0]} IN EXCLUSIVE MODE")
-            for table in tables:
-                sequence = f"pg_get_serial_sequence('{table}', '{column}')"
-                await db.connection.execute(f"SELECT setval({sequence}, max({column})) FROM {table}")

@@ -6,9 +6,9 @@ from datetime import datetime
 from typing import Any
 
 from peercore.base.backoff import backoff_delay
-from peercore.postgres.session import Session
 from peercore.queue.errors import MessageIdConflict
 from peercore.queue.postgres import reads, rows
+from peercore.queue.postgres.session import QueueSession
 
 Deleted = tuple[int, int, int | None]
 """A slice's number of rows, how many of them were pending, and the next slice's cursor, or None at the end."""
@@ -24,12 +24,12 @@ _RETRY = _FAILED.format("retry_count = retry_count + 1, next_retry_at = $4")
 _GIVE_UP = _FAILED.format("status = 'failed', failed_at = $2, error_message = $3")
 
 
-async def check(db: Session) -> None:
+async def check(db: QueueSession) -> None:
     """Do nothing but hear from the server."""
     await db.now(None)
 
 
-async def mark_delivered(db: Session, batch: list[tuple[str, int | None]]) -> list[None]:
+async def mark_delivered(db: QueueSession, batch: list[tuple[str, int | None]]) -> list[None]:
     sql = f"""UPDATE peercore_messages SET status = 'delivered', delivered_at = coalesce($2, statement_timestamp()),
         {_UNLEASED} WHERE message_id = ANY($1) AND ($3 OR status <> 'delivered')"""
     ids = [rows.key(message_id) for message_id, _ in batch]
@@ -39,7 +39,7 @@ async def mark_delivered(db: Session, batch: list[tuple[str, int | None]]) -> li
     return [None] * len(batch)
 
 
-async def mark_failed(db: Session, batch: list[tuple[str, str, str, int | None, float, bool, bool]]) -> list[Any]:
+async def mark_failed(db: QueueSession, batch: list[tuple[str, str, str, int | None, float, bool, bool]]) -> list[Any]:
     sql = """SELECT message_id, id, status, retry_count, max_retries, lease_owner, lease_until
         FROM peercore_messages WHERE message_id = ANY($1) ORDER BY message_id FOR UPDATE"""
     results: list[Any] = []
@@ -76,27 +76,27 @@ def is_last_attempt(row: rows.Row) -> bool:
     return bool(row["retry_count"] >= row["max_retries"] - 1)
 
 
-async def retry(db: Session, failures: list[tuple[Any, str, datetime]], now: datetime) -> None:
+async def retry(db: QueueSession, failures: list[tuple[Any, str, datetime]], now: datetime) -> None:
     """Count a failed attempt for each (row, error, time of the next attempt), and end its lease."""
     if failures:
         await db.connection.executemany(_RETRY, [(row["id"], now, error.encode(), due) for row, error, due in failures])
         db.counted["retried"] += len(failures)
 
 
-async def give_up(db: Session, failures: list[tuple[Any, str]], now: datetime) -> None:
+async def give_up(db: QueueSession, failures: list[tuple[Any, str]], now: datetime) -> None:
     """Make a dead letter of each (row, error)."""
     if failures:
         await db.connection.executemany(_GIVE_UP, [(row["id"], now, error.encode()) for row, error in failures])
         db.counted["dead"] += len(failures)
 
 
-async def set_peer(db: Session, peer: str, online: bool, at: int | None) -> None:
+async def set_peer(db: QueueSession, peer: str, online: bool, at: int | None) -> None:
     sql = """INSERT INTO peercore_peers VALUES ($1, $2, coalesce($3, statement_timestamp()))
         ON CONFLICT (peer_id) DO UPDATE SET status = excluded.status, last_seen = excluded.last_seen"""
     await db.connection.execute(sql, rows.key(peer), "online" if online else "offline", rows.instant(at))
 
 
-async def cleanup(db: Session, max_age_us: int, at: int | None, after_row: int, limit: int) -> Deleted:
+async def cleanup(db: QueueSession, max_age_us: int, at: int | None, after_row: int, limit: int) -> Deleted:
     """Needs no cursor, because each kind has an index that leads straight to its rows."""
     now = await db.now(at)
     cutoff, is_old = rows.shifted(now, -max_age_us / 1e6), "coalesce(delivered_at, failed_at, created_at) < $1"
@@ -113,7 +113,7 @@ async def cleanup(db: Session, max_age_us: int, at: int | None, after_row: int, 
     return count, db.counted["cleaned_expired"], None if count < limit else after_row
 
 
-async def purge(db: Session, filter_: reads.Filter, after_row: int, limit: int) -> Deleted:
+async def purge(db: QueueSession, filter_: reads.Filter, after_row: int, limit: int) -> Deleted:
     """The first slice may use any index. The later ones share one walk along the key, to pass no kept row twice."""
     condition, values = reads.where(filter_)
     if walks := after_row >= 0:
@@ -124,7 +124,7 @@ async def purge(db: Session, filter_: reads.Filter, after_row: int, limit: int) 
     return count, count if filter_["status"] == "pending" else 0, None if count < limit else cursor
 
 
-async def _delete(db: Session, condition: str, values: list[Any], limit: int) -> tuple[int, int]:
+async def _delete(db: QueueSession, condition: str, values: list[Any], limit: int) -> tuple[int, int]:
     """Return the number of deleted rows, and the highest id among them."""
     sql = f"""WITH gone AS (DELETE FROM peercore_messages WHERE id = ANY(ARRAY(
         SELECT id FROM peercore_messages WHERE {condition} LIMIT ${len(values) + 1} FOR UPDATE)) RETURNING id)
@@ -133,7 +133,7 @@ async def _delete(db: Session, condition: str, values: list[Any], limit: int) ->
     return count, last_row
 
 
-async def replay(db: Session, filter_: reads.Filter, expires_us: int, at: int | None) -> int:
+async def replay(db: QueueSession, filter_: reads.Filter, expires_us: int, at: int | None) -> int:
     condition, values = reads.where(filter_)
     now, expiry = f"${len(values) + 1}", f"${len(values) + 2}"
     sql = f"""UPDATE peercore_messages SET status = 'pending', retry_count = 0, next_retry_at = {now}, failed_at = NULL,
@@ -147,7 +147,7 @@ async def replay(db: Session, filter_: reads.Filter, expires_us: int, at: int | 
 
 
 async def import_records(
-    db: Session, names: list[str], values: list[list[Any]], attempts: dict[str, list[tuple[str, str]]]
+    db: QueueSession, names: list[str], values: list[list[Any]], attempts: dict[str, list[tuple[str, str]]]
 ) -> tuple[int, int]:
     new = [rows.to_row(dict(zip(names, each, strict=True))) for each in values]
     types = {**{name: rows.COLUMNS[name][0] for name in names}, "priority_tie": "bytea", "originals": "text"}
@@ -176,7 +176,7 @@ async def import_records(
     return len(added), len(new) - len(added)
 
 
-async def compact(db: Session) -> None:
+async def compact(db: QueueSession) -> None:
     # VACUUM FULL does the same, but not in a transaction, and skips the tables of another owner without an error.
     for table in ("peercore_messages", "peercore_attempts"):
         await db.connection.execute(f"CLUSTER {table} USING {table}_pkey; ANALYZE {table}")

@@ -1,4 +1,4 @@
-"""Jobs in PostgreSQL, reached through the offline queue's session."""
+"""Jobs in PostgreSQL."""
 
 from __future__ import annotations
 
@@ -18,16 +18,13 @@ from peercore.base.options import check_text
 from peercore.base.waiting import poll_until
 from peercore.mesh.member_list import logger
 from peercore.mesh.tasks.store.schema import ADD_EXTRA, TABLES, VERSION, Statement
-from peercore.postgres.libpq import EXAMPLE
-from peercore.queue.location import server_url
-from peercore.queue.options import QueueOptions
+from peercore.postgres.libpq import EXAMPLE, parse_url
 
 with needs_extra("postgres", "tasks_url"):
     from asyncpg import InterfaceError, InternalClientError, PostgresConnectionError
 
     from peercore.postgres.server import Loop, Server, ServerReplaced, Unavailable, check_real_threads
     from peercore.postgres.session import Session
-    from peercore.queue.postgres import schema
 
 _DIALECT = {"serial": "bigserial", "blob": "bytea"} | dict.fromkeys(("now", "age"), "date_part('epoch', now())")
 _DIALECT["cutoff"] = _DIALECT["age"] + " - ?"
@@ -47,7 +44,9 @@ _BEGIN = "SET LOCAL idle_in_transaction_session_timeout = {:.0f}"
 _IDLE_MS, _READER_IDLE_MS = 3000, 60_000
 _MIN_BYTES_PER_MS = 50
 """To the server a session is idle until a whole statement has arrived, and as soon as the response has left."""
-_SEQUENCE_ADVICE = "; its sequence is behind, as after logical replication: start one member as the table's owner"
+# The number of jobs changes faster than the planner's statistics.
+_SETTINGS = {"enable_seqscan": "off", "plan_cache_mode": "force_custom_plan"}
+_LOCK_TIMEOUT_S = 5.0
 _DEADLOCK, _IDLE_TOO_LONG = "40P01", "25P03"
 _MAX_TRIES = 5
 _READER_UNUSED_S = 180.0
@@ -59,13 +58,7 @@ _READER_PAUSE_S = 60.0
 class _JobSession(Session):
     has_reached_commit = False
     response_size = 0
-
-    async def _configure(self, given: dict[str, str]) -> None:
-        # The number of jobs changes faster than the planner's statistics.
-        await super()._configure(given | {"enable_seqscan": "off"})
-
-    async def _open_tables(self) -> None:
-        """Leave that to the `_MainSession`."""
+    _serial_key, _sequence_remedy = "peercore_jobs_pkey", "start one member as the table's owner"
 
     async def transact(self, statements: Sequence[Statement], has_extra: bool, response_size: int = 0) -> list[Any]:
         """Return the rows of the last statement. `response_size` is what they took in an earlier try."""
@@ -89,9 +82,9 @@ class _MainSession(_JobSession):
     async def _open_tables(self) -> None:
         if (version := await self.run(self._version())) != VERSION:
             raise OSError(f"the jobs in {self.url} have version {version}, and this release reads version {VERSION}")
-        subscriber = schema.refuse_subscriber(self, "peercore_jobs", "Use the publisher")
+        subscriber = self._refuse_subscriber("peercore_jobs", "Use the publisher")
         await self._maintain(subscriber, "tell whether a subscription fills the table of jobs")
-        await self.run(schema.advance_sequences(self, "number", "peercore_jobs"))
+        await self.run(self._advance_sequences("number", "peercore_jobs"))
         try:
             await self.run(self._add_extra())
         except Unavailable:
@@ -126,9 +119,9 @@ class Postgres:
 
     def __init__(self, url: str) -> None:
         check_text(tasks_url=url)
-        if not re.match(r"\s*postgres(ql)?://", url, re.IGNORECASE) or (checked := server_url(url)) is None:
+        if not re.match(r"\s*postgres(ql)?://", url, re.IGNORECASE):
             raise ValueError(f"tasks_url is no URL of PostgreSQL; write {EXAMPLE}")
-        self._server = Server(checked, read_only=False)
+        self._server = Server(parse_url(url), read_only=False)
         self._loop: Loop | None = None
         self._reader_refused_at = -math.inf
         self._reader_timer: asyncio.TimerHandle | None = None
@@ -147,8 +140,8 @@ class Postgres:
         if self._loop is None:
             check_real_threads("tasks_url")
             self._loop, self._lock, self._reader_lock = Loop(), asyncio.Lock(), asyncio.Lock()
-            self._session = _MainSession(self._server, QueueOptions(), writes=False)
-            self._reader = _JobSession(self._server, QueueOptions(), writes=False)
+            self._session = _MainSession(self._server, _SETTINGS, _LOCK_TIMEOUT_S)
+            self._reader = _JobSession(self._server, _SETTINGS, _LOCK_TIMEOUT_S)
             self._thread = threading.Thread(target=self._serve, args=[self._loop], name="peercore-jobs", daemon=True)
             self._thread.start()
         future = asyncio.run_coroutine_threadsafe(work(statements), self._loop)
@@ -206,9 +199,8 @@ class Postgres:
         try:
             async with self._lock:
                 return await self._try(statements, _MAX_TRIES)
-        except sqlite3.Error as error:  # the session raises what a queue's callers catch
-            is_behind = getattr(error.__cause__, "constraint_name", None) == "peercore_jobs_pkey"
-            raise OSError(f"{error}{_SEQUENCE_ADVICE if is_behind else ''}") from None
+        except sqlite3.Error as error:
+            raise OSError(str(error)) from None
 
     async def _try(self, statements: Sequence[Statement], tries: int, response_size: int = 0) -> list[Any]:
         if not self._session.is_open:

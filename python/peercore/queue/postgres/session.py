@@ -1,0 +1,96 @@
+"""A session on the queue's tables, with the state that the queue's operations share."""
+
+from __future__ import annotations
+
+import json
+from collections import Counter
+from collections.abc import Collection
+from datetime import datetime
+
+from peercore.postgres.server import Server
+from peercore.postgres.session import Session
+from peercore.queue.options import QueueOptions
+from peercore.queue.postgres import rows, schema
+
+_MAX_NOTIFY_BYTES = 7900
+_MAX_UNREADABLE = 10_000
+
+_READER_SETTINGS = {"plan_cache_mode": "force_custom_plan"}
+# A queue's size changes faster than its statistics, and a plan made for an empty table must do for a full one.
+_WRITER_SETTINGS = {
+    "plan_cache_mode": "force_generic_plan",
+    **dict.fromkeys(("enable_seqscan", "enable_bitmapscan", "enable_hashjoin", "enable_mergejoin"), "off"),
+}
+_HAS_RESTARTED = "SELECT true FROM peercore_queue WHERE server_started <> pg_postmaster_start_time()"
+_NOTE_RESTART = """UPDATE peercore_queue SET server_started = pg_postmaster_start_time()
+    WHERE server_started <> pg_postmaster_start_time() RETURNING true"""
+# Workers retry every 5 s at the most.
+_EXTEND_LEASES = """UPDATE peercore_messages SET lease_until = now() + interval '7 s' WHERE id = ANY(ARRAY(
+    SELECT id FROM peercore_messages WHERE lease_until BETWEEN $1 AND now() + interval '7 s' FOR UPDATE SKIP LOCKED))"""
+
+
+class QueueSession(Session):
+    """One of an engine's connections. Only the one that `writes` migrates and repairs the tables."""
+
+    _serial_key, _sequence_remedy = "peercore_messages_pkey", "open the queue once as the owner"
+
+    def __init__(self, server: Server, options: QueueOptions, *, writes: bool) -> None:
+        super().__init__(server, _WRITER_SETTINGS if writes else _READER_SETTINGS, options.busy_timeout)
+        self.options, self._writes = options, writes
+        self.queue_id = 0
+        self.counted: Counter[str] = Counter()  # by the current operation
+        self.unreadable: dict[int, str] = {}  # message ids by row id
+        self.last_free_id = 0  # no limit is reached before this row id is
+        self.recount_at = 0.0  # no sooner are all pending rows counted again
+
+    @property
+    def channel(self) -> str:
+        """Where new messages are announced."""
+        return f"peercore_{self.queue_id & 0xFFFFFFFF}"
+
+    async def _open_tables(self) -> None:
+        self.queue_id, path = await self.run(schema.open_tables(self, was_open=bool(self.queue_id)))
+        await self._configure(self.url.parameters.settings | {"search_path": path})
+        self.last_free_id = 0
+        if self._writes and not self.options.read_only:
+            subscriber = self._refuse_subscriber("peercore_messages", "Use the publisher or read_only=True")
+            await self._maintain(subscriber, "tell whether a subscription fills its tables")
+            await self._maintain(schema.add_replica_identity(self), "prepare its tables for logical replication")
+            await self.run(self._advance_sequences("id", "peercore_messages", "peercore_attempts"))
+            await self._maintain(self._note_restart(), "extend the leases after the server's restart")
+
+    async def _note_restart(self) -> None:
+        if await self.connection.fetchval(_HAS_RESTARTED):
+            async with self.transaction():
+                if await self.connection.fetchval(_NOTE_RESTART):  # a new process has seen no outage itself
+                    self._outage_since = rows.EARLIEST
+                    await self.extend_leases_after_outage()
+
+    async def now(self, given_us: int | None) -> datetime:
+        """Return the time of the queue's `clock` if it has one, else the server's: those of hosts may differ."""
+        return rows.instant(given_us) or await self.server_time()
+
+    async def extend_leases_after_outage(self) -> None:
+        """Give the owners of leases time to renew them, which they could not while the server was away."""
+        if self._outage_since is not None and self.options.clock is None:
+            await self.connection.execute(_EXTEND_LEASES, self._outage_since)
+        self._outage_since = None
+
+    def announcement(self, recipients: Collection[str] | None) -> tuple[str, str]:
+        """Return the arguments of pg_notify for these recipients' keys. An empty payload means any recipient."""
+        if recipients is None or max(map(len, recipients), default=0) > rows.MAX_KEY:
+            return self.channel, ""
+        payload = json.dumps(list(recipients))
+        return self.channel, payload if len(payload) <= _MAX_NOTIFY_BYTES else ""
+
+    async def announce(self, recipients: Collection[str] | None) -> None:
+        """Wake the workers of all hosts when the transaction commits."""
+        await self.connection.execute("SELECT pg_notify($1, $2)", *self.announcement(recipients))
+
+    def is_readable(self, row: rows.Row) -> bool:
+        """Whether a row is a message. If not, it is noted for the log."""
+        if rows.is_readable(row):
+            return True
+        if len(self.unreadable) < _MAX_UNREADABLE:
+            self.unreadable[row["id"]] = rows.text_of(row, "message_id")
+        return False
