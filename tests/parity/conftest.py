@@ -10,6 +10,7 @@ import pytest
 import pytest_asyncio
 import rate_limiter_sides
 import registry_sides
+from hop_nodes import hop_fast_path  # noqa: F401
 
 
 @pytest.fixture(params=rate_limiter_sides.SIDES)

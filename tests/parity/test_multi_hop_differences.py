@@ -4,6 +4,8 @@ import pytest
 from multi_hop_differences import DIFFERENCES, Difference
 from multi_hop_sides import BASELINE, NATIVE, NATIVE_V1_2, Side
 
+pytestmark = pytest.mark.usefixtures("hop_fast_path")
+
 
 @pytest.mark.parametrize("difference", DIFFERENCES, ids=lambda difference: difference.topic)
 async def test_known_difference(difference: Difference, multi_hop: Side) -> None:

@@ -13,6 +13,8 @@ import pytest
 from hop_nodes import collector
 from multi_hop_sides import BASELINE, Side, incoming, outcome, settled
 
+pytestmark = pytest.mark.usefixtures("hop_fast_path")
+
 V1_2_STATS = [
     "messages_forwarded",
     "messages_delivered",

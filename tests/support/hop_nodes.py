@@ -4,10 +4,17 @@ from __future__ import annotations
 
 import asyncio
 import json
+import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, nullcontext
+from types import FrameType
 from typing import Any
+from unittest.mock import patch
 
+import pytest
+
+from peercore.routing.multi_hop_options import HopOptions
 from peercore.services.multi_hop_router import MultiHopRouter
 
 
@@ -39,7 +46,7 @@ class Wire:
     async def _deliver(self, node: Any, message: dict[str, Any]) -> str:
         if not isinstance(node, MultiHopRouter):
             return "accepted" if await node.handle_incoming_message(self.owner, message) else "refused"
-        result = await node._receive_one(self.owner, message)
+        (result,) = await node._arrivals(over_link=False).take([message])
         if result in ("no_route", "queue_full"):
             return "declined"
         return "refused" if result in ("malformed", "loop", "ttl", "hops", "unauthenticated") else "accepted_ex"
@@ -110,3 +117,35 @@ def forwarded(message_id: Any = "m1", to: str = "d", **forward: Any) -> dict[str
         },
         "payload": {"n": 1},
     }
+
+
+# -- the native fast path, and the path through Python
+
+
+def without_fast_path() -> Any:
+    """Return a context in which new routers leave every message to Python, whatever their options are."""
+    return patch.object(HopOptions, "watched", True)
+
+
+@pytest.fixture(scope="module", params=[True, False], ids=["fast path on", "fast path off"])
+def hop_fast_path(request: pytest.FixtureRequest) -> Iterator[bool]:
+    """Runs the tests of a module on both paths. Use it for a whole module, since the choice lasts that long."""
+    with nullcontext() if request.param else without_fast_path():
+        yield request.param
+
+
+@contextmanager
+def python_calls() -> Iterator[set[str]]:
+    """Collect the names of the Python functions that run in this context."""
+    names: set[str] = set()
+
+    def record(frame: FrameType, event: str, _: object) -> None:
+        if event == "call":
+            names.add(frame.f_code.co_name)
+
+    before = sys.getprofile()
+    sys.setprofile(record)
+    try:
+        yield names
+    finally:
+        sys.setprofile(before)

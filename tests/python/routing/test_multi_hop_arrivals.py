@@ -14,6 +14,8 @@ from waiting import until
 
 from peercore.services.multi_hop_router import MultiHopRouter
 
+pytestmark = pytest.mark.usefixtures("hop_fast_path")
+
 SURROGATE = json.loads(r'"\ud800"')
 
 
@@ -57,9 +59,8 @@ async def test_no_more_handlers_run_than_messages_may_wait(monkeypatch: pytest.M
     assert len(got) == 4
 
 
-@pytest.mark.parametrize("trace", [False, True], ids=["natively", "in Python"])
-async def test_a_handler_frees_its_place_however_it_ends(trace, caplog):
-    router, got = MultiHopRouter("d", max_queue_size=1, trace=trace), []
+async def test_a_handler_frees_its_place_however_it_ends(caplog):
+    router, got = MultiHopRouter("d", max_queue_size=1), []
 
     async def fail(payload):
         await asyncio.sleep(0)
@@ -114,58 +115,6 @@ async def test_what_is_taken_can_be_read_again_however_deep(tmp_path: Path) -> N
         return held(frames - 1) if frames else len(MultiHopRouter("b", path)._message_queue)
 
     assert held(300) == 3
-
-
-def as_nodes_write_it(message_id: str, to: str = "d", payload: Any = None, **forward: Any) -> dict[str, Any]:
-    message = forwarded(message_id, to, **{"expires_at": "2999-01-01T00:00:00+00:00", **forward})
-    return message if payload is None else {**message, "payload": payload}
-
-
-ODD = [
-    as_nodes_write_it("é"),
-    as_nodes_write_it("first"),
-    as_nodes_write_it("mine", "b"),
-    as_nodes_write_it("loop", path=["a", "b", "c"]),
-    as_nodes_write_it("back", path=["a", "c"]),
-    as_nodes_write_it("far", hop_count=10),
-    as_nodes_write_it("old", expires_at="2001-01-01T00:00:00+00:00"),
-    as_nodes_write_it("negative", hop_count=-1),
-    as_nodes_write_it("endless", ttl=10**30),
-    as_nodes_write_it("lost", "nowhere"),
-    as_nodes_write_it("returning", "nowhere", via=["b", "x"], signature="c2ln"),
-    as_nodes_write_it("list", payload=[1]),
-    as_nodes_write_it("large", payload={"text": "x" * 2000}),
-    {"type": "something else"},
-]
-
-
-@pytest.mark.parametrize("over_link", [False, True], ids=["http", "link"])
-@pytest.mark.parametrize("odd", ODD, ids=lambda message: ascii(message.get("message_id")))
-async def test_what_is_passed_on_natively_fares_as_if_python_had_seen_it(odd: Any, over_link: bool) -> None:
-    async def fate(**options: Any) -> Any:
-        router = MultiHopRouter("b", max_payload_bytes=1000, clock=lambda: 1.8e9, **options)
-        router.add_route("d", "c", 1, ["c", "d"])
-        arrivals = router._arrivals(over_link=over_link)
-        messages = [as_nodes_write_it("first"), odd, as_nodes_write_it("last")]
-        if over_link:
-            results = await arrivals.take([json.dumps(message).encode() for message in messages], arrivals.read)
-        else:
-            results = await arrivals.take(messages)
-        return results, router.get_stats(), list(map(router._forwarding.stored_message, router._message_queue))
-
-    natively = await fate()
-    assert natively == await fate(trace=10)
-    assert natively[0][::2] == ["queued", "queued"]
-
-
-async def test_a_relay_builds_no_objects_for_what_native_nodes_send() -> None:
-    first, relay = MultiHopRouter("a"), MultiHopRouter("b")
-    first.add_route("d", "b", 2, ["b", "d"])
-    relay.add_route("d", "d", 1, ["d"], True)
-    await first.send_message("d", {"text": "ü"})
-    await first.send_message_ex("d", {})
-    _, texts = first._forwarding.take("b", 64, 10**6)
-    assert await relay._arrivals(over_link=True).take(texts, pytest.fail) == ["queued", "queued"]
 
 
 @pytest.mark.parametrize("characters", [10, 100_000])

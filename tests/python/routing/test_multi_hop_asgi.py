@@ -12,6 +12,8 @@ from hop_nodes import collector, forwarded
 
 from peercore.services.multi_hop_router import MultiHopRouter
 
+pytestmark = pytest.mark.usefixtures("hop_fast_path")
+
 
 def a_router() -> MultiHopRouter:
     router = MultiHopRouter("b", max_queue_size=2)

@@ -13,6 +13,8 @@ from hop_nodes import Nodes, collector, forwarded
 
 from peercore.services.multi_hop_router import MessageStatus, MultiHopRouter, SendOutcome
 
+pytestmark = pytest.mark.usefixtures("hop_fast_path")
+
 V1_2 = {"compat": "v1.2"}
 
 

@@ -17,6 +17,8 @@ from hop_nodes import Nodes, collector, forwarded
 from peercore.services.multi_hop_router import MessageStatus, MultiHopRouter
 from peercore.services.persistent_offline_queue import PersistentOfflineQueue
 
+pytestmark = pytest.mark.usefixtures("hop_fast_path")
+
 
 def in_virtual_time(scenario: Any) -> None:
     async def main(clock: Any) -> None:

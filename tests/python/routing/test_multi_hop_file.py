@@ -15,6 +15,8 @@ from waiting import until
 
 from peercore.services.multi_hop_router import MultiHopRouter
 
+pytestmark = pytest.mark.usefixtures("hop_fast_path")
+
 
 def no_room(descriptor: int) -> None:
     raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))

@@ -18,6 +18,8 @@ from peercore import Node, _core
 from peercore.routing.multi_hop_learning import ADVERTISEMENT
 from peercore.services.multi_hop_router import MultiHopRouter
 
+pytestmark = pytest.mark.usefixtures("hop_fast_path")
+
 
 def advertisement(*routes: Any, sender: Any = "b") -> dict[str, Any]:
     return {"type": ADVERTISEMENT, "sender": sender, "payload": {"routes": [list(route) for route in routes]}}

@@ -21,6 +21,8 @@ from peercore.routing.multi_hop_file import HopFile
 from peercore.services.multi_hop_router import DeliveryConfirmation, MultiHopRouter
 from peercore.services.persistent_offline_queue import PersistentOfflineQueue
 
+pytestmark = pytest.mark.usefixtures("hop_fast_path")
+
 
 class Own(MultiHopRouter):
     """Sends by a method of its own, and notes what."""

@@ -22,6 +22,8 @@ from peercore.routing.multi_hop_transport import Endpoints, HopTransport
 from peercore.services.multi_hop_router import MultiHopRouter, get_multi_hop_router, init_multi_hop_router
 from peercore.services.persistent_offline_queue import PersistentOfflineQueue
 
+pytestmark = pytest.mark.usefixtures("hop_fast_path")
+
 
 def in_virtual_time(scenario: Any) -> None:
     async def main(clock: Any) -> None:

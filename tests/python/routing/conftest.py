@@ -1,0 +1,1 @@
+from hop_nodes import hop_fast_path  # noqa: F401
