@@ -8,8 +8,8 @@ from __future__ import annotations
 from typing import Any, Optional
 
 from peercore.base.logs import get_logger
-from peercore.routing.multi_hop_router import MultiHopRouter
-from peercore.routing.multi_hop_types import (
+from peercore.routing.multi_hop.router import MultiHopRouter
+from peercore.routing.multi_hop.types import (
     DeliveryConfirmation,
     MessageStatus,
     QueuedMessage,

@@ -19,17 +19,17 @@ from peercore.base.monitored import monitored
 from peercore.base.native import native
 from peercore.originals import Originals
 from peercore.queue.errors import QueueFull
-from peercore.routing.multi_hop_arrivals import HopArrivals
-from peercore.routing.multi_hop_asgi import HopApplication, OnMessage
-from peercore.routing.multi_hop_backlog import Backlog
-from peercore.routing.multi_hop_dispatch import HopDispatcher
-from peercore.routing.multi_hop_learning import ADVERTISEMENT, RouteLearner
-from peercore.routing.multi_hop_links import HopLinks, PrivateHops
-from peercore.routing.multi_hop_options import HopOptions
-from peercore.routing.multi_hop_signatures import Signatures
-from peercore.routing.multi_hop_trace import HopTrace
-from peercore.routing.multi_hop_transport import MAX_BATCH_BYTES, Endpoints, HopTransport
-from peercore.routing.multi_hop_types import (
+from peercore.routing.multi_hop.arrivals import HopArrivals
+from peercore.routing.multi_hop.asgi import HopApplication, OnMessage
+from peercore.routing.multi_hop.backlog import Backlog
+from peercore.routing.multi_hop.dispatch import HopDispatcher
+from peercore.routing.multi_hop.learning import ADVERTISEMENT, RouteLearner
+from peercore.routing.multi_hop.links import HopLinks, PrivateHops
+from peercore.routing.multi_hop.options import HopOptions
+from peercore.routing.multi_hop.signatures import Signatures
+from peercore.routing.multi_hop.trace import HopTrace
+from peercore.routing.multi_hop.transport import MAX_BATCH_BYTES, Endpoints, HopTransport
+from peercore.routing.multi_hop.types import (
     DeliveryConfirmation,
     QueuedMessage,
     RoutingEntry,
@@ -40,7 +40,7 @@ from peercore.routing.multi_hop_types import (
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from peercore.routing.multi_hop_file import HopFile
+    from peercore.routing.multi_hop.file import HopFile
 
 logger = get_logger("services.multi_hop_router")
 
@@ -161,7 +161,7 @@ class MultiHopRouter(_core.HopRouter):
         self._stopped = False
         self._handling = 0
         if storage_path:  # few routers have one, and pathlib is slow to import
-            from peercore.routing.multi_hop_file import HopFile
+            from peercore.routing.multi_hop.file import HopFile
 
             self._file = HopFile(storage_path, self._forwarding, chosen.max_retries or 1)
             self.storage_path = self._file.path

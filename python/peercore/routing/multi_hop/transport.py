@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 from peercore.asgi import PATH
 from peercore.base.logs import get_logger
 from peercore.registry import moves
-from peercore.routing.multi_hop_options import HopOptions, Resolver
+from peercore.routing.multi_hop.options import HopOptions, Resolver
 from peercore.routing.stack import find_peer_service, find_registry
 
 if TYPE_CHECKING:

@@ -11,8 +11,8 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
 from peercore import _core
-from peercore.routing.multi_hop_arrivals import HopArrivals
-from peercore.routing.multi_hop_transport import MAX_BATCH_SIZE, HopTransport, answer_of, warn_not_taken
+from peercore.routing.multi_hop.arrivals import HopArrivals
+from peercore.routing.multi_hop.transport import MAX_BATCH_SIZE, HopTransport, answer_of, warn_not_taken
 
 if TYPE_CHECKING:
     from peercore.node.node import Node

@@ -1,0 +1,1 @@
+"""The multi-hop router. Begin with `router.py`, which joins the other modules."""
