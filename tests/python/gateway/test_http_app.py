@@ -14,7 +14,7 @@ from starlette.routing import Mount
 from waiting import until
 
 from peercore import Mesh
-from peercore.cli.mesh_http import serving_http
+from peercore.cli.mesh.http import serving_http
 from peercore.mesh.gateway import responses, server
 from peercore.mesh.member_list import REMOVED
 

@@ -9,7 +9,7 @@ from agent_mesh import next_json
 from mesh_commands import ending, error_of, output_of, own_folders, run, started  # noqa: F401
 from waiting import SAFETY_S, until
 
-from peercore.cli.mesh_jobs import _as_text
+from peercore.cli.mesh.jobs import _as_text
 from peercore.errors import TaskCancelled, TaskFailed
 from peercore.tasks import Task
 

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Annotated, Any, cast
 
 import typer
 
-from peercore.cli.mesh_options import (
+from peercore.cli.mesh.options import (
     Advertise,
     Ephemeral,
     Home,

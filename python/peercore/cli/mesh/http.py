@@ -12,7 +12,7 @@ import typer
 from peercore.base.extras import needs_extra
 from peercore.base.variables import unquoted
 from peercore.cli.failures import reported
-from peercore.cli.mesh_options import Text, Texts, option
+from peercore.cli.mesh.options import Text, Texts, option
 
 if TYPE_CHECKING:
     from peercore.mesh.mesh import Mesh

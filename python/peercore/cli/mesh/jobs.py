@@ -16,7 +16,7 @@ import typer
 
 from peercore.base.logs import printable
 from peercore.base.variables import unquoted
-from peercore.cli.mesh_options import Home, Text, Texts, argument, default_home, option, run_until, table_of
+from peercore.cli.mesh.options import Home, Text, Texts, argument, default_home, option, run_until, table_of
 from peercore.cli.node import print_json, run_async, termination
 from peercore.mesh.folder import Folder
 from peercore.mesh.member_list import logger

@@ -1,8 +1,4 @@
-"""``python -m peercore mesh``: run a member, and act for it from any number of other processes.
-
-Most commands last a moment, and importing is most of their cost. So these modules import what only some commands need,
-such as `Mesh`, spaces and tasks, inside those commands.
-"""
+"""The application of ``peercore mesh``, with the commands for members and agents."""
 
 from __future__ import annotations
 
@@ -22,11 +18,12 @@ from peercore.agents import RpcError, rpc
 from peercore.agents.host import check_agent_name
 from peercore.base import json_form
 from peercore.base.logs import printable
-from peercore.cli import PROGRAM, agent, mesh_jobs, mesh_space, mesh_worker
+from peercore.cli import PROGRAM, agent
 from peercore.cli.commands import new_app
 from peercore.cli.failures import reported
-from peercore.cli.mesh_http import Http, Origins, serving_http
-from peercore.cli.mesh_options import (
+from peercore.cli.mesh import jobs, space, worker
+from peercore.cli.mesh.http import Http, Origins, serving_http
+from peercore.cli.mesh.options import (
     Advertise,
     Ephemeral,
     Force,
@@ -93,7 +90,7 @@ class _Commands(TyperGroup):
 
 
 app = new_app("Create or join a mesh, manage its members, and use their agents, spaces and tasks.", _EPILOG)
-app.add_typer(mesh_space.app, name="space")
+app.add_typer(space.app, name="space")
 
 
 @app.callback(cls=_Commands)
@@ -470,8 +467,8 @@ def connect(
     run_async(run())
 
 
-app.command()(mesh_worker.worker)
-app.command()(mesh_jobs.jobs)
+app.command()(worker.worker)
+app.command()(jobs.jobs)
 
 
 async def _is_tool(mesh: DelegatedMesh, target: str, method: str) -> bool:

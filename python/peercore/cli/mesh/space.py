@@ -15,7 +15,7 @@ import typer
 
 from peercore.cli import PROGRAM
 from peercore.cli.commands import new_app
-from peercore.cli.mesh_options import Home, Join, Name, Text, Texts, argument, open_mesh, option, run_delegate
+from peercore.cli.mesh.options import Home, Join, Name, Text, Texts, argument, open_mesh, option, run_delegate
 from peercore.cli.node import payload_in
 from peercore.cli.node_options import NetworkKey
 from peercore.mesh.delegated import DelegatedMesh
