@@ -112,7 +112,7 @@ def _tests_of_module(path: str) -> set[str]:
     own |= {f"tests/sim/mesh/test_{folder.removesuffix('s')}_scenarios.py" for folder in folders} & set(_tests())
     # The parity tests import a service by its name, and the tests of a command start a process.
     for face in users:
-        if match := re.fullmatch(rf"{PACKAGE}/(?:services|cli)/(\w+)\.py", face):
+        if match := re.fullmatch(rf"{PACKAGE}/(?:services|cli)/(\w+)(?:/\w+)?\.py", face):
             places = ("tests/parity/",) if "/services/" in face else ("tests/python/cli/",)
             own |= {test for test in _tests_that_mention(rf"[\"_]{match[1]}\b") if test.startswith(places)}
     return own | {test for test in _tests() if any(users & _imports(each) for each in _with_helpers(test))}
