@@ -136,7 +136,7 @@ async def aiohttp(url: str) -> EchoClient | None:
 
 async def native(url: str) -> EchoClient:
     """Open our own connection, and await what it sends and receives."""
-    from peercore.pool.websocket_opening import open_websocket
+    from peercore.pool.websocket.opening import open_websocket
 
     connection = await open_websocket(url)
     return awaited(PEERCORE, connection.send, connection.receive, connection.close)
@@ -144,7 +144,7 @@ async def native(url: str) -> EchoClient:
 
 async def native_callbacks(url: str) -> EchoClient:
     """Open our own connection with a callback that sends the next message itself."""
-    from peercore.pool.websocket_opening import open_websocket
+    from peercore.pool.websocket.opening import open_websocket
 
     loop = asyncio.get_running_loop()
     left, finished = 0, loop.create_future()

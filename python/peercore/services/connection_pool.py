@@ -21,7 +21,7 @@ from peercore.pool.config import (
 )
 from peercore.pool.manager import PooledConnectionManager
 from peercore.pool.refusals import CircuitBreakerOpenError, ConnectionPoolError, PeerNotRegisteredError
-from peercore.pool.websocket_pool import WebSocketConnectionPool
+from peercore.pool.websocket.pool import WebSocketConnectionPool
 
 __all__ = [
     "WEBSOCKET_AVAILABLE",

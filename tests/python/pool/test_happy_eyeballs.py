@@ -10,7 +10,7 @@ import uvloop
 from websockets.asyncio.server import serve
 
 from benchmarks.servers import free_port
-from peercore.pool.websocket_opening import open_websocket
+from peercore.pool.websocket.opening import open_websocket
 from peercore.wire import happy_eyeballs
 
 LOOPS = pytest.mark.parametrize("new_loop", [asyncio.new_event_loop, uvloop.new_event_loop])

@@ -146,7 +146,7 @@ async def test_attempts_and_delays_are_as_configured(server, monkeypatch):
         slept.append(seconds)
         await sleep(0)
 
-    monkeypatch.setattr("peercore.pool.websocket_pool.asyncio.sleep", no_sleep)
+    monkeypatch.setattr("peercore.pool.websocket.pool.asyncio.sleep", no_sleep)
     await server.kill()
     while pool.get_connection_state("p") is not WebSocketState.ERROR:
         await sleep(0.002)

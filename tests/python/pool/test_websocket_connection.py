@@ -26,7 +26,7 @@ from peercore.pool.errors import (
     WebSocketClosed,
     WebSocketError,
 )
-from peercore.pool.websocket_opening import open_websocket
+from peercore.pool.websocket.opening import open_websocket
 from peercore.wire import websocket_client
 
 

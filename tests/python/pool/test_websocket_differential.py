@@ -16,7 +16,7 @@ from websockets.asyncio.server import serve
 from websockets.exceptions import ConnectionClosed, WebSocketException
 
 from peercore.pool.errors import PeerCertificateError, PeerTlsError, WebSocketClosed, WebSocketError
-from peercore.pool.websocket_opening import open_websocket
+from peercore.pool.websocket.opening import open_websocket
 
 CREDENTIALS = {"Authorization": "Bearer secret", "Cookie": "session=1", "Proxy-Authorization": "Basic eDp5"}
 HEADERS = {**CREDENTIALS, "X-Trace": "7"}

@@ -10,7 +10,7 @@ from manual_clock import ManualClock
 from waiting import until
 from websocket_fakes import FakeWebSocket, connected, make_pool
 
-from peercore.pool import websocket_pool
+from peercore.pool.websocket import pool as websocket_pool
 from peercore.services.connection_pool import WebSocketConnectionPool, WebSocketState
 from peercore.services.rate_limiter import RateLimitExceeded
 

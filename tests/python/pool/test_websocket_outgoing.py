@@ -11,8 +11,8 @@ from waiting import until
 from websocket_fakes import Raw, connected, make_pool
 from websockets.asyncio.server import serve
 
-from peercore.pool import websocket_pool
 from peercore.pool.errors import PeerDisconnected
+from peercore.pool.websocket import pool as websocket_pool
 from peercore.services.connection_pool import WebSocketConnectionPool, WebSocketState
 
 

@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING, Any
 from peercore import _core
 from peercore.base.logs import get_logger
 from peercore.base.wait_queue import WaitQueue
-from peercore.pool.websocket_link import LIVE, QUEUED, Heartbeat, Link, cancel, running_loop
+from peercore.pool.websocket.link import LIVE, QUEUED, Heartbeat, Link, cancel, running_loop
 
 if TYPE_CHECKING:
-    from peercore.pool.websocket_pool import WebSocketConnectionPool
+    from peercore.pool.websocket.pool import WebSocketConnectionPool
 
 logger = get_logger("services.connection_pool")
 

@@ -22,16 +22,16 @@ from peercore.base.monitored import monitored
 from peercore.base.task_group import TaskGroup
 from peercore.base.url import scheme_of, url_for_log
 from peercore.base.waiting import wait_for
-from peercore.pool import websocket_flush
 from peercore.pool.breaker import CircuitBreaker, states_of
 from peercore.pool.config import WebSocketConnectionConfig, WebSocketMetrics, WebSocketState
 from peercore.pool.pool_metrics import breaker_figures
 from peercore.pool.refusals import CircuitBreakerOpenError, PeerNotRegisteredError
-from peercore.pool.websocket_link import FAILED, Heartbeat, Link, Reopen, cancel, is_running, running_loop
-from peercore.pool.websocket_offline import OfflineMap, OfflineMessages
-from peercore.pool.websocket_opening import Headers, open_websocket
-from peercore.pool.websocket_options import DEFAULT_MESSAGES_PER_MINUTE, WebSocketPoolOptions, apply_options, checked
-from peercore.pool.websocket_rate import RateMap, RateWindow
+from peercore.pool.websocket import flush as websocket_flush
+from peercore.pool.websocket.link import FAILED, Heartbeat, Link, Reopen, cancel, is_running, running_loop
+from peercore.pool.websocket.offline import OfflineMap, OfflineMessages
+from peercore.pool.websocket.opening import Headers, open_websocket
+from peercore.pool.websocket.options import DEFAULT_MESSAGES_PER_MINUTE, WebSocketPoolOptions, apply_options, checked
+from peercore.pool.websocket.rate import RateMap, RateWindow
 from peercore.ratelimit.errors import RateLimitExceeded
 
 logger = get_logger("services.connection_pool")
