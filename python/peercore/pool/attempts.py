@@ -18,7 +18,7 @@ from peercore import _core
 from peercore.base import tracing
 from peercore.base.url import ascii_url
 from peercore.base.waiting import end_task
-from peercore.pool.aiohttp_session import AiohttpExchange, require_aiohttp
+from peercore.pool.aiohttp_exchange import AiohttpExchange, require_aiohttp
 from peercore.pool.body import EMPTY
 from peercore.pool.call import MIN_TIMEOUT_S, Call
 from peercore.pool.error_import import import_errors

@@ -1,0 +1,163 @@
+"""What only aiohttp can do (proxies, compressed requests, middlewares …) goes through an aiohttp session.
+
+As everything did in v1.2, with this pool's connection limit, breaker, retries and statistics around it, and with the
+peer's own settings and cookies.
+"""
+
+from __future__ import annotations
+
+import io
+import ssl
+import time
+from typing import Any
+
+from peercore import _core
+from peercore.base.url import parse_url
+from peercore.pool.call import MIN_TIMEOUT_S, OWN, Call
+from peercore.pool.error_import import import_errors
+from peercore.pool.peer import Peer
+from peercore.pool.response import PooledResponse, RequestInfo
+
+
+class AiohttpExchange:
+    """An attempt through aiohttp, in the shape of `_core.HttpExchange`."""
+
+    errno = 0
+    read_timed_out = False
+
+    def __init__(self) -> None:
+        self.status = 0
+        self.reason = ""
+        self.minor_version = 1
+        self.headers: list[tuple[str, str]] = []
+        self.content_type = ""
+        self.elapsed = 0.0
+        self.sent = False
+        self.complete = False
+        self._response: Any = None
+        self._slot: _core.HttpExchange | None = None
+        self._body = bytearray()
+        self._error: Exception | None = None
+
+    @property
+    def failed(self) -> bool:
+        """Whether `raise_for_failure` would raise."""
+        return self._error is not None
+
+    def raise_for_failure(self) -> None:
+        """Raise what the attempt failed with."""
+        if self._error is not None:
+            raise self._error
+
+    def take(self) -> bytes:
+        """Return the part of the body received since the last call."""
+        body, self._body = self._body, bytearray()
+        return bytes(body)
+
+    def cancel(self) -> None:
+        """End the attempt. Its connection is kept only if the whole body has arrived."""
+        self.complete = True
+        if self._response is not None:
+            self._response.release()
+        if self._slot is not None:
+            self._slot.cancel()
+
+    async def progress(self) -> None:
+        """Wait for the next part of the body, its end, or a failure."""
+        content = self._response.content
+        try:
+            self._body += await content.readany()
+        except RuntimeError:  # another Task is reading
+            raise
+        except Exception as error:
+            self._error = error
+        if self.failed or content.at_eof():
+            self.cancel()
+
+    async def send(self, peer: Peer, call: Call, total: float | None) -> RequestInfo:
+        """Make the attempt within `total` seconds, in one of the peer's slots; return the last request.
+
+        Raises what fails before the head of the response; TypeError without aiohttp; ValueError for a peer whose keys
+        are pinned, which aiohttp cannot check, and for certificates that cannot be read."""
+        began = time.monotonic()
+        try:
+            response = await self._request(peer, call, total)
+            info = self._take_head(response, tuple(map(_redirect, response.history)))
+            if self._slot is not None:
+                response.content.on_eof(self._slot.cancel)
+            limit = peer.options.max_answer_bytes
+            while not self.complete and (call.read_response or response.content.is_eof()):
+                await self.progress()
+                if call.read_response and len(self._body) > limit:
+                    raise (await import_errors()).AnswerTooLarge(f"the response has more than {limit} bytes")
+        except BaseException:
+            self.cancel()
+            raise
+        finally:
+            call.sent = call.sent or self.sent
+            peer.note_cookies()
+        self.elapsed = time.monotonic() - began
+        return info
+
+    async def _request(self, peer: Peer, call: Call, total: float | None) -> Any:
+        aiohttp = await require_aiohttp(call.foreign)
+        tls = peer.tls_for(call)
+        if tls.get("spki_pins"):
+            names = ", ".join(sorted(call.foreign))
+            raise ValueError(f"request() option {names} needs aiohttp, which cannot check the peer's spki_pins")
+        options: dict[str, Any] = {name: value for name, value in call.given.items() if name not in OWN}
+        if isinstance(options.get("data"), io.StringIO):  # read already
+            options["data"] = call.body.data.decode()
+        options["allow_redirects"] = call.follow
+        if isinstance(call.ssl, ssl.SSLContext):
+            options["ssl"] = call.ssl
+        elif tls:
+            options["ssl"] = await peer.sessions.ssl_for(tls)
+        await peer.cookies.open_jar()
+        if call.lease is None:  # a lease holds a slot already
+            self._slot = peer.reserve(call, total)
+            began = time.monotonic()
+            await self._slot
+            self._slot.raise_for_failure()
+            total = total and max(total - (time.monotonic() - began), MIN_TIMEOUT_S)
+        if peer.closed:
+            raise RuntimeError("the connections to this peer were closed")
+        options["timeout"] = aiohttp.ClientTimeout(**call.timeouts._replace(total=total)._asdict())
+        url, socket_path = _address(peer.config.base_url, call.path)
+        fingerprint = tls.get("fingerprint", b"")
+        session = await peer.sessions.get(socket_path, peer.config.keepalive_timeout, fingerprint, peer.cookies.jar)
+        return await session.request(call.method, url, trace_request_ctx=self, **options)
+
+    def _take_head(self, response: Any, history: tuple[PooledResponse, ...]) -> RequestInfo:
+        self._response = response
+        self.status, self.reason, self.minor_version = response.status, response.reason or "", response.version.minor
+        self.headers = [(str(name), value) for name, value in response.headers.items()]
+        self.content_type = response.headers.get("Content-Type", "")
+        sent = [(str(name), value) for name, value in response.request_info.headers.items()]
+        return RequestInfo(response.method, str(response.url), sent, history)
+
+
+def _redirect(response: Any) -> PooledResponse:
+    exchange = AiohttpExchange()
+    exchange.complete = True
+    return PooledResponse(exchange, exchange._take_head(response, ()))
+
+
+async def require_aiohttp(options: frozenset[str]) -> Any:
+    """Return the aiohttp module. Raises TypeError, naming the `options` that need it, when it is not installed."""
+    await import_errors()
+    try:
+        import aiohttp
+    except ImportError:
+        names = ", ".join(sorted(options))
+        raise TypeError(f"request() option {names} needs aiohttp, which is not installed") from None
+    return aiohttp
+
+
+def _address(base_url: str, path: str) -> tuple[str, str]:
+    """Return the URL as aiohttp takes it, and the path of the Unix socket, "" for a peer that is not on one."""
+    url = base_url + (path if path.startswith("/") else f"/{path}")
+    parts = parse_url(url)
+    if not parts.unix_path:
+        return url, ""
+    return f"http://{parts.userinfo}{'@' if parts.userinfo else ''}localhost{parts.rest}", parts.unix_path
