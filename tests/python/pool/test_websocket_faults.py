@@ -445,7 +445,7 @@ def test_stop_leaves_nothing_and_the_pool_goes_on_afterwards():
             "unregistered_ids",
             "links_to_close",
             "background_tasks",
-            "reopen",
+            "redial",
         ]
         assert [name for name in maps if getattr(pool, f"_{name}")] == []
         assert await pool.get_metrics() == {}

@@ -59,8 +59,8 @@ def begin(pool: WebSocketConnectionPool, peer_id: str, link: Link, before: async
     if queue.waiters is None or queue.loop is not running_loop():  # the waiters of a closed loop never leave
         queue.waiters, queue.loop = WaitQueue(), running_loop()
     waiters, waiter = queue.waiters, queue.waiters.add(QUEUED)
-    link.flushing = asyncio.create_task(_flush(pool, peer_id, link, cancel(before)))
-    link.flushing.add_done_callback(lambda _: waiters.remove(waiter))
+    link.flush_task = asyncio.create_task(_flush(pool, peer_id, link, cancel(before)))
+    link.flush_task.add_done_callback(lambda _: waiters.remove(waiter))
 
 
 async def finished(pool: WebSocketConnectionPool, peer_id: str, flushing: asyncio.Task[None]) -> None:

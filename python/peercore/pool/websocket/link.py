@@ -1,4 +1,4 @@
-"""One connection of the WebSocket pool: the socket, the loop it lives on, what is known of its traffic."""
+"""One connection of the WebSocket pool, and helpers for tasks that may belong to another event loop."""
 
 from __future__ import annotations
 
@@ -27,17 +27,13 @@ QUEUED, FAILED, LIVE = range(3)
 
 
 @dataclass
-class Reopen:
-    """How this side opens a peer's connection, and how that has gone since one last proved stable.
+class Redial:
+    """How the pool opens a peer's connection again, and the back-off since its last stable connection."""
 
-    options: keywords for `open_websocket`. delays: waited so far, each twice the one before. attempts: those that count
-    towards `max_reconnect_attempts`. turned_away: the last connection was accepted and then closed at once.
-    """
-
-    options: dict[str, Any] = field(default_factory=dict, repr=False)
-    delays: int = 0
-    attempts: int = 0
-    turned_away: bool = False
+    options: dict[str, Any] = field(default_factory=dict, repr=False)  # keywords for `open_websocket`
+    delays: int = 0  # how often the pool has waited; each delay doubles the one before
+    attempts: int = 0  # the attempts that count towards `max_reconnect_attempts`
+    rejected: bool = False  # the server accepted the last connection, and closed it at once
 
 
 class Link:
@@ -47,8 +43,8 @@ class Link:
     one that ran when it came; None if none did.
     last_traffic: monotonic seconds. flushing: the task that sends what was queued.
     received: what the metrics counted when last looked at; callers that read the socket themselves count only there.
-    reopen: how this side opened it, and opens it again; None for one that was accepted.
-    probation: the timer after which one that this side opened counts as stable; None from then on.
+    redial: how this side opened it, and opens it again; None for one that was accepted.
+    stable_timer: the timer after which one that this side opened counts as stable; None from then on.
     pings: when each ping that has no pong yet went out, by its timestamp.
     dropped_by_pool: the pool disconnects a silent peer; a `connect` in progress continues.
     """
@@ -56,44 +52,41 @@ class Link:
     __slots__ = (
         "pings",
         "closing",
-        "flushing",
+        "flush_task",
         "dropped_by_pool",
         "last_traffic",
         "loop",
-        "probation",
+        "stable_timer",
         "received",
-        "reopen",
+        "redial",
         "websocket",
     )
 
-    def __init__(self, websocket: Any, now: float, received: int, *, reopen: Reopen | None = None) -> None:
+    def __init__(self, websocket: Any, now: float, received: int, *, redial: Redial | None = None) -> None:
         self.websocket = websocket
         self.loop = running_loop()
         self.last_traffic = now
         self.received = received
-        self.reopen = reopen
+        self.redial = redial
         self.dropped_by_pool = False
-        self.probation: asyncio.TimerHandle | None = None
-        self.flushing: asyncio.Task[None] | None = None
+        self.stable_timer: asyncio.TimerHandle | None = None
+        self.flush_task: asyncio.Task[None] | None = None
         self.closing: asyncio.Task[None] | None = None
         self.pings: dict[str, float] = {}
 
     @property
-    def unread(self) -> bool:
-        """Whether it has unread messages; known only for a connection that this side opened."""
-        return self.reopen is not None and bool(self.websocket._has_message())
+    def has_unread(self) -> bool:
+        """Whether the socket has unread messages. The pool knows that only of an outgoing connection."""
+        return self.redial is not None and bool(self.websocket._has_message())
 
-    def pinged(self, timestamp: str, now: float) -> None:
-        """A ping with this timestamp went out."""
+    def record_ping(self, timestamp: str, now: float) -> None:
+        """Record that a ping with this timestamp was sent."""
         self.pings[timestamp] = now
         while len(self.pings) > _MAX_PINGS:
             del self.pings[next(iter(self.pings))]
 
     def round_trip(self, message: Any, now: float) -> float | None:
-        """Seconds since the ping for which `message` is ``{"type": "pong", "timestamp": <that of the ping>}``.
-
-        None for any other message.
-        """
+        """Return the seconds since a ping if `message` is a pong with that ping's timestamp, and otherwise None."""
         if not isinstance(message, dict) or message.get("type") != "pong":
             return None
         timestamp = message.get("timestamp")
@@ -119,7 +112,7 @@ class Link:
         assert task is not None
         timer = None if timeout is None else task.get_loop().call_later(timeout, task.cancel)
         # A peer's one reader must not wait on this connection while the next one has messages.
-        options = {} if self.reopen is None else {"receive_on": False}
+        options = {} if self.redial is None else {"receive_on": False}
         try:
             await self.websocket.close(**options)
         except Exception as error:
@@ -130,12 +123,12 @@ class Link:
 
 
 def is_running(task: asyncio.Task[None] | None) -> bool:
-    """Tell whether a task is running on this loop; one of a loop that was closed never ends."""
+    """Return whether a task is running on this loop. A task of a closed loop is never done."""
     return task is not None and not task.done() and task.get_loop() is running_loop()
 
 
 def cancel(*tasks: asyncio.Task[Any] | None) -> list[asyncio.Task[Any]]:
-    """Cancel tasks wherever they run, but not the one that asks; return those that can be waited for on this loop."""
+    """Cancel tasks on any loop, except the calling task. Return the cancelled tasks of this loop."""
     awaited: list[asyncio.Task[Any]] = []
     if not any(tasks):
         return awaited

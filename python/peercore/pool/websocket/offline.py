@@ -36,7 +36,7 @@ class OfflineMessages(MutableSequence[Message]):
     def put(self, message: Message) -> None:
         """Append a message. Beyond the limit the oldest is dropped."""
         self._items.append((self._clock(), message))
-        self._bound()
+        self._trim()
 
     def oldest(self) -> tuple[float, Message] | None:
         """Return the oldest message that has not expired, and when it was queued."""
@@ -48,7 +48,7 @@ class OfflineMessages(MutableSequence[Message]):
         if self._items and self._items[0] is item:
             self._items.popleft()
 
-    def _bound(self) -> None:
+    def _trim(self) -> None:
         while self._limit is not None and len(self._items) > self._limit:
             self._items.popleft()
             self.dropped += 1
@@ -68,7 +68,7 @@ class OfflineMessages(MutableSequence[Message]):
     def insert(self, index: int, value: Message) -> None:
         """As list.insert; the message's time to live begins now."""
         self._items.insert(index, (self._clock(), value))
-        self._bound()
+        self._trim()
 
     def __len__(self) -> int:
         self._expire()
@@ -85,7 +85,7 @@ class OfflineMessages(MutableSequence[Message]):
             messages = list(self)
             messages[index] = value
             self._items = deque((self._clock(), message) for message in messages)
-            self._bound()
+            self._trim()
         else:
             self._items[index] = (self._items[index][0], value)
 

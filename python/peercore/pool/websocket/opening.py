@@ -59,15 +59,15 @@ async def open_websocket(
         await wait_for(connect(connection, url, headers=fields, subprotocols=subprotocols, ssl=ssl), timeout)
     except BaseException as error:
         connection.abort()
-        named = _client_error(error, url_for_log(url))
-        if named is error:
+        translated = _client_error(error, url_for_log(url))
+        if translated is error:
             raise
-        raise named from error
+        raise translated from error
     return connection
 
 
 def _client_error(error: BaseException, url: str) -> BaseException:
-    """Return the exception that callers know for what the handshake, the operating system or Python's TLS raised."""
+    """Translate an error of the handshake, the operating system or TLS into aiohttp's hierarchy."""
     if not isinstance(error, (OSError, asyncio.TimeoutError)):
         return error
     from peercore.pool import errors

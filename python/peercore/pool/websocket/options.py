@@ -1,4 +1,4 @@
-"""Options of the WebSocket pool, and what `register_peer` makes of its keywords."""
+"""Options of the WebSocket pool, and the keywords of `register_peer`."""
 
 from __future__ import annotations
 
@@ -59,10 +59,7 @@ def checked(options: WebSocketPoolOptions) -> WebSocketPoolOptions:
 
 
 def apply_options(config: WebSocketConnectionConfig, given: Mapping[str, Any], ignore_unknown: bool) -> None:
-    """Set the fields that a peer's own keywords name.
-
-    Raises TypeError naming the keywords that are no field, unless those are to be ignored.
-    """
+    """Set the fields that the keywords name. An unknown keyword raises TypeError, unless `ignore_unknown`."""
     if not ignore_unknown and (unknown := given.keys() - _FIELDS):
         raise TypeError(f"register_peer() got unknown options: {', '.join(sorted(unknown))}")
     for name in given.keys() & _FIELDS:

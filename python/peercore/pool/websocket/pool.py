@@ -27,7 +27,7 @@ from peercore.pool.config import WebSocketConnectionConfig, WebSocketMetrics, We
 from peercore.pool.pool_metrics import breaker_figures
 from peercore.pool.refusals import CircuitBreakerOpenError, PeerNotRegisteredError
 from peercore.pool.websocket import flush as websocket_flush
-from peercore.pool.websocket.link import FAILED, Heartbeat, Link, Reopen, cancel, is_running, running_loop
+from peercore.pool.websocket.link import FAILED, Heartbeat, Link, Redial, cancel, is_running, running_loop
 from peercore.pool.websocket.offline import OfflineMap, OfflineMessages
 from peercore.pool.websocket.opening import Headers, open_websocket
 from peercore.pool.websocket.options import DEFAULT_MESSAGES_PER_MINUTE, WebSocketPoolOptions, apply_options, checked
@@ -55,7 +55,7 @@ STABLE_AFTER_S = 5.0
 # Close codes that are no failure of the peer: normal closure, going away.
 _ORDERLY = {1000, 1001}
 # Codes that are no refusal if the server sent messages before: also no code, a broken connection, a restart.
-_NO_REFUSAL = {*_ORDERLY, 1005, 1006, 1012}
+_NO_REJECTION = {*_ORDERLY, 1005, 1006, 1012}
 # The task that calls a peer's handler, as seen from the handler and from the tasks that it starts.
 _reader: ContextVar[asyncio.Task[None] | None] = ContextVar("reader", default=None)
 # Looking up an enum member is slow.
@@ -156,7 +156,7 @@ class WebSocketConnectionPool:
         self._heartbeat_tasks: dict[str, asyncio.Task[None]] = {}
         self._reconnect_tasks: dict[str, asyncio.Task[None]] = {}
         self._links: dict[str, Link] = {}
-        self._reopen: dict[str, Reopen] = {}
+        self._redial: dict[str, Redial] = {}
         self._unread: dict[str, deque[Link]] = {}
         self._readers: dict[str, asyncio.Task[None]] = {}
         # Those with a state or a queue, least recent first. A dict would search past its deleted keys for the first.
@@ -277,7 +277,7 @@ class WebSocketConnectionPool:
         for table in (self._configs, self._circuit_breakers, self._metrics, self._message_handlers, self._states):
             table.pop(peer_id, None)
         self._message_counters.pop(peer_id, None)
-        self._reopen.pop(peer_id, None)
+        self._redial.pop(peer_id, None)
         self._unread.pop(peer_id, None)
         self._message_queues.forget(peer_id)
         self._unregistered_ids.pop(peer_id, None)
@@ -430,11 +430,11 @@ class WebSocketConnectionPool:
         if ssl is not None and scheme_of(self._configs[peer_id].endpoint_url) == "ws":
             logger.warning("Peer %s has a ws:// URL, which is not encrypted: ssl= applies only to wss://", peer_id)
         options = {"headers": headers, "subprotocols": subprotocols, "ssl": ssl}
-        reopen = self._reopen[peer_id] = Reopen(options, turned_away=self._reopen.get(peer_id, Reopen()).turned_away)
+        redial = self._redial[peer_id] = Redial(options, rejected=self._redial.get(peer_id, Redial()).rejected)
         if self._link(peer_id) is None:
             self._states[peer_id] = WebSocketState.CONNECTING
         try:
-            await self._open(peer_id, reopen)
+            await self._open(peer_id, redial)
         finally:
             if self._states.get(peer_id) == WebSocketState.CONNECTING:
                 self._states[peer_id] = WebSocketState.DISCONNECTED
@@ -454,7 +454,7 @@ class WebSocketConnectionPool:
         link = self._links.get(peer_id)
         if websocket is None and not (link is not None and link.dropped_by_pool):
             cancel(self._reconnect_tasks.pop(peer_id, None))
-            self._reopen.pop(peer_id, None)  # for a `connect` in progress
+            self._redial.pop(peer_id, None)  # for a `connect` in progress
         self._unread.pop(peer_id, None)
         self._states[peer_id] = _DISCONNECTED
         self._bound_unregistered(peer_id)
@@ -479,7 +479,7 @@ class WebSocketConnectionPool:
             self._heartbeat_tasks[peer_id] = asyncio.create_task(self._heartbeat_loop(peer_id))
         if peer_id in self._message_handlers:
             self._start_reader(peer_id)
-        before = None if old is None else old.flushing
+        before = None if old is None else old.flush_task
         if self._options.flush_on_accept and (before is not None or self._message_queues.get(peer_id)):
             websocket_flush.begin(self, peer_id, link, before)
         if breaker is not None:
@@ -489,8 +489,8 @@ class WebSocketConnectionPool:
             self._close_orphaned_links()
         if old is not None and old.websocket is not link.websocket:
             self._close(old, peer_id)  # not waited for: its network may be down
-        if link.flushing is not None:
-            await websocket_flush.finished(self, peer_id, link.flushing)
+        if link.flush_task is not None:
+            await websocket_flush.finished(self, peer_id, link.flush_task)
         return self._connections.get(peer_id) is link.websocket
 
     async def _lost(self, peer_id: str, link: Link, error: Exception) -> None:
@@ -505,8 +505,8 @@ class WebSocketConnectionPool:
         self._states[peer_id] = WebSocketState.DISCONNECTED
         self._bound_unregistered(peer_id)
         failed = self._note_loss(peer_id, link, error)
-        if link.reopen is not None:
-            self._start_reconnecting(peer_id, link.reopen)
+        if link.redial is not None:
+            self._start_reconnecting(peer_id, link.redial)
         if not failed:
             return
         metrics, breaker = self._metrics.get(peer_id), self._circuit_breakers.get(peer_id)
@@ -533,13 +533,13 @@ class WebSocketConnectionPool:
 
     def _keep_unread(self, peer_id: str, link: Link) -> None:
         """Keep a closed connection for its unread messages."""
-        if link.unread:
+        if link.has_unread:
             self._unread.setdefault(peer_id, deque(maxlen=MAX_UNREAD_CONNECTIONS)).append(link)
 
     def _source(self, peer_id: str) -> Link | None:
         """Return the connection that the peer's next message comes from."""
         over = self._unread.get(peer_id)
-        while over and not over[0].unread:
+        while over and not over[0].has_unread:
             over.popleft()
         return over[0] if over else self._link(peer_id)
 
@@ -561,8 +561,8 @@ class WebSocketConnectionPool:
         """
         config = self._configs.get(peer_id)
         timeout = config.connection_timeout if config is not None else CLOSE_TIMEOUT_S
-        if link.flushing is not None:
-            cancel(link.flushing)
+        if link.flush_task is not None:
+            cancel(link.flush_task)
 
         def begin(which: Link) -> None:
             which.closing = (start_eagerly if eagerly else asyncio.create_task)(which.close(timeout))
@@ -591,7 +591,7 @@ class WebSocketConnectionPool:
 
     # -- connections that this side opens
 
-    async def _open(self, peer_id: str, reopen: Reopen) -> None:
+    async def _open(self, peer_id: str, redial: Redial) -> None:
         config, breaker, metrics = self._configs[peer_id], self._circuit_breakers[peer_id], self._metrics[peer_id]
         if not await breaker.can_execute():
             metrics.record_connection(False)
@@ -608,7 +608,7 @@ class WebSocketConnectionPool:
                 max_message_bytes=self._options.max_message_bytes,
                 timeout=config.connection_timeout,
                 on_closed=on_closed,
-                **reopen.options,
+                **redial.options,
             )
         except BaseException as error:
             failed = isinstance(error, Exception)
@@ -618,7 +618,7 @@ class WebSocketConnectionPool:
             raise
         now = self._configs.get(peer_id)
         reconnecting = self._reconnect_tasks.get(peer_id) is asyncio.current_task()
-        wanted = peer_id in self._reopen and not (reconnecting and self.is_connected(peer_id))
+        wanted = peer_id in self._redial and not (reconnecting and self.is_connected(peer_id))
         if now is None or now.endpoint_url != config.endpoint_url or not wanted:
             connection.abort()
             await breaker.record_completion()
@@ -627,33 +627,33 @@ class WebSocketConnectionPool:
             from peercore.pool.errors import PeerDisconnected
 
             raise PeerDisconnected(f"Peer {peer_id} was disconnected, changed its URL, or connected to us meanwhile")
-        link = Link(connection, self._options.clock(), self._received(peer_id), reopen=reopen)
-        link.probation = asyncio.get_running_loop().call_later(STABLE_AFTER_S, _mark_stable, link, reopen, breaker)
+        link = Link(connection, self._options.clock(), self._received(peer_id), redial=redial)
+        link.stable_timer = asyncio.get_running_loop().call_later(STABLE_AFTER_S, _mark_stable, link, redial, breaker)
         try:
-            if reopen.turned_away:  # this server's handshake proves nothing: success waits until it is stable
+            if redial.rejected:  # this server's handshake proves nothing: success waits until it is stable
                 await breaker.record_completion()
-            await self._attach(peer_id, link, None if reopen.turned_away else breaker)
+            await self._attach(peer_id, link, None if redial.rejected else breaker)
         finally:
             if connection.closed:
                 on_closed(connection)
 
     def _on_closed(self, peer_id: str, link: Link) -> None:
         """Treat a closed connection as lost, unless the pool itself closed it."""
-        if link.probation is not None:
-            link.probation.cancel()
+        if link.stable_timer is not None:
+            link.stable_timer.cancel()
         if self._links.get(peer_id) is link:
             self._background_tasks.spawn(self._lost(peer_id, link, link.websocket.error))
 
     def _note_loss(self, peer_id: str, link: Link, error: Exception) -> bool:
         """Note for the back-off how a connection ended; return whether that counts as a failure of the peer."""
-        code, reopen = getattr(error, "code", None), link.reopen
-        if reopen is None or link.probation is None:
+        code, redial = getattr(error, "code", None), link.redial
+        if redial is None or link.stable_timer is None:
             return code not in _ORDERLY
-        link.probation.cancel()
-        served = code in _NO_REFUSAL and (link.unread or self._received(peer_id) != link.received)
+        link.stable_timer.cancel()
+        served = code in _NO_REJECTION and (link.has_unread or self._received(peer_id) != link.received)
         if served:  # short but useful: the delays keep growing, and the pool does not give up
-            reopen.attempts = 0
-        again, reopen.turned_away = reopen.turned_away and not served, not served
+            redial.attempts = 0
+        again, redial.rejected = redial.rejected and not served, not served
         return again or code not in _ORDERLY
 
     def _start_reader(self, peer_id: str) -> None:
@@ -663,7 +663,7 @@ class WebSocketConnectionPool:
 
     def _has_reader_work(self, peer_id: str) -> bool:
         link = self._source(peer_id) if peer_id in self._message_handlers else None
-        return link is not None and link.reopen is not None
+        return link is not None and link.redial is not None
 
     async def _read(self, peer_id: str) -> None:
         """One task for all of a peer's connections, so that messages stay in order. Handler errors are logged."""
@@ -681,10 +681,10 @@ class WebSocketConnectionPool:
             if self._readers.get(peer_id) is task:
                 del self._readers[peer_id]
 
-    def _start_reconnecting(self, peer_id: str, reopen: Reopen) -> None:
+    def _start_reconnecting(self, peer_id: str, redial: Redial) -> None:
         """Start reconnecting, unless that is in progress."""
         if peer_id in self._configs and not is_running(self._reconnect_tasks.get(peer_id)):
-            self._reopen[peer_id] = reopen
+            self._redial[peer_id] = redial
             self._states[peer_id] = WebSocketState.RECONNECTING
             self._reconnect_tasks[peer_id] = asyncio.create_task(self._reconnect_loop(peer_id))
 
@@ -701,21 +701,21 @@ class WebSocketConnectionPool:
                 del self._reconnect_tasks[peer_id]
 
     async def _reconnect(self, peer_id: str) -> None:
-        reopen = self._reopen.get(peer_id, Reopen())
-        while (config := self._configs.get(peer_id)) is not None and reopen.attempts < config.max_reconnect_attempts:
+        redial = self._redial.get(peer_id, Redial())
+        while (config := self._configs.get(peer_id)) is not None and redial.attempts < config.max_reconnect_attempts:
             if not self.is_connected(peer_id):
                 self._states[peer_id] = WebSocketState.RECONNECTING
             interval, random = config.reconnect_interval, self._options.random
             await asyncio.sleep(
-                backoff_delay(reopen.delays, interval, MAX_RECONNECT_DELAY_S, jitter=RECONNECT_JITTER, random=random)
+                backoff_delay(redial.delays, interval, MAX_RECONNECT_DELAY_S, jitter=RECONNECT_JITTER, random=random)
             )
             if self.is_connected(peer_id):  # the peer has connected to us
                 return
-            reopen.delays += 1
-            attempt = reopen.attempts = reopen.attempts + 1
+            redial.delays += 1
+            attempt = redial.attempts = redial.attempts + 1
             metrics = self._metrics.get(peer_id)
             try:
-                await self._open(peer_id, reopen)
+                await self._open(peer_id, redial)
             except PeerNotRegisteredError:
                 return
             except Exception as error:
@@ -737,8 +737,8 @@ class WebSocketConnectionPool:
             logger.error(
                 "Gave up reconnecting to %s after %d attempts",
                 peer_id,
-                reopen.attempts,
-                extra={"peer_id": peer_id, "attempts": reopen.attempts},
+                redial.attempts,
+                extra={"peer_id": peer_id, "attempts": redial.attempts},
             )
             self._states[peer_id] = WebSocketState.ERROR
 
@@ -771,7 +771,7 @@ class WebSocketConnectionPool:
                 link = None if sent else await websocket_flush.ready(self, peer_id, FAILED)
         finally:
             if window is not None and not sent:
-                window.give_back()
+                window.refund()
         if not sent:
             websocket_flush.keep(self, peer_id, message)
         return sent
@@ -783,7 +783,7 @@ class WebSocketConnectionPool:
         if limit is None or type(message) is Heartbeat:
             return None
         window = self._message_counters[peer_id]
-        if not window.take(limit):
+        if not window.try_acquire(limit):
             raise RateLimitExceeded(f"Rate limit exceeded for peer {peer_id}: {limit} messages per minute")
         return window
 
@@ -840,7 +840,7 @@ class WebSocketConnectionPool:
             if (handler := self._message_handlers.get(peer_id)) is not None:
                 await handler(data)
             return data  # type: ignore[no-any-return]
-        if link.reopen is not None:
+        if link.redial is not None:
             await self._lost(peer_id, link, failure)
         elif self._connections.get(peer_id) is websocket:
             link.dropped_by_pool = True
@@ -903,11 +903,11 @@ class WebSocketConnectionPool:
         A connection that this side opened gets a ping frame. An accepted one gets a message through `send_message`,
         outside the rate limit, which is measured when its pong is received.
         """
-        if link.reopen is not None:
+        if link.redial is not None:
             await self._ping_frame(peer_id, link)
             return
         timestamp = datetime.now(timezone.utc).isoformat()
-        link.pinged(timestamp, self._options.clock())
+        link.record_ping(timestamp, self._options.clock())
         sent = await self.send_message(peer_id, Heartbeat(type="ping", timestamp=timestamp))
         metrics = self._metrics.get(peer_id)
         if sent and metrics is not None:
@@ -936,11 +936,11 @@ def _has_heartbeat(config: WebSocketConnectionConfig) -> bool:
     return (config.heartbeat_interval or 0) > 0
 
 
-def _mark_stable(link: Link, reopen: Reopen, breaker: CircuitBreaker) -> None:
-    link.probation = None
-    if reopen.turned_away:
+def _mark_stable(link: Link, redial: Redial, breaker: CircuitBreaker) -> None:
+    link.stable_timer = None
+    if redial.rejected:
         breaker.record_success_now()
-    reopen.delays, reopen.attempts, reopen.turned_away = 0, 0, False
+    redial.delays, redial.attempts, redial.rejected = 0, 0, False
 
 
 async def _wait_for_tasks(tasks: list[asyncio.Task[None]], timeout: float | None = None) -> None:

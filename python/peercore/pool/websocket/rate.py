@@ -10,10 +10,7 @@ WINDOW_S = 60.0
 
 
 class RateWindow:
-    """When the messages of the last minute were sent. Iterating gives epoch seconds, oldest first, as v1.2's lists did.
-
-    clock: callable returning monotonic seconds. Holds as many instants as the limit allows, never more.
-    """
+    """The send times of the last minute. Iterating gives epoch seconds, oldest first, as v1.2's lists did."""
 
     __slots__ = ("_clock", "_sent")
     __hash__ = None  # type: ignore[assignment]
@@ -22,27 +19,27 @@ class RateWindow:
         self._clock = clock
         self._sent: deque[float] = deque()
 
-    def take(self, limit: int) -> bool:
-        """Count a message now. False, with nothing counted: the limit is reached."""
+    def try_acquire(self, limit: int) -> bool:
+        """Count a message and return True, unless the window has reached `limit`."""
         now = self._clock()
-        self._forget(now)
+        self._expire(now)
         if len(self._sent) >= limit:
             return False
         self._sent.append(now)
         return True
 
-    def give_back(self) -> None:
-        """Uncount a message that was not sent. The latest entry is removed."""
+    def refund(self) -> None:
+        """Remove the latest entry, because a message that was counted was not sent."""
         if self._sent:
             self._sent.pop()
 
-    def _forget(self, now: float) -> None:
+    def _expire(self, now: float) -> None:
         sent, oldest = self._sent, now - WINDOW_S
         while sent and sent[0] <= oldest:
             sent.popleft()
 
     def __len__(self) -> int:
-        self._forget(self._clock())
+        self._expire(self._clock())
         return len(self._sent)
 
     def __bool__(self) -> bool:
@@ -50,7 +47,7 @@ class RateWindow:
 
     def __iter__(self) -> Iterator[float]:
         now = self._clock()
-        self._forget(now)
+        self._expire(now)
         offset = time.time() - now
         return iter([instant + offset for instant in self._sent])
 
