@@ -11,7 +11,7 @@ from typing import Any
 from peercore import _core
 from peercore.base.native import native
 from peercore.compat import V1_2, check_compat
-from peercore.pool.config import CircuitState, PeerConnectionPool
+from peercore.pool.config import CircuitState, PeerConnectionPool, WebSocketConnectionConfig
 from peercore.pool.failure_log import log_breaker_change
 
 _STATES = (CircuitState.CLOSED, CircuitState.OPEN, CircuitState.HALF_OPEN)
@@ -104,7 +104,7 @@ class CircuitBreaker(_core.CircuitBreaker):
     """
 
     __slots__ = ("__weakref__", "_given", "_loop_lock", "_peer_id")
-    _peer_id: str  # set by a pool, for the log
+    _peer_id: str  # set by `breaker_for`, for the log
 
     # In the order in which a pickle is restored: the last failure dates the state.
     failure_threshold = _Attribute()
@@ -221,6 +221,17 @@ class CircuitBreaker(_core.CircuitBreaker):
             f" successes={self.success_count}/{self.half_open_max_calls} in_flight={self._in_flight}"
             f" recovery_timeout={self.recovery_timeout}>"
         )
+
+
+def breaker_for(
+    config: PeerConnectionPool | WebSocketConnectionConfig, compat: str | None, clock: Callable[[], float] | None = None
+) -> CircuitBreaker:
+    """Return a new breaker that has a peer's settings, and names the peer in the log."""
+    breaker = CircuitBreaker(
+        config.failure_threshold, config.recovery_timeout, config.half_open_max_calls, clock=clock, compat=compat
+    )
+    breaker._peer_id = config.peer_id
+    return breaker
 
 
 def given_values(breaker: Any) -> Mapping[str, Any]:

@@ -8,6 +8,7 @@ import weakref
 from collections.abc import AsyncIterator, Coroutine, Iterator, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import fields
+from functools import cached_property
 from typing import Any
 
 from peercore import _core
@@ -20,7 +21,7 @@ from peercore.base.task_group import TaskGroup
 from peercore.compat import V1_2
 from peercore.pool.attempts import perform, perform_traced
 from peercore.pool.body import json_body
-from peercore.pool.breaker import CircuitBreaker, apply_settings, states_of
+from peercore.pool.breaker import CircuitBreaker, apply_settings, breaker_for, states_of
 from peercore.pool.call import Call, read_call
 from peercore.pool.config import CircuitState, ConnectionMetrics, PeerConnectionPool
 from peercore.pool.connection import PeerConnection
@@ -149,17 +150,14 @@ class PooledConnectionManager(_core.HttpPool):
         self._retry_counts: dict[str, int] = {}
         self._cleanup_task: asyncio.Task[None] | None = None
         self._finishing = TaskGroup()
-        self._loop_lock: asyncio.Lock | None = None
         self._peers_lock = threading.RLock()  # any thread may be the first to use a peer, a monitor's too
         reset_after_fork(self, _renew_lock)
         weakref.finalize(self, _close_all, self._peers).atexit = False
 
-    @property
+    @cached_property
     def _lock(self) -> asyncio.Lock:
         """v1.2's lock. Kept for callers that take it; nothing here needs one."""
-        if self._loop_lock is None:
-            self._loop_lock = asyncio.Lock()
-        return self._loop_lock
+        return asyncio.Lock()
 
     # -- lifetime
 
@@ -243,7 +241,7 @@ class PooledConnectionManager(_core.HttpPool):
             before, peer = self._pools.get(peer_id), self._peers.get(peer_id)
             breaker = self._circuit_breakers.get(peer_id) if peer is None else peer.breaker
             if before is None or breaker is None or self._options.compat == V1_2:
-                breaker, metrics = self._new_breaker(config), ConnectionMetrics()
+                breaker, metrics = breaker_for(config, self._options.compat), ConnectionMetrics()
                 self._circuit_breakers[peer_id], self._metrics[peer_id] = breaker, metrics
                 if peer is not None:
                     peer.breaker, peer.metrics = breaker, metrics
@@ -265,13 +263,6 @@ class PooledConnectionManager(_core.HttpPool):
                 self._make_peer(peer_id, config, tls)
         return config
 
-    def _new_breaker(self, config: PeerConnectionPool) -> CircuitBreaker:
-        breaker = CircuitBreaker(
-            config.failure_threshold, config.recovery_timeout, config.half_open_max_calls, compat=self._options.compat
-        )
-        breaker._peer_id = config.peer_id
-        return breaker
-
     def _find_peer(self, peer_id: str) -> Peer | None:
         """Return a registered peer. It is made at its first use: that takes five times as long as registering."""
         if (peer := self._peers.get(peer_id)) is not None:
@@ -283,7 +274,7 @@ class PooledConnectionManager(_core.HttpPool):
 
     def _make_peer(self, peer_id: str, config: PeerConnectionPool, tls: dict[str, Any]) -> Peer:
         # Callers may have emptied v1.2's two tables, which does not unregister a peer.
-        breaker = self._circuit_breakers.get(peer_id) or self._new_breaker(config)
+        breaker = self._circuit_breakers.get(peer_id) or breaker_for(config, self._options.compat)
         metrics = self._metrics.get(peer_id) or ConnectionMetrics()
         keepalive_given = peer_id in self._keepalive_given_for
         peer = self._peers[peer_id] = Peer(peer_id, config, breaker, metrics, self._options, tls, keepalive_given)

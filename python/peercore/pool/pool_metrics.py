@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import Any, Protocol
 
 from peercore.pool.breaker import CircuitBreaker
-from peercore.pool.config import ConnectionMetrics
+from peercore.pool.config import ConnectionMetrics, WebSocketMetrics, WebSocketState
 
 
 class SupportsSnapshot(Protocol):
@@ -15,7 +15,7 @@ class SupportsSnapshot(Protocol):
     def snapshot(self) -> Mapping[str, Mapping[str, Any]]:
         """Return peer id -> figures of that peer.
 
-        Keys, each of which may be missing: those of `http_metrics`; those of `WebSocketConnectionPool.get_metrics`, and
+        Keys, each of which may be missing: those of `http_metrics`; those of `websocket_metrics`, and
         `queued` (int, messages that wait for the peer); `circuit_state` (str) and `circuit_trips` (int, times that the
         breaker has opened); `connections`: `in_use`, `idle`, `waiting` (int, now), `opened`, `reused`, `waited` (int so
         far), `evicted` (reason -> int so far), and whatever else the pool counts (name -> int so far); `latency`:
@@ -40,6 +40,21 @@ def http_metrics(peer_id: str, metrics: ConnectionMetrics) -> dict[str, Any]:
         "avg_response_time_ms": round(metrics.avg_response_time_ms, 2),
         "last_failure": metrics.last_failure,
         "success_rate": round(100.0 * metrics.successful_requests / total, 2) if total > 0 else 0.0,
+    }
+
+
+def websocket_metrics(peer_id: str, metrics: WebSocketMetrics, state: WebSocketState | None) -> dict[str, Any]:
+    """Return the figures of a WebSocket peer, under v1.2's keys."""
+    return {
+        "peer_id": peer_id,
+        "connections_established": metrics.connections_established,
+        "connections_failed": metrics.connections_failed,
+        "messages_sent": metrics.messages_sent,
+        "messages_received": metrics.messages_received,
+        "reconnections": metrics.reconnections,
+        "last_heartbeat": metrics.last_heartbeat,
+        "avg_latency_ms": round(metrics.avg_latency_ms, 2),
+        "state": "disconnected" if state is None else state.value,
     }
 
 

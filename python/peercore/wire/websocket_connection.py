@@ -96,6 +96,11 @@ class WebSocketConnection(_core.WebSocketStream, asyncio.BufferedProtocol):
         return self._error is not None
 
     @property
+    def has_unread(self) -> bool:
+        """Whether a received message waits to be read."""
+        return self._has_message()
+
+    @property
     def reading_paused(self) -> bool:
         """Whether reading is paused because too many messages are unread. Pongs are behind those."""
         transport = self._transport

@@ -10,7 +10,7 @@ from manual_clock import ManualClock
 from waiting import until
 from websocket_fakes import FakeWebSocket, connected, make_pool
 
-from peercore.pool.websocket import pool as websocket_pool
+from peercore.pool.websocket import table
 from peercore.services.connection_pool import WebSocketConnectionPool, WebSocketState
 from peercore.services.rate_limiter import RateLimitExceeded
 
@@ -141,11 +141,11 @@ async def test_the_queue_is_bounded_expires_and_keeps_copies():
     for number in range(1, 4):
         clock.advance(20)
         await pool.send_message("p", {"n": number})
-    assert (pool._message_queues.dropped, pool._message_queues.waiting) == (1, 3)
+    assert (pool._message_queues.dropped, pool._message_queues["p"].waiting) == (1, 3)
     clock.advance(25)
     websocket = await connected(pool)
     assert websocket.sent == [{"n": 2}, {"n": 3}]
-    assert (pool._message_queues.dropped, pool._message_queues.expired) == (1, 1)
+    assert (pool._message_queues.dropped, pool._message_queues["p"].expired) == (1, 1)
     await pool.stop()
 
 
@@ -185,12 +185,13 @@ async def test_a_queued_message_that_is_not_json_is_dropped_not_tried_for_ever()
 
 
 async def test_messages_to_unknown_ids_leave_nothing(monkeypatch):
-    monkeypatch.setattr(websocket_pool, "MAX_UNKNOWN_PEERS", 10)
+    monkeypatch.setattr(table, "MAX_UNKNOWN_PEERS", 10)
     pool = make_pool()
     for number in range(100):
         assert await pool.send_message(f"x{number}", {}) is False
         await pool.disconnect(f"y{number}")
-    assert (len(pool._message_queues), len(pool._message_counters), len(pool._links)) == (0, 0, 0)
+    assert (len(pool._message_queues), len(pool._message_counters)) == (0, 0)
+    assert list(pool._peers) == ["p", *pool._states]
     assert list(pool._states) == [f"y{number}" for number in range(90, 100)]
     asked = make_pool(queue_unknown_peers=True)
     for number in range(100):
@@ -437,16 +438,8 @@ def test_stop_leaves_nothing_and_the_pool_goes_on_afterwards():
         assert all(task.done() for task in tasks)
         assert websocket.closed == 1
         maps = ["connections", "states", "configs", "circuit_breakers", "metrics", "message_queues", "heartbeat_tasks"]
-        maps += [
-            "reconnect_tasks",
-            "message_handlers",
-            "message_counters",
-            "links",
-            "unregistered_ids",
-            "links_to_close",
-            "background_tasks",
-            "redial",
-        ]
+        maps += ["reconnect_tasks", "message_handlers", "message_counters", "links_to_close", "background_tasks"]
+        assert pool._peers == pool._peer_table.unregistered == {}
         assert [name for name in maps if getattr(pool, f"_{name}")] == []
         assert await pool.get_metrics() == {}
 

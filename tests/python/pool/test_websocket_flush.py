@@ -47,7 +47,7 @@ async def test_a_queue_that_hung_goes_out_whole_over_the_next_connection(count):
     assert await pool.accept_connection("p", new) is True
     assert await accepting is False
     assert new.sent == list(range(count))
-    assert pool._message_queues.waiting == 0
+    assert pool._message_queues["p"].waiting == 0
     await pool.stop()
 
 
@@ -58,7 +58,7 @@ async def test_a_queue_that_hung_goes_out_over_a_connection_that_comes_as_the_ol
     await asyncio.sleep(0.001)
     await asyncio.gather(pool.disconnect("p", old), pool.accept_connection("p", new), accepting)
     assert new.sent == [1]
-    assert pool._message_queues.waiting == 0
+    assert pool._message_queues["p"].waiting == 0
     await pool.stop()
 
 

@@ -228,7 +228,7 @@ async def test_a_cancelled_send_leaves_the_connection_and_the_rate_alone():
     assert len(pool._message_counters["p"]) == 0
     websocket.hold.set()
     assert await pool.send_message("p", {"n": 2}) is True
-    assert pool._message_queues.waiting == 0
+    assert pool._message_queues["p"].waiting == 0
     await pool.stop()
 
 

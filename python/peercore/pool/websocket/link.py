@@ -8,11 +8,14 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any
 
-from peercore.base.logs import get_logger
-
-logger = get_logger("services.connection_pool")
+from peercore.pool.breaker import CircuitBreaker
+from peercore.pool.failure_log import logger
 
 _MAX_PINGS = 8
+# Close codes that are no failure of the peer: normal closure, going away.
+_ORDERLY = {1000, 1001}
+# Codes that are no rejection if the server sent messages before: also no code, a broken connection, a restart.
+_NO_REJECTION = {*_ORDERLY, 1005, 1006, 1012}
 
 running_loop: Callable[[], asyncio.AbstractEventLoop | None] = asyncio._get_running_loop
 """Returns the loop that runs in this thread, or None."""
@@ -20,10 +23,6 @@ running_loop: Callable[[], asyncio.AbstractEventLoop | None] = asyncio._get_runn
 
 class Heartbeat(dict[str, Any]):
     """A ping of this pool: sent outside the rate limit, never queued."""
-
-
-QUEUED, FAILED, LIVE = range(3)
-"""Send priorities: queued messages, a live one whose connection failed, the other live ones."""
 
 
 @dataclass
@@ -36,48 +35,24 @@ class Redial:
     rejected: bool = False  # the server accepted the last connection, and closed it at once
 
 
+@dataclass(slots=True, eq=False, repr=False)
 class Link:
-    """A socket that was accepted or opened, until it is closed or another takes its place.
+    """A socket that the pool accepted, or an outgoing one that it opened, until the socket is closed or replaced."""
 
-    websocket: any object with async `send_json`, `receive_json`, `close`. loop: the event loop that it belongs to, the
-    one that ran when it came; None if none did.
-    last_traffic: monotonic seconds. flushing: the task that sends what was queued.
-    received: what the metrics counted when last looked at; callers that read the socket themselves count only there.
-    redial: how this side opened it, and opens it again; None for one that was accepted.
-    stable_timer: the timer after which one that this side opened counts as stable; None from then on.
-    pings: when each ping that has no pong yet went out, by its timestamp.
-    dropped_by_pool: the pool disconnects a silent peer; a `connect` in progress continues.
-    """
-
-    __slots__ = (
-        "pings",
-        "closing",
-        "flush_task",
-        "dropped_by_pool",
-        "last_traffic",
-        "loop",
-        "stable_timer",
-        "received",
-        "redial",
-        "websocket",
-    )
-
-    def __init__(self, websocket: Any, now: float, received: int, *, redial: Redial | None = None) -> None:
-        self.websocket = websocket
-        self.loop = running_loop()
-        self.last_traffic = now
-        self.received = received
-        self.redial = redial
-        self.dropped_by_pool = False
-        self.stable_timer: asyncio.TimerHandle | None = None
-        self.flush_task: asyncio.Task[None] | None = None
-        self.closing: asyncio.Task[None] | None = None
-        self.pings: dict[str, float] = {}
+    websocket: Any
+    loop: asyncio.AbstractEventLoop | None  # the loop that ran when the pool got the socket
+    last_traffic: float  # monotonic seconds
+    received: int  # `Peer.received` at the last check for idleness
+    redial: Redial | None  # None for an accepted socket
+    dropped_by_pool: bool = False  # the pool itself calls `disconnect`, so a `connect` in progress continues
+    stable_timer: asyncio.TimerHandle | None = None  # set until an outgoing connection counts as stable
+    flush_task: asyncio.Task[None] | None = None  # sends the queued messages
+    pings: dict[str, float] = field(default_factory=dict)  # the send time of each unanswered ping, by its timestamp
 
     @property
     def has_unread(self) -> bool:
         """Whether the socket has unread messages. The pool knows that only of an outgoing connection."""
-        return self.redial is not None and bool(self.websocket._has_message())
+        return self.redial is not None and self.websocket.has_unread
 
     def record_ping(self, timestamp: str, now: float) -> None:
         """Record that a ping with this timestamp was sent."""
@@ -93,18 +68,25 @@ class Link:
         sent = self.pings.pop(timestamp, None) if isinstance(timestamp, str) else None
         return None if sent is None else max(now - sent, 0.0)
 
-    def close_soon(self, begin: Callable[[Link], object]) -> bool:
-        """Call `begin(self)` on the socket's own loop: now, or as soon as that runs. False: there is none any more."""
-        if self.loop is None:
-            return False
-        if running_loop() is self.loop:
-            begin(self)
-            return True
-        try:
-            self.loop.call_soon_threadsafe(begin, self)
-        except RuntimeError:
-            return False
-        return True
+    def mark_stable(self, breaker: CircuitBreaker) -> None:
+        """Reset the back-off, because this outgoing connection has lasted."""
+        assert self.redial is not None
+        self.stable_timer = None
+        if self.redial.rejected:
+            breaker.record_success_now()
+        self.redial.delays, self.redial.attempts, self.redial.rejected = 0, 0, False
+
+    def record_loss(self, error: Exception, received: int) -> bool:
+        """Record for the back-off how the connection ended. Return whether that counts as a failure of the peer."""
+        code, redial = getattr(error, "code", None), self.redial
+        if redial is None or self.stable_timer is None:
+            return code not in _ORDERLY
+        self.stable_timer.cancel()
+        served = code in _NO_REJECTION and (self.has_unread or received != self.received)
+        if served:  # the connection was short but useful: the delays keep growing, and the pool does not give up
+            redial.attempts = 0
+        rejected_again, redial.rejected = redial.rejected and not served, not served
+        return rejected_again or code not in _ORDERLY
 
     async def close(self, timeout: float | None) -> None:
         """Close the socket, and only log errors. It needs a task of its own, which ends after `timeout` seconds."""
@@ -130,18 +112,19 @@ def is_running(task: asyncio.Task[None] | None) -> bool:
 def cancel(*tasks: asyncio.Task[Any] | None) -> list[asyncio.Task[Any]]:
     """Cancel tasks on any loop, except the calling task. Return the cancelled tasks of this loop."""
     awaited: list[asyncio.Task[Any]] = []
-    if not any(tasks):
-        return awaited
-    here = running_loop()
-    current = asyncio.current_task(here) if here is not None else None
     for task in tasks:
-        if task is None or task is current or task.done():
+        if task is None or task.done():
             continue
-        loop = task.get_loop()
-        if loop is here:
-            task.cancel()
-            awaited.append(task)
-        else:
+        if (loop := task.get_loop()) is not running_loop():
             with contextlib.suppress(RuntimeError):  # its loop is closed
                 loop.call_soon_threadsafe(task.cancel)
+        elif task is not asyncio.current_task(loop):
+            task.cancel()
+            awaited.append(task)
     return awaited
+
+
+async def wait_for_tasks(tasks: list[asyncio.Task[None]], timeout: float | None = None) -> None:
+    """Wait until the tasks of this loop have ended, or `timeout` seconds have passed."""
+    if running := [task for task in tasks if task.get_loop() is running_loop()]:
+        await asyncio.wait(running, timeout=timeout)

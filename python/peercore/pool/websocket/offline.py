@@ -5,23 +5,25 @@ from __future__ import annotations
 import asyncio
 import math
 from collections import deque
-from collections.abc import Callable, MutableSequence
+from collections.abc import Callable, Coroutine, MutableSequence
 from typing import Any
 
 from peercore.base.wait_queue import WaitQueue
+from peercore.pool.websocket.link import running_loop
 
 Message = dict[str, Any]
+
+QUEUED, FAILED, LIVE = range(3)
+"""The order of sending: queued messages, then live messages whose connection failed, then other live messages."""
 
 
 class OfflineMessages(MutableSequence[Message]):
     """The messages that wait for one peer, oldest first; for callers a list of dicts, as in v1.2.
 
-    limit: max messages (None: no limit). ttl: seconds until a message expires (None: never). clock: returns monotonic
-    seconds. waiters: the live messages that wait for a flush to end.
+    `limit` is the maximum length, and `ttl` the seconds until a message expires. None sets no limit.
     """
 
-    __slots__ = ("_clock", "_items", "_limit", "_ttl", "dropped", "expired", "loop", "waiters")
-    __hash__ = None  # type: ignore[assignment]
+    __slots__ = ("_clock", "_items", "_limit", "_ttl", "dropped", "expired", "_loop", "_waiters")
 
     def __init__(self, limit: int | None, ttl: float | None, clock: Callable[[], float]) -> None:
         self._items: deque[tuple[float, Message]] = deque()
@@ -30,8 +32,26 @@ class OfflineMessages(MutableSequence[Message]):
         self._clock = clock
         self.dropped = 0
         self.expired = 0
-        self.waiters: WaitQueue | None = None
-        self.loop: asyncio.AbstractEventLoop | None = None  # of `waiters`
+        self._waiters: WaitQueue | None = None  # the flush, and the live messages that wait for its end
+        self._loop: asyncio.AbstractEventLoop | None = None  # the loop of the waiters
+
+    def start_flush(self, flush: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        """Start the task that sends the queued messages. Live messages wait for its end."""
+        if self._waiters is None or self._loop is not running_loop():  # the waiters of a closed loop never leave
+            self._waiters, self._loop = WaitQueue(), running_loop()
+        waiters, waiter = self._waiters, self._waiters.add(QUEUED)
+        task = asyncio.create_task(flush)
+        task.add_done_callback(lambda _: waiters.remove(waiter))
+        return task
+
+    async def wait_for_flush(self, priority: int) -> None:
+        """Wait for a flush in progress, and for the live messages that go first."""
+        if (waiters := self._waiters) and self._loop is running_loop():
+            waiter = waiters.add(priority)
+            try:
+                await waiter.wait()
+            finally:
+                waiters.remove(waiter)
 
     def put(self, message: Message) -> None:
         """Append a message. Beyond the limit the oldest is dropped."""
@@ -102,39 +122,3 @@ class OfflineMessages(MutableSequence[Message]):
 
     def __repr__(self) -> str:
         return repr(list(self))
-
-
-class OfflineMap(dict[str, OfflineMessages]):
-    """Peer id -> OfflineMessages, created on first access like v1.2's defaultdict."""
-
-    def __init__(self, make: Callable[[], OfflineMessages]) -> None:
-        super().__init__()
-        self._make = make
-        self._forgotten_dropped = 0
-        self._forgotten_expired = 0
-
-    def __missing__(self, peer_id: str) -> OfflineMessages:
-        messages = self[peer_id] = self._make()
-        return messages
-
-    def forget(self, peer_id: str) -> None:
-        """Drop a peer's messages, which count as dropped; no error for an unknown id."""
-        messages = self.pop(peer_id, None)
-        if messages is not None:
-            self._forgotten_dropped += messages.dropped + len(messages)
-            self._forgotten_expired += messages.expired
-
-    @property
-    def waiting(self) -> int:
-        """Messages that wait now."""
-        return sum(len(messages) for messages in self.values())
-
-    @property
-    def dropped(self) -> int:
-        """Messages dropped to make room, or with their peer."""
-        return self._forgotten_dropped + sum(messages.dropped for messages in self.values())
-
-    @property
-    def expired(self) -> int:
-        """Messages whose time to live has ended."""
-        return self._forgotten_expired + sum(messages.expired for messages in self.values())

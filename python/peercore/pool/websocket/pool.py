@@ -3,48 +3,41 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import logging
 import random as random_module
 import time
-from collections import OrderedDict, deque
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from contextvars import ContextVar
 from datetime import datetime, timezone
-from functools import partial
+from functools import cached_property
 from ssl import SSLContext
 from typing import Any, Optional
 
+from peercore import _core
 from peercore.base import life_cycle
 from peercore.base.backoff import backoff_delay
 from peercore.base.eager_task import start_eagerly
-from peercore.base.logs import get_logger
 from peercore.base.monitored import monitored
 from peercore.base.task_group import TaskGroup
 from peercore.base.url import scheme_of, url_for_log
 from peercore.base.waiting import wait_for
-from peercore.pool.breaker import CircuitBreaker, states_of
+from peercore.pool.breaker import CircuitBreaker, breaker_for, states_of
 from peercore.pool.config import WebSocketConnectionConfig, WebSocketMetrics, WebSocketState
-from peercore.pool.pool_metrics import breaker_figures
+from peercore.pool.error_import import import_errors
+from peercore.pool.failure_log import logger
+from peercore.pool.pool_metrics import breaker_figures, websocket_metrics
 from peercore.pool.refusals import CircuitBreakerOpenError, PeerNotRegisteredError
-from peercore.pool.websocket import flush as websocket_flush
-from peercore.pool.websocket.link import FAILED, Heartbeat, Link, Redial, cancel, is_running, running_loop
-from peercore.pool.websocket.offline import OfflineMap, OfflineMessages
+from peercore.pool.websocket.link import Heartbeat, Link, Redial, cancel, is_running, running_loop, wait_for_tasks
+from peercore.pool.websocket.offline import FAILED, LIVE, Message
 from peercore.pool.websocket.opening import Headers, open_websocket
-from peercore.pool.websocket.options import DEFAULT_MESSAGES_PER_MINUTE, WebSocketPoolOptions, apply_options, checked
-from peercore.pool.websocket.rate import RateMap, RateWindow
-from peercore.ratelimit.errors import RateLimitExceeded
+from peercore.pool.websocket.options import DEFAULT_MESSAGES_PER_MINUTE, WebSocketPoolOptions, apply_options
+from peercore.pool.websocket.peer import CONNECTED, DISCONNECTED, MessageHandler, Peer
+from peercore.pool.websocket.table import FieldView, PeerTable, QueuesView
 
-logger = get_logger("services.connection_pool")
-
-MessageHandler = Callable[[dict[str, Any]], Awaitable[Any]]
-
-# Clients choose ids that were never registered, so only the latest of them keep a state or queued messages.
-MAX_UNKNOWN_PEERS = 10_000
-# Closed connections per peer that are kept for their unread messages; the oldest is dropped.
-MAX_UNREAD_CONNECTIONS = 8
 _MAX_UNREADABLE_IN_A_ROW = 16
-# For a socket's own close(), where the peer has no configuration.
-CLOSE_TIMEOUT_S = 10.0
+_JSON_ERRORS = (TypeError, ValueError, RecursionError)
 # How long `stop` waits for handlers and closing sockets before it cancels them.
 STOP_TIMEOUT_S = 10.0
 CLEANUP_INTERVAL_S = 60.0
@@ -52,14 +45,8 @@ MAX_RECONNECT_DELAY_S = 60.0
 RECONNECT_JITTER = 0.2
 # A connection that has lasted this long resets the back-off. Many servers accept first and check the client then.
 STABLE_AFTER_S = 5.0
-# Close codes that are no failure of the peer: normal closure, going away.
-_ORDERLY = {1000, 1001}
-# Codes that are no refusal if the server sent messages before: also no code, a broken connection, a restart.
-_NO_REJECTION = {*_ORDERLY, 1005, 1006, 1012}
 # The task that calls a peer's handler, as seen from the handler and from the tasks that it starts.
 _reader: ContextVar[asyncio.Task[None] | None] = ContextVar("reader", default=None)
-# Looking up an enum member is slow.
-_CONNECTED, _DISCONNECTED = WebSocketState.CONNECTED, WebSocketState.DISCONNECTED
 
 
 @monitored
@@ -127,54 +114,50 @@ class WebSocketConnectionPool:
         random: Callable[[], float] = random_module.random,
         compat: str | None = None,
     ) -> None:
-        options = checked(
-            WebSocketPoolOptions(
-                flush_on_accept=flush_on_accept,
-                max_queued_per_peer=max_queued_per_peer,
-                queue_ttl=queue_ttl,
-                queue_unknown_peers=queue_unknown_peers,
-                max_messages_per_minute=max_messages_per_minute,
-                ignore_unknown_options=ignore_unknown_options,
-                idle_timeout=idle_timeout,
-                max_message_bytes=max_message_bytes,
-                clock=clock,
-                random=random,
-                compat=compat,
-            )
+        self._options = WebSocketPoolOptions(
+            flush_on_accept=flush_on_accept,
+            max_queued_per_peer=max_queued_per_peer,
+            queue_ttl=queue_ttl,
+            queue_unknown_peers=queue_unknown_peers,
+            max_messages_per_minute=max_messages_per_minute,
+            ignore_unknown_options=ignore_unknown_options,
+            idle_timeout=idle_timeout,
+            max_message_bytes=max_message_bytes,
+            clock=clock,
+            random=random,
+            compat=compat,
         )
-        self._options = options
-        self._connections: dict[str, Any] = {}
-        self._states: dict[str, WebSocketState] = {}
-        self._configs: dict[str, WebSocketConnectionConfig] = {}
-        self._circuit_breakers: dict[str, CircuitBreaker] = {}
-        self._metrics: dict[str, WebSocketMetrics] = {}
-        # Not a bound method: the pool would hold itself, and live on until the garbage collector comes by.
-        new_queue = partial(OfflineMessages, options.max_queued_per_peer, options.queue_ttl, options.clock)
-        self._message_queues = OfflineMap(new_queue)
-        self._message_handlers: dict[str, MessageHandler] = {}
-        self._message_counters = RateMap(options.clock)
-        self._heartbeat_tasks: dict[str, asyncio.Task[None]] = {}
-        self._reconnect_tasks: dict[str, asyncio.Task[None]] = {}
-        self._links: dict[str, Link] = {}
-        self._redial: dict[str, Redial] = {}
-        self._unread: dict[str, deque[Link]] = {}
-        self._readers: dict[str, asyncio.Task[None]] = {}
-        # Those with a state or a queue, least recent first. A dict would search past its deleted keys for the first.
-        self._unregistered_ids: OrderedDict[str, None] = OrderedDict()
+        self._peer_table = table = PeerTable(self._options)
+        # A peer can be unregistered and registered anew during any await, so public calls look it up again after one.
+        self._peers = table.by_id
+        # v1.2's private maps, which its callers read and write.
+        self._connections = FieldView(table, "websocket", table.with_socket)
+        self._states = FieldView(table, "state", table.with_state)
+        self._configs = FieldView(table, "config")
+        self._circuit_breakers = FieldView(table, "breaker")
+        self._metrics = FieldView(table, "metrics")
+        self._message_queues = QueuesView(table, "queue", create=Peer.ensure_queue)
+        self._message_handlers = FieldView(table, "handler")
+        self._message_counters = FieldView(table, "rate", create=Peer.ensure_rate)
+        self._heartbeat_tasks = FieldView(table, "heartbeat_task")
+        self._reconnect_tasks = FieldView(table, "reconnect_task")
         self._links_to_close: list[Link] = []  # their own loop is closed
         self._background_tasks = TaskGroup()
         self.default_reconnect_interval = default_reconnect_interval
         self.default_max_reconnect_attempts = default_max_reconnect_attempts
         self.default_heartbeat_interval = default_heartbeat_interval
         self._cleanup_task: asyncio.Task[None] | None = None
-        self._loop_lock: asyncio.Lock | None = None
 
-    @property
+    def __setattr__(self, name: str, value: Any) -> None:
+        """Apply an assignment to one of v1.2's maps to the peers."""
+        if isinstance(value, Mapping) and isinstance(view := getattr(self, name, None), FieldView):
+            value = view.replaced_by(value)
+        super().__setattr__(name, value)
+
+    @cached_property
     def _lock(self) -> asyncio.Lock:
         """v1.2's lock; nothing here waits for it."""
-        if self._loop_lock is None:
-            self._loop_lock = asyncio.Lock()
-        return self._loop_lock
+        return asyncio.Lock()
 
     # -- lifetime
 
@@ -194,17 +177,20 @@ class WebSocketConnectionPool:
         Running handlers of the connections that `connect` opened get 10 s to finish, and are then cancelled. You can
         start and use the pool again afterwards.
         """
-        tasks = [self._cleanup_task, *self._heartbeat_tasks.values(), *self._reconnect_tasks.values()]
+        peers = list(self._peers.values())
+        tasks = [task for peer in peers for task in (peer.heartbeat_task, peer.reconnect_task)]
+        awaited = cancel(self._cleanup_task, *tasks)
         self._cleanup_task = None
-        awaited = cancel(*tasks)
-        for peer_id in list(self._connections | self._configs):
-            self.unregister_peer(peer_id)
-        for table in (self._states, self._message_queues, self._message_counters, self._unregistered_ids):
-            table.clear()
+        for peer in peers:
+            if peer.config is not None or peer.websocket is not None:
+                self.unregister_peer(peer.id)
+            else:
+                peer.link = None  # a socket that a caller removed from `_connections` stays open
+                self._forget(peer)
         self._close_orphaned_links()
-        self._background_tasks -= {_reader.get()}  # which waits for us, if a handler stops the pool
-        await _wait_for_tasks([*awaited, *self._background_tasks], STOP_TIMEOUT_S)
-        await _wait_for_tasks(cancel(*self._background_tasks))
+        self._background_tasks -= {_reader.get()}  # a handler that stops the pool must not wait for itself
+        await wait_for_tasks([*awaited, *self._background_tasks], STOP_TIMEOUT_S)
+        await wait_for_tasks(cancel(*self._background_tasks))
         logger.info("WebSocket connection pool stopped")
 
     __aenter__ = life_cycle.enter
@@ -248,20 +234,14 @@ class WebSocketConnectionPool:
         )
         if kwargs:
             apply_options(config, kwargs, self._options.ignore_unknown_options)
-        breaker = self._circuit_breakers[peer_id] = CircuitBreaker(
-            config.failure_threshold,
-            config.recovery_timeout,
-            config.half_open_max_calls,
-            clock=None if self._options.clock is time.monotonic else self._options.clock,
-            compat=self._options.compat,
-        )
-        breaker._peer_id = peer_id
-        if (link := self._links.get(peer_id)) is not None:
-            link.received -= self._received(peer_id)  # traffic that only the old metrics show still counts as traffic
-        self._configs[peer_id], self._metrics[peer_id] = config, WebSocketMetrics()  # the breaker may refuse a setting
-        self._unregistered_ids.pop(peer_id, None)
+        clock = None if self._options.clock is time.monotonic else self._options.clock
+        breaker = breaker_for(config, self._options.compat, clock)  # first, because it may reject a setting
+        peer = self._peer_table.register(peer_id)
+        if peer.link is not None:
+            peer.link.received -= peer.received  # traffic that only the old metrics show still counts as traffic
+        peer.config, peer.breaker, peer.metrics = config, breaker, WebSocketMetrics()
         if message_handler is not None:
-            self._message_handlers[peer_id] = message_handler
+            peer.handler = message_handler
         if logger.isEnabledFor(logging.INFO):
             logger.info(
                 "Registered WebSocket peer %s at %s", peer_id, url_for_log(endpoint_url), extra={"peer_id": peer_id}
@@ -273,17 +253,14 @@ class WebSocketConnectionPool:
 
         The call needs no running event loop. An open socket is closed as soon as its own loop runs again.
         """
-        self._detach(peer_id)
-        for table in (self._configs, self._circuit_breakers, self._metrics, self._message_handlers, self._states):
-            table.pop(peer_id, None)
-        self._message_counters.pop(peer_id, None)
-        self._redial.pop(peer_id, None)
-        self._unread.pop(peer_id, None)
-        self._message_queues.forget(peer_id)
-        self._unregistered_ids.pop(peer_id, None)
-        if peer_id in self._reconnect_tasks:
-            cancel(self._reconnect_tasks.pop(peer_id))
+        if (peer := self._peers.get(peer_id)) is not None:
+            self._forget(peer)
         logger.info("Unregistered WebSocket peer %s", peer_id, extra={"peer_id": peer_id})
+
+    def _forget(self, peer: Peer) -> None:
+        self._detach(peer)
+        peer.unregister()
+        self._peer_table.evict(peer)
 
     # -- state and metrics
 
@@ -292,15 +269,15 @@ class WebSocketConnectionPool:
 
         The result is None for an unknown peer, and also for a registered peer before its first connection.
         """
-        return self._states.get(peer_id)
+        return None if (peer := self._peers.get(peer_id)) is None else peer.state
 
     def is_connected(self, peer_id: str) -> bool:
         """Return whether the peer is connected, so that messages to it are sent instead of queued."""
-        return self._states.get(peer_id) == _CONNECTED
+        return (peer := self._peers.get(peer_id)) is not None and peer.state is CONNECTED
 
     def get_connected_peers(self) -> list[str]:
         """Return the ids of the connected peers."""
-        return [peer_id for peer_id, state in self._states.items() if state == _CONNECTED]
+        return [peer.id for peer in self._peer_table.with_state.values() if peer.state is CONNECTED]
 
     async def get_metrics(self, peer_id: Optional[str] = None) -> dict[str, Any]:  # noqa: UP045
         """Return the metrics of one registered peer, or an empty dict if the peer is unknown.
@@ -311,9 +288,10 @@ class WebSocketConnectionPool:
         as text, and ``avg_latency_ms`` is rounded to two decimals.
         """
         if peer_id:
-            metrics = self._metrics.get(peer_id)
-            return {} if metrics is None else self._peer_metrics(peer_id, metrics)
-        return {each: self._peer_metrics(each, metrics) for each, metrics in list(self._metrics.items())}
+            peer = self._peers.get(peer_id)
+            return websocket_metrics(peer_id, peer.metrics, peer.state) if peer and peer.metrics else {}
+        peers = list(self._peers.values())
+        return {peer.id: websocket_metrics(peer.id, metrics, peer.state) for peer in peers if (metrics := peer.metrics)}
 
     def snapshot(self) -> dict[str, dict[str, Any]]:
         """Return a dict from each registered peer's id to all of its metrics.
@@ -323,32 +301,19 @@ class WebSocketConnectionPool:
         times that the breaker has opened.
         """
         return {
-            peer_id: {
-                **self._peer_metrics(peer_id, metrics),
-                "queued": 0 if (queue := self._message_queues.get(peer_id)) is None else queue.waiting,
+            peer.id: {
+                **websocket_metrics(peer.id, metrics, peer.state),
+                "queued": 0 if (queue := peer.queue) is None else queue.waiting,
                 **breaker_figures(breaker),
             }
-            for peer_id, metrics in list(self._metrics.items())
-            # Peers come and go on the loop while a health check asks in a thread.
-            if (breaker := self._circuit_breakers.get(peer_id)) is not None
+            for peer in list(self._peers.values())
+            # Each field is read once, because peers come and go on the loop while a health check asks in a thread.
+            if (metrics := peer.metrics) is not None and (breaker := peer.breaker) is not None
         }
 
     async def get_circuit_states(self) -> dict[str, str]:
         """Return the state of each peer's circuit breaker by peer id: ``"closed"``, ``"open"`` or ``"half_open"``."""
-        return states_of(self._circuit_breakers)
-
-    def _peer_metrics(self, peer_id: str, metrics: WebSocketMetrics) -> dict[str, Any]:
-        return {
-            "peer_id": peer_id,
-            "connections_established": metrics.connections_established,
-            "connections_failed": metrics.connections_failed,
-            "messages_sent": metrics.messages_sent,
-            "messages_received": metrics.messages_received,
-            "reconnections": metrics.reconnections,
-            "last_heartbeat": metrics.last_heartbeat,
-            "avg_latency_ms": round(metrics.avg_latency_ms, 2),
-            "state": self._states.get(peer_id, _DISCONNECTED).value,
-        }
+        return states_of({peer.id: breaker for peer in list(self._peers.values()) if (breaker := peer.breaker)})
 
     def __repr__(self) -> str:
         connected = len(self.get_connected_peers())
@@ -370,7 +335,8 @@ class WebSocketConnectionPool:
             messages were sent. It is also False if the peer's circuit breaker refuses the connection, and the socket is
             then neither accepted nor closed.
         """
-        breaker, metrics = self._circuit_breakers.get(peer_id), self._metrics.get(peer_id)
+        peer = self._peers.get(peer_id)
+        breaker, metrics = (None, None) if peer is None else (peer.breaker, peer.metrics)
         if breaker is not None and not await breaker.can_execute():
             if metrics is not None:
                 metrics.record_connection(False)
@@ -379,13 +345,10 @@ class WebSocketConnectionPool:
         try:
             await websocket.accept()
         except BaseException as error:
-            failed = isinstance(error, Exception)
-            if failed and metrics is not None:
-                metrics.record_connection(False)
-            if breaker is not None:  # the permit is returned in any case
-                await (breaker.record_failure() if failed else breaker.record_completion())
+            await _record_failure(breaker, metrics, error)
             raise
-        return await self._attach(peer_id, Link(websocket, self._options.clock(), self._received(peer_id)), breaker)
+        peer = self._peer_table.ensure(peer_id)
+        return await self._attach(peer, peer.new_link(websocket), breaker)
 
     async def connect(
         self,
@@ -424,20 +387,22 @@ class WebSocketConnectionPool:
         aiohttp.ClientError
             The first attempt failed, or `disconnect` was called during it. The pool does not retry a first attempt.
         """
-        cancel(self._reconnect_tasks.pop(peer_id, None))
-        if peer_id not in self._configs:
+        peer = self._peers.get(peer_id)
+        if peer is None or peer.config is None:
             raise PeerNotRegisteredError(f"Peer {peer_id} not registered")
-        if ssl is not None and scheme_of(self._configs[peer_id].endpoint_url) == "ws":
+        if ssl is not None and scheme_of(peer.config.endpoint_url) == "ws":
             logger.warning("Peer %s has a ws:// URL, which is not encrypted: ssl= applies only to wss://", peer_id)
         options = {"headers": headers, "subprotocols": subprotocols, "ssl": ssl}
-        redial = self._redial[peer_id] = Redial(options, rejected=self._redial.get(peer_id, Redial()).rejected)
-        if self._link(peer_id) is None:
-            self._states[peer_id] = WebSocketState.CONNECTING
+        rejected = peer.redial is not None and peer.redial.rejected
+        peer.stop_dialing()
+        peer.redial = Redial(options, rejected=rejected)
+        if peer.live_link() is None:
+            self._peer_table.set_state(peer, WebSocketState.CONNECTING)
         try:
-            await self._open(peer_id, redial)
+            await self._dial(peer_id, peer.redial)
         finally:
-            if self._states.get(peer_id) == WebSocketState.CONNECTING:
-                self._states[peer_id] = WebSocketState.DISCONNECTED
+            if peer.state is WebSocketState.CONNECTING:
+                self._peer_table.set_state(peer, DISCONNECTED)
 
     async def disconnect(self, peer_id: str, websocket: Any = None) -> None:
         """Close a peer's connection, and stop its heartbeat and any reconnecting. An unknown id raises no error.
@@ -451,147 +416,89 @@ class WebSocketConnectionPool:
         """
         if websocket is not None and self._connections.get(peer_id) is not websocket:
             return
-        link = self._links.get(peer_id)
-        if websocket is None and not (link is not None and link.dropped_by_pool):
-            cancel(self._reconnect_tasks.pop(peer_id, None))
-            self._redial.pop(peer_id, None)  # for a `connect` in progress
-        self._unread.pop(peer_id, None)
-        self._states[peer_id] = _DISCONNECTED
-        self._bound_unregistered(peer_id)
-        closing = self._detach(peer_id, eagerly=True)
-        if closing is not None and not closing.done():
-            await _wait_for_tasks([closing])
+        peer = self._peer_table.ensure(peer_id)
+        if websocket is None and not (peer.link is not None and peer.link.dropped_by_pool):
+            peer.stop_dialing()
+        peer.unread_links = ()
+        self._peer_table.set_state(peer, DISCONNECTED)
+        if (closing := self._detach(peer, eagerly=True)) is not None:
+            await asyncio.wait([closing])
 
-    async def _attach(self, peer_id: str, link: Link, breaker: Any) -> bool:
-        """Make an open socket the peer's connection: state, metrics, heartbeat, then what waits for it."""
-        old = self._links.pop(peer_id, None)
-        if peer_id in self._heartbeat_tasks:
-            cancel(self._heartbeat_tasks.pop(peer_id))
-        if old is not None:
-            self._keep_unread(peer_id, old)
-        self._connections[peer_id], self._links[peer_id] = link.websocket, link
-        self._states[peer_id] = _CONNECTED
-        if (metrics := self._metrics.get(peer_id)) is not None:
-            metrics.record_connection(True)
-        if (config := self._configs.get(peer_id)) is None:
-            self._bound_unregistered(peer_id)
-        elif _has_heartbeat(config):
-            self._heartbeat_tasks[peer_id] = asyncio.create_task(self._heartbeat_loop(peer_id))
-        if peer_id in self._message_handlers:
-            self._start_reader(peer_id)
-        before = None if old is None else old.flush_task
-        if self._options.flush_on_accept and (before is not None or self._message_queues.get(peer_id)):
-            websocket_flush.begin(self, peer_id, link, before)
+    async def _attach(self, peer: Peer, link: Link, breaker: CircuitBreaker | None) -> bool:
+        """Make an open socket the peer's connection, and flush the queue. Return whether it still is the connection."""
+        if (old := peer.link) is not None:
+            peer.keep_unread(old)
+        if peer.heartbeat_task is not None:
+            cancel(peer.heartbeat_task)
+        peer.websocket, peer.link, peer.heartbeat_task = link.websocket, link, None
+        self._peer_table.with_socket[peer.id] = peer
+        self._peer_table.set_state(peer, CONNECTED)
+        if peer.metrics is not None:
+            peer.metrics.record_connection(True)
+        if peer.heartbeat_interval > 0:
+            peer.heartbeat_task = asyncio.create_task(self._heartbeat_loop(peer.id))
+        if peer.needs_reader() and not is_running(peer.reader_task):
+            peer.reader_task = self._background_tasks.spawn(self._read_loop(peer))
+        old_flush = None if old is None else old.flush_task
+        if self._options.flush_on_accept and (old_flush is not None or peer.queue):
+            link.flush_task = peer.ensure_queue().start_flush(self._flush(peer, link, cancel(old_flush)))
         if breaker is not None:
             await breaker.record_success()
-            await breaker.record_completion()  # v1.2's breaker frees its slot only so
+            await breaker.record_completion()  # v1.2's breaker frees its slot only in this call
         if self._links_to_close:
             self._close_orphaned_links()
         if old is not None and old.websocket is not link.websocket:
-            self._close(old, peer_id)  # not waited for: its network may be down
+            self._close(old, peer.timeout)  # the old network may be down, so nothing waits for this
         if link.flush_task is not None:
-            await websocket_flush.finished(self, peer_id, link.flush_task)
-        return self._connections.get(peer_id) is link.websocket
+            await asyncio.wait([link.flush_task], timeout=peer.timeout)  # the peer may have stopped reading
+        return peer.websocket is link.websocket
 
-    async def _lost(self, peer_id: str, link: Link, error: Exception) -> None:
-        """A socket failed: it is no longer the peer's connection."""
-        if self._links.get(peer_id) is not link:
+    async def _on_lost(self, peer: Peer, link: Link, error: Exception) -> None:
+        """Drop a failed connection unless it was replaced already, and reconnect if it was outgoing."""
+        if peer.link is not link:
             return
-        logger.warning(
-            "WebSocket of %s failed: %s: %s", peer_id, type(error).__name__, error, extra={"peer_id": peer_id}
-        )
-        self._detach(peer_id)
-        self._keep_unread(peer_id, link)
-        self._states[peer_id] = WebSocketState.DISCONNECTED
-        self._bound_unregistered(peer_id)
-        failed = self._note_loss(peer_id, link, error)
-        if link.redial is not None:
-            self._start_reconnecting(peer_id, link.redial)
-        if not failed:
-            return
-        metrics, breaker = self._metrics.get(peer_id), self._circuit_breakers.get(peer_id)
-        if metrics is not None:
-            metrics.record_connection(False)
-        if breaker is not None:
-            await breaker.record_failure()
+        _log_error(logging.WARNING, "WebSocket of %s failed", peer.id, error)
+        self._detach(peer)
+        peer.keep_unread(link)
+        self._peer_table.set_state(peer, DISCONNECTED)
+        failed = link.record_loss(error, peer.received)
+        if link.redial is not None and peer.config is not None and not is_running(peer.reconnect_task):
+            peer.redial = link.redial
+            self._peer_table.set_state(peer, WebSocketState.RECONNECTING)
+            peer.reconnect_task = asyncio.create_task(self._reconnect_loop(peer.id))
+        if failed:
+            await _record_failure(peer.breaker, peer.metrics, error)
 
-    def _close_orphaned_links(self) -> None:
-        links, self._links_to_close = self._links_to_close, []
-        for link in links:
-            link.loop = running_loop()
-            self._close(link, "")
+    def _detach(self, peer: Peer, *, eagerly: bool = False) -> asyncio.Task[None] | None:
+        """Remove a peer's connection, if it has one, and `_close` it."""
+        self._peer_table.with_socket.pop(peer.id, None)
+        return None if (link := peer.detach()) is None else self._close(link, peer.timeout, eagerly=eagerly)
 
-    def _link(self, peer_id: str) -> Link | None:
-        """Return the live connection of a peer, by v1.2's two maps, which callers may have written to themselves."""
-        websocket = self._connections.get(peer_id)
-        if websocket is None or self._states.get(peer_id) != _CONNECTED:
-            return None
-        link = self._links.get(peer_id)
-        if link is None or link.websocket is not websocket:
-            link = self._links[peer_id] = Link(websocket, self._options.clock(), self._received(peer_id))
-        return link
+    def _close(self, link: Link, timeout: float, *, eagerly: bool = False) -> asyncio.Task[None] | None:
+        """Begin to close a connection on its own loop. Return the task if the caller can wait for it.
 
-    def _keep_unread(self, peer_id: str, link: Link) -> None:
-        """Keep a closed connection for its unread messages."""
-        if link.has_unread:
-            self._unread.setdefault(peer_id, deque(maxlen=MAX_UNREAD_CONNECTIONS)).append(link)
-
-    def _source(self, peer_id: str) -> Link | None:
-        """Return the connection that the peer's next message comes from."""
-        over = self._unread.get(peer_id)
-        while over and not over[0].has_unread:
-            over.popleft()
-        return over[0] if over else self._link(peer_id)
-
-    def _detach(self, peer_id: str, *, eagerly: bool = False) -> asyncio.Task[None] | None:
-        """Take a peer's connection out, end its heartbeat, and close it on its own loop; the task that does so."""
-        websocket = self._connections.pop(peer_id, None)
-        link = self._links.pop(peer_id, None)
-        cancel(self._heartbeat_tasks.pop(peer_id, None))
-        if peer_id not in self._configs:
-            self._message_counters.pop(peer_id, None)
-        if link is None and websocket is not None:  # a caller wrote it into `_connections`
-            link = Link(websocket, 0.0, 0)
-        return self._close(link, peer_id, eagerly=eagerly) if link is not None else None
-
-    def _close(self, link: Link, peer_id: str, *, eagerly: bool = False) -> asyncio.Task[None] | None:
-        """Begin to close a connection, on its own loop; one whose loop is closed waits for the pool's next loop.
-
-        eagerly: the socket's `close` begins within this call, so the pool must be in order before it.
+        eagerly: the socket's `close` begins within this call, so the peer's fields must be consistent before it.
         """
-        config = self._configs.get(peer_id)
-        timeout = config.connection_timeout if config is not None else CLOSE_TIMEOUT_S
         if link.flush_task is not None:
             cancel(link.flush_task)
+        if link.loop is not None:
+            if link.loop is running_loop():
+                task = (start_eagerly if eagerly else asyncio.create_task)(link.close(timeout))
+                return None if task.done() else self._background_tasks.keep(task)
+            with suppress(RuntimeError):  # its loop is closed
+                link.loop.call_soon_threadsafe(lambda: self._background_tasks.spawn(link.close(timeout)))
+                return None
+        self._links_to_close.append(link)
+        return None
 
-        def begin(which: Link) -> None:
-            which.closing = (start_eagerly if eagerly else asyncio.create_task)(which.close(timeout))
-            if not which.closing.done():
-                self._background_tasks.keep(which.closing)
+    def _close_orphaned_links(self) -> None:
+        while self._links_to_close:
+            self._background_tasks.spawn(self._links_to_close.pop().close(WebSocketConnectionConfig.connection_timeout))
 
-        if not link.close_soon(begin):
-            self._links_to_close.append(link)
-        return link.closing
+    # -- outgoing connections
 
-    def _received(self, peer_id: str) -> int:
-        metrics = self._metrics.get(peer_id)
-        return 0 if metrics is None else metrics.messages_received
-
-    def _bound_unregistered(self, peer_id: str) -> None:
-        """Bound the state of unregistered ids: the least recently used one is forgotten."""
-        if peer_id in self._configs:
-            return
-        self._unregistered_ids.pop(peer_id, None)
-        self._unregistered_ids[peer_id] = None
-        if len(self._unregistered_ids) > MAX_UNKNOWN_PEERS:
-            oldest, _ = self._unregistered_ids.popitem(last=False)
-            self._message_queues.forget(oldest)
-            if oldest not in self._connections:
-                self._states.pop(oldest, None)
-
-    # -- connections that this side opens
-
-    async def _open(self, peer_id: str, redial: Redial) -> None:
+    async def _dial(self, peer_id: str, redial: Redial) -> None:
+        """Make one attempt to open a connection, and attach it if it is still wanted."""
         config, breaker, metrics = self._configs[peer_id], self._circuit_breakers[peer_id], self._metrics[peer_id]
         if not await breaker.can_execute():
             metrics.record_connection(False)
@@ -599,8 +506,12 @@ class WebSocketConnectionPool:
         link: Link | None = None
 
         def on_closed(_connection: object) -> None:
-            if link is not None:
-                self._on_closed(peer_id, link)
+            if link is None or peer is None:
+                return
+            if link.stable_timer is not None:
+                link.stable_timer.cancel()
+            if peer.link is link:  # otherwise the pool itself has closed the connection
+                self._background_tasks.spawn(self._on_lost(peer, link, link.websocket.error))
 
         try:
             connection = await open_websocket(
@@ -611,136 +522,81 @@ class WebSocketConnectionPool:
                 **redial.options,
             )
         except BaseException as error:
-            failed = isinstance(error, Exception)
-            if failed:
-                metrics.record_connection(False)
-            await (breaker.record_failure() if failed else breaker.record_completion())
+            await _record_failure(breaker, metrics, error)
             raise
-        now = self._configs.get(peer_id)
-        reconnecting = self._reconnect_tasks.get(peer_id) is asyncio.current_task()
-        wanted = peer_id in self._redial and not (reconnecting and self.is_connected(peer_id))
-        if now is None or now.endpoint_url != config.endpoint_url or not wanted:
+        peer = self._peers.get(peer_id)
+        if peer is None or not peer.wants_connection_to(config.endpoint_url):
             connection.abort()
             await breaker.record_completion()
-            if now is None:
+            if peer is None or peer.config is None:
                 raise PeerNotRegisteredError(f"Peer {peer_id} was unregistered while connecting")
-            from peercore.pool.errors import PeerDisconnected
-
-            raise PeerDisconnected(f"Peer {peer_id} was disconnected, changed its URL, or connected to us meanwhile")
-        link = Link(connection, self._options.clock(), self._received(peer_id), redial=redial)
-        link.stable_timer = asyncio.get_running_loop().call_later(STABLE_AFTER_S, _mark_stable, link, redial, breaker)
+            text = f"Peer {peer_id} was disconnected, changed its URL, or connected to us meanwhile"
+            raise (await import_errors()).PeerDisconnected(text)
+        link = peer.new_link(connection, redial)
+        link.stable_timer = asyncio.get_running_loop().call_later(STABLE_AFTER_S, link.mark_stable, breaker)
         try:
-            if redial.rejected:  # this server's handshake proves nothing: success waits until it is stable
+            if redial.rejected:  # this server's handshake proves nothing, so only a stable connection is a success
                 await breaker.record_completion()
-            await self._attach(peer_id, link, None if redial.rejected else breaker)
+                peer = self._peer_table.ensure(peer_id)
+            await self._attach(peer, link, None if redial.rejected else breaker)
         finally:
             if connection.closed:
                 on_closed(connection)
 
-    def _on_closed(self, peer_id: str, link: Link) -> None:
-        """Treat a closed connection as lost, unless the pool itself closed it."""
-        if link.stable_timer is not None:
-            link.stable_timer.cancel()
-        if self._links.get(peer_id) is link:
-            self._background_tasks.spawn(self._lost(peer_id, link, link.websocket.error))
-
-    def _note_loss(self, peer_id: str, link: Link, error: Exception) -> bool:
-        """Note for the back-off how a connection ended; return whether that counts as a failure of the peer."""
-        code, redial = getattr(error, "code", None), link.redial
-        if redial is None or link.stable_timer is None:
-            return code not in _ORDERLY
-        link.stable_timer.cancel()
-        served = code in _NO_REJECTION and (link.has_unread or self._received(peer_id) != link.received)
-        if served:  # short but useful: the delays keep growing, and the pool does not give up
-            redial.attempts = 0
-        again, redial.rejected = redial.rejected and not served, not served
-        return again or code not in _ORDERLY
-
-    def _start_reader(self, peer_id: str) -> None:
-        """Have a task give what comes to the peer's handler, if it has one and this side opened the connection."""
-        if self._has_reader_work(peer_id) and not is_running(self._readers.get(peer_id)):
-            self._readers[peer_id] = self._background_tasks.spawn(self._read(peer_id))
-
-    def _has_reader_work(self, peer_id: str) -> bool:
-        link = self._source(peer_id) if peer_id in self._message_handlers else None
-        return link is not None and link.redial is not None
-
-    async def _read(self, peer_id: str) -> None:
-        """One task for all of a peer's connections, so that messages stay in order. Handler errors are logged."""
+    async def _read_loop(self, peer: Peer) -> None:
+        """Pass messages to the peer's handler. One task serves all its connections, so that messages stay in order."""
         task = asyncio.current_task()
         _reader.set(task)
         try:
-            while self._has_reader_work(peer_id):
+            while peer.needs_reader():
                 try:
-                    await self.receive_message(peer_id)
+                    await self.receive_message(peer.id)
                 except Exception as error:
-                    logger.error(
-                        "Handler of %s: %s: %s", peer_id, type(error).__name__, error, extra={"peer_id": peer_id}
-                    )
+                    _log_error(logging.ERROR, "Handler of %s", peer.id, error)
         finally:
-            if self._readers.get(peer_id) is task:
-                del self._readers[peer_id]
-
-    def _start_reconnecting(self, peer_id: str, redial: Redial) -> None:
-        """Start reconnecting, unless that is in progress."""
-        if peer_id in self._configs and not is_running(self._reconnect_tasks.get(peer_id)):
-            self._redial[peer_id] = redial
-            self._states[peer_id] = WebSocketState.RECONNECTING
-            self._reconnect_tasks[peer_id] = asyncio.create_task(self._reconnect_loop(peer_id))
+            if peer.reader_task is task:
+                peer.reader_task = None
+                self._peer_table.remove_if_empty(peer)
 
     async def _reconnect_loop(self, peer_id: str) -> None:
-        """Reconnect with back-off; after `max_reconnect_attempts` the peer's state is ERROR.
-
-        Delays and attempts keep counting across connections that end within `STABLE_AFTER_S`.
-        """
-        task = asyncio.current_task()
+        """Reconnect with back-off, which continues across connections that end within `STABLE_AFTER_S`."""
+        peer, task = self._peer_table.ensure(peer_id), asyncio.current_task()
         try:
-            await self._reconnect(peer_id)
+            await self._reconnect(peer, peer.redial or Redial())
         finally:
-            if self._reconnect_tasks.get(peer_id) is task:
-                del self._reconnect_tasks[peer_id]
+            if peer.reconnect_task is task:
+                peer.reconnect_task = None
+            self._peer_table.remove_if_empty(peer)
 
-    async def _reconnect(self, peer_id: str) -> None:
-        redial = self._redial.get(peer_id, Redial())
-        while (config := self._configs.get(peer_id)) is not None and redial.attempts < config.max_reconnect_attempts:
-            if not self.is_connected(peer_id):
-                self._states[peer_id] = WebSocketState.RECONNECTING
-            interval, random = config.reconnect_interval, self._options.random
+    async def _reconnect(self, peer: Peer, redial: Redial) -> None:
+        while peer.config is not None and redial.attempts < peer.config.max_reconnect_attempts:
+            if not self.is_connected(peer.id):
+                self._peer_table.set_state(peer, WebSocketState.RECONNECTING)
+            interval, random = peer.config.reconnect_interval, self._options.random
             await asyncio.sleep(
                 backoff_delay(redial.delays, interval, MAX_RECONNECT_DELAY_S, jitter=RECONNECT_JITTER, random=random)
             )
-            if self.is_connected(peer_id):  # the peer has connected to us
+            if self.is_connected(peer.id):  # the peer has connected to us
                 return
             redial.delays += 1
             attempt = redial.attempts = redial.attempts + 1
-            metrics = self._metrics.get(peer_id)
+            metrics = peer.metrics
             try:
-                await self._open(peer_id, redial)
+                await self._dial(peer.id, redial)
             except PeerNotRegisteredError:
                 return
             except Exception as error:
-                logger.info(
-                    "Attempt %d to reconnect to %s: %s: %s",
-                    attempt,
-                    peer_id,
-                    type(error).__name__,
-                    error,
-                    extra={"peer_id": peer_id, "attempts": attempt},
-                )
+                _log_error(logging.INFO, f"Attempt {attempt} to reconnect to %s", peer.id, error, attempts=attempt)
             else:
                 if metrics is not None:
                     metrics.record_reconnection()
-                if self.is_connected(peer_id):  # not lost again while the queue went out
-                    logger.info("Reconnected to %s", peer_id, extra={"peer_id": peer_id})
+                if self.is_connected(peer.id):  # the connection may have been lost again during the flush
+                    logger.info("Reconnected to %s", peer.id, extra={"peer_id": peer.id})
                     return
-        if config is not None and not self.is_connected(peer_id):
-            logger.error(
-                "Gave up reconnecting to %s after %d attempts",
-                peer_id,
-                redial.attempts,
-                extra={"peer_id": peer_id, "attempts": redial.attempts},
-            )
-            self._states[peer_id] = WebSocketState.ERROR
+        if peer.config is not None and not self.is_connected(peer.id):
+            extra = {"peer_id": peer.id, "attempts": redial.attempts}
+            logger.error("Gave up reconnecting to %s after %d attempts", peer.id, redial.attempts, extra=extra)
+            self._peer_table.set_state(peer, WebSocketState.ERROR)
 
     # -- messages
 
@@ -760,32 +616,58 @@ class WebSocketConnectionPool:
         TypeError, ValueError
             The message cannot be encoded as JSON.
         """
-        link = await websocket_flush.ready(self, peer_id) if peer_id in self._message_queues else self._link(peer_id)
-        if link is None:
-            websocket_flush.keep(self, peer_id, message)
-            return False
-        window, sent = self._count_against_rate(peer_id, message), False
+        window, priority, sent = None, LIVE, False
         try:
-            while link is not None and not sent:  # if it fails, another may have taken its place
-                sent = await websocket_flush.deliver(self, peer_id, link, message)
-                link = None if sent else await websocket_flush.ready(self, peer_id, FAILED)
+            while not sent:  # after a failure, another connection may have replaced the failed one
+                peer = self._peers.get(peer_id)
+                if peer is not None and peer.queue is not None:
+                    await peer.queue.wait_for_flush(priority)
+                    peer = self._peers.get(peer_id)
+                if peer is None or (link := peer.live_link()) is None:
+                    self._enqueue(peer_id, peer, message)
+                    break
+                if priority == LIVE:
+                    window = peer.count_against_rate(message)
+                sent, priority = await self._deliver(peer, link, message), FAILED
         finally:
             if window is not None and not sent:
                 window.refund()
-        if not sent:
-            websocket_flush.keep(self, peer_id, message)
         return sent
 
-    def _count_against_rate(self, peer_id: str, message: dict[str, Any]) -> RateWindow | None:
-        """Count a live message and return its window, None without a limit. Raises RateLimitExceeded."""
-        config = self._configs.get(peer_id)
-        limit = self._options.max_messages_per_minute if config is None else config.max_messages_per_minute
-        if limit is None or type(message) is Heartbeat:
-            return None
-        window = self._message_counters[peer_id]
-        if not window.try_acquire(limit):
-            raise RateLimitExceeded(f"Rate limit exceeded for peer {peer_id}: {limit} messages per minute")
-        return window
+    def _enqueue(self, peer_id: str, peer: Peer | None, message: Message) -> None:
+        """Queue a copy of a message, unless it is a ping or the pool queues nothing for this id."""
+        if type(message) is not Heartbeat and ((peer and peer.config) or self._options.queue_unknown_peers):
+            message = _core.snapshot(message)
+            peer = peer or self._peer_table.ensure(peer_id)
+            peer.ensure_queue().put(message)
+            self._peer_table.mark_used(peer)
+
+    async def _deliver(self, peer: Peer, link: Link, message: Message) -> bool:
+        """Send over this connection, and return False if its socket failed. Raises if the message is not JSON."""
+        try:
+            await link.websocket.send_json(message)
+        except Exception as error:
+            if isinstance(error, _JSON_ERRORS) and not _is_json(message):
+                raise
+            await self._on_lost(peer, link, error)
+            return False
+        link.last_traffic = self._options.clock()
+        if (metrics := self._peers.get(peer.id, peer).metrics) is not None:
+            metrics.record_message()
+        return True
+
+    async def _flush(self, peer: Peer, link: Link, old_flush: list[asyncio.Task[None]]) -> None:
+        """Send the queued messages. Each stays queued until it is sent, because the connection may be replaced."""
+        await wait_for_tasks(old_flush)  # the previous connection may just have sent the oldest message
+        while peer.link is link and (queue := peer.queue) is not None and (item := queue.oldest()) is not None:
+            try:
+                if not await self._deliver(peer, link, item[1]):
+                    return
+            except _JSON_ERRORS as error:
+                text = "A queued message to %s is not JSON, dropped: %s"
+                logger.warning(text, peer.id, error, extra={"peer_id": peer.id})
+                queue.dropped += 1
+            queue.remove_sent(item)
 
     async def broadcast(
         self,
@@ -797,7 +679,7 @@ class WebSocketConnectionPool:
         The result is a dict from each peer's id to whether the message was sent. If `send_message` raises an error for
         a peer, that peer's value is False. If one of the sends is cancelled, the broadcast is cancelled too.
         """
-        peers = [peer_id for peer_id in self._connections if peer_id != exclude]
+        peers = [peer_id for peer_id in self._peer_table.with_socket if peer_id != exclude]
         results = await asyncio.gather(*(self.send_message(each, message) for each in peers), return_exceptions=True)
         for result in results:
             if isinstance(result, BaseException) and not isinstance(result, Exception):
@@ -818,8 +700,8 @@ class WebSocketConnectionPool:
         dict or None
             The message. The result is None if the peer is not connected, or if its socket has closed or failed.
         """
-        link = self._source(peer_id) if peer_id in self._unread else self._link(peer_id)
-        if link is None:
+        peer = self._peers.get(peer_id)
+        if peer is None or (link := peer.link_to_read() if peer.unread_links else peer.live_link()) is None:
             return None
         websocket = link.websocket
         failure: Exception
@@ -831,29 +713,20 @@ class WebSocketConnectionPool:
                 failure = error
                 continue
             except Exception as error:
-                logger.info(
-                    "WebSocket of %s ended: %s: %s", peer_id, type(error).__name__, error, extra={"peer_id": peer_id}
-                )
+                _log_error(logging.INFO, "WebSocket of %s ended", peer_id, error)
                 failure = error
                 break
-            self._note_received(peer_id, link, data)
-            if (handler := self._message_handlers.get(peer_id)) is not None:
-                await handler(data)
+            peer = self._peers.get(peer_id, peer)
+            peer.record_received(link, data)
+            if peer.handler is not None:
+                await peer.handler(data)
             return data  # type: ignore[no-any-return]
         if link.redial is not None:
-            await self._lost(peer_id, link, failure)
-        elif self._connections.get(peer_id) is websocket:
+            await self._on_lost(peer, link, failure)
+        elif peer.websocket is websocket:
             link.dropped_by_pool = True
             await self.disconnect(peer_id)
         return None
-
-    def _note_received(self, peer_id: str, link: Link, data: Any) -> None:
-        link.last_traffic = now = self._options.clock()
-        round_trip = link.round_trip(data, now) if link.pings else None
-        if (metrics := self._metrics.get(peer_id)) is not None:
-            metrics.record_message(False)
-            if round_trip is not None:
-                metrics.record_heartbeat(round_trip * 1000.0)
 
     # -- heartbeats and idle connections
 
@@ -861,91 +734,71 @@ class WebSocketConnectionPool:
         """Every 60 s, disconnect the peers without traffic for `idle_timeout`."""
         while True:
             await asyncio.sleep(CLEANUP_INTERVAL_S)
-            stale = [peer_id for peer_id in list(self._connections) if self._is_idle(peer_id)]
-            for peer_id in stale:
+            idle = {peer.id: link for peer in list(self._peer_table.with_socket.values()) if (link := peer.idle_link())}
+            for peer_id, link in idle.items():
                 logger.warning("No traffic on the WebSocket of %s: disconnecting", peer_id, extra={"peer_id": peer_id})
-                self._links[peer_id].dropped_by_pool = True
-            results = await asyncio.gather(*(self.disconnect(peer_id) for peer_id in stale), return_exceptions=True)
+                link.dropped_by_pool = True
+            results = await asyncio.gather(*(self.disconnect(peer_id) for peer_id in idle), return_exceptions=True)
             for result in results:
                 if isinstance(result, Exception):
                     logger.error("Cleaning up WebSockets: %s: %s", type(result).__name__, result)
 
-    def _is_idle(self, peer_id: str) -> bool:
-        """Tell whether nothing was sent or received for `idle_timeout`.
-
-        A caller that reads its socket itself shows only in the metrics, so that traffic is dated when first seen.
-        """
-        link = self._link(peer_id)
-        if link is None:
-            return False
-        now, received = self._options.clock(), self._received(peer_id)
-        if received != link.received:
-            link.received, link.last_traffic = received, now
-        return now - link.last_traffic > self._options.idle_timeout
-
     async def _heartbeat_loop(self, peer_id: str) -> None:
         """Ping a peer every `heartbeat_interval` seconds for as long as its present connection lasts."""
-        link = self._link(peer_id)
-        while link is not None and (config := self._configs.get(peer_id)) is not None and _has_heartbeat(config):
-            await asyncio.sleep(config.heartbeat_interval)
-            if self._link(peer_id) is not link:
+        if (peer := self._peers.get(peer_id)) is None or (link := peer.live_link()) is None:
+            return
+        while peer.heartbeat_interval > 0:
+            await asyncio.sleep(peer.heartbeat_interval)
+            if peer.live_link() is not link:
                 return
             try:
-                await self._ping(peer_id, link)
+                await (self._ping_by_message if link.redial is None else self._ping_by_frame)(peer, link)
             except Exception as error:
-                logger.warning(
-                    "Heartbeat to %s: %s: %s", peer_id, type(error).__name__, error, extra={"peer_id": peer_id}
-                )
+                _log_error(logging.WARNING, "Heartbeat to %s", peer_id, error)
 
-    async def _ping(self, peer_id: str, link: Link) -> None:
-        """Send one ping and measure its round trip.
-
-        A connection that this side opened gets a ping frame. An accepted one gets a message through `send_message`,
-        outside the rate limit, which is measured when its pong is received.
-        """
-        if link.redial is not None:
-            await self._ping_frame(peer_id, link)
-            return
+    async def _ping_by_message(self, peer: Peer, link: Link) -> None:
+        """Ping over an accepted socket. The round trip is measured when the pong is received."""
         timestamp = datetime.now(timezone.utc).isoformat()
         link.record_ping(timestamp, self._options.clock())
-        sent = await self.send_message(peer_id, Heartbeat(type="ping", timestamp=timestamp))
-        metrics = self._metrics.get(peer_id)
-        if sent and metrics is not None:
-            metrics.last_heartbeat = time.time()
+        if await self.send_message(peer.id, Heartbeat(type="ping", timestamp=timestamp)) and peer.metrics is not None:
+            peer.metrics.last_heartbeat = time.time()
 
-    async def _ping_frame(self, peer_id: str, link: Link) -> None:
-        """Treat a server as lost if its pong does not arrive within `connection_timeout`.
-
-        Not if reading was paused for a slow handler, since the pong is behind the unread messages. Nor while the server
-        reads a backlog of ours, since the ping is behind that.
-        """
-        received, still_reads = self._received(peer_id), link.websocket.watch_sending()
+    async def _ping_by_frame(self, peer: Peer, link: Link) -> None:
+        """Ping over an outgoing connection, which is lost if the pong does not arrive within `connection_timeout`."""
+        received, still_reads = peer.received, link.websocket.watch_sending()
         try:
-            seconds = await wait_for(link.websocket.ping(), self._configs[peer_id].connection_timeout)
+            seconds = await wait_for(link.websocket.ping(), peer.timeout)
         except Exception as error:
-            if not link.websocket.reading_paused and self._received(peer_id) == received and not still_reads():
-                await self._lost(peer_id, link, error)
+            # The pong may be behind messages that a slow handler has not read, or the ping behind a backlog of ours.
+            if not link.websocket.reading_paused and peer.received == received and not still_reads():
+                await self._on_lost(peer, link, error)
             return
         link.last_traffic = self._options.clock()
-        metrics = self._metrics.get(peer_id)
-        if metrics is not None:
-            metrics.record_heartbeat(seconds * 1000.0)
+        if peer.metrics is not None:
+            peer.metrics.record_heartbeat(seconds * 1000.0)
 
 
-def _has_heartbeat(config: WebSocketConnectionConfig) -> bool:
-    return (config.heartbeat_interval or 0) > 0
+async def _record_failure(
+    breaker: CircuitBreaker | None, metrics: WebSocketMetrics | None, error: BaseException
+) -> None:
+    """Count a failed connection. A cancellation is no failure, and only frees the breaker's slot."""
+    failed = isinstance(error, Exception)
+    if failed and metrics is not None:
+        metrics.record_connection(False)
+    if breaker is not None:
+        await (breaker.record_failure() if failed else breaker.record_completion())
 
 
-def _mark_stable(link: Link, redial: Redial, breaker: CircuitBreaker) -> None:
-    link.stable_timer = None
-    if redial.rejected:
-        breaker.record_success_now()
-    redial.delays, redial.attempts, redial.rejected = 0, 0, False
+def _log_error(level: int, text: str, peer_id: str, error: Exception, **extra: object) -> None:
+    """Log `text`, which has a placeholder for the peer's id, followed by the error."""
+    extra["peer_id"] = peer_id
+    logger.log(level, f"{text}: %s: %s", peer_id, type(error).__name__, error, extra=extra, stacklevel=2)
 
 
-async def _wait_for_tasks(tasks: list[asyncio.Task[None]], timeout: float | None = None) -> None:
-    """Wait until the tasks of this loop have ended, or `timeout` seconds have passed."""
-    here = asyncio.get_running_loop()
-    own = [task for task in tasks if task.get_loop() is here]
-    if own:
-        await asyncio.wait(own, timeout=timeout)
+def _is_json(message: Any) -> bool:
+    """Return whether a message can be serialized. If not, a failed send is not the socket's fault."""
+    try:
+        json.dumps(message)
+    except _JSON_ERRORS:
+        return False
+    return True

@@ -13,7 +13,6 @@ class RateWindow:
     """The send times of the last minute. Iterating gives epoch seconds, oldest first, as v1.2's lists did."""
 
     __slots__ = ("_clock", "_sent")
-    __hash__ = None  # type: ignore[assignment]
 
     def __init__(self, clock: Callable[[], float]) -> None:
         self._clock = clock
@@ -42,9 +41,6 @@ class RateWindow:
         self._expire(self._clock())
         return len(self._sent)
 
-    def __bool__(self) -> bool:
-        return len(self) > 0
-
     def __iter__(self) -> Iterator[float]:
         now = self._clock()
         self._expire(now)
@@ -56,15 +52,3 @@ class RateWindow:
 
     def __repr__(self) -> str:
         return repr(list(self))
-
-
-class RateMap(dict[str, RateWindow]):
-    """Peer id -> RateWindow, made when asked for by `[]`, as v1.2's default dictionary."""
-
-    def __init__(self, clock: Callable[[], float]) -> None:
-        super().__init__()
-        self._clock = clock
-
-    def __missing__(self, peer_id: str) -> RateWindow:
-        window = self[peer_id] = RateWindow(self._clock)
-        return window

@@ -1,0 +1,161 @@
+"""The WebSocket pool's peers by id, and v1.2's private maps as views of them."""
+
+from __future__ import annotations
+
+import copy
+from collections import OrderedDict
+from collections.abc import Callable, Iterator, Mapping, MutableMapping
+from typing import Any
+
+from peercore.pool.config import WebSocketState
+from peercore.pool.websocket.options import WebSocketPoolOptions
+from peercore.pool.websocket.peer import Peer
+
+# Clients choose ids that were never registered, so only the latest of them keep a state or queued messages.
+MAX_UNKNOWN_PEERS = 10_000
+
+
+class PeerTable:
+    """Holds each peer for as long as there is something to remember about it."""
+
+    def __init__(self, options: WebSocketPoolOptions) -> None:
+        self.options = options
+        self.by_id: dict[str, Peer] = {}
+        # v1.2 lists peers in the order of their first state, and broadcasts in the order of their connections.
+        self.with_state: dict[str, Peer] = {}
+        self.with_socket: dict[str, Peer] = {}
+        # Least recently used first. A dict would search past its deleted keys for the first.
+        self.unregistered: OrderedDict[str, Peer] = OrderedDict()
+        self.dropped_messages = 0  # of the queues that are gone
+
+    def ensure(self, peer_id: str) -> Peer:
+        """Return the peer with this id, and add it if it is new."""
+        if (peer := self.by_id.get(peer_id)) is None:
+            peer = self.by_id[peer_id] = Peer(peer_id, self.options)
+        return peer
+
+    def register(self, peer_id: str) -> Peer:
+        """Return a peer that is about to get a configuration, and exempt it from eviction."""
+        if (peer := self.by_id.get(peer_id)) is None or peer.config is None:
+            self.unregistered.pop(peer_id, None)
+            self.by_id.pop(peer_id, None)  # metrics are listed in the order of registration
+            peer = self.by_id[peer_id] = peer or Peer(peer_id, self.options)
+        return peer
+
+    def set_state(self, peer: Peer, state: WebSocketState) -> None:
+        """Change a peer's state."""
+        peer.state, self.with_state[peer.id] = state, peer
+        self.mark_used(peer)
+
+    def mark_used(self, peer: Peer) -> None:
+        """Make an unregistered peer the most recently used one, and evict the least recent beyond the limit."""
+        if peer.config is None:
+            self.unregistered[peer.id] = peer
+            self.unregistered.move_to_end(peer.id)
+            if len(self.unregistered) > MAX_UNKNOWN_PEERS:
+                self.evict(self.unregistered.popitem(last=False)[1])
+
+    def evict(self, peer: Peer) -> None:
+        """Drop a peer's queued messages, and also its state unless it has a socket."""
+        if peer.queue is not None:
+            self.dropped_messages += peer.queue.dropped + len(peer.queue)
+            peer.queue = None
+        if peer.websocket is None:
+            peer.state = None
+            self.with_state.pop(peer.id, None)
+        self.remove_if_empty(peer)
+
+    def remove_if_empty(self, peer: Peer) -> None:
+        """Remove a peer whose last field has been cleared."""
+        if peer.is_empty() and self.by_id.get(peer.id) is peer:
+            del self.by_id[peer.id]
+            self.unregistered.pop(peer.id, None)
+
+
+class FieldView(MutableMapping[str, Any]):
+    """One field of every peer, by peer id. A peer whose field is None has no entry.
+
+    index: the table's index that gives this field its order. create: makes a missing value, as in a defaultdict.
+    """
+
+    def __init__(
+        self,
+        table: PeerTable,
+        field: str,
+        index: dict[str, Peer] | None = None,
+        create: Callable[[Peer], Any] | None = None,
+    ) -> None:
+        self._table, self._field, self._index, self._create = table, field, index, create
+
+    def get(self, peer_id: Any, default: Any = None) -> Any:
+        """Return an entry or `default`, and create none."""
+        value = getattr(self._table.by_id.get(peer_id), self._field, None)
+        return default if value is None else value
+
+    def __contains__(self, peer_id: object) -> bool:
+        return self.get(peer_id) is not None
+
+    def __getitem__(self, peer_id: str) -> Any:
+        if self._create is not None:
+            return self._create(self._table.ensure(peer_id))
+        if (value := self.get(peer_id)) is None:
+            raise KeyError(peer_id)
+        return value
+
+    def __setitem__(self, peer_id: str, value: Any) -> None:
+        peer = self._table.ensure(peer_id)
+        setattr(peer, self._field, value)
+        if self._index is not None:
+            self._index[peer_id] = peer
+            if value is None:
+                del self._index[peer_id]
+        self._table.remove_if_empty(peer)
+
+    def __delitem__(self, peer_id: str) -> None:
+        self.pop(peer_id)
+
+    def pop(self, peer_id: str, *default: Any) -> Any:
+        """Remove an entry and return it. The inherited method would create a missing one."""
+        value, self[peer_id] = self.get(peer_id), None
+        if value is None and not default:
+            raise KeyError(peer_id)
+        return default[0] if value is None else value
+
+    def clear(self) -> None:
+        """Remove all entries. The inherited method would take quadratic time."""
+        self.update(dict.fromkeys(self))
+
+    def copy(self) -> dict[str, Any]:
+        """Return the entries as a dict. Any thread may call this."""
+        peers = list((self._table.by_id if self._index is None else self._index).values())
+        return {peer.id: value for peer in peers if (value := getattr(peer, self._field)) is not None}
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self.copy())
+
+    def __len__(self) -> int:
+        return len(self.copy() if self._index is None else self._index)
+
+    def __repr__(self) -> str:
+        return repr(self.copy())
+
+    def replaced_by(self, entries: Mapping[str, Any]) -> FieldView:
+        """Give the peers these entries, and return their new view.
+
+        This view keeps the old entries apart from the pool, as a replaced dict would, so that a patch can be undone.
+        """
+        view, old, new = copy.copy(self), self.copy(), dict(entries)
+        view.clear()
+        view.update(new)
+        self._table, self._index = PeerTable(self._table.options), None
+        self.update(old)
+        return view
+
+
+class QueuesView(FieldView):
+    """v1.2's `_message_queues`, which also counts the dropped messages."""
+
+    @property
+    def dropped(self) -> int:
+        """The number of messages that were dropped from a full queue, or with their peer."""
+        return self._table.dropped_messages + sum(int(queue.dropped) for queue in self.values())
