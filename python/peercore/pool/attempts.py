@@ -24,7 +24,7 @@ from peercore.pool.call import MIN_TIMEOUT_S, Call
 from peercore.pool.error_import import import_errors
 from peercore.pool.failure_log import log_retry
 from peercore.pool.peer import OverriddenAdmission, Peer, basic_authorization
-from peercore.pool.refusals import CircuitBreakerOpenError, PeerNotRegisteredError
+from peercore.pool.refusals import PeerNotRegisteredError
 from peercore.pool.response import FullResponse, Headers, PooledResponse, RequestInfo, body_value
 from peercore.pool.retry import is_retryable, retry_delay
 
@@ -60,7 +60,7 @@ async def perform(
     ends = None if call.deadline is None else time.monotonic() + call.deadline
     metrics = peer.metrics  # with compat="v1.2", registering the peer again replaces them
     if admission is None:
-        admission = await admit(peer)
+        admission = await peer.admit()
     try:
         for retries in itertools.count():
             error: Exception
@@ -176,15 +176,6 @@ async def _record_failure(
 def _public_error(peer: Peer, error: Exception) -> Exception:
     """Return PeerNotRegisteredError in place of any error if the peer was unregistered meanwhile."""
     return PeerNotRegisteredError(f"Peer {peer.peer_id} not registered") if peer.closed else error
-
-
-async def admit(peer: Peer) -> _core.Admission | OverriddenAdmission:
-    """Return the breaker's permit for one request. Raises CircuitBreakerOpenError, and counts that."""
-    admission = await peer.admit()
-    if admission is None:
-        peer.metrics.record_circuit_break()
-        raise CircuitBreakerOpenError(f"Circuit breaker is OPEN for peer {peer.peer_id}")
-    return admission
 
 
 async def attempt(

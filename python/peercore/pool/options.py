@@ -42,16 +42,13 @@ class HttpPoolOptions(NamedTuple):
             raise ValueError(f"max_answer_bytes must be at least 1, got {self.max_answer_bytes!r}")
         if not 0 <= self.receive_spin <= MAX_SPIN_S:
             raise ValueError(f"receive_spin must be from 0 to {MAX_SPIN_S} seconds, got {self.receive_spin!r}")
-        return HttpPoolOptions(
+        return self._replace(
             raise_for_status=_choice(self.raise_for_status, False) if v1_2 else self.raise_for_status,
             retry_timeouts=_choice(self.retry_timeouts, not v1_2),
             retry_non_idempotent=_choice(self.retry_non_idempotent, v1_2),
             retry_jitter=jitter,
             breaker_per_attempt=_choice(self.breaker_per_attempt, v1_2),
             ignore_unknown_options=_choice(self.ignore_unknown_options, v1_2),
-            max_answer_bytes=self.max_answer_bytes,
-            step_directly=self.step_directly,
-            receive_spin=self.receive_spin,
             compat=side(v1_2),
         )
 

@@ -18,6 +18,7 @@ from peercore.pool.call import Call, Timeouts
 from peercore.pool.config import ConnectionMetrics, PeerConnectionPool
 from peercore.pool.cookies import Cookies
 from peercore.pool.options import HttpPoolOptions
+from peercore.pool.refusals import CircuitBreakerOpenError
 from peercore.pool.tls import file_version, tls_settings
 
 MAX_VARIANTS = 16
@@ -26,30 +27,6 @@ MAX_VARIANTS = 16
 
 class Peer:
     """What a manager keeps for one peer id."""
-
-    __slots__ = (
-        "peer_id",
-        "config",
-        "breaker",
-        "metrics",
-        "options",
-        "native",
-        "closed",
-        "through_aiohttp",
-        "shared_slots",
-        "pauses",
-        "cookies",
-        "sessions",
-        "base_url",
-        "_limits",
-        "_keepalive_given",
-        "_tls",
-        "_ca_versions",
-        "_registration",
-        "_variants",
-        "_retired",
-        "_past",
-    )
 
     def __init__(
         self,
@@ -142,12 +119,15 @@ class Peer:
         assert self.native is not None
         return self.native.reserve(call.timeouts.connect or 0.0, total or 0.0)
 
-    async def admit(self) -> _core.Admission | OverriddenAdmission | None:
-        """Return the breaker's permit for a request, or None."""
-        admission: _core.Admission | None = _core.admit(self.breaker)
-        if admission is not NotImplemented:
-            return admission
-        return OverriddenAdmission(self.breaker) if await self.breaker.can_execute() else None
+    async def admit(self) -> _core.Admission | OverriddenAdmission:
+        """Return the breaker's permit for one request. Raises CircuitBreakerOpenError, and counts that."""
+        admission: _core.Admission | OverriddenAdmission | None = _core.admit(self.breaker)
+        if admission is NotImplemented:
+            admission = OverriddenAdmission(self.breaker) if await self.breaker.can_execute() else None
+        if admission is None:
+            self.metrics.record_circuit_break()
+            raise CircuitBreakerOpenError(f"Circuit breaker is OPEN for peer {self.peer_id}")
+        return admission
 
     # -- other addresses and other settings
 
