@@ -9,7 +9,7 @@ from typing import Any
 
 from peercore.bench.baseline import OURS, V1_2, YOURS
 from peercore.bench.report import Curve, Kind, Report
-from peercore.bench.table import circumstances, figure, not_measured, place, side_name, times
+from peercore.bench.table import circumstances, figure, not_measured, place, times
 
 _TITLES: dict[Kind, str] = {
     "scaling": "Time per call as load or data grows",
@@ -77,7 +77,7 @@ def _line(chart: Any, places: Sequence[float], curve: Curve, side: str, colour: 
     """Draw a side's medians in the band of their quartiles; v1.2's with how many times as long they are."""
     spreads = [point.times[side] for point in curve.points]
     medians = [spread.median for spread in spreads]
-    chart.plot(places, medians, color=colour, marker="o", markersize=4, linewidth=1.8, label=side_name(side))
+    chart.plot(places, medians, color=colour, marker="o", markersize=4, linewidth=1.8, label=side)
     lows, highs = [spread.low for spread in spreads], [spread.high for spread in spreads]
     chart.fill_between(places, lows, highs, color=colour, alpha=0.15, linewidth=0)
     if side in _OLD:

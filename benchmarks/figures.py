@@ -15,16 +15,17 @@ from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from itertools import groupby
 from pathlib import Path
+from typing import NamedTuple
 
 from benchmarks.connection_pool import epoll_server
 from benchmarks.measurements import SUBJECTS, page
 from peercore.bench import components, plot
 from peercore.bench.harness import installed
 from peercore.bench.report import Report, Row, Section
-from peercore.bench.report_page import rows_table
 from peercore.bench.rounds import Spread
 from peercore.bench.scale import FULL
 from peercore.bench.short import BARS, Headline
+from peercore.bench.table import figure, times
 
 ROOT = Path(__file__).parents[1]
 FIGURES = Path("benchmarks/figures.json")
@@ -35,25 +36,30 @@ START, END = "<!-- figures -->", "<!-- /figures -->"
 """The README's table stands between these lines."""
 
 
-_VETH = "TCP between network namespaces"
-ROWS = (
-    Headline("an MCP tool call", "agents", f"tools/call, mcp.Client over a link, {_VETH}, p50", "Streamable HTTP"),
-    Headline("a task, until its result", "tasks", "one task, from submit to its result, p50", "Celery"),
-    Headline(
-        "mail to a running member, 100 in flight, CPU time", "mesh", "mesh.send of 200 B, 100 in flight", "JetStream"
+class Service(NamedTuple):
+    """A row of the README's table.
+
+    libraries: how the names of the other libraries that do this work begin.
+    library_row: the row in which they are measured, if that is not the headline's.
+    """
+
+    headline: Headline
+    libraries: tuple[str, ...] = ()
+    library_row: str = ""
+
+
+def _bar(label: str, new_label: str) -> Headline:
+    return next(bar for bar in BARS if bar.label == label)._replace(label=new_label)
+
+
+TABLE = (
+    Service(_bar("find_by_capability among 10,000", "Registry: a search among 10,000 agents")),
+    Service(_bar("route_message to a peer", "Router: a message to a peer")),
+    Service(
+        _bar("check_rate_limit", "Rate limiter: a check"), ("rust-py-rate-limit", "aiolimiter"), "allow, warm cache"
     ),
-    Headline(
-        "each of 50,000 messages to a topic",
-        "topics",
-        f"topic, 200 B, QoS 0, one subscriber, {_VETH}",
-        "nats-py through nats-server",
-    ),
-    Headline(
-        "a request over `nats://`",
-        "node",
-        "request and response, 200 B, nats:// on loopback, one in flight, p50",
-        "nats-py request",
-    ),
+    Service(_bar("HTTP get, 50 in flight", "Pool: a GET, 50 in flight"), ("aiohttp", "aiosonic", "wreq")),
+    Service(_bar("durable enqueue, 100 at once", "Queue: a durable enqueue, 100 at once"), ("persist-queue",)),
 )
 
 
@@ -90,6 +96,30 @@ def _rows(report: Report, headlines: Iterable[Headline]) -> list[Row]:
     return rows
 
 
+def _other_side(row: Row) -> str:
+    if row.ratio is None:
+        raise ValueError(f"the report has no figure for {row.name} ({row.opponent}: {row.absent})")
+    return f"{figure(row.theirs, row.unit)} ({times(row.ratio.median)}×)"
+
+
+def _fastest_library(report: Report, service: Service) -> str:
+    name = service.library_row or service.headline.row
+    rows = [row for row in report.rows if row.name == name and row.opponent.startswith(service.libraries)]
+    if not rows:
+        return "none measured"
+    fastest = min(rows, key=lambda row: row.ratio.median if row.ratio else 0)  # so an absent library is an error
+    other_call = f" beside `{name.partition(',')[0]}`" if service.library_row else ""
+    return f"{fastest.opponent}, {_other_side(fastest)}{other_call}"
+
+
+def _table(report: Report) -> str:
+    lines = [("Work", "peercore", "Baseline of v1.2", "Fastest other library"), ("---",) * 4]
+    for service in TABLE:
+        (row,) = _rows(report, [service.headline])
+        lines.append((row.name, figure(row.ours, row.unit), _other_side(row), _fastest_library(report, service)))
+    return "\n".join(f"| {' | '.join(line)} |" for line in lines)
+
+
 def caption(report: Report) -> str:
     """Return the line below the plot, which names the run."""
     about = report.environment
@@ -102,7 +132,7 @@ def draw(report: Report, path: Path) -> None:
     """Write the plot of the five services. Raises ImportError without matplotlib."""
     groups = groupby(BARS, key=lambda bar: bar.component)
     sections = [Section(SUBJECTS[component].title, 0, _rows(report, bars)) for component, bars in groups]
-    plot.save(replace(report, sections=sections), path, "How many times as fast as v1.2", caption(report))
+    plot.save(replace(report, sections=sections), path, "How many times as fast as the baseline", caption(report))
 
 
 def update(root: Path, source: Path | None = None) -> Report:
@@ -113,7 +143,7 @@ def update(root: Path, source: Path | None = None) -> Report:
     if report.quick:
         raise ValueError("a quick run's figures are not to be quoted")
     _rows(report, BARS)
-    table = f"{START}\n{rows_table(_rows(report, ROWS))}\n{END}"
+    table = f"{START}\n{_table(report)}\n{END}"
     readme, places = re.subn(f"(?s){START}.*?{END}", lambda _: table, (root / README).read_text(encoding="utf-8"))
     if places != 1:
         raise ValueError(f"{README} must have {START} and {END} once, not {places} times")

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import math
+from dataclasses import replace
 from typing import NamedTuple
 
+from peercore.bench.baseline import V1_2
 from peercore.bench.connection_pool import CONCURRENT, SINGLE_NGINX
 from peercore.bench.report import Report, Row, Section
 from peercore.bench.report_page import rows_table
@@ -29,17 +31,17 @@ _INTRODUCTION = """# Measurements
 All figures on this page are from one run of `python -m benchmarks.figures record`, which also writes the page. A ratio
 is how many times as long the other side took, so a ratio above 1 is in peercore's favour. It is the median of
 interleaved rounds, with its quartiles. The machine's speed drifts during a run, so compare times only within a row.
-"v1.2" is our plain-Python implementation of the v1.2 services. [Benchmarks](../../benchmarks/README.md) has the method,
-and the commands for these rows and for many more."""
+The baseline is our plain-Python implementation of v1.2's services. [Benchmarks](../../benchmarks/README.md) has the
+method, and the commands for these rows and for many more."""
 
-_MESH = """Mail, streams and calls go between processes, over TCP on loopback. The rows for `mesh.send` are the CPU time
-of all processes concerned, until each message is handled. Our receiver is running, so peercore does not store these
-messages. JetStream stores each one, without a sync or encryption, and its consumer acknowledges it through nats-py.
-Mail that waits at a hub costs much more, which `python -m benchmarks.mesh.mail` measures.
+_MESH = """Messages, streams and calls go between processes, over TCP on loopback. The rows for `mesh.send` are the CPU
+time of all processes concerned, until each message is handled. Our receiver is running, so peercore does not store
+these messages. JetStream stores each one, without a sync or encryption, and its consumer acknowledges it through
+nats-py. A message that waits at a hub costs much more, which `python -m benchmarks.mesh.mail` measures.
 
 - serf runs with encryption and its LAN profile, at the same time as ours. A death is timed from SIGKILL or SIGSTOP
-  until the last of the others has reported it. A kill closes the victim's connections, whereas a host that loses power
-  is like a frozen member.
+  until the last of the others has reported it. A kill closes the victim's connections, whereas a machine that loses
+  power is like a frozen member.
 - Idle bytes are all packets of one minute, with their IP, TCP and UDP headers. They are counted once.
 - For the joins, all members have folders and share one event loop. Before 200 members, that loop falls so far behind
   that a join fails.
@@ -47,8 +49,8 @@ Mail that waits at a hub costs much more, which `python -m benchmarks.mesh.mail`
   time the first start, which checks their signatures."""
 
 _SPACES = """Two members with folders link over TCP between network namespaces. Values have 16 bytes. Our writes return
-at once, without an acknowledgement or a sync. JetStream has file storage, runs on the reader's host, and has 100 puts
-in flight through nats-py. It neither signs nor encrypts, and does not sync an append to disk.
+at once, without an acknowledgement or a sync. JetStream has file storage, runs on the reader's machine, and has 100
+puts in flight through nats-py. It neither signs nor encrypts, and does not sync an append to disk.
 
 The catch-up leaves out the bytes of a start without changes. The disk is measured once, at a stopped member that has
 flushed every 1,000 writes. It includes the room that a member sets aside for a full disk."""
@@ -63,23 +65,25 @@ Celery and dramatiq keep jobs and results in a Redis without persistence, and ge
 - The tasks of 50 ms are pure Python, and two of them run at a time."""
 
 _METHODS = """Each public method of the services runs on an object with default arguments and 1,000 agents, keys, peers
-or messages. Of the {compared} calls that v1.2 has too, {slower} are slower in peercore. These are the ten with the
-lowest ratios. `python -m benchmarks.methods` prints all rows. The first row of `MessageQueue` has a send function that
-does nothing. The second has a real one, and peercore sends to its ten targets concurrently, where v1.2 sends one
-message at a time."""
+or messages. Of the {compared} calls that the baseline has too, {slower} are slower in peercore. These are the ten with
+the lowest ratios. `python -m benchmarks.methods` prints all rows. The first row of `MessageQueue` has a send function
+that does nothing. The second has a real one, and peercore sends to its ten targets concurrently, where the baseline
+sends one message at a time."""
 
 SUBJECTS = {
     "rate_limiter": Subject(
         "The rate limiter",
-        ("whole server", "check_rate_limit, all admitted", "shared memory", "Redis"),
+        ("whole server", "check_rate_limit, all admitted", "other libraries", "shared memory", "Redis"),
         "Calls are CPU time. Redis and the whole server (one uvicorn worker that wrk loads) are wall time. In that\n"
-        "server, our middleware is plain ASGI, where v1.2's is a `BaseHTTPMiddleware`. `limits` uses a fixed window.",
+        "server, our middleware is plain ASGI, where the baseline's is a `BaseHTTPMiddleware`. `limits` and\n"
+        "`rust-py-rate-limit` use a fixed window, and the latter is synchronous.",
     ),
     "persistent_offline_queue": Subject(
         "The persistent queue",
         (
             "durable enqueue, 100 waiting, rollback journal",
             "durable enqueue, one at a time, rollback journal",
+            "other libraries, rollback journal",
             "PostgreSQL",
         ),
         "Every side acknowledges a message when it is synced to disk. With 100 waiting, 100 callers enqueue at once,\n"
@@ -88,8 +92,8 @@ SUBJECTS = {
     ),
     "distributed_registry": Subject(
         "The registry",
-        ("find_by_capability", "on_gossip", "ServiceRegistry"),
-        "Gossip gains from its batches. A message with a single new entry takes about as long as in v1.2.",
+        ("find_by_capability", "index by hand", "on_gossip", "ServiceRegistry"),
+        "Gossip gains from its batches. A message with a single new entry takes about as long as in the baseline.",
     ),
     "connection_pool": Subject(
         "The connection pool",
@@ -118,7 +122,7 @@ SUBJECTS = {
     "gateway": Subject(
         "The gateway",
         note="The official client calls one stdio server that all its sessions share. Ours has two members on one\n"
-        "host, and `mcp-proxy` 0.13.0 has no link. Both use uvicorn with h11. The CPU time is without the\n"
+        "machine, and `mcp-proxy` 0.13.0 has no link. Both use uvicorn with h11. The CPU time is without the\n"
         "clients' and the stdio server's.",
         left_out=("/mcp/MEMBER",),
     ),
@@ -135,9 +139,9 @@ SUBJECTS = {
     ),
     "bandwidth": Subject(
         "Slow lines",
-        ("upload", "status reports"),
-        "The line is three network namespaces with a token bucket filter on the router. The first row compares with\n"
-        "our release 0.5.9, which has no background priority.",
+        ("status reports",),
+        "The line is three network namespaces with a token bucket filter on the router.",
+        ("0.5.9", "payload meanwhile"),
     ),
     "dht": Subject("The DHT", ("set_get",)),
 }
@@ -152,7 +156,8 @@ def _shown(section: Section) -> list[Row]:
         processor = [row for row in section.rows if row.name.startswith(_PROCESSOR)]
         return processor + [row for row in lowest if row not in processor]
     left_out = SUBJECTS[section.component].left_out
-    return [row for row in section.rows if not any(text in row.name or text in row.opponent for text in left_out)]
+    rows = [row for row in section.rows if not any(text in row.name or text in row.opponent for text in left_out)]
+    return [replace(row, opponent="baseline over HTTP") if row.opponent == V1_2 else row for row in rows]
 
 
 def page(report: Report) -> str:

@@ -29,7 +29,7 @@ async def main(state: Path) -> None:
         print("the laptop wakes up")
         async with laptop:
             await laptop.catch_up()  # This returns when all waiting mail has been handled.
-        print("the laptop has read its mail")
+        print("the laptop has read its messages")
 
 
 if __name__ == "__main__":

@@ -11,6 +11,7 @@ from pathlib import Path
 
 from api import write_api
 from commands import write_commands
+from metrics import write_metrics
 from pages import DOCS, Sources
 from sphinx.cmd.build import build_main
 
@@ -25,6 +26,7 @@ def main(output: Path) -> int:
         shutil.rmtree(folder, ignore_errors=True)
     write_api(sources)
     write_commands(sources)
+    write_metrics(sources)
     sources.add_manual()
     for problem in sources.problems:
         print(problem, file=sys.stderr)

@@ -12,13 +12,13 @@ ROOT = DOCS.parent
 _CODE_OR_LINK = re.compile(
     r"^ *(?P<fence>`{3,}).*?^ *(?P=fence)|`[^`]+`|\[(?P<text>(?:`[^`]+`|[^][`])*)\]\((?P<target>[^)\s]+)\)", re.M | re.S
 )
-_ROW = re.compile(r"^\| \[([^]]+)\]\(([^)]+)\)", re.M)
+_ROW = re.compile(r"^(?:\||-|\d+\.) \[([^]]+)\]\(([^)]+)\)", re.M)
 _LONG_PREFIX = re.compile(r"^.*\.(?=[A-Z])|^peercore\.(services\.)?")  # of a name that has to fit the sidebar
 _LANGUAGES = {".py": "python", ".toml": "toml", ".json": "json", ".cpp": "cpp", ".hpp": "cpp", ".yml": "yaml"}
 
 
 def rows(text: str) -> list[tuple[str, str]]:
-    """Return the text and the target of each link that begins a table row."""
+    """Return the text and the target of each link that begins a table row or an item of a list."""
     return [(title.strip("`"), target) for title, target in _ROW.findall(text)]
 
 

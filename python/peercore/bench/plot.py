@@ -12,7 +12,7 @@ from peercore.bench.report import Kind, Report, Row
 from peercore.bench.table import circumstances, ratio
 
 SUFFIXES = (".png", ".svg", ".pdf")
-_TITLE = "How many times as quick, or as small, as v1.2 (or the side named)"
+_TITLE = "How many times as quick, or as small, as the baseline (or the side named)"
 _COLOUR = "#2a7f62"
 _WIDTH, _ROW, _HEADING, _AROUND = 10.5, 0.2, 0.65, 1.4  # inches: of a column, and heights
 _LABEL = 64  # characters

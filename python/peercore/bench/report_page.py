@@ -7,7 +7,7 @@ from pathlib import Path
 
 from peercore.bench.plot import beside
 from peercore.bench.report import KINDS, Kind, Report, Row, Section
-from peercore.bench.table import advice, conditions, curve_cells, figure, not_measured, ratio, side_name
+from peercore.bench.table import advice, conditions, curve_cells, figure, not_measured, ratio
 
 _CURVES: dict[Kind, tuple[str, str]] = {
     "scaling": ("Scaling", "The time per call as load or data grows"),
@@ -75,8 +75,7 @@ def _against(row: Row) -> str:
 def rows_table(rows: Iterable[Row]) -> str:
     """Return the rows as a Markdown table."""
     lines = (
-        (row.name, side_name(row.opponent), figure(row.theirs, row.unit), figure(row.ours, row.unit), ratio(row))
-        for row in rows
+        (row.name, row.opponent, figure(row.theirs, row.unit), figure(row.ours, row.unit), ratio(row)) for row in rows
     )
     return _table(("Work", "Compared with", "Theirs", "peercore", "Ratio (quartiles)"), lines)
 

@@ -11,7 +11,7 @@ from rich.table import Table
 from peercore.bench.baseline import OURS
 from peercore.bench.components import SERVICES
 from peercore.bench.report import Report
-from peercore.bench.table import advice, figure, ratio, side_name
+from peercore.bench.table import advice, figure, ratio
 
 
 class Headline(NamedTuple):
@@ -48,7 +48,7 @@ def show(report: Report, console: Console) -> None:
     """Print one table of a run over `PARTS`, and below it what was missing."""
     measured = {section.component: iter(section.rows) for section in report.sections}
     rows = [(bar, next(measured[bar.component])) for bar in BARS if bar.component in measured]
-    opponent = next((side_name(row.opponent) for row in report.rows if row.ratio), "")
+    opponent = next((row.opponent for row in report.rows if row.ratio), "")
     table = Table("Work", box=box.SIMPLE_HEAD, show_edge=False, pad_edge=False, collapse_padding=True)
     for heading in (opponent, "peercore", opponent and "Ratio (quartiles)"):
         table.add_column(heading, justify="right", no_wrap=True)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from rich.console import Console
 from rich.table import Table
 
-from peercore.bench.baseline import ALONE, OURS
+from peercore.bench.baseline import ALONE
 from peercore.bench.report import Curve, Report, Row, Section
 
 _TIMES = ("ns", "µs", "ms", "s")
@@ -89,7 +89,7 @@ def ratio(row: Row) -> str:
 
 def curve_cells(curve: Curve) -> list[list[str]]:
     """A curve as a table, its headings first: a line for each point, a column for each side, ``1.6 µs, 6.3×``."""
-    lines = [[curve.axis, *map(side_name, curve.sides)]]
+    lines = [[curve.axis, *curve.sides]]
     for point in curve.points:
         cells = [figure(spread.median, curve.unit) for spread in point.times.values()]
         shares = ["", *(f", {times(spread.median)}×" for spread in point.ratios.values())]
@@ -100,11 +100,6 @@ def curve_cells(curve: Curve) -> list[list[str]]:
 def place(curve: Curve, at: float) -> str:
     """A place on a curve's axis: ``10,000`` or ``p99.9``."""
     return f"p{at:g}" if curve.kind == "latency" else f"{at:,}"
-
-
-def side_name(name: str) -> str:
-    """A side as readers know it."""
-    return "v1.2" if name == OURS else name
 
 
 def not_measured(curve: Curve) -> str:

@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 
 import peercore
-from benchmarks.figures import BARS, ROWS
+from benchmarks.figures import BARS, TABLE
 from peercore.bench import baseline, child_environment, environment, queue_disk
 from peercore.bench.components import COMPONENTS, SERVICES, chosen, run
 from peercore.bench.queue_disk import file_system_of
@@ -271,5 +271,6 @@ def test_every_part_runs_in_a_checkout(component: str) -> None:
     assert all(len(curve["points"]) >= 2 for curve in report["curves"])
     skipped_parts = [row for row in report["rows"] if row["absent"] == "not installed" and not row["unit"]]
     assert not skipped_parts
-    headlines = {stem(each.row) for each in (*BARS, *ROWS) if each.component == component}
+    headlines = {stem(each.row) for each in BARS if each.component == component}
+    headlines |= {stem(each.library_row) for each in TABLE if each.library_row and each.headline.component == component}
     assert headlines <= {stem(row["name"]) for row in report["rows"]}

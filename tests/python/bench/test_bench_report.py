@@ -91,12 +91,12 @@ def test_a_page_has_a_table_for_each_and_its_pictures_are_there(
     command._publish(full_report(), None, tmp_path / "report.md", tmp_path / "p.png")
     page = (tmp_path / "report.md").read_text(encoding="utf-8")
     for line in (
-        "| fast | v1.2 | 1.6 µs | 251 ns | 6.3× (5.8–6.7) |",
+        "| fast | baseline | 1.6 µs | 251 ns | 6.3× (5.8–6.7) |",
         "| huge | a \\| rival | 120 ms | 600 ns | 190,000× (167,000–250,000) |",
         "| memory |  |  | 74 B |  |",
         "- fast (against baseline): a note",
         "- absent one (not installed): fast",
-        "| keys | peercore | v1.2 |",
+        "| keys | peercore | baseline |",
         "| 10 | 2.0 µs | 10.0 µs, 5.0× |",
         "| 1,000 | 2.0 µs | 90.0 µs, 45.0× |",
         "| p50 | 50.0 µs |",
@@ -134,7 +134,7 @@ def test_pictures(kind: str, tmp_path: Path) -> None:
     curve_plot.save(full_report(), kind, path)
     drawn = re.findall(r"<!-- (.*) -->", path.read_text(encoding="utf-8"))  # matplotlib's, beside each text's outline
     wanted = {
-        "scaling": ["v1.2", "1,000", "45.0×", "100 µs", "Not measured: a rival (not installed)"],
+        "scaling": ["baseline", "1,000", "45.0×", "100 µs", "Not measured: a rival (not installed)"],
         "latency": ["p99.9"],
     }
     assert {"peercore", *wanted[kind]} <= set(drawn)

@@ -42,12 +42,20 @@ def report(folder: Path, **fields: Any) -> Path:
 
 def test_a_new_report_changes_its_rows_everywhere(copy: Path) -> None:
     rows = json.loads(texts(ROOT)[0])["rows"]
-    (row,) = [row for row in rows if row["name"] == "mesh.send of 200 B, 100 in flight"]
+    (row,) = [row for row in rows if row["name"] == "route_message to a peer"]
     row |= {"theirs": 2400.0, "ours": 480.4, "ratio": {"median": 4.996, "low": 4.9, "high": 5.25}}
     update(copy, report(copy, rows=rows))
-    figures, *documents = texts(copy)
+    figures, readme, measurements = texts(copy)
     assert row in json.loads(figures)["rows"]
-    assert all(" | JetStream | 2.4 µs | 480 ns | 5.0× (4.9–5.2) |" in text for text in documents)
+    assert " | 480 ns | 2.4 µs (5.0×) | " in readme
+    assert " | baseline | 2.4 µs | 480 ns | 5.0× (4.9–5.2) |" in measurements
+
+
+def test_the_readme_names_the_fastest_library(copy: Path) -> None:
+    rows = json.loads(texts(ROOT)[0])["rows"]
+    faster = {"theirs": 6.0, "ratio": {"median": 0.5, "low": 0.4, "high": 0.6}}
+    update(copy, report(copy, rows=[row | faster if row["opponent"] == "aiosonic" else row for row in rows]))
+    assert " | aiosonic, 6.0 µs (0.50×) |" in texts(copy)[1]
 
 
 def test_the_plot_is_of_the_recorded_run() -> None:

@@ -94,19 +94,10 @@ async def test_the_dashboard_asks_for_what_there_is(tmp_path: Path) -> None:
     assert len(set(places)) == len(places)
 
 
-def test_the_document_lists_every_metric() -> None:
-    described = re.findall(r"^\| `(peercore_\w+)` \| (\w+) \| (.*?) \| (.*?) \|$", DOCUMENT.read_text(), re.M)
-    expected = [(f"peercore_{UP.name}", UP.kind, "`component`, `name`", UP.text)]
-    for kind, component in COMPONENTS.items():
-        for metric in component.metrics:
-            labels = ", ".join(f"`{each}`" for each in (*component.labels, metric.label) if each)
-            if not isinstance(metric.source, str):
-                labels += f" ({', '.join(metric.source.values())})"
-            expected.append((f"peercore_{kind}_{metric.name}", metric.kind, labels, metric.text))
-    assert described == expected
-    known = {name for name, *_ in expected}
-    named = re.findall(r"peercore_\w+", DOCUMENT.read_text())  # in the alerts too
-    assert {name.removesuffix("_bucket") for name in named} == known
+def test_the_metrics_in_the_alerts_exist() -> None:
+    known = {f"peercore_{kind}_{each.name}" for kind, component in COMPONENTS.items() for each in component.metrics}
+    named = {name.removesuffix("_bucket") for name in re.findall(r"peercore_\w+", DOCUMENT.read_text())}
+    assert named - known == {f"peercore_{UP.name}"}
 
 
 async def test_figures_are_read_when_they_are_asked_for() -> None:

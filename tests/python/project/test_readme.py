@@ -7,6 +7,7 @@ import re
 import subprocess
 import sys
 from contextlib import ExitStack
+from itertools import pairwise
 from pathlib import Path
 
 import pytest
@@ -75,7 +76,7 @@ def test_mypy_accepts_the_python_examples(tmp_path: Path) -> None:
 
 
 def test_the_recipes_for_frameworks_are_excerpts_of_the_tested_applications() -> None:
-    page = (ROOT / "docs/mesh/frameworks.md").read_text()
+    page = (ROOT / "docs/mesh/frameworks.md").read_text().partition("## In a web server")[2]
     recipes = re.findall(r'```python title="(.*?)"\n(.*?)```', page, re.S)
     assert len(recipes) == page.count("```") // 2 > 0
     for name, text in recipes:
@@ -168,6 +169,15 @@ def test_make_targets_that_the_readme_names_exist() -> None:
     assert {"demo", "test"} <= named
     for target in named:
         assert re.search(rf"^{target}:", makefile, re.M), target
+
+
+@pytest.mark.parametrize("guide", ["services", "mesh"])
+def test_each_page_of_a_guide_leads_to_the_next(guide: str) -> None:
+    folder = ROOT / "docs" / guide
+    names = re.findall(rf"^\d+\. \[.*\]\({guide}/(.*)\)", (ROOT / "docs/index.md").read_text(), re.M)
+    assert sorted(names) == sorted(page.name for page in folder.glob("*.md"))
+    for name, following in pairwise(names):
+        assert (folder / name).read_text().endswith(f"]({following}).\n"), name
 
 
 def heading_anchors(page: Path) -> set[str]:

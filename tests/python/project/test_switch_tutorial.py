@@ -13,8 +13,7 @@ from benchmarks.servers import free_port
 
 ROOT = Path(__file__).parents[3]
 PAGE = (ROOT / "docs/services/switch_a_stack.md").read_text()
-# Installing needs the network, and the tests of `run` cover several workers on one store.
-LEFT_OUT = re.compile(r"^(make|pip|cd) |--workers|curl|/dev/shm")
+LEFT_OUT = re.compile(r"^(pip|cd) ")  # Installing needs the network.
 
 
 def steps():

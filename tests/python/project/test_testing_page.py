@@ -1,4 +1,4 @@
-"""The manual's page on testing, as it stands there."""
+"""The manual's examples of tests, as they stand there."""
 
 import re
 import subprocess
@@ -10,11 +10,11 @@ from waiting import SAFETY_S
 
 pytestmark = pytest.mark.integration
 
-PAGE = Path(__file__).parents[3] / "docs/mesh/testing.md"
+DOCS = Path(__file__).parents[3] / "docs"
 
 
-def test_the_files_of_the_page_pass_under_its_command(tmp_path):
-    page = PAGE.read_text()
+def test_the_files_of_the_pages_pass_under_their_command(tmp_path):
+    page = (DOCS / "mesh/testing.md").read_text() + (DOCS / "services/measuring.md").read_text()
     for name, text in re.findall(r'```\w+ title="(.*?)"\n(.*?)```', page, re.S):
         (tmp_path / name).write_text(text)
     (arguments,) = re.findall(r"```sh\npython (.*)\n```", page)
