@@ -215,7 +215,7 @@ class Client(Protocol):
 
     def on_start(self) -> None:
         """Note the loop on which calls are made."""
-        self._loop = self.node._loop
+        self._loop = self.node._runtime.loop
 
     def on_stop(self) -> None:
         """Tell the called nodes, which would otherwise wait for this one to come back."""

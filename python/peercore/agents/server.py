@@ -231,7 +231,7 @@ class Server(Protocol):
 
     def on_start(self) -> None:
         """The agents may start later than the node."""
-        self.was_open, self._loop = False, self.node._loop
+        self.was_open, self._loop = False, self.node._runtime.loop
 
     def on_stop(self) -> None:
         """Forget all callers."""

@@ -52,7 +52,7 @@ class Group:
         session: Session,
         peer_id_of: Callable[[str, Collection[str]], Awaitable[str]] = plain_peer_id,
     ) -> None:
-        self._peer_id_of, self._check_loop = peer_id_of, protocol.node._check_loop
+        self._peer_id_of, self._check_loop = peer_id_of, protocol.node._runtime.check_loop
         self._members, self._session, self._replica = Members.of(protocol.node), session, session.replica
 
     @property

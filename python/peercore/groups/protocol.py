@@ -109,7 +109,7 @@ class Groups(Protocol):
             self._intake,
             self.spawn,
             lambda: self.max_backlog_bytes,
-            node._check_loop,
+            node._runtime.check_loop,
         )
         self.claim(_JOIN, self._on_join)
 
@@ -141,7 +141,7 @@ class Groups(Protocol):
             The group would have too many members, this node has too many groups, or the disk is full. No group is
             created in that case.
         """
-        self.node._check_loop()
+        self.node._runtime.check_loop()
         if not isinstance(name, str) or isinstance(members, str):
             raise TypeError("expected a name and a list of members, each as a peer id or, in a mesh, as a name")
         peers = [await self._peer_id_of(each) for each in list(members)]
@@ -185,7 +185,7 @@ class Groups(Protocol):
         GroupError
             This node has already created or joined ``max_groups`` groups.
         """
-        self.node._check_loop()
+        self.node._runtime.check_loop()
         invitation, end = read_token(token), clock.monotonic() + check_seconds("timeout", timeout)
         self._delivery.check_open()
         if invitation.group not in self._groups:

@@ -62,7 +62,7 @@ class MeshAgents:
     def __init__(
         self, node: Node, member_list: MemberList, give_up_after: float, delegation: list[bytes] | None = None
     ) -> None:
-        self._members, self.check_loop = member_list, node._check_loop
+        self._members, self.check_loop = member_list, node._runtime.check_loop
         self._core = Agents(node, self._is_member, give_up_after, self._name_of, member_list.lower_score)
         self._core.client.delegation, self._core.client.proves_user = delegation, False
         self.host = self._core.host

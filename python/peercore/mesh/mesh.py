@@ -295,7 +295,7 @@ class Mesh(Participant):
 
         This member's own agents are included.
         """
-        self.node._check_loop()
+        self.node._runtime.check_loop()
         return await self.agents.find_agents(capability)
 
     def mcp_transport(self, target: str | None = None) -> AbstractAsyncContextManager[tuple[Any, Any]]:
@@ -320,7 +320,7 @@ class Mesh(Participant):
         A2AClientError
             The card could not be fetched.
         """
-        self.node._check_loop()
+        self.node._runtime.check_loop()
         return await self.agents.a2a_card(target)
 
     def a2a_factory(self, config: ClientConfig | None = None) -> ClientFactory:
@@ -342,7 +342,7 @@ class Mesh(Participant):
         OSError, ValueError
             The file cannot be read, or is malformed. No agent changes in that case.
         """
-        self.node._check_loop()
+        self.node._runtime.check_loop()
         return await self._servers.load_config(path)
 
     def asgi_app(self, *, token: str | None = None, origins: str | Iterable[str] = ()) -> Gateway:
@@ -439,7 +439,7 @@ class Mesh(Participant):
         NodeClosed
             The mesh is not running.
         """
-        self.node._check_loop()
+        self.node._runtime.check_loop()
         return await self._spaces.open(name, members=members, keep=keep)
 
     # -- this member and the others
@@ -460,7 +460,7 @@ class Mesh(Participant):
         OSError
             A space could not be synchronized, as in `Space.sync`.
         """
-        self.node._check_loop()
+        self.node._runtime.check_loop()
         self._check_running()
         await self._sleeper.catch_up(check_seconds("timeout", timeout, allow_infinite=True), self._spaces.sync)
 
@@ -492,7 +492,7 @@ class Mesh(Participant):
             `peercore.cbor` cannot encode a value, or all fields together take more than 4 KiB. No field changes in that
             case.
         """
-        self.node._check_loop()
+        self.node._runtime.check_loop()
         self._check_running()
         merged = {key: value for key, value in (self._presence | fields).items() if value is not None}
         presence = _bounded_copy("the fields of presence", merged)
@@ -578,7 +578,7 @@ class Mesh(Participant):
     # -- the stop
 
     async def _end_user_code(self) -> None:
-        if self.node._has_outlived_its_loop():
+        if self.node._runtime.has_outlived_its_loop():
             return await super()._end_user_code()
         kinds = [self.tasks._handlers(), self.mail._handlers(), self.groups._handlers(), self.topics._handlers()]
         kinds += [self.agents.host.handlers(), self._spaces.handlers()]

@@ -126,8 +126,8 @@ class Participant:
         Running tasks, calls and handlers first get their grace periods, in which they can use the whole mesh. You can
         call this method at any time. A handler that awaits it is not waited for.
         """
-        if not self.node._has_outlived_its_loop():
-            self.node._check_loop()
+        if not self.node._runtime.has_outlived_its_loop():
+            self.node._runtime.check_loop()
         if self._starting is not None:
             self._starting.end_with(NodeClosed("the mesh was stopped while it started"))
         if self.running:
@@ -350,7 +350,7 @@ class Participant:
         TypeError, ValueError
             An argument is invalid, or no member that could redeem the ticket has an address.
         """
-        self.node._check_loop()
+        self.node._runtime.check_loop()
         self._check_running()
         if not isinstance(admin, bool):
             raise TypeError(f"admin must be True or False, got {admin!r}")
@@ -397,7 +397,7 @@ class Participant:
         ConnectionError
             No other member has been reached since the start, so the list may be out of date. Nothing was changed.
         """
-        self.node._check_loop()
+        self.node._runtime.check_loop()
         self._check_running()
         invitation, force = Ticket.read(ticket).invitation, read_flag("force", force)
         if invitation.mesh_id != self._roster.mesh_id:
@@ -436,7 +436,7 @@ class Participant:
         """
         from peercore.mesh.mail.retirement import warning_about_mail_at  # a command that only calls needs no mail
 
-        self.node._check_loop()
+        self.node._runtime.check_loop()
         self._check_running()
         check_text(name=name)
         revoke, force, roster = read_flag("revoke", revoke), read_flag("force", force), self._roster

@@ -35,10 +35,14 @@ def check_options(identity: object, queue_policy: str, queue: Any) -> None:
         raise ValueError(f'queue_policy="{SPILL}" and queue go together')
 
 
+def as_list(given: Any) -> list[Any]:
+    """Return an argument that is one text or several as a list."""
+    return list(given) if isinstance(given, Iterable) and not isinstance(given, str) else [given]
+
+
 def read_addresses(listen: Any) -> list[str]:
     """Return one or several addresses as a list, stripped of blanks."""
-    several = isinstance(listen, Iterable) and not isinstance(listen, str)
-    given = list(listen) if several else [listen]
+    given = as_list(listen)
     if not all(isinstance(each, str) for each in given):
         shown = without_credentials(repr(listen))
         raise TypeError(f'listen must be an address such as "tcp://127.0.0.1:7400" or a list of them, not {shown}')

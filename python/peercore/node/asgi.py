@@ -3,22 +3,20 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import MutableMapping
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable, MutableMapping
+from typing import Any
 
 from peercore import _core
 from peercore.asgi import DEFAULT_MAX_BODY_BYTES, MessageApplication, Receive, Send, _path
 from peercore.base.log_throttle import LogThrottle
 from peercore.base.logs import get_logger
 from peercore.node.chunks import CHUNK, Chunks
-from peercore.node.handlers import NoHandler
+from peercore.node.handlers import Handlers, NoHandler
 from peercore.node.http_peers import LINKS, QUERY, RESPONSE
 from peercore.node.http_post import HANDLING_FAILED
 from peercore.node.message import HttpMessage, InvalidMessage, check_unencrypted, is_from_v12
+from peercore.node.runtime import Runtime
 from peercore.transports.host import Host
-
-if TYPE_CHECKING:
-    from peercore.node.node import Node
 
 logger = get_logger("peercore.node")
 
@@ -29,9 +27,17 @@ _refusals = LogThrottle(1, 60.0)
 class NodeApplication(MessageApplication):
     """Gives the messages to the node's handlers. A peer that asks for capabilities gets the link addresses."""
 
-    def __init__(self, node: Node, app: Any = None, max_body_bytes: int = DEFAULT_MAX_BODY_BYTES) -> None:
+    def __init__(
+        self,
+        runtime: Runtime,
+        host: Host,
+        handlers: Handlers,
+        addresses: Callable[[], list[str]],
+        app: Any,
+        max_body_bytes: int = DEFAULT_MAX_BODY_BYTES,
+    ) -> None:
         super().__init__(app, max_body_bytes)
-        self._node = node
+        self._runtime, self._host, self._handlers, self._addresses = runtime, host, handlers, addresses
         self._chunks = Chunks(max_body_bytes)
 
     async def __call__(self, scope: MutableMapping[str, Any], receive: Receive, send: Send) -> None:
@@ -42,15 +48,15 @@ class NodeApplication(MessageApplication):
         from peercore.transports.websocket_asgi import serve_link
 
         if _path(scope) == LINK_PATH and SUBPROTOCOL in scope.get("subprotocols", ()):
-            await serve_link(self._host(), scope, receive, send)
+            await serve_link(self._running_host(), scope, receive, send)
         elif self._app is not None:
             await self._app(scope, receive, send)
         else:
             await serve_link(None, scope, receive, send)
 
-    def _host(self) -> Host | None:
-        if self._node._core is not None and self._node._loop is asyncio.get_running_loop():
-            return self._node.transport_host
+    def _running_host(self) -> Host | None:
+        if self._runtime.core is not None and self._runtime.loop is asyncio.get_running_loop():
+            return self._host
         if _refusals.admit() is not None:
             logger.warning("Refused a link: the node does not run on the server's event loop; start it in the lifespan")
         return None
@@ -61,7 +67,7 @@ class NodeApplication(MessageApplication):
             return None
         message = HttpMessage.read(data)
         if message.type == QUERY:
-            capabilities = {"protocol_version": "1.2", "peer_id": self._node.peer_id, LINKS: self._node.addresses}
+            capabilities = {"protocol_version": "1.2", "peer_id": self._host.peer_id, LINKS: self._addresses()}
             return 200, {"status": "received", "type": RESPONSE, "payload": capabilities}
         if is_from_v12(data):
             return await self._take_from_v12(data, message)
@@ -85,7 +91,7 @@ class NodeApplication(MessageApplication):
 
     async def _handle(self, message: HttpMessage) -> tuple[int, Any]:
         try:
-            result = await self._node._handlers.request(message)
+            result = await self._handlers.request(message)
             _core.json_body(result)  # failing later gives a plain-text 500, after which senders retry
         except NoHandler:
             raise

@@ -63,6 +63,7 @@ class Connector:
 
     def __init__(self, host: Host, allow: Allow, protocols: list[Protocol]) -> None:
         self.host = host
+        self.addresses = host._addresses  # the node's own, in one list that the transports change too
         self.transports = Transports(host)
         self.allows_all = allow is None
         self.adds_quic = False
@@ -93,7 +94,7 @@ class Connector:
             ]
             if self.adds_quic:
                 addresses += self.transports.listen_on_quic_too(addresses)
-            host._core, host._addresses[:] = core, list(dict.fromkeys(addresses + host._addresses))
+            host._core, self.addresses[:] = core, list(dict.fromkeys(addresses + self.addresses))
         except BaseException:
             if core is not None:
                 core.close()
@@ -107,7 +108,7 @@ class Connector:
 
     async def stop(self) -> None:
         """End dials and searches, and close the transports."""
-        self.host._core, self.host._addresses[:] = None, []
+        self.host._core, self.addresses[:] = None, []
         self._searching.clear()
         try:
             await self._tasks.stop(self.host.connection_timeout)

@@ -72,10 +72,6 @@ class HttpPeers:
         self._pool: PooledConnectionManager | None = None
         self.counts = {"http_sent": 0, "http_failed": 0}
 
-    def addresses(self) -> dict[str, str]:
-        """Return peer id -> URL."""
-        return {peer_id: peer.url for peer_id, peer in self.peers.items()}
-
     def add(self, peer_id: str, url: str) -> None:
         """Remember where a peer is, unless it is this node itself."""
         if peer_id != self._own_id:

@@ -7,7 +7,6 @@ import contextlib
 import math
 from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
-from threading import get_ident
 from typing import TYPE_CHECKING, Any, TypeVar, overload
 
 from peercore import _core
@@ -18,7 +17,6 @@ from peercore.base.monitored import monitored
 from peercore.base.native import native
 from peercore.base.options import check_text, read_count, read_flag, read_interval, read_number, read_timeout
 from peercore.base.paths import user_path
-from peercore.base.url import HTTP_SCHEMES, scheme_of
 from peercore.base.waiting import wait_for
 from peercore.identity import Identity
 from peercore.node.arguments import (
@@ -39,7 +37,8 @@ from peercore.node.gate import Gate
 from peercore.node.handlers import Handler, Handlers
 from peercore.node.http_peers import HttpPeers
 from peercore.node.nat.traversal import Traversal
-from peercore.node.peers import Peers
+from peercore.node.peers import Peers, PeerTable
+from peercore.node.runtime import Runtime
 from peercore.node.send_queues import Batch, SendQueues, key_of, wait_until
 from peercore.node.spill import Spill
 from peercore.transports.host import Host
@@ -214,16 +213,14 @@ class Node(_core.NodeCalls):
         self._spill: Spill | None = Spill(identity.peer_id, queue, self._send_now) if queue is not None else None
         self._is_onion_relay = read_flag("onion_relay", onion_relay)
         self._onion: OnionRouter | None = None
-        self._added: dict[str, list[str]] = {}
-        self._loop: asyncio.AbstractEventLoop | None = None
+        self._runtime = Runtime()
         self._starting: asyncio.Future[None] | None = None
         self._stopping: asyncio.Future[None] | None = None
         self._protocols: list[Protocol] = []
         self._gate = Gate()
-        self._before_send: list[Callable[[str], None]] = []  # they get the peer id, and may add that peer
         host = Host(identity.peer_id, connection_timeout, certificate, identity)
-        self._addresses = host._addresses  # which transports change
         self._connector = Connector(host, allow, self._protocols)
+        self._peer_table = PeerTable(self._runtime, self._connector, self._http, self._handlers)
         self._link_callbacks: list[Callable[[str, bool], object]] = []
         self._linked: set[str] = set()  # as last reported to them
         self._traversal = Traversal(self, relays, read_flag("upnp", upnp), stun, turn)
@@ -246,7 +243,7 @@ class Node(_core.NodeCalls):
         RuntimeError
             The node is already running.
         """
-        if self._has_outlived_its_loop():
+        if self._runtime.has_outlived_its_loop():
             await self.stop()
         if self._stopping is not None:
             await asyncio.shield(self._stopping)
@@ -254,19 +251,20 @@ class Node(_core.NodeCalls):
             await self._spill.open()
         if self._core is not None or self._starting is not None:
             raise RuntimeError("this node has been started already")
-        self._loop = asyncio.get_running_loop()
-        driver, deliver = io_of(self._loop), self._handlers.deliver
+        loop = self._runtime.loop = asyncio.get_running_loop()
+        driver, deliver = io_of(loop), self._handlers.deliver
         make = partial(_core.Node, driver, self._identity._key, deliver, self._link_changed, self._connector)
-        started = self._starting = self._loop.create_future()
+        started = self._starting = loop.create_future()
         try:
-            core = self._core = await self._connector.start(self._listen, partial(make, **self._options))
+            core = await self._connector.start(self._listen, partial(make, **self._options))
         finally:
             self._starting = None
             started.set_result(None)
+        self._core = self._runtime.core = core  # the native fast paths read the first
         self._handlers.serve(core)
         self._limits.serve(core)
         try:
-            for peer_id, addresses in self._added.items():
+            for peer_id, addresses in self._peer_table.added.items():
                 core.add_peer(peer_id, addresses)
             for protocol in list(self._protocols):
                 protocol._node_started()
@@ -290,9 +288,9 @@ class Node(_core.NodeCalls):
         timeout = read_timeout(timeout)
         if self._starting is not None:
             await asyncio.shield(self._starting)
-        if self._has_outlived_its_loop():
+        if self._runtime.has_outlived_its_loop():
             sweep()  # ends the core, and frees its ports
-            self._loop, self._stopping = asyncio.get_running_loop(), None
+            self._runtime.loop, self._stopping = asyncio.get_running_loop(), None
             self._queues.clear()
             self._handlers.forget_running()
         if self._stopping is not None:
@@ -300,7 +298,7 @@ class Node(_core.NodeCalls):
             return
         if self._core is None:
             return
-        core, loop = self._running(), asyncio.get_running_loop()
+        core, loop = self._runtime.require_core(), asyncio.get_running_loop()
         stopped = self._stopping = loop.create_future()
         end = loop.time() + timeout
         try:
@@ -315,7 +313,7 @@ class Node(_core.NodeCalls):
             await self._handlers.drain(end - loop.time())
         finally:
             core.close()
-            self._core = self._handlers.core = None
+            self._core = self._runtime.core = self._handlers.core = None
             self._report_links_down()
             tasks = [task for protocol in self._protocols for task in protocol._node_stopped()]
             try:
@@ -327,10 +325,6 @@ class Node(_core.NodeCalls):
                 await self._handlers.cancel()
                 if tasks:
                     await asyncio.wait(tasks)
-
-    def _has_outlived_its_loop(self) -> bool:
-        """Whether the node's loop was closed before the node was stopped."""
-        return self._core is not None and self._loop is not None and self._loop.is_closed()
 
     async def __aenter__(self: _Self) -> _Self:
         await self.start()
@@ -359,7 +353,7 @@ class Node(_core.NodeCalls):
 
         The list is empty while the node is not running.
         """
-        return list(self._addresses)
+        return list(self._connector.addresses)
 
     @property
     def network_key(self) -> bytes | None:
@@ -377,7 +371,7 @@ class Node(_core.NodeCalls):
 
         The mapping follows later changes. The address is empty for a peer that has only dialled this node.
         """
-        return Peers(self)
+        return Peers(self._peer_table)
 
     def add_peer(self, peer_id: str, address: str | Iterable[str]) -> None:
         """Set the addresses of a peer, in place of those from an earlier call.
@@ -402,23 +396,7 @@ class Node(_core.NodeCalls):
         ValueError
             The peer id or an address is invalid, or the list of addresses is empty.
         """
-        given = list(address) if isinstance(address, Iterable) and not isinstance(address, str) else [address]
-        check_text(peer_id=peer_id, address="" if all(isinstance(each, str) for each in given) else address)
-        addresses = read_addresses(given)
-        if not addresses:
-            raise ValueError(f"the peer {peer_id} needs at least one address; remove_peer forgets them all")
-        if any(scheme_of(each) in HTTP_SCHEMES for each in addresses):
-            if len(addresses) > 1:
-                raise ValueError(f"an http:// address must be the only one of the peer {peer_id}")
-            self._http.add(peer_id, addresses[0])
-            self._added.pop(peer_id, None)
-        elif peer_id != self.peer_id:
-            addresses = self._connector.check_all(addresses)
-            _core.Node.check_peer_id(peer_id)
-            self._http.peers.pop(peer_id, None)
-            if self._core is not None:
-                self._core.add_peer(peer_id, addresses)
-            self._added[peer_id] = addresses
+        self._peer_table.add(peer_id, address)
 
     def remove_peer(self, peer_id: str) -> None:
         """Forget the addresses of a peer.
@@ -429,11 +407,7 @@ class Node(_core.NodeCalls):
         node then drops the peer's messages that no handler has received yet.
         """
         check_text(peer_id=peer_id)
-        self._added.pop(peer_id, None)
-        self._connector.forget(peer_id)
-        self._http.peers.pop(peer_id, None)
-        if self._core is not None and self._core.remove_peer(peer_id):
-            self._handlers.drop_from(peer_id)
+        self._peer_table.remove(peer_id)
 
     async def dial(self, address: str, peer_id: str | None = None) -> str:
         """Open a link to the node at `address` and return its peer id.
@@ -450,7 +424,9 @@ class Node(_core.NodeCalls):
             The address is invalid.
         """
         check_text(address=address, peer_id=peer_id or "")
-        found: str = await self._running().dial(self._connector.transports.check(address.strip()), peer_id or "")
+        found: str = await self._runtime.require_core().dial(
+            self._connector.transports.check(address.strip()), peer_id or ""
+        )
         return found
 
     # -- sending
@@ -508,7 +484,7 @@ class Node(_core.NodeCalls):
         NodeClosed
             The node is not running.
         """
-        self._running(peer_id, message_type)
+        self._runtime.require_core(peer_id, message_type)
         options = read_send_options(priority, compress)
         if deadline is not None:
             if (seconds := read_timeout(deadline, "deadline")) <= 0:
@@ -533,7 +509,7 @@ class Node(_core.NodeCalls):
         The options and errors are those of `send`. If one payload causes an error, the messages before it are still
         sent.
         """
-        core, batch = self._running(peer_id, message_type), list(payloads)
+        core, batch = self._runtime.require_core(peer_id, message_type), list(payloads)
         options = read_send_options(priority, compress)
         if self._spill is not None or peer_id in self._http.peers:
             send = partial(self.send, peer_id, message_type, priority=priority, compress=compress)
@@ -559,7 +535,7 @@ class Node(_core.NodeCalls):
         NodeError, TypeError, ValueError
             The other errors are those of `send`.
         """
-        core = self._running(peer_id, message_type)
+        core = self._runtime.require_core(peer_id, message_type)
         if self._spill is None and peer_id not in self._http.peers:
             return Batch(core, self._queues, peer_id, message_type, list(payloads)).post()
         if (others := self._queues.posting[peer_id]) >= _MAX_POSTING:
@@ -601,7 +577,7 @@ class Node(_core.NodeCalls):
         NodeError, TypeError, ValueError
             The other errors are those of `send`.
         """
-        core, options = self._running(peer_id, message_type), read_send_options(priority, compress)
+        core, options = self._runtime.require_core(peer_id, message_type), read_send_options(priority, compress)
         timeout = read_timeout(timeout)
         if timeout <= 0:
             raise ValueError(f"timeout must be above zero, or None for no limit, not {timeout:g}")
@@ -651,7 +627,7 @@ class Node(_core.NodeCalls):
         self, peer_id: str, message_type: str, payload: Any, options: SendOptions, end: float = math.inf
     ) -> bool:
         """Send over HTTP or the link, never to the spill queue. `end`: the deadline, on the monotonic clock."""
-        core = self._running()
+        core = self._runtime.require_core()
         if peer_id in self._http.peers and not await wait_until(end, self._http.linked(core, peer_id)):
             await self._limits.pay_for_post(core, peer_id, payload, end)
             return await self._http.send(peer_id, message_type, payload)
@@ -752,7 +728,9 @@ class Node(_core.NodeCalls):
         **limits
             The only limit is ``max_body_bytes``, the largest size of a request's body. Its default is 16 MiB.
         """
-        return NodeApplication(self, app, **limits)
+        return NodeApplication(
+            self._runtime, self.transport_host, self._handlers, lambda: self.addresses, app, **limits
+        )
 
     def speaks_links(self, peer_id: str) -> bool:
         """Return whether messages to the peer go over a link, which need not be open yet.
@@ -771,7 +749,7 @@ class Node(_core.NodeCalls):
 
         It still raises `NodeClosed` if the node is not running at the time of the call.
         """
-        self._running()
+        self._runtime.require_core()
         try:
             return await self.send(target_id, message_type, payload)
         except NodeError:
@@ -822,7 +800,7 @@ class Node(_core.NodeCalls):
         """Return the measurements of the network path to a peer. Raises `UnknownPeer` if the peer is not known."""
         check_text(peer_id=peer_id)
         figures = self._core.bandwidth(peer_id) if self._core is not None else None
-        if figures is None and peer_id not in self._known():
+        if figures is None and peer_id not in self._peer_table.addresses():
             raise UnknownPeer(f'the peer "{peer_id}" is not known: add it, or wait for its link')
         return Bandwidth(*figures or ())
 
@@ -877,32 +855,6 @@ class Node(_core.NodeCalls):
         for protocol in self._protocols:
             counts |= protocol.node_stats() if protocol.running else {}
         return counts
-
-    def _known(self) -> dict[str, str]:
-        linked = self._core.peers() if self._core is not None else {key: all_[0] for key, all_ in self._added.items()}
-        return {**self._http.addresses(), **linked} if self._http.peers else linked
-
-    def _running(self, peer_id: Any = "", message_type: object = "") -> _core.Node:
-        if not (isinstance(peer_id, str) and isinstance(message_type, str)):
-            check_text(peer_id=peer_id, message_type=message_type)
-        if self._core is None:
-            raise NodeClosed("the node is not running: use `async with node`, or await node.start()")
-        self._check_loop()
-        for callback in self._before_send:
-            if peer_id:
-                callback(peer_id)
-        return self._core
-
-    def _check_loop(self) -> None:
-        """Raise RuntimeError unless the caller runs on the loop of this node, if that runs. A wait would never end."""
-        # Asking for the running loop takes a system call before CPython 3.12. asyncio's own loops know their thread.
-        if getattr(self._loop, "_thread_id", None) == get_ident():
-            return
-        if self._core is not None and asyncio._get_running_loop() is not self._loop:
-            raise RuntimeError(
-                f"this mesh or node belongs to another event loop, {self._loop!r}, on which it was started: await it "
-                "there, or use peercore.SyncMesh, which any thread may call"
-            )
 
     def __repr__(self) -> str:
         state = ", ".join(self.addresses) or ("running" if self._core is not None else "not running")

@@ -242,7 +242,7 @@ class OrderedStream:
             return
         try:
             # `Node.send_many` would follow the application's queue policy, which may refuse pieces or spill them.
-            core = self._protocol.node._running()
+            core = self._protocol.node._runtime.require_core()
             futures, count = core.send_many(peer_id, self._type, pieces, 0, *DEFAULT_OPTIONS, True)
             if count < len(pieces) and flow.task is None:
                 flow.task = self._protocol.spawn(_wait_for(core.room(peer_id)))

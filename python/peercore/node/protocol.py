@@ -140,7 +140,7 @@ class Protocol:
 
     def added_peers(self) -> set[str]:
         """Return the ids of the peers that the application has given to `Node.add_peer`, except those with a URL."""
-        return set(self.node._added)
+        return set(self.node._peer_table.added)
 
     def url_of(self, peer_id: str) -> str | None:
         """Return the URL of a peer that the node reaches by HTTP, or None for any other peer."""
@@ -164,8 +164,8 @@ class Protocol:
         always do so. The hook applies until the protocol stops.
         """
         self.__loop()
-        self.node._before_send.append(hook)
-        self.__undo_at_stop.append(lambda: self.node._before_send.remove(hook))
+        self.node._runtime.send_hooks.append(hook)
+        self.__undo_at_stop.append(lambda: self.node._runtime.send_hooks.remove(hook))
 
     def set_listen(self, addresses: str | Iterable[str] | None, *, with_quic: bool = False) -> None:
         """Replace the addresses that the node was given as ``listen``. The change applies from the node's next start.
@@ -191,7 +191,7 @@ class Protocol:
 
         The result is None if the peer dialled that link, or if the node is not running.
         """
-        core = self.__live_core()
+        core = self.node._runtime.live_core()
         return None if core is None else core.address_in_use(peer_id)
 
     def relay_to_punch_through(self, peer_id: str) -> tuple[str, bool] | None:
@@ -200,7 +200,7 @@ class Protocol:
         Hole punching uses these two values. The result is None if the link does not go over a relay, or if the peer
         does not support hole punching.
         """
-        core = self.__live_core()
+        core = self.node._runtime.live_core()
         return None if core is None else core.relay_of(peer_id)
 
     def dial_nowait(self, address: str, peer_id: str) -> None:
@@ -223,7 +223,7 @@ class Protocol:
         bool
             False means that the link stays open, because a message has yet to leave or a response is outstanding.
         """
-        core = self.__live_core()
+        core = self.node._runtime.live_core()
         return core is None or core.release_link(peer_id)
 
     def serve_as_relay(self) -> None:
@@ -297,7 +297,7 @@ class Protocol:
     @property
     def has_outlived_its_loop(self) -> bool:
         """Whether the node's event loop was closed before the node was stopped."""
-        return self.node._has_outlived_its_loop()
+        return self.node._runtime.has_outlived_its_loop()
 
     def attached(self, kind: type[_Result]) -> list[_Result]:
         """Return the protocols on this node that are instances of the class `kind`."""
@@ -321,7 +321,7 @@ class Protocol:
             self.node._protocols.append(self)
             for message_type, (handler, together) in self.__handlers.items():
                 self.node._assign(message_type, handler, together, owner=self)
-            if self.node._core is not None and self.node._core.running and not self.node._has_outlived_its_loop():
+            if self.node._runtime.live_core() is not None and not self.node._runtime.has_outlived_its_loop():
                 self._node_started()
         except BaseException:
             self.detach()
@@ -547,17 +547,13 @@ class Protocol:
 
     def __loop(self) -> asyncio.AbstractEventLoop:
         """Return the node's loop, which may be paused. Raises NodeClosed."""
-        if not self.__running or self.node._loop is None:
+        if not self.__running or self.node._runtime.loop is None:
             raise NodeClosed(f"this {type(self).__name__} is not running: attach it and start its node")
-        return self.node._loop
+        return self.node._runtime.loop
 
     def __core(self) -> _core.Node:
         self.__loop()
-        return self.node._running()
-
-    def __live_core(self) -> _core.Node | None:
-        core = self.node._core
-        return core if core is not None and core.running else None
+        return self.node._runtime.require_core()
 
     # -- called by the node
 

@@ -10,15 +10,13 @@ from peercore import _core
 from peercore.base import life_cycle
 from peercore.base.monitored import monitored
 from peercore.base.options import read_count, read_number
-from peercore.node.arguments import read_addresses
+from peercore.node.arguments import as_list, read_addresses
 
 _Self = TypeVar("_Self", bound="Relay")
 
 
 def _read_allow(allow: Any) -> list[str]:
-    if allow is None:
-        return []
-    given = list(allow) if isinstance(allow, Iterable) and not isinstance(allow, str) else [allow]
+    given = [] if allow is None else as_list(allow)
     for each in given:
         if not isinstance(each, str):
             raise TypeError(f"a relay's allow must be peer ids as str, not {type(each).__name__}")

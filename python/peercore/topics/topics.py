@@ -68,7 +68,7 @@ class Topics(Protocol):
         self._will = None if will is None else _encode_will(will)
         self._counts = Counter(dict.fromkeys(_COUNTERS.split(), 0))
         self._retained = Retained(clock.wall, self._counts)
-        self._subscriptions = Subscriptions(self.spawn, self._counts, node._check_loop, node._gate)
+        self._subscriptions = Subscriptions(self.spawn, self._counts, node._runtime.check_loop, node._gate)
         self._overlay: Overlay | None = None
         self._checked_topic = "checked"
         self._batch: list[bytes] = []
@@ -131,7 +131,7 @@ class Topics(Protocol):
             This member was removed from its mesh.
         """
         if qos or not self._step_is_scheduled or get_ident() != self._thread:  # a burst needs only one check
-            self.node._check_loop()
+            self.node._runtime.check_loop()
         if topic != self._checked_topic:
             check_name(topic)
             self._checked_topic = topic
@@ -145,7 +145,7 @@ class Topics(Protocol):
                 self._schedule_step()
             return await self._confirmation(self._running().position + len(self._batch)) if qos else None
         _check_size(len(message), wire.MAX_MESSAGE_BYTES)
-        self.node._check_loop()
+        self.node._runtime.check_loop()
         self._running()
         self._room = -1
         self._waiting.append((message, admitted := self._loop.create_future()))
@@ -175,7 +175,7 @@ class Topics(Protocol):
         NotPermitted
             This member was removed from its mesh.
         """
-        self.node._check_loop()
+        self.node._runtime.check_loop()
         check_filter(filter)
         check_handler(handler)
         _check_qos(qos)

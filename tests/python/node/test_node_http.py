@@ -108,7 +108,7 @@ async def test_a_node_that_takes_no_links_is_spoken_to_by_http():
 async def test_where_links_come_to_nothing_messages_go_by_http_soon():
     with socket.create_server(("127.0.0.1", 0)) as silent:  # as behind a firewall
         async with Node(identity(2), None) as other, serving(other.asgi_app()) as url, Node(identity(1), None) as node:
-            other._addresses = [f"tcp://127.0.0.1:{silent.getsockname()[1]}"]
+            other._connector.addresses[:] = [f"tcp://127.0.0.1:{silent.getsockname()[1]}"]
             other.on("whoami", lambda message: [message.sender, message.verified])
             node.add_peer(other.peer_id, url)
             assert await node.request(other.peer_id, "whoami", timeout=8) == [node.peer_id, False]

@@ -43,8 +43,8 @@ class SimulatedNode(Node):
         super().__init__(Identity.from_seed(number.to_bytes(32, "big")), onion_relay=is_relay)
         self.network = network
         network.nodes[self.peer_id] = self
-        self._loop, self._addresses = asyncio.get_running_loop(), ["sim://"]
-        self._core = SimpleNamespace(  # type: ignore[assignment]
+        self._runtime.loop, self._connector.addresses = asyncio.get_running_loop(), ["sim://"]
+        self._core = self._runtime.core = SimpleNamespace(  # type: ignore[assignment]
             running=True,
             send_nowait=lambda peer_id, kind, payloads, undo: self.transmit(peer_id, kind, *payloads),
             await_link=self._await_link,

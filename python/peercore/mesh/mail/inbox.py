@@ -230,7 +230,7 @@ class Inbox:
             self._name_once(message)
             return self._skip(batch)
         # Naming the loop saves a system call before CPython 3.12.
-        task = start_eagerly(self._handle(batch, letter.serial, handler, message), self._protocol.node._loop)
+        task = start_eagerly(self._handle(batch, letter.serial, handler, message), self._protocol.node._runtime.loop)
         return task.result() if task.done() else task
 
     def _skip(self, batch: _Batch) -> list[Any]:
@@ -268,7 +268,7 @@ class Inbox:
     async def _handle(self, batch: _Batch, serial: Serial, handler: Handler, message: MailMessage) -> bool:
         sender = batch.sender
         assert sender not in self._running, "the letters of one sender are handled one at a time"
-        _HANDLER.set(task := asyncio.current_task(self._protocol.node._loop))
+        _HANDLER.set(task := asyncio.current_task(self._protocol.node._runtime.loop))
         self._running[sender] = task, batch
         self._crashes.before_handler(sender, self.epoch, message.id)
         try:

@@ -84,7 +84,7 @@ class Mail(Protocol):
 
     async def send(self, name: str, message_type: str, payload: Any = None) -> None:
         """As `Mesh.send`."""
-        self.node._check_loop()
+        self.node._runtime.check_loop()
         if not type(name) is type(message_type) is str:
             check_text(name=name, message_type=message_type)
         encoded = cbor.encode(payload)

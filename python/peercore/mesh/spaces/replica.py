@@ -70,7 +70,7 @@ class Replica:
         self._members = shared.members
         self.holders: set[str] = set()
         self.is_open, self.refusal = True, self._find_refusal()
-        self._thread, self.check_loop = threading.get_ident(), shared.protocol.node._check_loop
+        self._thread, self.check_loop = threading.get_ident(), shared.protocol.node._runtime.check_loop
         self.state = state.State(_Frame(shared, self, 0), shared.unheard)
         self.events = events.Events(_Frame(shared, self, 1))
         self.parts: list[Part] = [self.state, self.events]

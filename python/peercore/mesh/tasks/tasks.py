@@ -164,7 +164,7 @@ class Tasks:
     _recovery: Recovery  # that of `_submitter`
 
     def __init__(self, mesh: Host, store: JobStore) -> None:
-        self._host, self._store, self._check_loop = mesh, store, mesh.node._check_loop
+        self._host, self._store, self._check_loop = mesh, store, mesh.node._runtime.check_loop
         self._wire = Wire(mesh.node, mesh.members)
         self._services: dict[str, Service] = {}
         self._counters = Counter(dict.fromkeys(_COUNTERS, 0))
