@@ -84,7 +84,7 @@ def _members(cls: type, homes: dict[Any, str]) -> dict[str, Any]:
     attributes = re.findall(r"^\w.*", (inspect.getdoc(cls) or "").partition("\nAttributes\n")[2], re.M)
     shown = {*getattr(cls, "__dataclass_fields__", ()), *", ".join(attributes).split(", ")}
     if Protocol in cls.__mro__[1:]:  # its hooks are for the node to call
-        shown |= set(vars(Protocol)) - {"start", "stop"}
+        shown |= set(dir(Protocol)) - {"start", "stop"}
     members = {name: getattr(cls, name, None) for name in names if name not in shown}
     return {
         name: value

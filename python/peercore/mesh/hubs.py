@@ -17,8 +17,8 @@ from peercore.base.waiting import is_set_within, wait_for
 from peercore.members import Entry, Members
 from peercore.mesh.member_list import WEB_RELAY
 from peercore.node.nat.hole_punch import HolePunch
-from peercore.node.nat.relay_client import RelayClient, check_address, client_for
-from peercore.node.nat.reservation import Reservation
+from peercore.node.nat.relay_client import RelayClient, check_address
+from peercore.node.nat.reservation import Reservation, client_for
 from peercore.node.nat.udp_addresses import serve_stun
 from peercore.node.protocol import Protocol, Timer
 from peercore.transports.addresses import is_loopback, public_form
@@ -82,7 +82,7 @@ class Hubs(Protocol):
         """Follow the list of members."""
         if self._is_hub:
             self.serve_as_relay()
-            serve_stun(self.node)
+            serve_stun(self.node.transport_host)
             if not relay_addresses(self.node.addresses):
                 logger.warning("This hub cannot relay, because it listens at no tcp://, ws:// or wss:// address")
         self._stop_watching = self._member_list.watch(self._on_member)
@@ -189,7 +189,8 @@ class _HubReservation(Reservation):
     """
 
     def __init__(self, node: Node, hub: Entry, member_list: MemberList, on_change: Callable[[], None]) -> None:
-        super().__init__(node, "")
+        super().__init__(node._connector, "")
+        self._members = Members.of(node)
         self.addresses: list[str] = []
         self.is_held = False
         self._hub, self._member_list, self._on_change = hub, member_list, on_change
@@ -216,7 +217,7 @@ class _HubReservation(Reservation):
 
     async def _reserve(self, relay: RelayClient) -> None:
         # Under one name at all addresses, so that it replaces a reservation whose end the hub has not noticed.
-        await relay.reserve(self._address, self.node.identity, name=self._hub.peer_id)
+        await relay.reserve(self._address, self._host.identity, name=self._hub.peer_id)
 
     def _set_held(self, held: bool) -> None:
         was_held, self.is_held = self.is_held, held
@@ -226,14 +227,14 @@ class _HubReservation(Reservation):
             kinds = _by_kind(_relays_of(self._hub, self._member_list))
             self._greet_hub()
             self._set_addresses([*(kind[0] for kind in kinds), self._address])
-            Members.of(self.node).announce()
+            self._members.announce()
         elif was_held:
             self._expiry = self.call_later(ABSENCE_S, lambda: self._set_addresses([]))
             self._on_change()
 
     def _greet_hub(self) -> None:
         """Members that are in touch take turns, since one greeting tells all that the hub is back."""
-        members = Members.of(self.node)
+        members = self._members
         delay = randomness.source.uniform(0, _TURN_S * members.get_stats()["alive"]) if members.neighbours else 0
         self.call_later(delay, lambda: members.suggest(self._hub.peer_id, self._hub.addresses))
 

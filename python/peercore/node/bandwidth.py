@@ -11,12 +11,9 @@ from typing import Any, Literal
 
 from peercore import _core
 from peercore.base import clock
-from peercore.base.logs import get_logger
 from peercore.base.options import read_rate
 from peercore.node.handlers import Handlers
 from peercore.node.send_queues import wait_until
-
-logger = get_logger("peercore.node")
 
 _HTTP_OVERHEAD_BYTES = 600
 """About what headers and envelope add to a posted payload."""
@@ -64,7 +61,7 @@ class Limits:
 
     def serve(self, core: _core.Node) -> None:
         """Apply all to a node that has just started."""
-        core.on_congestion(self._congestion_changed)
+        core.on_congestion(partial(self._handlers.notify, "on_congestion", self.callbacks))
         for peer_id, rate in self._rates.items():
             core.set_bandwidth(peer_id, rate)
 
@@ -94,11 +91,3 @@ class Limits:
 
     def _rate_to(self, peer_id: str) -> float:
         return min(self.max_rate, self._rates.get(peer_id, math.inf))
-
-    def _congestion_changed(self, peer_id: str, level: str) -> None:
-        for callback in list(self.callbacks):
-            self._handlers.call(partial(_log_failure, peer_id), callback, peer_id, level)
-
-
-def _log_failure(peer_id: str, error: Exception) -> None:
-    logger.error("An on_congestion callback failed for %s", peer_id, exc_info=error, extra={"peer_id": peer_id})

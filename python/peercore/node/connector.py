@@ -14,8 +14,8 @@ from peercore.base.logs import get_logger
 from peercore.base.task_group import TaskGroup
 from peercore.base.url import scheme_of
 from peercore.base.waiting import wait_for
+from peercore.node.base_protocol import BaseProtocol, Protocols
 from peercore.node.knocks import KnockResponder
-from peercore.node.protocol import Protocol
 from peercore.transports.addresses import nearest
 from peercore.transports.host import Host, native_form
 from peercore.transports.schemes import Transports, is_native
@@ -61,7 +61,7 @@ def read_allow(allow: Allow) -> Callable[[str], bool] | None:
 class Connector:
     """The transports and learned addresses of one node. Belongs to its event loop."""
 
-    def __init__(self, host: Host, allow: Allow, protocols: list[Protocol]) -> None:
+    def __init__(self, host: Host, allow: Allow, protocols: Protocols) -> None:
         self.host = host
         self.addresses = host._addresses  # the node's own, in one list that the transports change too
         self.transports = Transports(host)
@@ -69,7 +69,7 @@ class Connector:
         self.adds_quic = False
         self.knock_responder: KnockResponder | None = None
         self._allow = read_allow(allow)
-        self._protocols = protocols
+        self.protocols = protocols
         self._hints: dict[str, list[str]] = {}  # the peer hinted at longest ago comes first
         self._searching: set[str] = set()
         self._tasks = TaskGroup()
@@ -114,6 +114,12 @@ class Connector:
             await self._tasks.stop(self.host.connection_timeout)
         finally:
             await self.transports.close()
+
+    def add_listener(self, core: _core.Node, address: str) -> str:
+        """Do the work of `Protocol.add_listener`."""
+        bound = core.listen(address)
+        self.host.add_address(bound)
+        return bound
 
     def check_all(self, addresses: list[str]) -> list[str]:
         """Return the public forms of a peer's addresses. One whose transport does not load is skipped if others do."""
@@ -182,7 +188,7 @@ class Connector:
 
     def dial_failed(self, failure: tuple[str, str, str]) -> None:
         """Tell the protocols."""
-        for protocol in list(self._protocols):
+        for protocol in list(self.protocols.attached):
             protocol._dial_failed(*failure)
 
     def knocked(self, knock: tuple[int, str, bytes]) -> None:
@@ -222,19 +228,17 @@ class Connector:
             for task in asked:
                 task.cancel()
 
-    async def _ask(self, protocol: Protocol, peer_id: str) -> list[str]:
+    async def _ask(self, protocol: BaseProtocol, peer_id: str) -> list[str]:
         try:
             return self._usable(await wait_for(protocol.find_addresses(peer_id), self.host.connection_timeout))
         except Exception:
             logger.exception("%s failed to find a peer", type(protocol).__name__, extra={"peer_id": peer_id})
             return []
 
-    def _finders(self) -> list[Protocol]:
-        return [
-            protocol
-            for protocol in self._protocols
-            if protocol.running and getattr(protocol.find_addresses, "__func__", None) is not Protocol.find_addresses
-        ]
+    def _finders(self) -> list[BaseProtocol]:
+        """Return the running protocols that override `find_addresses`."""
+        running, default = (each for each in self.protocols.attached if each.running), BaseProtocol.find_addresses
+        return [each for each in running if getattr(each.find_addresses, "__func__", None) is not default]
 
     def _usable(self, addresses: object) -> list[str]:
         if not isinstance(addresses, Iterable):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import inspect
-from collections.abc import Awaitable, Callable, Coroutine, Iterator
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator
 from contextvars import copy_context
 from types import CoroutineType
 from typing import Any
@@ -173,9 +173,18 @@ class Handlers:
             extra = {"count": count, "message_type": kind}
             logger.error("The handler of %d messages of type %r failed", count, kind, exc_info=error, extra=extra)
 
-        self.call(log, handler, messages)
+        self._call(log, handler, messages)
 
-    def call(self, on_error: Callable[[Exception], None], callback: Callable[..., object], *arguments: object) -> None:
+    def notify(self, event: str, callbacks: Iterable[Callable[..., object]], peer_id: str, value: object) -> None:
+        """Run the application's callbacks for an event about a peer, and log their exceptions."""
+
+        def log(error: Exception) -> None:
+            logger.error("An %s callback failed for %s", event, peer_id, exc_info=error, extra={"peer_id": peer_id})
+
+        for callback in list(callbacks):
+            self._call(log, callback, peer_id, value)
+
+    def _call(self, on_error: Callable[[Exception], None], callback: Callable[..., object], *arguments: object) -> None:
         """Run a plain or async callback as a handler whose result is ignored."""
 
         async def finish(work: Awaitable[object]) -> None:

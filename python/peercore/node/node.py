@@ -10,8 +10,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar, overload
 
 from peercore import _core
-from peercore.base import clock
-from peercore.base.logs import get_logger
+from peercore.base import clock, life_cycle
 from peercore.base.loop_io import io_of, sweep
 from peercore.base.monitored import monitored
 from peercore.base.native import native
@@ -31,6 +30,7 @@ from peercore.node.arguments import (
 )
 from peercore.node.asgi import NodeApplication
 from peercore.node.bandwidth import Bandwidth, Limits
+from peercore.node.base_protocol import Protocols
 from peercore.node.connector import Allow, Connector, read_network_key
 from peercore.node.errors import LinkLost, NodeClosed, NodeError, SendQueueFull, UnknownPeer
 from peercore.node.gate import Gate
@@ -44,13 +44,9 @@ from peercore.node.spill import Spill
 from peercore.transports.host import Host
 
 if TYPE_CHECKING:
-    from peercore.node.protocol import Protocol
     from peercore.onion.router import OnionRouter
     from peercore.queue.offline_queue import PersistentOfflineQueue
 
-logger = get_logger("peercore.node")
-
-_Self = TypeVar("_Self", bound="Node")
 _Handler = TypeVar("_Handler", bound=Handler)
 _LinkCallback = TypeVar("_LinkCallback", bound=Callable[[str, bool], object])
 _CongestionCallback = TypeVar("_CongestionCallback", bound=Callable[[str, str], object])
@@ -216,14 +212,14 @@ class Node(_core.NodeCalls):
         self._runtime = Runtime()
         self._starting: asyncio.Future[None] | None = None
         self._stopping: asyncio.Future[None] | None = None
-        self._protocols: list[Protocol] = []
+        self._protocols = Protocols(self._runtime, self._handlers, self._queues)
         self._gate = Gate()
         host = Host(identity.peer_id, connection_timeout, certificate, identity)
         self._connector = Connector(host, allow, self._protocols)
         self._peer_table = PeerTable(self._runtime, self._connector, self._http, self._handlers)
-        self._link_callbacks: list[Callable[[str, bool], object]] = []
-        self._linked: set[str] = set()  # as last reported to them
-        self._traversal = Traversal(self, relays, read_flag("upnp", upnp), stun, turn)
+        self._traversal = Traversal(
+            self._connector, self._request_urgently, relays, read_flag("upnp", upnp), stun, turn
+        )
         if self._listen:
             self._traversal.check(self._listen)
 
@@ -266,7 +262,7 @@ class Node(_core.NodeCalls):
         try:
             for peer_id, addresses in self._peer_table.added.items():
                 core.add_peer(peer_id, addresses)
-            for protocol in list(self._protocols):
+            for protocol in list(self._protocols.attached):
                 protocol._node_started()
         except BaseException:
             await self.stop()
@@ -302,20 +298,20 @@ class Node(_core.NodeCalls):
         stopped = self._stopping = loop.create_future()
         end = loop.time() + timeout
         try:
-            for protocol in self._protocols[::-1]:
+            for protocol in self._protocols.attached[::-1]:
                 protocol._node_stopping()
             if self._spill is not None:
                 await self._spill.stop(timeout)
             await self._handlers.drain(end - loop.time())
             if core.running:
                 await asyncio.wait([core.leave()], timeout=max(end - loop.time(), 0.0))
-            self._report_links_down()
+            self._protocols.report_links_down()
             await self._handlers.drain(end - loop.time())
         finally:
             core.close()
             self._core = self._runtime.core = self._handlers.core = None
-            self._report_links_down()
-            tasks = [task for protocol in self._protocols for task in protocol._node_stopped()]
+            self._protocols.report_links_down()
+            tasks = [task for protocol in self._protocols.attached for task in protocol._node_stopped()]
             try:
                 await self._connector.stop()
                 await self._http.close()
@@ -326,12 +322,8 @@ class Node(_core.NodeCalls):
                 if tasks:
                     await asyncio.wait(tasks)
 
-    async def __aenter__(self: _Self) -> _Self:
-        await self.start()
-        return self
-
-    async def __aexit__(self, kind: object, error: object, trace: object) -> None:
-        await self.stop()
+    __aenter__ = life_cycle.enter
+    __aexit__ = life_cycle.leave
 
     # -- this node and its peers
 
@@ -606,6 +598,9 @@ class Node(_core.NodeCalls):
                 core.forget(sent[1])
             raise
 
+    def _request_urgently(self, peer_id: str, message_type: str, payload: object, timeout: float) -> Awaitable[object]:
+        return self.request(peer_id, message_type, payload, timeout=timeout, priority="urgent")
+
     @property
     def onion(self) -> OnionRouter:
         """The node's `OnionRouter`, which sends messages over relays to hide who talks to whom."""
@@ -675,13 +670,8 @@ class Node(_core.NodeCalls):
             check_text(message_type=message_type)
             return lambda decorated: self.on(message_type, decorated, together=together)
         check_message_handler(message_type, handler, together)
-        self._assign(message_type, handler, together)
+        self._protocols.assign(message_type, handler, together)
         return handler
-
-    def _assign(self, message_type: str, handler: Handler, together: bool, owner: Protocol | None = None) -> None:
-        self._handlers.assign(message_type, handler, together, owner)
-        for protocol in self._protocols:
-            protocol.on_type_claimed(message_type, owner)
 
     def on_link(self, callback: _LinkCallback) -> _LinkCallback:
         """Add a callback that the node calls as ``callback(peer_id, up)`` when a link opens or closes.
@@ -693,24 +683,12 @@ class Node(_core.NodeCalls):
         when the link has been idle for ``max_idle_time``.
         """
         check_handler(callback)
-        self._link_callbacks.append(callback)
+        self._protocols.link_callbacks.append(callback)
         return callback
 
     def _link_changed(self, peer_id: str, up: bool) -> None:
-        def log(error: Exception) -> None:
-            logger.error("An on_link callback failed for %s", peer_id, exc_info=error, extra={"peer_id": peer_id})
-
-        if up == (peer_id in self._linked):  # one link has replaced another, or a handshake has failed
-            return
-        self._linked ^= {peer_id}
-        for protocol in list(self._protocols):
-            protocol._link_changed(peer_id, up)
-        for callback in list(self._link_callbacks):
-            self._handlers.call(log, callback, peer_id, up)
-
-    def _report_links_down(self) -> None:
-        for peer_id in list(self._linked):
-            self._link_changed(peer_id, False)
+        """Report a link. The core holds this bound method, which keeps a started node alive."""
+        self._protocols.report_link(peer_id, up)
 
     def asgi_app(self, app: Any = None, **limits: int) -> NodeApplication:
         """Return an ASGI application that passes what v1.2 peers post to ``/message`` to this node's handlers.
@@ -852,7 +830,7 @@ class Node(_core.NodeCalls):
             raise NodeClosed("the node is not running")
         counts = self._connector.transports.stats() | core.stats() | self._http.counts | self._handlers.counts
         counts |= {"handlers_running": self._handlers.running, "circuits_carried": 0, "cells_carried": 0}
-        for protocol in self._protocols:
+        for protocol in self._protocols.attached:
             counts |= protocol.node_stats() if protocol.running else {}
         return counts
 

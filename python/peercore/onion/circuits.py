@@ -11,8 +11,8 @@ from typing import Any
 from weakref import WeakSet
 
 from peercore import _core
+from peercore.node.base_protocol import BaseProtocol
 from peercore.node.errors import NodeError, SendQueueFull
-from peercore.node.protocol import Protocol
 from peercore.onion.circuit import CELL, SESSION_BYTES, Circuit, InboundCircuit
 from peercore.onion.contents import MAX_MESSAGE_BYTES
 from peercore.onion.inbox import Inbox
@@ -42,7 +42,7 @@ class Circuits:
 
     def __init__(
         self,
-        protocol: Protocol,
+        protocol: BaseProtocol,
         codec: _core.OnionCodec,
         inbox: Inbox,
         reach: Callable[[str], None],

@@ -10,8 +10,8 @@ from typing import Any, NamedTuple
 
 from peercore import _core
 from peercore.cbor import decode, encode
+from peercore.node.base_protocol import BaseProtocol
 from peercore.node.errors import RequestFailed
-from peercore.node.protocol import Protocol
 from peercore.onion.contents import BLOCK_BYTES, PIECE_ROOM, Assembly, cut
 from peercore.onion.message import AnonymousMessage
 
@@ -83,7 +83,7 @@ class Inbox:
     def __init__(
         self,
         codec: _core.OnionCodec,
-        protocol: Protocol,
+        protocol: BaseProtocol,
         forward: Callable[[str, bytes], None],
         link_only: frozenset[str],
     ) -> None:

@@ -10,8 +10,8 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
+from peercore.node.base_protocol import BaseProtocol
 from peercore.node.errors import NodeError
-from peercore.node.protocol import Protocol
 
 TYPE = "peercore.onion.lost"
 """Of these reports; the payload is a packet's mark."""
@@ -32,7 +32,7 @@ class Losses:
     Belongs to the node's event loop.
     """
 
-    def __init__(self, protocol: Protocol) -> None:
+    def __init__(self, protocol: BaseProtocol) -> None:
         self._protocol = protocol
         self._newer: dict[tuple[str, bytes], Callable[[], object]] = {}
         self._older: dict[tuple[str, bytes], Callable[[], object]] = {}

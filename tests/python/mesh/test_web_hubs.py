@@ -12,7 +12,8 @@ from peercore import Identity, Node
 from peercore.base.url import parse_url
 from peercore.mesh import hubs
 from peercore.node.nat import reservation
-from peercore.node.nat.relay_client import Refused, client_for
+from peercore.node.nat.relay_client import Refused
+from peercore.node.nat.reservation import client_for
 from peercore.transports import websocket
 
 WS = "ws://127.0.0.1:0/mesh"

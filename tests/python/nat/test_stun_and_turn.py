@@ -37,7 +37,7 @@ QUIC, PASSWORD = "quic://127.0.0.1:0", "hunter2"
 
 
 def client_of(node: Node, kind: type) -> Any:
-    return next(each for each in node._protocols if isinstance(each, kind))
+    return next(each for each in node._protocols.attached if isinstance(each, kind))
 
 
 def allocations(node: Node) -> int:

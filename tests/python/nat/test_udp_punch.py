@@ -156,7 +156,7 @@ def test_a_new_port_gets_past_the_entry_that_an_early_dial_has_left_in_a_nat(
 async def test_an_attempt_goes_on_without_a_new_port_that_cannot_be_bound(monkeypatch: pytest.MonkeyPatch) -> None:
     async with Node(Identity.create(), "quic://127.0.0.1:0") as node:
         monkeypatch.setattr(node.transport_host.quic_endpoints[0], "address", ("192.0.2.1", 7400))  # no longer ours
-        with udp_punch.at_new_port(Protocol(node)) as endpoint:
+        with udp_punch.at_new_port(Protocol(node), node.transport_host) as endpoint:
             assert endpoint is None
 
 
@@ -171,7 +171,7 @@ def test_a_host_that_moves_turns_to_its_relay_and_servers_at_once(
     bob = Node(BOB, QUIC, relays=relay.addresses, stun=f"stun:{MIDDLE}:{server.port}", turn=server.url)
     bob.on("echo", lambda message: message.payload)
     stack.enter_context(right.running(bob))
-    turn = next(each for each in bob._protocols if isinstance(each, udp_addresses.TurnAddress))
+    turn = next(each for each in bob._protocols.attached if isinstance(each, udp_addresses.TurnAddress))
     wait(lambda: turn.allocation and len(bob.addresses) == 3)
     allocation, addresses = turn.allocation, set(bob.addresses)
     change_address(net.hosts[1], INSIDE[1], "192.168.2.20", "lan")

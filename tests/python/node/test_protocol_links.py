@@ -156,7 +156,7 @@ async def test_a_node_relays_for_those_whom_it_allows_at_the_time(door):
     with RelayClient() as client, pytest.raises(Refused):
         await client.reserve(relay, hidden.node.identity)
     allowed.add(hidden.id)
-    async with Reservation(hidden.node, relay):
+    async with Reservation(hidden.node._connector, relay):
         await until(lambda: hidden.node.addresses == [relay])
         assert await caller.knock(relay, hidden.id, b"ab") == b"ba"
         await caller.node.dial(relay, hidden.id)
@@ -173,7 +173,7 @@ async def test_a_peer_behind_a_relay_is_gone_only_if_the_relay_saw_it_go(door):
     hub.serve_as_relay()
     relay = hub.address.replace("tcp", "relay")
     assert await caller.cause_at(relay, hidden.id) == "other"
-    async with Reservation(hidden.node, relay):
+    async with Reservation(hidden.node._connector, relay):
         await until(lambda: hidden.node.addresses)
     await until(lambda: hub.node.get_stats()["relay_reservations"] == 0)
     assert await caller.cause_at(relay, hidden.id) == "gone"

@@ -21,18 +21,21 @@ from peercore.base.backoff import backoff_delay
 from peercore.base.logs import get_logger
 from peercore.base.url import scheme_of
 from peercore.base.waiting import wait_for
+from peercore.node.base_protocol import BaseProtocol, Protocols
 from peercore.node.errors import NodeError
 from peercore.node.nat.offers import Offer, read_offer, tcp_targets, udp_targets, write_offer
 from peercore.node.nat.relay_client import IpPort, Observation, RelayClient, connect, shared_socket
 from peercore.node.nat.udp_addresses import outward_endpoint
 from peercore.node.nat.udp_punch import Probing, Side, at_new_port, own_side
-from peercore.node.protocol import Protocol
+from peercore.transports.host import Host
 
 if TYPE_CHECKING:
-    from peercore.node.node import Node
     from peercore.transports.quic import Endpoint
 
 logger = get_logger("peercore.node")
+
+Request = Callable[[str, str, object, float], Awaitable[object]]
+"""Sends an urgent request. The arguments are the peer id, the type, the payload and the timeout."""
 
 OFFER = "peercore.punch"
 _OPEN_TIMEOUT_S = 2.5
@@ -60,7 +63,7 @@ def retry_delay(attempts: int) -> float:
     return backoff_delay(attempts - 1, 1.0, 20.0) if attempts < 20 else 600.0
 
 
-class HolePunch(Protocol):
+class HolePunch(BaseProtocol):
     """Every node responds to offers; one with a reservation also makes them, to peers that called through a relay.
 
     Attributes
@@ -69,8 +72,9 @@ class HolePunch(Protocol):
         Returns the UDP port at which a relay's host responds to STUN, or None.
     """
 
-    def __init__(self, node: Node) -> None:
-        super().__init__(node)
+    def __init__(self, protocols: Protocols, host: Host, request: Request) -> None:
+        super().__init__(protocols)
+        self._host, self._request = host, request
         self.stun_port_at: Callable[[str], int | None] = lambda relay: None
         self._makes_offers = False
         self._punching: set[str] = set()
@@ -99,7 +103,7 @@ class HolePunch(Protocol):
             self._offer_if_due(peer_id)
 
     def _scan(self) -> None:
-        for peer_id, scheme in self.node.transports.items():
+        for peer_id, scheme in self._node_core().transports().items():
             if scheme == "relay":
                 self._offer_if_due(peer_id)
             elif peer_id in self._retries and clock.monotonic() > self._retries[peer_id][1] + _STABLE_S:
@@ -128,13 +132,13 @@ class HolePunch(Protocol):
         return self.relay_to_punch_through(peer_id) is not None
 
     def _new_port_if_due(self, peer_id: str, period: int) -> AbstractContextManager[Endpoint | None]:
-        return at_new_port(self) if self._punches[peer_id] % period else nullcontext()
+        return at_new_port(self, self._host) if self._punches[peer_id] % period else nullcontext()
 
     async def _own_side(self, relay: str, seen: Observation, endpoint: Endpoint | None) -> Side | None:
-        if (endpoint := endpoint or outward_endpoint(self.node)) is None:
+        if (endpoint := endpoint or outward_endpoint(self._host)) is None:
             return None
         port = self.stun_port_at(relay)
-        return await own_side(self, endpoint, seen, IpPort(seen.relay.ip, port) if port else None)
+        return await own_side(self, self._host, endpoint, seen, IpPort(seen.relay.ip, port) if port else None)
 
     async def _try_all(self, peer_id: str, *attempts: Awaitable[None]) -> None:
         """Let each attempt finish, since TCP replaces QUIC. Raises the first failure if the link has not moved."""
@@ -162,9 +166,7 @@ class HolePunch(Protocol):
                 with _listener(relay, seen) as listener, new_port as endpoint:
                     own = await self._own_side(address, seen, endpoint)
                     offer = write_offer(seen, own.offer if own else None)
-                    theirs = await self.node.request(
-                        peer_id, OFFER, offer, timeout=_SIGNAL_TIMEOUT_S, priority="urgent"
-                    )
+                    theirs = await self._request(peer_id, OFFER, offer, _SIGNAL_TIMEOUT_S)
                     if theirs is not None:
                         self._punches[peer_id] += 1
                         await self._be_called(peer_id, listener, seen, own, read_offer(theirs))
@@ -177,7 +179,7 @@ class HolePunch(Protocol):
         self, peer_id: str, listener: socket.socket, seen: Observation, own: Side | None, theirs: Offer
     ) -> None:
         async def by_tcp() -> None:
-            self.node.transport_host.accept(await _open(listener, seen, theirs), "tcp")
+            self._host.accept(await _open(listener, seen, theirs), "tcp")
 
         with _probing(own, theirs, seen) as probing:
             by_udp = [probing.probe(lambda: self._is_relayed(peer_id))] if probing else []
@@ -219,7 +221,7 @@ class HolePunch(Protocol):
     async def _call(
         self, peer_id: str, listener: socket.socket, seen: Observation, probing: Probing | None, theirs: Offer
     ) -> None:
-        host, moving, round_trip = self.node.transport_host, asyncio.Lock(), theirs.round_trip + seen.round_trip
+        host, moving, round_trip = self._host, asyncio.Lock(), theirs.round_trip + seen.round_trip
 
         async def by_tcp() -> None:
             await asyncio.sleep(round_trip / 2)  # until the peer has the response, and dials too

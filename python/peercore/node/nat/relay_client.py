@@ -15,7 +15,6 @@ from peercore.base import clock, routes
 from peercore.base.url import parse_url, scheme_of, without_credentials
 from peercore.base.waiting import wait_for
 from peercore.identity import Identity
-from peercore.transports.addresses import WEB_RELAY_SCHEMES
 
 if TYPE_CHECKING:
     from peercore.transports.schemes import Transports
@@ -248,15 +247,6 @@ class RelayClient:
     def __exit__(self, *exception: object) -> None:
         if self._socket is not None:
             self._socket.close()
-
-
-def client_for(address: str) -> RelayClient:
-    """Return a client that can reach the relay at an address."""
-    if scheme_of(address) not in WEB_RELAY_SCHEMES:
-        return RelayClient()
-    from peercore.node.nat.web_relay_client import WebRelayClient  # few nodes need WebSockets
-
-    return WebRelayClient()
 
 
 def token_in(line: str, word: str) -> str | None:

@@ -4,18 +4,17 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
-from typing import TYPE_CHECKING
 
 from peercore.base.attempts import Attempts
 from peercore.base.logs import get_logger
 from peercore.base.task_group import TaskGroup
+from peercore.base.url import scheme_of
 from peercore.base.waiting import wait_for
+from peercore.node.connector import Connector
+from peercore.node.nat.address_holder import AddressHolder
 from peercore.node.nat.hole_punch import HolePunch
-from peercore.node.nat.relay_client import RelayClient, client_for, token_in
-from peercore.node.protocol import Protocol
-
-if TYPE_CHECKING:
-    from peercore.node.node import Node
+from peercore.node.nat.relay_client import RelayClient, token_in
+from peercore.transports.addresses import WEB_RELAY_SCHEMES
 
 logger = get_logger("peercore.node")
 
@@ -24,20 +23,14 @@ _FIRST_RETRY_S, _MAX_RETRY_S = 0.1, 4.0
 _MAX_FETCHING = 256
 
 
-class Reservation(Protocol):
+class Reservation(AddressHolder):
     """Holds the reservation, and hands the node the relayed connections that the relay announces.
 
     It can be attached and detached while the node runs.
-
-    Attributes
-    ----------
-    tried
-        Set when the first attempt since the start has ended.
     """
 
-    def __init__(self, node: Node, address: str) -> None:
-        super().__init__(node)
-        self.tried = asyncio.Event()
+    def __init__(self, connector: Connector, address: str) -> None:
+        super().__init__(connector)
         self._address = address
         self._logged = ""
 
@@ -63,7 +56,7 @@ class Reservation(Protocol):
             try:
                 await self._choose_address()
                 with client_for(self._address) as relay:
-                    await wait_for(self._reserve(relay), self.node.transport_host.connection_timeout)
+                    await wait_for(self._reserve(relay), self._host.connection_timeout)
                     attempt.succeeded()
                     self._logged = ""
                     self._set_held(True)
@@ -81,11 +74,10 @@ class Reservation(Protocol):
         """Set the address for the next attempt, if the relay has several. Raises OSError."""
 
     async def _reserve(self, relay: RelayClient) -> None:
-        await relay.reserve(self._address, self.node.identity)
+        await relay.reserve(self._address, self._host.identity)
 
     def _set_held(self, held: bool) -> None:
-        host = self.node.transport_host
-        (host.add_address if held else host.remove_address)(self._address)
+        (self._host.add_address if held else self._host.remove_address)(self._address)
 
     def _log_failure(self, reason: str) -> None:
         logger.warning("No reservation at %s, which is tried again: %s", self._address, reason)
@@ -103,14 +95,21 @@ class Reservation(Protocol):
             pinging.cancel()
 
     async def _fetch(self, relay: RelayClient, token: str) -> None:
-        host = self.node.transport_host
-
         async def take() -> None:  # as a result of `wait_for`, the socket would be lost to a late cancellation
             # With the relay as their source, its callers cannot crowd out the handshakes of others.
-            host.accept(await relay.fetch(token, self.node._connector.transports), "relay", self._address)
+            self._host.accept(await relay.fetch(token, self._connector.transports), "relay", self._address)
 
         with suppress(OSError, asyncio.TimeoutError):  # the caller dials again
-            await wait_for(take(), host.connection_timeout)
+            await wait_for(take(), self._host.connection_timeout)
+
+
+def client_for(address: str) -> RelayClient:
+    """Return a client that can reach the relay at an address."""
+    if scheme_of(address) not in WEB_RELAY_SCHEMES:
+        return RelayClient()
+    from peercore.node.nat.web_relay_client import WebRelayClient  # few nodes need WebSockets
+
+    return WebRelayClient()
 
 
 async def _ping(relay: RelayClient) -> None:

@@ -4,20 +4,16 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterable
-from contextlib import suppress
-from typing import TYPE_CHECKING
 
 from peercore.base.url import scheme_of
-from peercore.base.waiting import wait_for
-from peercore.node.nat.hole_punch import HolePunch
+from peercore.base.waiting import is_set_within
+from peercore.node.connector import Connector
+from peercore.node.nat.address_holder import AddressHolder
+from peercore.node.nat.hole_punch import HolePunch, Request
 from peercore.node.nat.relay_client import check_address
 from peercore.node.nat.reservation import Reservation
 from peercore.node.nat.servers import read_all, read_stun, read_turn
 from peercore.node.nat.udp_addresses import StunAddress, TurnAddress
-
-if TYPE_CHECKING:
-    from peercore.node.nat.upnp import PortMapping
-    from peercore.node.node import Node
 
 Addresses = str | Iterable[str] | None
 
@@ -28,18 +24,20 @@ _START_TIMEOUT_WITH_UPNP_S = 2.0  # the search for the router alone takes a seco
 class Traversal:
     """Attaches them to a new node. Raises TypeError or ValueError for a bad address."""
 
-    def __init__(self, node: Node, relays: Addresses, upnp: bool, stun: Addresses, turn: Addresses) -> None:
-        self._holders: list[Reservation | PortMapping | StunAddress | TurnAddress] = [
-            *(Reservation(node, address) for address in read_all(relays, check_address)),
-            *(StunAddress(node, server) for server in read_all(stun, read_stun)),
-            *(TurnAddress(node, server) for server in read_all(turn, read_turn)),
+    def __init__(
+        self, connector: Connector, request: Request, relays: Addresses, upnp: bool, stun: Addresses, turn: Addresses
+    ) -> None:
+        self._holders: list[AddressHolder] = [
+            *(Reservation(connector, address) for address in read_all(relays, check_address)),
+            *(StunAddress(connector, server) for server in read_all(stun, read_stun)),
+            *(TurnAddress(connector, server) for server in read_all(turn, read_turn)),
         ]
         self._timeout = _START_TIMEOUT_WITH_UPNP_S if upnp else _START_TIMEOUT_S
         if upnp:
             from peercore.node.nat.upnp import PortMapping
 
-            self._holders.append(PortMapping(node))
-        for protocol in (HolePunch(node), *self._holders):
+            self._holders.append(PortMapping(connector))
+        for protocol in (HolePunch(connector.protocols, connector.host, request), *self._holders):
             protocol.attach()
 
     def check(self, listen: list[str]) -> None:
@@ -50,11 +48,4 @@ class Traversal:
 
     async def first_attempts(self) -> None:
         """Wait briefly, so that `Node.addresses` is complete after the start if the servers and the router respond."""
-
-        async def all_tried() -> None:
-            for holder in self._holders:
-                await holder.tried.wait()
-
-        if self._holders:
-            with suppress(asyncio.TimeoutError):
-                await wait_for(all_tried(), self._timeout)
+        await asyncio.gather(*(is_set_within(holder.tried, self._timeout) for holder in self._holders))

@@ -14,13 +14,14 @@ from peercore.base import clock, routes
 from peercore.base.attempts import Attempts
 from peercore.base.logs import get_logger
 from peercore.base.waiting import is_set_within, wait_for
+from peercore.node.connector import Connector
+from peercore.node.nat.address_holder import AddressHolder
 from peercore.node.nat.relay_client import IpPort
 from peercore.node.nat.servers import StunServer, TurnServer
-from peercore.node.protocol import Protocol
+from peercore.transports.host import Host
 
 if TYPE_CHECKING:
     from peercore.node.nat.turn import Allocation
-    from peercore.node.node import Node
     from peercore.transports.quic import Endpoint
 
 logger = get_logger("peercore.node")
@@ -35,34 +36,27 @@ def has_stun() -> bool:
     return importlib.util.find_spec("aioice") is not None
 
 
-def outward_endpoint(node: Node) -> Endpoint | None:
+def outward_endpoint(host: Host) -> Endpoint | None:
     """Return the node's QUIC listener that is likeliest to reach other hosts."""
 
     def rank(endpoint: Endpoint) -> tuple[bool, bool]:
         return not endpoint.is_wildcard, ipaddress.ip_address(endpoint.address[0]).is_loopback
 
-    return min(node.transport_host.quic_endpoints, key=rank, default=None)
+    return min(host.quic_endpoints, key=rank, default=None)
 
 
-class _ServerClient(Protocol):
-    """Keeps an address from one server, and warns once of each reason why it has none.
+class _ServerClient(AddressHolder):
+    """Keeps an address from one server, and warns once of each reason why it has none."""
 
-    Attributes
-    ----------
-    tried
-        Set when the first attempt since the start has ended.
-    """
-
-    def __init__(self, node: Node, server: StunServer | TurnServer) -> None:
-        super().__init__(node)
-        self.tried = asyncio.Event()
+    def __init__(self, connector: Connector, server: StunServer | TurnServer) -> None:
+        super().__init__(connector)
         self._name = str(server)
 
     def on_start(self) -> None:
         """Raises ModuleNotFoundError without the extra."""
         importlib.import_module("peercore.node.nat.stun")
         self.tried = asyncio.Event()
-        if (endpoint := outward_endpoint(self.node)) is None:
+        if (endpoint := outward_endpoint(self._host)) is None:
             logger.warning("%s is not used, because this node does not listen on QUIC", self._name)
             self.tried.set()
         else:
@@ -96,8 +90,8 @@ class StunAddress(_ServerClient):
         The server's IP address and its last response. None while it does not respond.
     """
 
-    def __init__(self, node: Node, server: StunServer) -> None:
-        super().__init__(node, server)
+    def __init__(self, connector: Connector, server: StunServer) -> None:
+        super().__init__(connector, server)
         self.server: IpPort | None = None
         self.outside: IpPort | None = None
         self._server = server
@@ -124,14 +118,16 @@ class StunAddress(_ServerClient):
 
     def _publish(self) -> None:
         """Only one address, since behind a symmetric NAT each server sees another, and none is of use."""
-        host, clients = self.node.transport_host, self.attached(StunAddress)
+        clients = self.attached(StunAddress)
         first = next((each for each in clients if each.outside), None)
         for each in clients:
             if each._published and (each is not first or each._published != f"quic://{each.outside}"):
-                host.remove_address(each._published)
+                self._host.remove_address(each._published)
                 each._published = ""
-        if first and (address := f"quic://{first.outside}") not in self.node.addresses:  # as the listener's own may be
-            host.add_address(address)
+        if (
+            first and (address := f"quic://{first.outside}") not in self._connector.addresses
+        ):  # as the listener's own may be
+            self._host.add_address(address)
             first._published = address
 
 
@@ -144,8 +140,8 @@ class TurnAddress(_ServerClient):
         The allocation, and the QUIC endpoint on it. None while there is none.
     """
 
-    def __init__(self, node: Node, server: TurnServer) -> None:
-        super().__init__(node, server)
+    def __init__(self, connector: Connector, server: TurnServer) -> None:
+        super().__init__(connector, server)
         self.allocation: Allocation | None = None
         self.endpoint: Endpoint | None = None
         self._server = server
@@ -159,7 +155,7 @@ class TurnAddress(_ServerClient):
 
         allocation = Allocation(self._server, relayed := endpoint.sibling("turn"))
         try:
-            await wait_for(allocation.open(), self.node.transport_host.connection_timeout)
+            await wait_for(allocation.open(), self._host.connection_timeout)
             self.allocation, self.endpoint = allocation, relayed
             attempt.succeeded()
             self.tried.set()
@@ -170,11 +166,11 @@ class TurnAddress(_ServerClient):
             await allocation.release()
 
 
-def serve_stun(node: Node) -> None:
+def serve_stun(host: Host) -> None:
     """Respond to STUN on the node's QUIC ports, until it stops. Does nothing without aioice."""
-    if node.transport_host.quic_endpoints:
+    if host.quic_endpoints:
         with suppress(ModuleNotFoundError):
             from peercore.node.nat import stun
 
-            for endpoint in node.transport_host.quic_endpoints:
+            for endpoint in host.quic_endpoints:
                 endpoint.add_handler(partial(stun.respond, endpoint))

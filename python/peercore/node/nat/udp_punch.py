@@ -19,7 +19,8 @@ from peercore.node.nat.relay_client import IpPort, Observation
 from peercore.node.nat.udp_addresses import StunAddress, TurnAddress, has_stun, outward_endpoint
 
 if TYPE_CHECKING:
-    from peercore.node.protocol import Protocol
+    from peercore.node.base_protocol import BaseProtocol
+    from peercore.transports.host import Host
     from peercore.transports.quic import Address, Endpoint
 
 PROBE_FOR_S = 4.0
@@ -51,14 +52,14 @@ class Path(NamedTuple):
 
 
 @contextmanager
-def at_new_port(protocol: Protocol) -> Iterator[Endpoint | None]:
+def at_new_port(protocol: BaseProtocol, host: Host) -> Iterator[Endpoint | None]:
     """Give a further endpoint, which lasts as long as the context and then as its connections, or else None.
 
     A dial that came too early, or a host's last address, can leave an entry in a NAT that blocks the way between two
     ports. The NAT may then map the port anew for all later peers, while STUN still sees the old mapping. Both would
     expire, but each further attempt from that port renews them.
     """
-    if (usual := outward_endpoint(protocol.node)) is None:
+    if (usual := outward_endpoint(host)) is None:
         yield None
         return
     endpoint = usual.sibling("quic")
@@ -77,13 +78,15 @@ def at_new_port(protocol: Protocol) -> Iterator[Endpoint | None]:
             endpoint.close()
 
 
-async def own_side(protocol: Protocol, endpoint: Endpoint, seen: Observation, hub: IpPort | None) -> Side:
+async def own_side(
+    protocol: BaseProtocol, host: Host, endpoint: Endpoint, seen: Observation, hub: IpPort | None
+) -> Side:
     """Return this node's part. `hub` is a STUN server in place of `stun=`."""
     ip, port = endpoint.address
     local = IpPort(seen.local.ip, port) if endpoint.is_wildcard else IpPort.of((ip.partition("%")[0], port))
     known = next((each for each in protocol.attached(StunAddress) if each.outside), None)
     outside = IpPort(seen.outside.ip, port)  # most NATs keep the port if they can
-    if known and known.outside and endpoint is outward_endpoint(protocol.node):
+    if known and known.outside and endpoint is outward_endpoint(host):
         outside = known.outside
     if (server := known.server if known else hub) is not None and has_stun():
         from peercore.node.nat import stun

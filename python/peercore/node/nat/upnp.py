@@ -7,18 +7,16 @@ import ipaddress
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from peercore.base import randomness
 from peercore.base.attempts import Attempts
 from peercore.base.extras import needs_extra
 from peercore.base.logs import get_logger
 from peercore.base.url import parse_url, scheme_of
-from peercore.node.protocol import Protocol
+from peercore.node.connector import Connector
+from peercore.node.nat.address_holder import AddressHolder
 from peercore.transports.interfaces import interfaces
-
-if TYPE_CHECKING:
-    from peercore.node.node import Node
 
 logger = get_logger("peercore.node")
 
@@ -93,18 +91,11 @@ class Router:
                 self._device.deleteportmapping(self._port, "TCP")
 
 
-class PortMapping(Protocol):
-    """Keeps the mapping while the node runs, and its address in `Node.addresses`.
+class PortMapping(AddressHolder):
+    """Keeps the mapping while the node runs, and its address in `Node.addresses`."""
 
-    Attributes
-    ----------
-    tried
-        Set when the first attempt since the start has ended.
-    """
-
-    def __init__(self, node: Node) -> None:
-        super().__init__(node)
-        self.tried = asyncio.Event()
+    def __init__(self, connector: Connector) -> None:
+        super().__init__(connector)
         self._address = self._listener = ""
 
     def on_start(self) -> None:
@@ -112,7 +103,7 @@ class PortMapping(Protocol):
         with needs_extra("upnp", "Node(upnp=True)"):
             import miniupnpc
         self.tried, self._address, self._listener = asyncio.Event(), "", ""
-        self.spawn(self._keep(Router(miniupnpc.UPnP, f"peercore {self.node.peer_id[:16]}")))
+        self.spawn(self._keep(Router(miniupnpc.UPnP, f"peercore {self._host.peer_id[:16]}")))
 
     async def _keep(self, router: Router) -> None:
         loop, attempts, port, min_port = asyncio.get_running_loop(), Attempts(1.0, _MAX_RETRY_S), 0, 0
@@ -143,21 +134,20 @@ class PortMapping(Protocol):
             thread.shutdown(wait=False)
 
     def _set_address(self, address: str) -> None:
-        host = self.node.transport_host
         if address != self._address:
-            host.remove_address(self._address)
+            self._host.remove_address(self._address)
             self._address = address
             if address:
-                host.add_address(address)
+                self._host.add_address(address)
         self.tried.set()
 
     def _local_port(self, ip: str, min_port: int) -> int:
         """Return the port of a TCP listener that the router can reach; open one if there is none."""
-        for url in (parse_url(address) for address in self.node.addresses if scheme_of(address) == "tcp"):
+        for url in (parse_url(address) for address in self._connector.addresses if scheme_of(address) == "tcp"):
             if url.host in (ip, "0.0.0.0", "::") and url.port >= min_port:
                 return url.port
-        self.node.transport_host.remove_address(self._listener)  # of an address that the host had before
-        self._listener = self.add_listener(f"tcp://{ip}:0")
+        self._host.remove_address(self._listener)  # of an address that the host had before
+        self._listener = self._connector.add_listener(self._node_core(), f"tcp://{ip}:0")
         return parse_url(self._listener).port
 
 
