@@ -12,7 +12,7 @@ import pytest
 from node_pairs import identity, pair
 from waiting import until
 
-from peercore import Node
+from peercore import Identity, Node
 from peercore.node import handlers
 from peercore.node.errors import RequestFailed
 
@@ -134,3 +134,14 @@ async def test_a_node_that_stops_waits_for_no_handler() -> None:
         del right
         gc.collect()
         assert gone() is None, "nothing keeps a node that was stopped"
+
+
+async def test_a_started_node_lives_without_a_reference_from_the_application() -> None:
+    node = Node(Identity())
+    await node.start()
+    reference = weakref.ref(node)
+    del node
+    gc.collect()
+    survivor = reference()
+    assert survivor is not None
+    await survivor.stop()
