@@ -25,7 +25,7 @@ from peercore.base.paths import user_path
 from peercore.base.task_group import TaskGroup
 from peercore.base.waiting import is_set_within
 from peercore.members import Members
-from peercore.node.gate import Handlers
+from peercore.node.gate import HandlerKind
 from peercore.node.protocol import Protocol
 
 NODE = "node"
@@ -87,9 +87,9 @@ class Host(Protocol):
             self._server.close_idle_sessions()
             self.every(_IDLE_CHECK_S, self._server.close_idle_sessions)
 
-    def handlers(self) -> Handlers:
+    def handlers(self) -> HandlerKind:
         """Return the running calls and requests, for a mesh that stops."""
-        return Handlers("calls", _DRAIN_S, has_more=self._server.is_busy)
+        return HandlerKind("calls", _DRAIN_S, has_more=self._server.is_busy)
 
     async def close(self) -> None:
         """Withdraw the agents, and end all processes. Running calls get two seconds, unless the gate has closed."""

@@ -319,7 +319,7 @@ class Server(Protocol):
             else:
                 await quota.wait_for_call(len(body))
             try:
-                if request is not None and self.node._handlers._late:  # mostly no response waits for room
+                if request is not None and self.node._handlers.blocked_responses:  # mostly no response waits for room
                     await self.wait_for_earlier_responses(request)
                 if self.gate.is_starting:
                     await self.gate.until_started()

@@ -33,7 +33,7 @@ from peercore.groups.store import Restored, Store
 from peercore.node import Protocol
 from peercore.node.arguments import check_handler
 from peercore.node.errors import LinkLost, NodeClosed, RequestFailed, UnknownPeer
-from peercore.node.gate import Handlers
+from peercore.node.gate import HandlerKind
 from peercore.outbox.sender import call_hook
 from peercore.roles import ADMIN, MEMBER, RANK
 from peercore.signed import Forged, fields
@@ -349,8 +349,8 @@ class Groups(Protocol):
                 await session.saver.save_copies()
         await self._presence.save()
 
-    def _handlers(self) -> Handlers:
-        return Handlers("handlers of groups", SETTLE_S, self._handler_tasks)
+    def _handlers(self) -> HandlerKind:
+        return HandlerKind("handlers of groups", SETTLE_S, self._handler_tasks)
 
     def _handler_tasks(self) -> set[asyncio.Task[None]]:
         sessions = self._sessions() if self._intake.has_handler.is_set() else ()

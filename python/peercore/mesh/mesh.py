@@ -49,7 +49,7 @@ from peercore.mesh.wake.waker import Waker
 from peercore.node.arguments import check_handler, read_addresses
 from peercore.node.connector import Allow
 from peercore.node.errors import UnknownPeer
-from peercore.node.gate import Handlers, Stage
+from peercore.node.gate import HandlerKind, Stage
 from peercore.node.handlers import Handler
 from peercore.node.protocol import Protocol
 from peercore.outbox.sender import call_hook
@@ -582,7 +582,7 @@ class Mesh(Participant):
             return await super()._end_user_code()
         kinds = [self.tasks._handlers(), self.mail._handlers(), self.groups._handlers(), self.topics._handlers()]
         kinds += [self.agents.host.handlers(), self._spaces.handlers()]
-        kinds.append(Handlers("callbacks of on_member", _CALLBACKS_S, self._callbacks.others))
+        kinds.append(HandlerKind("callbacks of on_member", _CALLBACKS_S, self._callbacks.others))
         try:
             await self._let_finish(kinds)
         finally:
@@ -591,7 +591,7 @@ class Mesh(Participant):
         if cancelled:
             await asyncio.wait(cancelled, timeout=_CLEAN_UP_S)
 
-    async def _let_finish(self, kinds: list[Handlers]) -> None:
+    async def _let_finish(self, kinds: list[HandlerKind]) -> None:
         await self.tasks.begin_stop()
         self._gate.enter(Stage.DRAINING)
         deadline = None

@@ -11,7 +11,7 @@ from peercore.base.url import without_credentials
 from peercore.identity import Identity
 
 PRIORITIES = {"critical": 0, "high": 1, "normal": 2, "low": 3, "background": 4, "urgent": 0}
-"""Numbered as `Priority` in the core."""
+"""The priorities, numbered as `Priority` in the core."""
 NORMAL = "normal"
 BLOCK, ERROR, SPILL = "block", "error", "spill"
 
@@ -50,7 +50,7 @@ def read_addresses(listen: Any) -> list[str]:
 
 
 def check_handler(handler: object) -> None:
-    """Raise TypeError unless it is a plain or async function."""
+    """Raise TypeError unless the handler is a plain or async function."""
     if not callable(handler):
         raise TypeError(f"handler must be callable, not {type(handler).__name__}")
     if inspect.isgeneratorfunction(handler) or inspect.isasyncgenfunction(handler):

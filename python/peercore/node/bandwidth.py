@@ -1,4 +1,4 @@
-"""A node's rate limits, and what it tells about its lines."""
+"""A node's rate limits, and its measurements of the paths to its peers."""
 
 from __future__ import annotations
 
@@ -60,13 +60,13 @@ class Limits:
         self._http_pacers: dict[str, _core.Pacer] = {}
 
     def serve(self, core: _core.Node) -> None:
-        """Apply all to a node that has just started."""
+        """Apply the limits and callbacks to a node that has just started."""
         core.on_congestion(partial(self._handlers.notify, "on_congestion", self.callbacks))
         for peer_id, rate in self._rates.items():
             core.set_bandwidth(peer_id, rate)
 
     def set(self, core: _core.Node | None, peer_id: str, given: float | None) -> None:
-        """As `Node.set_bandwidth`."""
+        """Do the work of `Node.set_bandwidth`."""
         rate = self._rates[peer_id] = read_rate("rate", given)
         self._http_pacers.setdefault(peer_id, _core.Pacer()).set_rate(rate, clock.monotonic())
         if rate == math.inf:
@@ -74,8 +74,8 @@ class Limits:
         if core is not None:
             core.set_bandwidth(peer_id, rate)
 
-    async def pay_for_post(self, core: _core.Node, peer_id: str, payload: Any, end: float) -> None:
-        """Wait as long as a message over HTTP takes at the limits; in steps, so that the links get their turns.
+    async def pace_http_post(self, core: _core.Node, peer_id: str, payload: Any, end: float) -> None:
+        """Delay a message over HTTP as the limits demand. It is charged in steps, so that links get their share.
 
         Raises TimeoutError at `end`, a time on the monotonic clock.
         """

@@ -26,7 +26,7 @@ Allow = Iterable[str] | Callable[[str], bool] | None
 
 NETWORK_KEY_BYTES = 32
 _MAX_LEARNED = 8
-"""Addresses of one peer from hints, and again from each protocol's search."""
+"""How many addresses of one peer are kept from hints, and again from each protocol's search."""
 _MAX_EXAMINED = 64
 _MAX_HINTED_PEERS = 10_000
 
@@ -143,13 +143,13 @@ class Connector:
             _core.Node.check_peer_id(peer_id)
         except (TypeError, ValueError):
             return
-        hints = [address for address in self._usable(addresses) if "///" not in address]
+        hints = [address for address in self._dialable(addresses) if "///" not in address]
         if not hints or not isinstance(peer_id, str) or peer_id == self.host.peer_id:
             return
         hints = self._hints[peer_id] = list(dict.fromkeys(hints + self._hints.pop(peer_id, [])))[:_MAX_LEARNED]
         if len(self._hints) > _MAX_HINTED_PEERS:
             del self._hints[next(iter(self._hints))]
-        self._tell(peer_id, hints, found=False)
+        self._pass_to_core(peer_id, hints, found=False)
 
     def forget(self, peer_id: str) -> None:
         """Drop the hints for a peer."""
@@ -175,9 +175,9 @@ class Connector:
     def search(self, peer_id: str) -> None:
         """Look for addresses of a peer that has none that works."""
         if peer_id in self._hints:
-            self._tell(peer_id, self._hints[peer_id], found=False)
+            self._pass_to_core(peer_id, self._hints[peer_id], found=False)
         if not self._finders():
-            self._tell(peer_id, [], found=True)
+            self._pass_to_core(peer_id, [], found=True)
         elif peer_id not in self._searching:
             self._searching.add(peer_id)
             self._tasks.spawn(self._search(peer_id))
@@ -187,14 +187,14 @@ class Connector:
         self._tasks.spawn(self._dial(*request))
 
     def dial_failed(self, failure: tuple[str, str, str]) -> None:
-        """Tell the protocols."""
+        """Report a failed dial to the protocols."""
         for protocol in list(self.protocols.attached):
             protocol._dial_failed(*failure)
 
     def knocked(self, knock: tuple[int, str, bytes]) -> None:
         """Pass a knock to the protocol that answers them."""
         if self.knock_responder is not None:
-            self.knock_responder.take(*knock)
+            self.knock_responder.accept(*knock)
 
     # -- tasks
 
@@ -221,8 +221,8 @@ class Connector:
             for task in asked:
                 found += await task
                 if found:
-                    self._tell(peer_id, found, found=True)
-            self._tell(peer_id, found, found=True)
+                    self._pass_to_core(peer_id, found, found=True)
+            self._pass_to_core(peer_id, found, found=True)
         finally:
             self._searching.discard(peer_id)
             for task in asked:
@@ -230,7 +230,7 @@ class Connector:
 
     async def _ask(self, protocol: BaseProtocol, peer_id: str) -> list[str]:
         try:
-            return self._usable(await wait_for(protocol.find_addresses(peer_id), self.host.connection_timeout))
+            return self._dialable(await wait_for(protocol.find_addresses(peer_id), self.host.connection_timeout))
         except Exception:
             logger.exception("%s failed to find a peer", type(protocol).__name__, extra={"peer_id": peer_id})
             return []
@@ -240,12 +240,12 @@ class Connector:
         running, default = (each for each in self.protocols.attached if each.running), BaseProtocol.find_addresses
         return [each for each in running if getattr(each.find_addresses, "__func__", None) is not default]
 
-    def _usable(self, addresses: object) -> list[str]:
+    def _dialable(self, addresses: object) -> list[str]:
         if not isinstance(addresses, Iterable):
             return []
         given = [addresses] if isinstance(addresses, str) else itertools.islice(addresses, _MAX_EXAMINED)
         return nearest(list(dict.fromkeys(filter(self.transports.may_learn, given))), _MAX_LEARNED)
 
-    def _tell(self, peer_id: str, addresses: list[str], found: bool) -> None:
+    def _pass_to_core(self, peer_id: str, addresses: list[str], found: bool) -> None:
         if self.host._core is not None and self.host._core.running:
             self.host._core.learn(peer_id, addresses, found)

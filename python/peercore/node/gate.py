@@ -52,7 +52,7 @@ class Stage(Enum):
     STARTING, PREPARING, OPEN, DRAINING, FINISHING, CLOSED = range(6)
 
 
-class Handlers(NamedTuple):
+class HandlerKind(NamedTuple):
     """One kind of the application's code, as a stop sees it."""
 
     name: str
@@ -116,7 +116,7 @@ class Gate:
             await self._changed.wait()
         return True
 
-    async def finish(self, kinds: Sequence[Handlers], deadline: float | None) -> None:
+    async def finish(self, kinds: Sequence[HandlerKind], deadline: float | None) -> None:
         """Take no more, and wait for the handlers: until the deadline, or else for each kind's period in turn."""
         self.enter(Stage.FINISHING)
         left = [kind.period_s if deadline is None else kind.least_s for kind in kinds]
@@ -133,10 +133,10 @@ class Gate:
             if owed:
                 left[owed[0]] -= clock.monotonic() - begun
 
-    def close(self, kinds: Sequence[Handlers]) -> list[asyncio.Task[Any]]:
+    def close(self, kinds: Sequence[HandlerKind]) -> list[asyncio.Task[Any]]:
         """Cancel the handlers that still run, and return their tasks."""
         self.enter(Stage.CLOSED)
         return [task for kind in kinds for task in self._tasks_of(kind) if task.cancel()]
 
-    def _tasks_of(self, kind: Handlers) -> list[asyncio.Task[Any]]:
+    def _tasks_of(self, kind: HandlerKind) -> list[asyncio.Task[Any]]:
         return [task for task in kind.tasks() if task not in self.stoppers]

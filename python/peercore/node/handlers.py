@@ -21,18 +21,18 @@ from peercore.node.send_queues import SendQueues
 logger = get_logger("peercore.node")
 
 Handler = Callable[[Any], Any]
-"""Takes a `peercore.Message`, or an object with the same attributes."""
+"""A handler receives a `peercore.Message`, or an object with the same attributes."""
 
 DEFAULT_TYPE = "*"
-"""Its handler takes the messages that have no other."""
-_PLAIN = frozenset({type(None), bool, int, float, str, bytes, list, tuple, dict})
-"""Never awaitable. Checking this first saves the microsecond of `inspect.isawaitable`."""
+"""The type whose handler receives the messages that have no handler of their own."""
+_SYNC_TYPES = frozenset({type(None), bool, int, float, str, bytes, list, tuple, dict})
+"""Checking a result for these types first saves the microsecond of `inspect.isawaitable`."""
 _NO_HANDLER = "the peer has no handler for messages of type {!r}"
 _CANCELLED = "the handler was cancelled"
 _GRACE_PERIOD_S = 5.0
 """For so long after the start, messages wait for their handler: many nodes get theirs a moment later."""
 _MAX_WARNINGS = 100
-"""Types without a handler that are logged, once each: peers may invent any number."""
+"""How many types without a handler are logged, once each. Peers may invent any number of types."""
 
 
 class Hold:
@@ -59,24 +59,24 @@ class Handlers:
     def __init__(self, max_running: int) -> None:
         self._by_type: dict[str, Handler] = {}
         self._together: dict[str, Handler] = {}
-        self._owners: dict[str, object] = {}  # of the types that protocols have claimed
+        self._owners: dict[str, object] = {}  # message type -> the protocol that has claimed it
         self.max_running = max_running
-        self.context = copy_context()  # in which the node was started; each call gets its own copy
+        self.context = copy_context()  # the context of the node's start; each call gets its own copy
         self.counts = {"handlers_failed": 0, "messages_unhandled": 0}
         self._warned_types: set[str] = set()
-        self.quiet_prefixes: tuple[str, ...] = ()  # of the types for which a missing handler is nobody's mistake
+        self.quiet_prefixes: tuple[str, ...] = ()  # types with these prefixes may lack a handler without a warning
         self.core: _core.Node | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
         self._running: set[asyncio.Task[None]] = set()
-        self._late = TaskGroup()  # responses that wait for room
-        self._late_queues = SendQueues()
+        self.blocked_responses = TaskGroup()  # each task waits for room in a send queue
+        self._response_queues = SendQueues()
         self._backpressure = Hold.NONE
         self._grace_period: asyncio.TimerHandle | None = None
-        self._early: list[_core.Message] = []  # waiting for a handler during the grace period
-        self._rest: Iterator[_core.Message] = iter(())  # of the batch that is being delivered
+        self._awaiting_handler: list[_core.Message] = []  # empty after the grace period
+        self._undelivered: Iterator[_core.Message] = iter(())  # the rest of the batch that is being delivered
 
     def serve(self, core: _core.Node) -> None:
-        """Take the messages of a node that has just started."""
+        """Begin to handle the messages of a node that has just started."""
         self.end_grace_period()
         self.core, self._loop = core, asyncio.get_running_loop()
         self.context = copy_context()
@@ -92,16 +92,16 @@ class Handlers:
         (self._together if together else self._by_type)[message_type] = handler
         if owner is not None:
             self._owners[message_type] = owner
-        if self._early and self.core is not None and self.core.running:
-            early, self._early = self._early, []
-            self.core.deliver_again(early)  # those that still have no handler come back
+        if self._awaiting_handler and self.core is not None and self.core.running:
+            waiting, self._awaiting_handler = self._awaiting_handler, []
+            self.core.deliver_again(waiting)  # those that still have no handler come back
             self._update_backpressure()
 
     def release(self, owner: object) -> None:
         """Remove a protocol's handlers."""
         for message_type in [each for each, holder in self._owners.items() if holder is owner]:
             self._remove(message_type)
-            self._warned_types.add(message_type)  # what was on its way when a protocol stopped is nobody's mistake
+            self._warned_types.add(message_type)  # messages that are still in flight deserve no warning
 
     def _remove(self, message_type: str) -> None:
         for table in (self._by_type, self._together, self._owners):
@@ -112,8 +112,8 @@ class Handlers:
         if self._grace_period is not None:
             self._grace_period.cancel()
             self._grace_period = None
-        early, self._early = self._early, []
-        for message in early:
+        waiting, self._awaiting_handler = self._awaiting_handler, []
+        for message in waiting:
             self._refuse(message)
         self._update_backpressure()
 
@@ -130,7 +130,7 @@ class Handlers:
             self._deliver_together(handler, messages)
             return
         rest, copy, by_type, batched = iter(messages), self.context.copy, self._by_type, self._together
-        self._rest = rest
+        self._undelivered = rest
         try:
             for message in rest:
                 if message.type in batched:
@@ -141,7 +141,7 @@ class Handlers:
                     continue
                 handler = by_type.get(message.type) or by_type.get(DEFAULT_TYPE)
                 if handler is None:
-                    self._miss(message)
+                    self._defer_or_refuse(message)
                     continue
                 context = copy()
                 try:
@@ -149,8 +149,8 @@ class Handlers:
                 except Exception as error:
                     context.run(self._fail, message, error)
                     continue
-                if (kind := type(result)) not in _PLAIN and (kind is CoroutineType or inspect.isawaitable(result)):
-                    context.run(self._start, self._finish(message, result))
+                if (kind := type(result)) not in _SYNC_TYPES and (kind is CoroutineType or inspect.isawaitable(result)):
+                    context.run(self._spawn, self._await_and_respond(message, result))
                 elif message._request:
                     self._respond(message, result)
         except BaseException:  # KeyboardInterrupt: if the loop goes on, so do the other messages
@@ -160,8 +160,8 @@ class Handlers:
 
     def drop_from(self, peer_id: str) -> None:
         """Drop a peer's messages that no handler has got yet."""
-        self._early = [message for message in self._early if message.sender != peer_id]
-        others = [message for message in self._rest if message.sender != peer_id]  # ends the loop in `deliver`
+        self._awaiting_handler = [message for message in self._awaiting_handler if message.sender != peer_id]
+        others = [message for message in self._undelivered if message.sender != peer_id]  # ends the loop in `deliver`
         if others and self.core is not None:
             self.core.deliver_again(others)
         self._update_backpressure()
@@ -173,7 +173,7 @@ class Handlers:
             extra = {"count": count, "message_type": kind}
             logger.error("The handler of %d messages of type %r failed", count, kind, exc_info=error, extra=extra)
 
-        self._call(log, handler, messages)
+        self._run(log, handler, messages)
 
     def notify(self, event: str, callbacks: Iterable[Callable[..., object]], peer_id: str, value: object) -> None:
         """Run the application's callbacks for an event about a peer, and log their exceptions."""
@@ -182,9 +182,9 @@ class Handlers:
             logger.error("An %s callback failed for %s", event, peer_id, exc_info=error, extra={"peer_id": peer_id})
 
         for callback in list(callbacks):
-            self._call(log, callback, peer_id, value)
+            self._run(log, callback, peer_id, value)
 
-    def _call(self, on_error: Callable[[Exception], None], callback: Callable[..., object], *arguments: object) -> None:
+    def _run(self, on_error: Callable[[Exception], None], callback: Callable[..., object], *arguments: object) -> None:
         """Run a plain or async callback as a handler whose result is ignored."""
 
         async def finish(work: Awaitable[object]) -> None:
@@ -200,9 +200,9 @@ class Handlers:
             context.run(on_error, error)
         else:
             if result is not None and inspect.isawaitable(result):
-                context.run(self._start, finish(result))
+                context.run(self._spawn, finish(result))
 
-    async def _finish(self, message: _core.Message, work: Awaitable[Any]) -> None:
+    async def _await_and_respond(self, message: _core.Message, work: Awaitable[Any]) -> None:
         try:
             result = await work
         except Exception as error:
@@ -219,17 +219,17 @@ class Handlers:
     async def request(self, message: Any) -> Any:
         """Run the handler and return its result. Raises what it raises, or NoHandler."""
         context = self.context.copy()
-        result = context.run(self._begin, message)
+        result = context.run(self._call_handler, message)
         if not inspect.isawaitable(result):
             return result
-        return await context.run(asyncio.create_task, self._await(message, result))
+        return await context.run(asyncio.create_task, self._await_result(message, result))
 
     def dispatch(self, message: Any, on_result: Callable[[Any], object], on_failure: Callable[[str], object]) -> None:
-        """As `Protocol.deliver`."""
+        """Do the work of `Protocol.deliver`."""
 
         async def finish(work: Awaitable[Any]) -> None:
             try:
-                on_result(await self._await(message, work))
+                on_result(await self._await_result(message, work))
             except Exception as error:
                 on_failure(_failure_text(error))
             except asyncio.CancelledError:
@@ -238,51 +238,51 @@ class Handlers:
 
         context = self.context.copy()
         try:
-            result = context.run(self._begin, message)
-            if type(result) not in _PLAIN and inspect.isawaitable(result):
-                context.run(self._start, finish(result))
+            result = context.run(self._call_handler, message)
+            if type(result) not in _SYNC_TYPES and inspect.isawaitable(result):
+                context.run(self._spawn, finish(result))
             else:
                 on_result(result)
         except Exception as error:
             on_failure(_failure_text(error))
 
-    def _begin(self, message: Any) -> Any:
+    def _call_handler(self, message: Any) -> Any:
         together = self._together.get(message.type)
         handler = together or self._by_type.get(message.type) or self._by_type.get(DEFAULT_TYPE)
         if handler is None or message.type in self._owners:  # protocols rely on an authenticated sender
-            self._note_unhandled(message)
+            self._record_unhandled(message)
             raise NoHandler(_NO_HANDLER.format(message.type))
         try:
             return handler([message] if together else message)
         except Exception as error:
-            self._log(message, error)
+            self._record_failure(message, error)
             raise
 
-    async def _await(self, message: Any, work: Awaitable[Any]) -> Any:
+    async def _await_result(self, message: Any, work: Awaitable[Any]) -> Any:
         try:
             return await work
         except Exception as error:
-            self._log(message, error)
+            self._record_failure(message, error)
             raise
 
     # -- the async handlers
 
     @property
     def running(self) -> int:
-        """How many have not ended."""
+        """The number of async handlers that have not ended."""
         return len(self._running)
 
     async def drain(self, timeout: float) -> None:
         """Wait for the handlers, then for responses that wait for room, for at most `timeout` seconds."""
         end = clock.monotonic() + timeout
         self.end_grace_period()
-        for tasks in (self._running, self._late):
+        for tasks in (self._running, self.blocked_responses):
             if others := tasks - {asyncio.current_task()}:  # a handler may stop the node
                 await asyncio.wait(others, timeout=max(end - clock.monotonic(), 0.0))
 
     async def cancel(self) -> None:
         """Cancel what still runs and wait for its end."""
-        others = (self._running | self._late) - {asyncio.current_task()}
+        others = (self._running | self.blocked_responses) - {asyncio.current_task()}
         for task in others:
             task.cancel()
         if others:
@@ -291,13 +291,13 @@ class Handlers:
     def forget_running(self) -> None:
         """Forget the handlers of a closed loop, which never end."""
         self._running.clear()
-        self._late.clear()
-        self._late_queues.clear()
+        self.blocked_responses.clear()
+        self._response_queues.clear()
         self._backpressure = Hold.NONE
         self._grace_period = None
-        self._early.clear()
+        self._awaiting_handler.clear()
 
-    def _start(self, work: Coroutine[Any, Any, None]) -> None:
+    def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
         task = start_eagerly(work, self._loop)
         if not task.done():
             self._running.add(task)
@@ -309,7 +309,7 @@ class Handlers:
         self._update_backpressure()
 
     def _update_backpressure(self) -> None:
-        running = len(self._running) + len(self._early)  # a waiting message counts as a handler
+        running = len(self._running) + len(self._awaiting_handler)  # a waiting message counts as a handler
         new = Hold.NONE
         for level, more in _LEVELS:
             if running >= more + (self.max_running // 2 + 1 if self._backpressure >= level else self.max_running):
@@ -325,20 +325,20 @@ class Handlers:
     def _respond(self, message: _core.Message, result: Any) -> None:
         try:
             self._send_response(message, result)
-        except Exception as error:  # it has no CBOR form, or encoding ran code that raises, such as a time zone's
+        except Exception as error:  # the result has no CBOR form, or its own code raised, such as a time zone's
             self._fail(message, error)
 
-    def _log(self, message: Any, error: Exception) -> None:
+    def _record_failure(self, message: Any, error: Exception) -> None:
         self.counts["handlers_failed"] += 1
         logger.error("The handler of %s failed", message, exc_info=error, extra=_log_fields(message))
 
     def _fail(self, message: _core.Message, error: Exception) -> None:
         if not isinstance(error, VersionMismatch):  # which `Protocol.claim_replaced` has logged, within a limit
-            self._log(message, error)
+            self._record_failure(message, error)
         self._send_response(message, _failure_text(error), failed=True)
 
-    def _note_unhandled(self, message: Any) -> None:
-        """Count it, and log its type once: the sender only learns that the message arrived."""
+    def _record_unhandled(self, message: Any) -> None:
+        """Count the message, and log its type once: the sender only learns that the message arrived."""
         self.counts["messages_unhandled"] += 1
         if message.type.startswith(self.quiet_prefixes):
             logger.debug("There is no handler for %.300r", message, extra=_log_fields(message))
@@ -346,15 +346,15 @@ class Handlers:
             self._warned_types.add(message.type)
             logger.warning("There is no handler for %.300s", repr(message), extra=_log_fields(message))
 
-    def _miss(self, message: _core.Message) -> None:
+    def _defer_or_refuse(self, message: _core.Message) -> None:
         if self._grace_period is None:
             self._refuse(message)
         else:
-            self._early.append(message)
+            self._awaiting_handler.append(message)
             self._update_backpressure()
 
     def _refuse(self, message: _core.Message) -> None:
-        self._note_unhandled(message)
+        self._record_unhandled(message)
         self._send_response(message, _NO_HANDLER.format(message.type), failed=True)
 
     def _send_response(self, message: _core.Message, payload: Any, *, failed: bool = False) -> None:
@@ -363,7 +363,7 @@ class Handlers:
         try:
             self.core.respond(message, payload, failed)
         except SendQueueFull:  # the core takes no more requests from the peer meanwhile
-            self._late.spawn(self._send_later(self.core, message, payload, failed))
+            self.blocked_responses.spawn(self._send_when_room(self.core, message, payload, failed))
         except MessageTooLarge:
             raise
         except NodeError as error:
@@ -371,11 +371,11 @@ class Handlers:
 
     async def wait_for_earlier_responses(self, request: _core.Message) -> None:
         """Return when no response to the sender of `request` waits for room on its link."""
-        if self._late and self.core is not None:
-            await asyncio.sleep(0)  # in which the latest of them takes its place in the wait queue
-            await self._late_queues.retry(self.core, request.sender, lambda: True, priority=request._priority)
+        if self.blocked_responses and self.core is not None:
+            await asyncio.sleep(0)  # lets the newest blocked response enter the wait queue
+            await self._response_queues.retry(self.core, request.sender, lambda: True, priority=request._priority)
 
-    async def _send_later(self, core: _core.Node, message: _core.Message, payload: Any, failed: bool) -> None:
+    async def _send_when_room(self, core: _core.Node, message: _core.Message, payload: Any, failed: bool) -> None:
         def attempt() -> bool | None:
             try:
                 core.respond(message, payload, failed)
@@ -385,7 +385,7 @@ class Handlers:
 
         # One at a time: if all tried whenever there is room, each would be encoded as often as there are others.
         with contextlib.suppress(NodeError):
-            await self._late_queues.retry(core, message.sender, attempt, priority=message._priority)
+            await self._response_queues.retry(core, message.sender, attempt, priority=message._priority)
 
 
 def _log_fields(message: Any) -> dict[str, str]:

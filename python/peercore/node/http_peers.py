@@ -33,12 +33,12 @@ LINKS = "peercore link 1"
 """What a node says it speaks, besides v1.2."""
 
 EVERYWHERE = ("//0.0.0.0:", "//[::]:")
-"""In the address of a node that listens on all addresses of its machine; other machines cannot dial that."""
+"""The wildcard hosts, as they appear in a listener's address. Other machines cannot dial them."""
 
 _RETRY_DELAYS_S = (1.0, 2.0)
-"""Before the retries after a temporary refusal. v1.2's servers admit one message a second after the first ten."""
+"""The delays after a temporary refusal. v1.2's servers admit one message a second after the first ten."""
 _QUERY_AGAIN_S = 60.0
-"""After which a peer that spoke HTTP only may have been replaced by one that speaks more."""
+"""How long until a peer that spoke only HTTP is asked again. A node may have replaced it."""
 _LINK_TIMEOUT_S = 1.0
 """How long to wait for a link: for a lost one to come back before the peer is asked again, and for a new one."""
 _POLL_DELAYS_S = (0.05, 1.0)
@@ -53,7 +53,7 @@ class _Peer:
     searching: asyncio.Lock = field(default_factory=asyncio.Lock)
     retrying: asyncio.Lock = field(default_factory=asyncio.Lock)
     is_node: bool = False
-    needs_objects: bool = False  # as payloads; others get a payload as it is
+    needs_objects: bool = False  # the peer accepts only JSON objects as payloads
 
 
 class HttpPeers:
@@ -96,7 +96,7 @@ class HttpPeers:
         if not core.knows(peer_id):
             return False
         attempt = core.await_link(peer_id)
-        return attempt is None or not _failed(attempt)
+        return attempt is None or not _cancel_unless_linked(attempt)
 
     async def linked(self, core: _core.Node, peer_id: str) -> bool:
         """Whether a link is to carry what is sent to the peer now. Looks for one, unless it did a short while ago."""
@@ -116,7 +116,7 @@ class HttpPeers:
         if peer_id in self.peers:  # `linked` asks at the URL that the application gave
             return []
         self._register(self._connections(), peer_id, url)
-        return [_from_here(address, url) for address in await self._query_addresses(peer_id, _Peer(url)) or ()]
+        return [_dialable(address, url) for address in await self._query_addresses(peer_id, _Peer(url)) or ()]
 
     async def _look_for_link(self, core: _core.Node, peer_id: str, peer: _Peer) -> bool:
         """Whether there is a link now. A peer that had one and is silent may be restarting, so wait for it."""
@@ -124,11 +124,11 @@ class HttpPeers:
         attempts = itertools.count()
         while True:
             known = core.knows(peer_id)
-            if known and await self._comes_back(core, peer_id):
+            if known and await self._reconnects(core, peer_id):
                 return True
             addresses = await self._query_addresses(peer_id, peer)
             if addresses is not None or not known:
-                linked = await self._dial(core, peer_id, [_from_here(each, peer.url) for each in addresses or ()])
+                linked = await self._dial(core, peer_id, [_dialable(each, peer.url) for each in addresses or ()])
                 peer.query_at = 0.0 if linked else clock.monotonic() + _QUERY_AGAIN_S
                 return linked
             pause = backoff_delay(next(attempts), *_POLL_DELAYS_S)
@@ -136,14 +136,14 @@ class HttpPeers:
                 return False  # the HTTP request that follows reports the failure
             await asyncio.sleep(pause)
 
-    async def _comes_back(self, core: _core.Node, peer_id: str) -> bool:
+    async def _reconnects(self, core: _core.Node, peer_id: str) -> bool:
         attempt = core.await_link(peer_id)
         if attempt is None:
             return True
         try:
             await asyncio.wait([attempt], timeout=_LINK_TIMEOUT_S)
         finally:
-            failed = _failed(attempt)
+            failed = _cancel_unless_linked(attempt)
         return not failed
 
     async def _query_addresses(self, peer_id: str, peer: _Peer) -> list[str] | None:
@@ -170,7 +170,7 @@ class HttpPeers:
                 # What is sent goes by HTTP meanwhile if it takes long. A link that opens later is used from then on.
                 await wait_for(core.dial(address, peer_id), _LINK_TIMEOUT_S)
             except (NodeError, OSError, ValueError, asyncio.TimeoutError):
-                continue  # one that only its own machine reaches, for example
+                continue  # for example, the address may work only on the peer's own machine
             return True
         return False
 
@@ -255,7 +255,7 @@ class HttpPeers:
         )
 
 
-def _from_here(address: str, url: str) -> str:
+def _dialable(address: str, url: str) -> str:
     """Return where a listener of the machine that `url` leads to is to be dialled."""
     host = parse_url(url).host if scheme_of(url) in ("http", "https") else None
     for everywhere in EVERYWHERE if host else ():
@@ -263,6 +263,6 @@ def _from_here(address: str, url: str) -> str:
     return address
 
 
-def _failed(attempt: _core.LoopFuture) -> bool:
+def _cancel_unless_linked(attempt: _core.LoopFuture) -> bool:
     """Stop waiting for an attempt; return whether it has not produced a link."""
     return attempt.cancel() or attempt.exception() is not None

@@ -18,7 +18,7 @@ KnockHandler = Callable[[str, bytes], Awaitable[bytes]]
 Spawn = Callable[[Coroutine[Any, Any, None]], "asyncio.Task[None]"]
 
 _MAX_RUNNING = 1024
-"""Handlers at a time. The limit on connections does not bound them, since a stranger can knock and hang up."""
+"""How many handlers may run at once. The limit on connections is no bound, since a peer can knock and hang up."""
 
 
 async def knock(core: _core.Node, address: str, peer_id: str, request: bytes) -> bytes:
@@ -44,11 +44,11 @@ class KnockResponder:
         core.answer_knocks(True)
 
     def close(self) -> None:
-        """Take no more knocks."""
+        """Accept no more knocks."""
         if self._core.running:
             self._core.answer_knocks(False)
 
-    def take(self, number: int, peer_id: str, request: bytes) -> None:
+    def accept(self, number: int, peer_id: str, request: bytes) -> None:
         """Start the handler, or close the connection if too many are running."""
         if len(self._running) < _MAX_RUNNING:
             self._running.keep(self._spawn(self._respond(number, peer_id, request)))

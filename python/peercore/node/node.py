@@ -52,9 +52,9 @@ _LinkCallback = TypeVar("_LinkCallback", bound=Callable[[str, bool], object])
 _CongestionCallback = TypeVar("_CongestionCallback", bound=Callable[[str, str], object])
 
 _MAX_POSTING = 1000
-"""Calls of `post` to one peer that may be in progress over HTTP or to a queue."""
+"""How many calls of `post` to one peer may be in progress over HTTP or to a queue."""
 _MIN_TIMEOUT_S = 0.001
-"""What a request gets when finding the peer has used up its timeout."""
+"""The timeout that is left to a request when finding the peer has used up its own."""
 _MAX_SPIN_US = 10_000
 
 
@@ -179,12 +179,12 @@ class Node(_core.NodeCalls):
         max_queue_bytes = read_count("max_queue_bytes", max_queue_bytes)
         connection_timeout = read_interval("connection_timeout", connection_timeout)
         give_up_after = read_interval("give_up_after", give_up_after)
-        self._spin = read_number("spin_us", spin_us, 0, _MAX_SPIN_US) / 1e6
+        self._spin_s = read_number("spin_us", spin_us, 0, _MAX_SPIN_US) / 1e6
         self._network_key = read_network_key(network_key)
         self._handlers = Handlers(read_count("max_handlers", max_handlers))
         self._limits = Limits(max_bandwidth, self._handlers)
         certificate = user_path("tls_certificate", tls_certificate or "")
-        self._options: dict[str, float | str | bytes] = {
+        self._core_options: dict[str, float | str | bytes] = {
             "max_queue_bytes": max_queue_bytes,
             "senders_wait": queue_policy == BLOCK,
             "connection_timeout": connection_timeout,
@@ -197,7 +197,7 @@ class Node(_core.NodeCalls):
             "give_up_after": give_up_after,
             "max_message_rate": read_number("max_message_rate", max_message_rate, 0),
             "tls_certificate": certificate,
-            "linger": self._spin,
+            "linger": self._spin_s,
             "max_bandwidth": self._limits.max_rate,
             "shared_compression": read_flag("shared_compression", shared_compression),
             "shared_memory": read_flag("shared_memory", shared_memory),
@@ -252,7 +252,7 @@ class Node(_core.NodeCalls):
         make = partial(_core.Node, driver, self._identity._key, deliver, self._link_changed, self._connector)
         started = self._starting = loop.create_future()
         try:
-            core = await self._connector.start(self._listen, partial(make, **self._options))
+            core = await self._connector.start(self._listen, partial(make, **self._core_options))
         finally:
             self._starting = None
             started.set_result(None)
@@ -484,10 +484,10 @@ class Node(_core.NodeCalls):
             return await self._send_now(peer_id, message_type, payload, options, clock.monotonic() + seconds)
         if self._spill is None:
             return await self._send_now(peer_id, message_type, payload, options)
-        if not self._spill.behind(peer_id):
+        if not self._spill.has_backlog(peer_id):
             with contextlib.suppress(LinkLost, SendQueueFull):
                 return await self._send_now(peer_id, message_type, payload, options)
-        await self._spill.keep(peer_id, message_type, payload, options)
+        await self._spill.store(peer_id, message_type, payload, options)
         return False
 
     async def send_many(
@@ -586,10 +586,10 @@ class Node(_core.NodeCalls):
 
         may_use_http = peer_id in self._http.peers and not self._http.has_link(core, peer_id)
         if may_use_http and not await wait_for(self._http.linked(core, peer_id), timeout):
-            await self._limits.pay_for_post(core, peer_id, payload, end)
+            await self._limits.pace_http_post(core, peer_id, payload, end)
             return await self._http.request(peer_id, message_type, payload, time_left())
         try:
-            response = attempt(self._spin) if key_of(peer_id, options.priority) not in self._waiters else None
+            response = attempt(self._spin_s) if key_of(peer_id, options.priority) not in self._waiters else None
             if response is None:
                 response = await self._queues.retry_until(end, core, peer_id, attempt, options.priority)
             return await response
@@ -624,7 +624,7 @@ class Node(_core.NodeCalls):
         """Send over HTTP or the link, never to the spill queue. `end`: the deadline, on the monotonic clock."""
         core = self._runtime.require_core()
         if peer_id in self._http.peers and not await wait_until(end, self._http.linked(core, peer_id)):
-            await self._limits.pay_for_post(core, peer_id, payload, end)
+            await self._limits.pace_http_post(core, peer_id, payload, end)
             return await self._http.send(peer_id, message_type, payload)
 
         def attempt() -> _core.LoopFuture | None:

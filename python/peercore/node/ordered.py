@@ -147,7 +147,7 @@ class OrderedStream:
         self._flows: dict[str, _Flow] = {}
         self._incomplete: dict[str, _Incomplete] = {}
         protocol.claim(message_type, self._on_piece)
-        protocol._after_on_stop.append(self._hand_over)
+        protocol._after_on_stop.append(self._flush)
 
     def post(self, peer_id: str, message: Any, key: Hashable = None) -> None:
         """Queue a message for a peer, and dial the peer if there is no link.
@@ -286,8 +286,8 @@ class OrderedStream:
         flow.on_acknowledged(size, round_trip)
         self._resume(peer_id, flow)
 
-    def _hand_over(self) -> None:
-        """Give the node all that waits, now that the protocol stops."""
+    def _flush(self) -> None:
+        """Pass all waiting messages to the node, now that the protocol stops."""
         if self._protocol.has_outlived_its_loop:
             self.clear()
         for peer_id, flow in list(self._flows.items()):

@@ -54,13 +54,13 @@ class SendQueues:
         return SendQueueFull(f"the send queue for the peer {peer_id} is full (max_queue_bytes={self.max_bytes})")
 
     def add(self, peer_id: str, priority: int = DEFAULT_OPTIONS.priority) -> Waiter:
-        """Return a place at the end of the peer's wait queue. Raises SendQueueFull."""
+        """Return a new waiter at the end of the peer's wait queue. Raises SendQueueFull."""
         if not self._blocking:
             raise self.full(peer_id)
         return self.waiters.setdefault(key_of(peer_id, priority), WaitQueue()).add()
 
     def remove(self, peer_id: str, waiter: Waiter, priority: int = DEFAULT_OPTIONS.priority) -> None:
-        """Give up a place, unless that has happened."""
+        """Remove a waiter from the wait queue, if it is still there."""
         if (queue := self.waiters.get(key := key_of(peer_id, priority))) is not None:
             queue.remove(waiter)
             if not queue:
@@ -129,14 +129,14 @@ class Batch:
         self._futures: list[_core.LoopFuture] = []  # one for each lane and attempt
 
     async def send(self) -> bool:
-        """Send them, and wait until the peer has them."""
+        """Send the messages, and wait until the peer has them."""
         priority = self._options.priority
         if self._payloads and (key_of(self._peer_id, priority) in self._queues.waiters or not self._attempt()):
             return await self._finish(self._queues.add(self._peer_id, priority))
         return await self._finish(None)
 
     def post(self) -> Awaitable[bool]:
-        """Queue as many as fit now, and the rest in the background. Raises SendQueueFull rather than overtake."""
+        """Queue the messages that fit, and the rest in the background. Raises SendQueueFull rather than overtake."""
         peer_id, queues = self._peer_id, self._queues
         if peer_id in queues.waiters:
             raise queues.full(peer_id)

@@ -35,7 +35,7 @@ Send = Callable[[str, str, Any, SendOptions], Awaitable[bool]]
 class Spill:
     """Keeps a node's messages in `queue`, and sends them by `send` in the order in which they came.
 
-    While a peer has stored messages, new ones must be stored too, or they would overtake: see `behind`.
+    While a peer has stored messages, new ones must be stored too, or they would overtake: see `has_backlog`.
     """
 
     def __init__(self, own_id: str, queue: Any, send: Send) -> None:
@@ -44,31 +44,31 @@ class Spill:
         self._own_id = own_id
         self._queue = queue
         self._send = send
-        self._waiting: Counter[str] = Counter()
+        self._backlog: Counter[str] = Counter()
         self._last: dict[str, tuple[int, str]] = {}  # peer -> priority and id of the message that will go last
         self._probing: set[str] = set()
-        self._was_full = False
+        self._disk_was_full = False
         self._may_be_back: Callable[[str], bool] = lambda _: False
         self._worker = DeliveryWorker(
             queue,
             self._deliver,
             concurrency=_CONCURRENCY,
             cleanup_interval=_CLEANUP_S,
-            on_delivered=self._delivered,
+            on_delivered=self._on_delivered,
             on_failed=lambda message, _: self._probe_later(message.recipient_id),
-            on_dead=lambda message, _: self._ended(message),
+            on_dead=lambda message, _: self._remove_from_backlog(message),
         )
 
     async def open(self) -> None:
         """Open the queue's file and count its messages. Raises sqlite3.Error."""
         await self._queue.initialize()
-        self._waiting = Counter((await self._queue.get_stats()).by_recipient)
+        self._backlog = Counter((await self._queue.get_stats()).by_recipient)
 
     async def start(self, may_be_back: Callable[[str], bool]) -> None:
         """Start to send, also what an earlier run has left. may_be_back: whether to try an absent peer again."""
         self._may_be_back = may_be_back
         self._deleting = asyncio.Lock()  # on a full disk the journal has room for only a few rows
-        for peer_id in self._waiting:
+        for peer_id in self._backlog:
             self._probe_later(peer_id)
         await self._worker.start()
 
@@ -77,15 +77,17 @@ class Spill:
         with contextlib.suppress(asyncio.TimeoutError):
             await wait_for(self._worker.stop(), timeout)
         await self._worker.stop()  # a timeout has aborted it: wait for the end
-        self._waiting.clear()
+        self._backlog.clear()
         self._last.clear()
         self._probing.clear()
 
-    def behind(self, peer_id: str) -> bool:
+    def has_backlog(self, peer_id: str) -> bool:
         """Whether messages to the peer wait here."""
-        return self._waiting[peer_id] > 0
+        return self._backlog[peer_id] > 0
 
-    async def keep(self, peer_id: str, message_type: str, payload: Any, options: SendOptions = DEFAULT_OPTIONS) -> None:
+    async def store(
+        self, peer_id: str, message_type: str, payload: Any, options: SendOptions = DEFAULT_OPTIONS
+    ) -> None:
         """Store a message; when this returns it is on disk. It goes before unclaimed ones of a lower priority.
 
         Raises MessageTooLarge and SendQueueFull when the queue's limits say so, TypeError or ValueError for a payload
@@ -100,7 +102,7 @@ class Spill:
         previous = self._last.get(peer_id, (DEFAULT_OPTIONS.priority, ""))
         if options.priority >= previous[0]:
             self._last[peer_id] = (options.priority, message_id)
-        self._waiting[peer_id] += 1
+        self._backlog[peer_id] += 1
         try:
             await self._queue.enqueue(
                 self._own_id,
@@ -113,14 +115,14 @@ class Spill:
             )
         except BaseException as error:
             if not isinstance(error, asyncio.CancelledError):  # which may come when the message is on disk already
-                self._waiting[peer_id] -= 1
+                self._backlog[peer_id] -= 1
                 if message_id in self._last.get(peer_id, ()):
                     self._last[peer_id] = previous
             if isinstance(error, PayloadTooLarge | QueueFull):
                 kind = MessageTooLarge if isinstance(error, PayloadTooLarge) else SendQueueFull
                 raise kind(f"a message to the peer {peer_id} cannot be stored: {error}") from error
             if is_write_failure(error):
-                await self._make_room()
+                await self._purge_delivered()
             raise
 
     async def _deliver(self, message: Any) -> bool:
@@ -139,19 +141,19 @@ class Spill:
             raise Undeliverable(f"the peer refused a message of type {message.message_type!r}")
         return True
 
-    async def _make_room(self) -> None:
+    async def _purge_delivered(self) -> None:
         """Delete the delivered messages, which are otherwise kept for a week."""
         import sqlite3
 
-        self._was_full = True
+        self._disk_was_full = True
         with contextlib.suppress(sqlite3.Error):  # the next refusal tries again
             await self._queue.purge(status="delivered")
 
-    async def _delivered(self, message: Any) -> None:
-        self._ended(message)
-        if not self._was_full and self._worker._store.is_failing:
-            await self._make_room()
-        if self._was_full:  # marking a row as delivered needs room, and deleting it makes some
+    async def _on_delivered(self, message: Any) -> None:
+        self._remove_from_backlog(message)
+        if not self._disk_was_full and self._worker._store.is_failing:
+            await self._purge_delivered()
+        if self._disk_was_full:  # marking a row as delivered needs room, and deleting it makes some
             import sqlite3
 
             async with self._deleting:
@@ -165,17 +167,17 @@ class Spill:
 
     def _probe(self, peer_id: str) -> None:
         self._probing.discard(peer_id)
-        if not self.behind(peer_id):
+        if not self.has_backlog(peer_id):
             return
         if self._may_be_back(peer_id):
             self._queue._notify(peer_id, True)
         else:
             self._probe_later(peer_id)
 
-    def _ended(self, message: Any) -> None:
+    def _remove_from_backlog(self, message: Any) -> None:
         peer_id = message.recipient_id
-        self._waiting[peer_id] -= 1
+        self._backlog[peer_id] -= 1
         # Expired messages are not reported. But once the last message has ended, so have all before it.
-        if self._waiting[peer_id] <= 0 or message.message_id in self._last.get(peer_id, ()):
-            del self._waiting[peer_id]
+        if self._backlog[peer_id] <= 0 or message.message_id in self._last.get(peer_id, ()):
+            del self._backlog[peer_id]
             self._last.pop(peer_id, None)

@@ -19,7 +19,7 @@ from peercore.base.options import read_flag
 from peercore.members import Entry, Members
 from peercore.node.arguments import check_handler
 from peercore.node.errors import MessageTooLarge, NodeClosed, NodeError
-from peercore.node.gate import Handlers
+from peercore.node.gate import HandlerKind
 from peercore.node.ordered import OrderedStream
 from peercore.node.protocol import Protocol, Timer
 from peercore.topics import older, wire
@@ -239,9 +239,9 @@ class Topics(Protocol):
         finally:
             await super().__aexit__(*exception)
 
-    def _handlers(self) -> Handlers:
+    def _handlers(self) -> HandlerKind:
         running = self._subscriptions.running.values
-        return Handlers("handlers of topics", _GRACE_S, running, lambda: self._batch and self._subscriptions)
+        return HandlerKind("handlers of topics", _GRACE_S, running, lambda: self._batch and self._subscriptions)
 
     def on_start(self) -> None:
         """Begin a new stream, and tell the members."""

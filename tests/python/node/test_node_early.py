@@ -122,7 +122,7 @@ async def test_a_node_that_stops_waits_for_no_handler() -> None:
             await right.start()
             left.add_peer(right.peer_id, right.addresses[0])
             asked = asyncio.ensure_future(left.request(right.peer_id, "ask"))
-            await until(lambda handlers=right._handlers: handlers._early)
+            await until(lambda handlers=right._handlers: handlers._awaiting_handler)
             if handler is not None:
                 right.on("ask", handler)
                 assert await asked == "here"

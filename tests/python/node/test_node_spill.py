@@ -40,7 +40,7 @@ async def test_messages_for_a_peer_that_is_away_arrive_later_in_order(tmp_path):
             other.on("note", lambda message: got.append(message.payload))
             await until(lambda: len(got) == 5)
             assert got == [1, 2, 3, 4, 5]
-            await until(lambda: not node._spill.behind(other.peer_id))
+            await until(lambda: not node._spill.has_backlog(other.peer_id))
             assert await node.send(other.peer_id, "note", 6)
     await queue.close()
 
@@ -116,7 +116,7 @@ async def test_messages_that_became_too_old_hold_back_nothing(tmp_path, wall_clo
         async with Node(identity(2), address) as other:
             other.on("note", lambda message: got.append(message.payload))
             await node.send(other_id, "note", "new")
-            await until(lambda: not node._spill.behind(other_id))
+            await until(lambda: not node._spill.has_backlog(other_id))
             assert await node.send(other_id, "note", "newest")
     await queue.close()
     assert got == ["new", "newest"]
@@ -158,7 +158,7 @@ async def test_a_service_that_is_back_is_not_kept_waiting_either_and_its_final_r
         assert await node.send("old", "note", 1) is False
         await until(lambda: node._spill._worker.stats()["retried"])
         async with serving(OldService(), urlsplit(url).port):
-            await until(lambda: not node._spill.behind("old"))
+            await until(lambda: not node._spill.has_backlog("old"))
     (dead,) = await queue.dead_letters()
     assert got.count("note") == 1
     assert "the peer refused a message of type 'note'" in (await queue.records())[0]["error_message"]
@@ -183,7 +183,7 @@ async def test_what_cannot_be_sent_at_all_is_a_dead_letter_and_holds_back_nothin
         assert await node.send("old", "note", b"no JSON") is False
         assert await node.send("old", "note", 2) is False
         async with serving(service, int(url.rpartition(":")[2])):
-            await until(lambda: not node._spill.behind("old"))
+            await until(lambda: not node._spill.has_backlog("old"))
     assert len(await queue.dead_letters()) == 1
     await queue.close()
     assert [payload for payload in got if payload != {}] == [1, 2]

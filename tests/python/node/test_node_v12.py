@@ -99,7 +99,7 @@ async def test_a_node_with_a_queue_keeps_what_is_refused_for_now(tmp_path):
     async with serving(old := Refusing(429)) as url, Node(identity(1), None, queue_policy="spill", queue=queue) as node:
         node.add_peer("old", url)
         assert await node.send("old", "note", {}) is False
-        assert node._spill.behind("old")
+        assert node._spill.has_backlog("old")
         await until(lambda: len(old.got) > 1)
     await queue.close()
 

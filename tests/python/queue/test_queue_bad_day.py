@@ -118,16 +118,16 @@ async def test_a_spill_that_has_filled_its_disk_has_room_again_after_delivery(di
         await spill.open()
         with contextlib.suppress(sqlite3.OperationalError):
             while True:
-                await spill.keep("a", "note", [count, bytes(100_000)])
+                await spill.store("a", "note", [count, bytes(100_000)])
                 count += 1
         disk.fill()
         if restarts:
             spill = Spill("s", queue, send)
             await spill.open()
         await spill.start(lambda _: True)
-        await until(lambda: not spill.behind("a"))
-        await spill.keep("a", "note", [count, bytes(100_000)])
-        await until(lambda: not spill.behind("a"))
+        await until(lambda: not spill.has_backlog("a"))
+        await spill.store("a", "note", [count, bytes(100_000)])
+        await until(lambda: not spill.has_backlog("a"))
         await spill.stop(5)
         assert (await queue.get_stats()).pending == 0
     assert got == list(range(count + 1))
@@ -139,7 +139,7 @@ async def test_a_spill_on_a_full_disk_refuses_more_and_sends_what_it_has(disk, t
         async with Node(identity(1), None, queue_policy="spill", queue=queue) as sender:
             await sender._spill.stop(0)  # so that nothing leaves before the disk is full
             for number in range(40):
-                await sender._spill.keep(identity(2).peer_id, "note", number)
+                await sender._spill.store(identity(2).peer_id, "note", number)
             disk.fill()
             with pytest.raises(sqlite3.OperationalError, match="disk is full"):
                 await sender.send(identity(2).peer_id, "note", os.urandom(100_000))
@@ -147,7 +147,7 @@ async def test_a_spill_on_a_full_disk_refuses_more_and_sends_what_it_has(disk, t
         async with Node(identity(2), address) as receiver:
             receiver.on("note", lambda message: got.append(message.payload))
             async with sender:
-                await until(lambda: got and not sender._spill.behind(receiver.peer_id))
+                await until(lambda: got and not sender._spill.has_backlog(receiver.peer_id))
                 assert await sender.send(receiver.peer_id, "note", 40)
                 await until(lambda: 40 in got)
                 disk.free()

@@ -28,7 +28,7 @@ from peercore.mesh.mail.store import Store, is_full
 from peercore.mesh.member_list import REMOVED, logger
 from peercore.node.arguments import check_handler
 from peercore.node.errors import NodeClosed, NodeError, UnknownPeer
-from peercore.node.gate import Handlers
+from peercore.node.gate import HandlerKind
 from peercore.node.protocol import Protocol
 from peercore.signed import fields
 
@@ -135,8 +135,8 @@ class Mail(Protocol):
         """Take no more letters, and wait for the running handlers unless the mesh has done so. Sending goes on."""
         await self.inbox.close(0.0 if self.node._gate.is_closed else _STOP_TIMEOUT_S)
 
-    def _handlers(self) -> Handlers:
-        return Handlers("handlers of messages", _STOP_TIMEOUT_S, self.inbox.running)
+    def _handlers(self) -> HandlerKind:
+        return HandlerKind("handlers of messages", _STOP_TIMEOUT_S, self.inbox.running)
 
     async def __aenter__(self: _Self) -> _Self:
         if self.running:

@@ -22,7 +22,7 @@ from peercore.mesh.spaces.partners import Partners
 from peercore.mesh.spaces.replica import TABLES, Replica, Shared
 from peercore.mesh.spaces.store import Store
 from peercore.node.errors import NodeClosed
-from peercore.node.gate import Handlers
+from peercore.node.gate import HandlerKind
 from peercore.node.node import Node
 from peercore.node.protocol import Protocol
 from peercore.signed import FromLaterRelease, fields
@@ -95,10 +95,10 @@ class Replicas(Protocol):
         await self.partners.stop()
         await super().stop()
 
-    def handlers(self) -> Handlers:
+    def handlers(self) -> HandlerKind:
         """Return the handlers of changes, for a mesh that stops."""
         replicas, tasks = self._by_tag.values(), self._shared.handler_tasks
-        return Handlers(
+        return HandlerKind(
             "handlers of on_change",
             _GRACE_S,
             tasks.others,

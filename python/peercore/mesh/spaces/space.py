@@ -19,7 +19,7 @@ from peercore.mesh.spaces.replicas import Replicas
 from peercore.mesh.spaces.state import Change, SharedCounter, SharedMap, SharedSet
 from peercore.mesh.spaces.state.unheard import Offers
 from peercore.node.errors import NodeClosed
-from peercore.node.gate import Handlers
+from peercore.node.gate import HandlerKind
 from peercore.node.node import Node
 
 _Handler = TypeVar("_Handler", bound=Callable[[Change], object])
@@ -196,7 +196,7 @@ class Spaces:
         """Flush and close all spaces."""
         await self._run.stop()
 
-    def handlers(self) -> Handlers:
+    def handlers(self) -> HandlerKind:
         """As `Replicas.handlers`."""
         return self._run.handlers()
 

@@ -20,7 +20,7 @@ from peercore.mesh.tasks.exits import ACTOR, exit_of, is_from_signal
 from peercore.mesh.tasks.host import Host
 from peercore.mesh.tasks.job_state import JobState
 from peercore.mesh.tasks.values import build_task, is_typed
-from peercore.node.gate import Handlers
+from peercore.node.gate import HandlerKind
 
 MAX_RESTARTS = 3
 GRACE_S = 2.0
@@ -54,9 +54,9 @@ class Hooks:
         self._tasks.add(task := asyncio.create_task(self._run(job, may_have_begun)))
         task.add_done_callback(self._tasks.discard)
 
-    def handlers(self) -> Handlers:
+    def handlers(self) -> HandlerKind:
         """Return the running hooks, for a mesh that stops."""
-        return Handlers("hooks", GRACE_S, lambda: self._tasks - self._held_up, least_s=GRACE_S)
+        return HandlerKind("hooks", GRACE_S, lambda: self._tasks - self._held_up, least_s=GRACE_S)
 
     def cancel(self) -> None:
         """End the hooks. They stay due."""

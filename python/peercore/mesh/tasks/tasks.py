@@ -31,7 +31,7 @@ from peercore.mesh.tasks.values import encode_fields
 from peercore.mesh.tasks.wire import Wire
 from peercore.mesh.tasks.worker import Service, Worker
 from peercore.node.errors import NodeClosed
-from peercore.node.gate import Handlers
+from peercore.node.gate import HandlerKind
 
 _Returned = TypeVar("_Returned")
 
@@ -210,7 +210,7 @@ class Tasks:
         finally:
             self._worker = None
 
-    def _handlers(self) -> Handlers:
+    def _handlers(self) -> HandlerKind:
         assert self._submitter is not None
         return self._submitter.hooks.handlers()
 

@@ -42,13 +42,13 @@ _OPEN_TIMEOUT_S = 2.5
 """Long enough for the kernel to repeat a SYN that came too early."""
 _SIGNAL_TIMEOUT_S = 5.0
 _LOCAL_HEAD_START_S = 0.25
-"""Or the two nodes might each take another of two connections."""
+"""The delay between the dials to two targets. Without it, the nodes might choose different connections."""
 _TCP_HEAD_START_S = 0.05
 _FIRST_PROBE_S = 0.3
 """How much longer than the round trip the caller waits for a probe, before it sends its own."""
 _MAX_PUNCHING = 32
 _MIN_INTERVAL_S = 0.5
-"""Between two attempts with one peer, and for which an attempt counts after its end."""
+"""The shortest time between two attempts with one peer. An attempt counts as running for so long after its end."""
 _STABLE_S = 30.0
 _CALLED_PORT_PERIOD, _CALLER_PORT_PERIOD = 2, 3
 """One punch in so many is from the usual UDP port, which may be the only open one, and the others from new ports.
@@ -169,13 +169,13 @@ class HolePunch(BaseProtocol):
                     theirs = await self._request(peer_id, OFFER, offer, _SIGNAL_TIMEOUT_S)
                     if theirs is not None:
                         self._punches[peer_id] += 1
-                        await self._be_called(peer_id, listener, seen, own, read_offer(theirs))
+                        await self._punch_as_callee(peer_id, listener, seen, own, read_offer(theirs))
         except _FAILURES as error:
             _log_failure(peer_id, error)
         finally:
             self._end(peer_id)
 
-    async def _be_called(
+    async def _punch_as_callee(
         self, peer_id: str, listener: socket.socket, seen: Observation, own: Side | None, theirs: Offer
     ) -> None:
         async def by_tcp() -> None:
@@ -205,20 +205,20 @@ class HolePunch(BaseProtocol):
                 seen = await wait_for(relay.observe(address), _SIGNAL_TIMEOUT_S)
                 own = await self._own_side(address, seen, endpoint) if theirs.udp else None
                 if own is None:
-                    _vetted(theirs, seen)
+                    _require_tcp_targets(theirs, seen)
                 with _listener(relay, seen) as listener, _probing(own, theirs, seen) as probing:
                     if probing:
                         probing.open_own_nat()
                     response.set_result(write_offer(seen, own.offer if own else None))
                     self._punches[peer_id] += 1
-                    await self._call(peer_id, listener, seen, probing, theirs)
+                    await self._punch_as_caller(peer_id, listener, seen, probing, theirs)
             self._punches.pop(peer_id, None)
         except _FAILURES as error:
             _log_failure(peer_id, error)
         finally:
             self._end(peer_id)
 
-    async def _call(
+    async def _punch_as_caller(
         self, peer_id: str, listener: socket.socket, seen: Observation, probing: Probing | None, theirs: Offer
     ) -> None:
         host, moving, round_trip = self._host, asyncio.Lock(), theirs.round_trip + seen.round_trip
@@ -241,7 +241,7 @@ class HolePunch(BaseProtocol):
 
 
 def _is_by_tcp(relay: str) -> bool:
-    """Only then does the relay see the port from which this node would punch."""
+    """Return whether a relay is reached by TCP. Only then does it see the port from which this node would punch."""
     return scheme_of(relay) == "relay" and "///" not in relay
 
 
@@ -251,7 +251,7 @@ def _probing(own: Side | None, theirs: Offer, seen: Observation) -> AbstractCont
     return Probing(own, udp_targets(theirs.udp, theirs, seen), theirs.udp.token)
 
 
-def _vetted(theirs: Offer, seen: Observation) -> list[IpPort]:
+def _require_tcp_targets(theirs: Offer, seen: Observation) -> list[IpPort]:
     if not (targets := tcp_targets(theirs, seen)):
         raise ValueError(f"its address {theirs.outside} is internal, or has a well-known port")
     return targets
@@ -270,10 +270,10 @@ def _listener(relay: RelayClient, seen: Observation) -> socket.socket:
 
 async def _open(listener: socket.socket, seen: Observation, theirs: Offer) -> socket.socket:
     """Return the first TCP connection with the peer, whoever made it. Raises TimeoutError or ValueError."""
-    targets = _vetted(theirs, seen)
+    targets = _require_tcp_targets(theirs, seen)
 
-    async def dial(place: int, target: IpPort) -> socket.socket:
-        await asyncio.sleep(place * _LOCAL_HEAD_START_S)
+    async def dial(index: int, target: IpPort) -> socket.socket:
+        await asyncio.sleep(index * _LOCAL_HEAD_START_S)
         return await connect(listener.family, target.name, seen.local)
 
     async def accept() -> socket.socket:

@@ -56,12 +56,12 @@ class IpPort(NamedTuple):
 
     @property
     def name(self) -> tuple[str, int]:
-        """As sockets take it."""
+        """The address in the form that sockets use."""
         return str(self.ip), self.port
 
     @property
     def family(self) -> int:
-        """Of a socket for it."""
+        """The address family of a socket for this address."""
         return socket.AF_INET if self.ip.version == 4 else socket.AF_INET6
 
     def __str__(self) -> str:
@@ -124,7 +124,7 @@ class RelayClient:
 
     @property
     def connection(self) -> socket.socket:
-        """Valid after `open`."""
+        """The socket, which exists after `open`."""
         assert self._socket is not None
         return self._socket
 
@@ -190,7 +190,7 @@ class RelayClient:
         def end() -> None:
             nonlocal has_moved
             has_moved = True
-            self._cut()
+            self._abort()
 
         try:
             with routes.on_move(ip, end) if (ip := self._peer_ip()) else nullcontext():
@@ -231,7 +231,7 @@ class RelayClient:
     def _peer_ip(self) -> str | None:
         return None if self.connection.family == socket.AF_UNIX else str(self.connection.getpeername()[0])
 
-    def _cut(self) -> None:
+    def _abort(self) -> None:
         with suppress(OSError):
             self.connection.shutdown(socket.SHUT_RDWR)
 

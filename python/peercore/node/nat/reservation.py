@@ -32,11 +32,11 @@ class Reservation(AddressHolder):
     def __init__(self, connector: Connector, address: str) -> None:
         super().__init__(connector)
         self._address = address
-        self._logged = ""
+        self._logged_reason = ""
 
     def on_start(self) -> None:
         """Begin to reserve."""
-        self.tried, self._logged = asyncio.Event(), ""
+        self.tried, self._logged_reason = asyncio.Event(), ""
         self._relay_is_back = asyncio.Event()
         self._keeping = self.spawn(self._keep())
         for hole_punch in self.attached(HolePunch):
@@ -58,15 +58,15 @@ class Reservation(AddressHolder):
                 with client_for(self._address) as relay:
                     await wait_for(self._reserve(relay), self._host.connection_timeout)
                     attempt.succeeded()
-                    self._logged = ""
+                    self._logged_reason = ""
                     self._set_held(True)
                     self.tried.set()
                     with relay.ended_by_a_move():
                         await self._serve(relay)
             except (OSError, asyncio.TimeoutError) as error:
-                if self._logged != (reason := str(error) or "it does not respond"):
+                if self._logged_reason != (reason := str(error) or "it does not respond"):
                     self._log_failure(reason)
-                self._logged = reason
+                self._logged_reason = reason
             self._set_held(False)
             self.tried.set()
 
@@ -95,12 +95,12 @@ class Reservation(AddressHolder):
             pinging.cancel()
 
     async def _fetch(self, relay: RelayClient, token: str) -> None:
-        async def take() -> None:  # as a result of `wait_for`, the socket would be lost to a late cancellation
+        async def accept() -> None:  # as a result of `wait_for`, the socket would be lost to a late cancellation
             # With the relay as their source, its callers cannot crowd out the handshakes of others.
             self._host.accept(await relay.fetch(token, self._connector.transports), "relay", self._address)
 
         with suppress(OSError, asyncio.TimeoutError):  # the caller dials again
-            await wait_for(take(), self._host.connection_timeout)
+            await wait_for(accept(), self._host.connection_timeout)
 
 
 def client_for(address: str) -> RelayClient:

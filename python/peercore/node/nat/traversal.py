@@ -22,7 +22,7 @@ _START_TIMEOUT_WITH_UPNP_S = 2.0  # the search for the router alone takes a seco
 
 
 class Traversal:
-    """Attaches them to a new node. Raises TypeError or ValueError for a bad address."""
+    """Attaches the protocols of NAT traversal to a new node. Raises TypeError or ValueError for a bad address."""
 
     def __init__(
         self, connector: Connector, request: Request, relays: Addresses, upnp: bool, stun: Addresses, turn: Addresses

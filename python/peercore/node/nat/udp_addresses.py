@@ -117,7 +117,7 @@ class StunAddress(_ServerClient):
             self._publish()
 
     def _publish(self) -> None:
-        """Only one address, since behind a symmetric NAT each server sees another, and none is of use."""
+        """Publish only one address. Behind a symmetric NAT each server sees another, and none is of use."""
         clients = self.attached(StunAddress)
         first = next((each for each in clients if each.outside), None)
         for each in clients:

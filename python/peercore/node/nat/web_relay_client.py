@@ -30,7 +30,7 @@ class _WebSocket(WebSocketConnection):
 
 
 class WebRelayClient(RelayClient):
-    """It cannot `observe`, since the relay may see only a proxy."""
+    """A connection to a relay over a WebSocket. It cannot `observe`, since the relay may see only a proxy."""
 
     _websocket: _WebSocket | None = None
 
@@ -53,7 +53,7 @@ class WebRelayClient(RelayClient):
     def _peer_ip(self) -> str | None:
         return self._websocket.peer_ip if self._websocket else None
 
-    def _cut(self) -> None:
+    def _abort(self) -> None:
         if self._websocket is not None:
             self._websocket.abort()
 
@@ -76,4 +76,4 @@ class WebRelayClient(RelayClient):
 
     def __exit__(self, *exception: object) -> None:
         if self._websocket is not None and not self._websocket._loop.is_closed():
-            self._cut()
+            self._abort()
