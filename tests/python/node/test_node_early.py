@@ -137,7 +137,7 @@ async def test_a_node_that_stops_waits_for_no_handler() -> None:
 
 
 async def test_a_started_node_lives_without_a_reference_from_the_application() -> None:
-    node = Node(Identity())
+    node = Node(Identity.from_seed(bytes(32)))
     await node.start()
     reference = weakref.ref(node)
     del node
