@@ -46,7 +46,7 @@ class Wire:
     async def _deliver(self, node: Any, message: dict[str, Any]) -> str:
         if not isinstance(node, MultiHopRouter):
             return "accepted" if await node.handle_incoming_message(self.owner, message) else "refused"
-        (result,) = await node._arrivals(over_link=False).take([message])
+        (result,) = await node._receiver(over_link=False).receive([message])
         if result in ("no_route", "queue_full"):
             return "declined"
         return "refused" if result in ("malformed", "loop", "ttl", "hops", "unauthenticated") else "accepted_ex"
@@ -69,7 +69,7 @@ class Nodes:
         self.routers[name] = router
         self.wires[name] = Wire(name, self.routers)
         await router.start()
-        router._transport = self.wires[name]
+        router._sender.transport = self.wires[name]
         return router
 
     async def line(self, *names: str, **options: Any) -> list[Any]:

@@ -171,7 +171,7 @@ async def test_a_next_hop_that_does_not_answer_is_tried_where_the_registry_lists
     async with server(got) as url:
         registered(monkeypatch, url)
         await router.start()
-        answers = [await router._transport.send("hop", [b"{}"]) for _ in range(3)]
+        answers = [await router._sender.transport.send("hop", [b"{}"]) for _ in range(3)]
         await router.stop()
     assert answers == [["unreachable"], ["accepted"], ["accepted"]]
 
@@ -182,7 +182,7 @@ async def test_a_next_hop_is_followed_over_links(monkeypatch):
         registered(monkeypatch, hop.addresses[0])
         router = MultiHopRouter(node.peer_id, transport=node)
         await router.start()
-        assert await router._transport.send(hop.peer_id, [b"{}"]) == ["unreachable"]
+        assert await router._sender.transport.send(hop.peer_id, [b"{}"]) == ["unreachable"]
         await until(lambda: node.peers[hop.peer_id] == hop.addresses[0])
         await router.stop()
 

@@ -42,7 +42,7 @@ async def test_names_that_are_no_text_are_those_of_nobody() -> None:
 
 
 async def test_no_more_handlers_run_than_messages_may_wait(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("peercore.routing.multi_hop.router._HANDLER_GRACE_S", 0.01)
+    monkeypatch.setattr("peercore.routing.multi_hop.receiver._HANDLER_GRACE_S", 0.01)
     router, free, got = MultiHopRouter("d", max_queue_size=2), asyncio.Event(), []
 
     async def take(payload: Any) -> None:
@@ -50,12 +50,12 @@ async def test_no_more_handlers_run_than_messages_may_wait(monkeypatch: pytest.M
         got.append(payload)
 
     router.register_handler("default", take)
-    arrivals = router._arrivals(over_link=False)
+    receiver = router._receiver(over_link=False)
     messages = [forwarded(f"m{number}") for number in range(4)]
-    assert await arrivals.take(messages) == ["local", "local", "queue_full", "queue_full"]
+    assert await receiver.receive(messages) == ["local", "local", "queue_full", "queue_full"]
     free.set()
     await until(lambda: len(got) == 2)
-    assert await arrivals.take(messages) == ["duplicate", "duplicate", "local", "local"]
+    assert await receiver.receive(messages) == ["duplicate", "duplicate", "local", "local"]
     assert len(got) == 4
 
 

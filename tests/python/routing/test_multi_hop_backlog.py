@@ -31,7 +31,7 @@ async def test_what_has_gone_while_the_file_was_busy_is_not_sent_again_by_the_ne
         other.execute("COMMIT")
         other.close()
         await a.start()
-        a._transport = wire
+        a._sender.transport = wire
         await asyncio.sleep(0.2)
         assert len(wire.sent) == 1
 

@@ -415,9 +415,9 @@ def test_start_and_stop_may_be_repeated() -> None:
         router = MultiHopRouter("a")
         before = asyncio.all_tasks()
         await router.start()
-        first = router._transport
+        first = router._sender.transport
         await router.start()
-        assert router._transport is first
+        assert router._sender.transport is first
         await router.stop()
         await router.stop()
         assert asyncio.all_tasks() == before

@@ -95,12 +95,12 @@ async def test_what_is_passed_on_natively_fares_as_if_python_had_seen_it(odd: An
     async def fate(**options: Any) -> Any:
         router = MultiHopRouter("b", max_payload_bytes=1000, clock=lambda: 1.8e9, **options)
         router.add_route("d", "c", 1, ["c", "d"])
-        arrivals = router._arrivals(over_link=over_link)
+        receiver = router._receiver(over_link=over_link)
         messages = [as_nodes_write_it("first"), odd, as_nodes_write_it("last")]
         if over_link:
-            results = await arrivals.take([json.dumps(message).encode() for message in messages], arrivals.read)
+            results = await receiver.receive([json.dumps(message).encode() for message in messages], receiver.decode)
         else:
-            results = await arrivals.take(messages)
+            results = await receiver.receive(messages)
         return results, router.get_stats(), list(map(router._forwarding.stored_message, router._message_queue))
 
     natively = await fate()
@@ -115,4 +115,4 @@ async def test_a_relay_builds_no_objects_for_what_native_nodes_send() -> None:
     await first.send_message("d", {"text": "ü"})
     await first.send_message_ex("d", {})
     _, texts = first._forwarding.take("b", 64, 10**6)
-    assert await relay._arrivals(over_link=True).take(texts, pytest.fail) == ["queued", "queued"]
+    assert await relay._receiver(over_link=True).receive(texts, pytest.fail) == ["queued", "queued"]

@@ -43,7 +43,7 @@ async def test_what_relays_do_not_take_at_once_is_refused_and_holds_up_nothing()
         for size in (1_999_900, 1):
             outcome = await mine.send_message_ex(destination, {"type": "note", "text": "." * size})
             assert await asyncio.wait_for(outcome.confirmation, 20)
-        hop = mine._transport
+        hop = mine._sender.transport
         assert await hop.send(destination, [b"." * 2_100_000]) == ["refused"]
         assert got == [1_999_900, 1]
 

@@ -46,7 +46,7 @@ def in_virtual_time(scenario: Any) -> None:
 
 async def start_again(nodes: Nodes, name: str) -> None:
     await nodes.routers[name].start()
-    nodes.routers[name]._transport = nodes.wires[name]
+    nodes.routers[name]._sender.transport = nodes.wires[name]
 
 
 def test_a_stop_before_the_first_step_of_sending_blocks_no_hop() -> None:
@@ -154,7 +154,7 @@ def test_what_has_gone_on_is_recorded_after_a_stop_at_the_wrong_moment(tmp_path:
             message_id = await a.send_message("b", {})
             a._forwarding.take_one(message_id)
             a._forwarding.settle("b", [message_id], ["accepted"])
-            a._settled()
+            a._submitter.flush()
             await a.stop()
             await start_again(nodes, "a")
             await a.send_message("b", {})
@@ -177,7 +177,7 @@ def test_a_start_waits_for_the_stop_before_it() -> None:
         await asyncio.sleep(0)
         await a.start()
         await stopping
-        assert a._transport is not None
+        assert a._sender.transport is not None
         assert a._dispatcher.running
 
     in_virtual_time(scenario)
@@ -290,14 +290,14 @@ def test_a_stop_ends_everything_though_whoever_waits_for_it_is_cancelled(tmp_pat
         await asyncio.wait([b._dispatcher.own(b._receive_one("a", forwarded(to="b")))])
         await b.start()
         assert (tmp_path / "hops.json").exists()
-        transport, closed = b._transport, asyncio.Event()
+        transport, closed = b._sender.transport, asyncio.Event()
         transport.close = lambda: asyncio.sleep(0, closed.set())
         stopping = asyncio.ensure_future(b.stop())
         await asyncio.sleep(0)
         stopping.cancel()
         await b.start()
         assert closed.is_set()
-        assert b._transport is not transport
+        assert b._sender.transport is not transport
         await b.stop()
 
     asyncio.run(main())
@@ -440,7 +440,7 @@ def test_a_forked_child_can_start_its_copy(tmp_path: Path, monkeypatch: pytest.M
 async def _sends(router: MultiHopRouter) -> bool:
     """Whether the router, started anew, sends what it is given."""
     await router.start()
-    router._transport = wire = Wire("a", {})  # type: ignore[assignment]
+    router._sender.transport = wire = Wire("a", {})  # type: ignore[assignment]
     await router.send_message("d", {})
     await asyncio.sleep(0.1)
     await router.stop()

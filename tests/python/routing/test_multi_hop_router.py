@@ -143,7 +143,7 @@ def test_after_the_end_nobody_waits_but_the_message() -> None:
         late = await a.send_message_ex("b", {"n": 1})
         assert (await asyncio.wait_for(late.confirmation, 5), late.confirmation.reason) == (False, "stopped")
         await a.start()
-        a._transport = nodes.wires["a"]
+        a._sender.transport = nodes.wires["a"]
         again = await a.send_message_ex("b", {"n": 2})
         assert await again.confirmation is True
         assert got == [{"n": 1}, {"n": 2}]
@@ -419,10 +419,17 @@ def test_an_overriding_transport_sees_every_message_without_a_start() -> None:
         assert sent == [("b", {"n": 1}, ["a"])]
         assert router.get_stats()["messages_forwarded"] == 1
         await router.start()
-        assert router._transport is not None
+        assert router._sender.transport is not None
         await router.stop()
 
     asyncio.run(main())
+
+
+async def test_a_stopped_router_is_freed_without_the_collector() -> None:
+    async with MultiHopRouter("a") as router:
+        reference = weakref.ref(router)
+    del router
+    assert reference() is None
 
 
 def test_a_router_whose_clock_refers_to_it_is_collected() -> None:

@@ -11,6 +11,7 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 
 from peercore.asgi import DEFAULT_MAX_BODY_BYTES, MessageApplication
+from peercore.routing.multi_hop.receiver import HopReceiver
 from peercore.routing.multi_hop.transport import MAX_BATCH_SIZE
 
 OnMessage = Callable[[Any], "Awaitable[Any] | Any"]
@@ -24,15 +25,13 @@ class HopApplication(MessageApplication):
 
     def __init__(
         self,
-        receive_batch: Callable[[list[Any]], Awaitable[list[str]]],
-        receive_advertisement: Callable[[str, Any], Awaitable[str]],
-        app: Any = None,
-        on_message: OnMessage | None = None,
+        receiver: HopReceiver,
+        app: Any,
+        on_message: OnMessage | None,
         max_body_bytes: int = DEFAULT_MAX_BODY_BYTES,
     ) -> None:
         super().__init__(app, max_body_bytes)
-        self._receive_batch = receive_batch
-        self._receive_advertisement = receive_advertisement
+        self._receiver = receiver
         self._on_message = on_message
 
     async def take(self, data: Any) -> tuple[int, Any] | None:
@@ -40,11 +39,11 @@ class HopApplication(MessageApplication):
         message = data if isinstance(data, dict) else {}
         bundle = message.get("bundle")
         if isinstance(bundle, list) and len(bundle) <= MAX_BATCH_SIZE and not message.get("forward"):
-            return 200, _response(await self._receive_batch(bundle))
+            return 200, _response(await self._receiver.receive(bundle))
         if message.get("forward"):
-            (result,) = await self._receive_batch([data])
+            (result,) = await self._receiver.receive([data])
             return _STATUS.get(result, 200), _response([result])
-        if result := await self._receive_advertisement("", message):
+        if result := await self._receiver.process("", message, False):  # a route advertisement
             return _STATUS.get(result, 200), _response([result])
         if self._on_message is None:
             return None

@@ -27,9 +27,10 @@ _RETRY_S = 1.0
 class Backlog:
     """Keeps a copy of the router's messages. The queue's file shows it as messages of type "multi_hop"."""
 
-    def __init__(self, queue: Any, forwarding: _core.HopForwarding) -> None:
+    def __init__(self, queue: Any, forwarding: _core.HopForwarding, dispatcher: HopDispatcher) -> None:
         self._queue = queue
         self._forwarding = forwarding
+        self._dispatcher = dispatcher
         self._gone: dict[str, str] = {}  # message id: how it ended; not noted in the queue yet
         self._settling: asyncio.Task[None] | None = None
         self._failing = False
@@ -116,11 +117,12 @@ class Backlog:
                 extra={"message_id": row["message_id"]},
             )
 
-    def release(self, dispatcher: HopDispatcher) -> None:
+    def release(self) -> None:
         """Note in the background which messages were forwarded or ended."""
-        self._gone.update(self._forwarding.gone())
-        if self._gone and not dispatcher.owns(self._settling):
-            self._settling = dispatcher.own(self._settle_in_time())
+        if self._dispatcher.running:
+            self._gone.update(self._forwarding.gone())
+            if self._gone and not self._dispatcher.owns(self._settling):
+                self._settling = self._dispatcher.own(self._settle_in_time())
 
     async def _settle_in_time(self) -> None:
         while not await self.settle():  # noqa: ASYNC110  # a disk has no event

@@ -55,21 +55,27 @@ class RouteLearner:
         self._in_flight: set[str] = set()
         self._heard: dict[str, float] = {}
 
-    def receive(self, sender: Any, data: dict[str, Any]) -> bool:
-        """Apply an advertisement; False when it is malformed or does not say from whom it is."""
+    async def receive(self, sender: Any, data: dict[str, Any]) -> str:
+        """Apply an advertisement and return its outcome, or "" if `data` is another kind of message."""
+        if data.get("type") != ADVERTISEMENT:
+            return ""
+        signatures = self._signatures
+        if signatures.required and not (await signatures.valid(data, self._entity_id) and self._is_fresh(data)):
+            self._forwarding.count("unauthenticated")
+            return "unauthenticated"
         neighbour = data.get("sender") or sender
-        taken = isinstance(neighbour, str) and self._core.receive(neighbour, data.get("payload"))
+        is_valid = isinstance(neighbour, str) and self._core.receive(neighbour, data.get("payload"))
         self._after_change()
-        return bool(taken)
+        return "learnt" if is_valid else "malformed"
 
-    def is_fresh(self, data: dict[str, Any]) -> bool:
+    def _is_fresh(self, data: dict[str, Any]) -> bool:
         """Whether an advertisement was signed just now, and later than the last one of its sender.
 
         Any other may be a replay.
         """
         try:
             sender, signed = data["sender"], datetime.fromisoformat(data["timestamp"]).timestamp()
-            if abs(signed - self._now()) > _MAX_CLOCK_SKEW_S or signed <= self._heard.get(sender, 0.0):
+            if abs(signed - self._options.clock()) > _MAX_CLOCK_SKEW_S or signed <= self._heard.get(sender, 0.0):
                 return False
         except (KeyError, TypeError, ValueError, OverflowError):
             return False
@@ -82,7 +88,7 @@ class RouteLearner:
         self._in_flight.clear()
         while True:
             self._core.tick()
-            oldest = self._now() - _MAX_CLOCK_SKEW_S
+            oldest = self._options.clock() - _MAX_CLOCK_SKEW_S
             self._heard = {sender: signed for sender, signed in self._heard.items() if signed >= oldest}
             for neighbour in self._neighbours():
                 if neighbour not in self._in_flight:  # a slow neighbour delays no other
@@ -95,8 +101,7 @@ class RouteLearner:
 
     def stats(self) -> dict[str, int]:
         """Return the numbers of neighbours, of destinations, and of rejected entries."""
-        numbers: dict[str, int] = self._core.stats()
-        return numbers
+        return self._core.stats()
 
     def _neighbours(self) -> Iterable[str]:
         """Return what the option `neighbours` names; without it, the node's peers and every next hop that is known."""
@@ -114,7 +119,7 @@ class RouteLearner:
         message = {
             "type": ADVERTISEMENT,
             "sender": self._entity_id,
-            "timestamp": datetime.fromtimestamp(self._now(), timezone.utc).isoformat(),
+            "timestamp": datetime.fromtimestamp(self._options.clock(), timezone.utc).isoformat(),
             "payload": self._core.advertisement(neighbour),
         }
         clock = asyncio.get_running_loop().time
@@ -129,9 +134,6 @@ class RouteLearner:
             self._in_flight.discard(neighbour)
         self._core.exchanged(neighbour, clock() - began if responded else None)
         self._after_change()
-
-    def _now(self) -> float:
-        return self._options.clock()
 
     def _after_change(self) -> None:
         """Send the messages that have a route now, and advertise soon after an urgent change."""

@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
 from peercore import _core
-from peercore.routing.multi_hop.arrivals import HopArrivals
+from peercore.routing.multi_hop.receiver import HopReceiver
 from peercore.routing.multi_hop.transport import MAX_BATCH_SIZE, HopTransport, answer_of, warn_not_taken
 
 if TYPE_CHECKING:
@@ -26,9 +26,9 @@ _TIMEOUT_S = 30.0
 class HopLinks:
     """Sends to next hops over links, and by `http` to those that the node has none with; takes what others send."""
 
-    def __init__(self, node: Node, arrivals: HopArrivals, http: HopTransport) -> None:
+    def __init__(self, node: Node, receiver: HopReceiver, http: HopTransport) -> None:
         self._node = node
-        self._arrivals = arrivals
+        self._receiver = receiver
         self._http = http
         self._refusing = set[str]()
         node.on(TYPE, self._receive)
@@ -52,20 +52,20 @@ class HopLinks:
 
     async def _receive(self, message: _core.Message) -> list[str]:
         def read(text: bytes) -> Any:
-            data = self._arrivals.read(text)
+            data = self._receiver.decode(text)
             if isinstance(data, dict) and not data.get("forward"):
                 data["sender"] = message.sender  # trust the link, not the message, about who advertises routes
             return data
 
-        return await self._arrivals.take(_texts(message.payload), read)
+        return await self._receiver.receive(_texts(message.payload), read)
 
 
 class PrivateHops:
     """Sends to a message's destination over onion relays, never to a next hop; takes what others send that way."""
 
-    def __init__(self, node: Node, arrivals: HopArrivals) -> None:
+    def __init__(self, node: Node, receiver: HopReceiver) -> None:
         self._onion = node.onion
-        self._arrivals = arrivals
+        self._receiver = receiver
         self._refusing = set[str]()
         node.on(PRIVATE_TYPE, self._receive)
 
@@ -81,7 +81,7 @@ class PrivateHops:
         """Nothing to close: the node keeps running."""
 
     async def _receive(self, message: AnonymousMessage) -> list[str]:
-        return await self._arrivals.take(_texts(message.payload), _core.read_json_body)
+        return await self._receiver.receive(_texts(message.payload), _core.read_json_body)
 
 
 async def _request(

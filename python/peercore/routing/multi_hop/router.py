@@ -1,11 +1,22 @@
-"""MultiHopRouter: store-and-forward delivery over several hops, driving the native HopForwarding."""
+"""MultiHopRouter: store-and-forward delivery over several hops.
+
+The native `HopForwarding` holds the queue and the routes. `HopSubmitter` and `HopReceiver` bring messages in,
+`HopDispatcher` runs a task for each next hop, and `HopSender` sends. The router joins them. It keeps the methods that
+callers override, and the Python twins of the fast paths in `cpp/bindings/routing/multi_hop_router.cpp`.
+
+State    Shown by             Own messages  Messages that a transport brings to relay  It leaves on
+-------  -------------------  ------------  -----------------------------------------  ---------------
+new      neither sign below   wait          wait                                       `start`, `stop`
+started  `_sender.transport`  are sent      are sent                                   `stop`
+stopped  `_stopped`           wait          wait in `queue`, or else are refused       `start`
+
+A router whose `_send_to_peer` is overridden needs no transport, and sends in every state.
+"""
 
 from __future__ import annotations
 
 import asyncio
-import functools
 import inspect
-import json
 import math
 from collections.abc import Awaitable, Callable, Hashable
 from datetime import datetime, timezone
@@ -18,24 +29,19 @@ from peercore.base.logs import get_logger
 from peercore.base.monitored import monitored
 from peercore.base.native import native
 from peercore.originals import Originals
-from peercore.queue.errors import QueueFull
-from peercore.routing.multi_hop.arrivals import HopArrivals
 from peercore.routing.multi_hop.asgi import HopApplication, OnMessage
 from peercore.routing.multi_hop.backlog import Backlog
 from peercore.routing.multi_hop.dispatch import HopDispatcher
-from peercore.routing.multi_hop.learning import ADVERTISEMENT, RouteLearner
+from peercore.routing.multi_hop.learning import RouteLearner
 from peercore.routing.multi_hop.links import HopLinks, PrivateHops
 from peercore.routing.multi_hop.options import HopOptions
+from peercore.routing.multi_hop.receiver import HopReceiver, destination_of
+from peercore.routing.multi_hop.sender import ACCEPTED, HopSender
 from peercore.routing.multi_hop.signatures import Signatures
+from peercore.routing.multi_hop.submitter import HopSubmitter
 from peercore.routing.multi_hop.trace import HopTrace
-from peercore.routing.multi_hop.transport import MAX_BATCH_BYTES, Endpoints, HopTransport
-from peercore.routing.multi_hop.types import (
-    DeliveryConfirmation,
-    QueuedMessage,
-    RoutingEntry,
-    SendOutcome,
-    message_of,
-)
+from peercore.routing.multi_hop.transport import Endpoints, HopTransport
+from peercore.routing.multi_hop.types import DeliveryConfirmation, QueuedMessage, RoutingEntry, SendOutcome, message_of
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -49,9 +55,6 @@ Handler = Callable[[Dict[str, Any]], "Awaitable[Any] | Any"]  # noqa: UP006
 _MAX_TTL_S = 10**10  # keeps deadlines within the range of datetime
 _CONFIRMATION = "multi_hop_confirmation"
 """`payload["type"]` of a confirmation. The destination sends it or, for a v1.2 destination, the last native node."""
-_HANDLER_GRACE_S = 1.0
-"""How long the response to the sender waits for handlers. They go on after it."""
-_ACCEPTED = ("accepted", "accepted_ex")
 
 
 @monitored
@@ -145,14 +148,14 @@ class MultiHopRouter(_core.HopRouter):
         self._forwarding.direct = not chosen.watched
         self._max_queue_size, self._disk_full = self._forwarding.max_queue_size, False
         self._message_handlers: dict[Any, Handler] = {}
-        self._confirmations: dict[str, DeliveryConfirmation] = {}
         self._refusal_throttle = LogThrottle(10, 60.0)
-        self._trace = HopTrace(chosen.trace, chosen.clock)
+        self._trace = HopTrace(chosen)
         self._signatures = Signatures(chosen.signer, chosen.verifier)
-        self._backlog = Backlog(chosen.queue, self._forwarding) if chosen.queue is not None else None
-        self._file: HopFile | None = None
-        self._transport: HopTransport | HopLinks | PrivateHops | None = None
         self._dispatcher = HopDispatcher(self._forwarding)
+        self._backlog = None if chosen.queue is None else Backlog(chosen.queue, self._forwarding, self._dispatcher)
+        self._submitter = HopSubmitter(self._forwarding, self._signatures, self._backlog, self._trace)
+        self._sender = HopSender(self._forwarding, self._dispatcher, self._trace, self._submitter.flush)
+        self._file: HopFile | None = None
         self._learner: RouteLearner | None = None
         if chosen.learn_routes is not None:
             self._learner = RouteLearner(entity_id, self._forwarding, chosen, self._send_advertisement, self._wake)
@@ -171,7 +174,7 @@ class MultiHopRouter(_core.HopRouter):
     async def start(self) -> None:
         """Start to send messages, on the running event loop. A second call only waits until the first has ended."""
         async with self._lifecycle_lock():
-            if self._transport is None or not self._dispatcher.running:
+            if self._sender.transport is None or not self._dispatcher.running:
                 self._stopped = False
                 if self._file is not None:
                     await self._file.load()
@@ -183,11 +186,11 @@ class MultiHopRouter(_core.HopRouter):
     def _begin(self) -> None:
         node = self._options.transport
         if self._options.privacy is not None:
-            self._transport = PrivateHops(node, self._arrivals(over_link=False))
+            self._sender.transport = PrivateHops(node, self._receiver(over_link=False))
         else:
             http = HopTransport(Endpoints(self._options))
-            self._transport = http if node is None else HopLinks(node, self._arrivals(over_link=True), http)
-        self._dispatcher.start(self._serve_hop, self._settled)
+            self._sender.transport = http if node is None else HopLinks(node, self._receiver(over_link=True), http)
+        self._dispatcher.start(self._serve_hop, self._submitter.flush)
         if self._learner is not None:
             self._dispatcher.own(self._learner.run(self._dispatcher))
         if self._file is not None and not self._options.save_on_stop_only:
@@ -227,11 +230,9 @@ class MultiHopRouter(_core.HopRouter):
 
     async def _end(self) -> None:
         await self._dispatcher.stop()
-        if self._transport is not None:
-            await self._transport.close()
-            self._transport = None
-        self._settled()
-        self._fail_confirmations()
+        await self._sender.close()
+        self._submitter.flush()
+        self._submitter.fail_confirmations()
         if self._backlog is not None:
             await self._backlog.settle()
         if self._file is not None:
@@ -317,7 +318,7 @@ class MultiHopRouter(_core.HopRouter):
         if message_id is None:
             confirmation.settle(False, reason)
         elif self._stopped and not self._dispatcher.running:
-            self._fail_confirmations()
+            self._submitter.fail_confirmations()
         return SendOutcome(message_id, reason, confirmation)
 
     async def _submit(
@@ -327,30 +328,15 @@ class MultiHopRouter(_core.HopRouter):
             await self._file.load()
         given = ttl if ttl is not None and (ttl or not self._options.v1_2) else self.default_ttl
         seconds = max(min(math.ceil(given), _MAX_TTL_S), 0)
-        message_id, reason = "", "no_route"
         if isinstance(destination, str) and self._ask_for_route(destination):
-            message_id, reason = self._forwarding.submit(destination, payload, seconds, confirmation is not None)
+            message_id, reason = await self._submitter.submit(destination, payload, seconds, confirmation)
+        else:
+            message_id, reason = None, "no_route"
         if reason:
             self._warn_refused(destination, reason)
-            return None, reason
-        if confirmation is not None:
-            self._confirmations[message_id] = confirmation
-        self._trace.note(message_id, "submitted", destination)
-        try:
-            self._signatures.sign(self._forwarding, message_id)
-            if self._backlog is not None:
-                await self._backlog.keep(message_id)
-                self._settled()
-        except BaseException as error:
-            self._forwarding.withdraw(message_id)
-            self._confirmations.pop(message_id, None)
-            if isinstance(error, QueueFull):
-                self._forwarding.count_refused()
-                self._warn_refused(destination, "queue_full")
-                return None, "queue_full"
-            raise
-        self._wake()
-        return message_id, None
+        else:
+            self._wake()
+        return message_id, reason
 
     @native("multi_hop.handle_incoming_message")
     async def handle_incoming_message(
@@ -422,7 +408,7 @@ class MultiHopRouter(_core.HopRouter):
         **limits
             The only keyword is ``max_body_bytes``, which limits a request's body. Its default is 16 MiB.
         """
-        return HopApplication(self._receive_batch, self._receive_advertisement, app, on_message, **limits)
+        return HopApplication(self._receiver(over_link=False), app, on_message, **limits)
 
     def add_to(self, app: Any, *, on_message: OnMessage | None = None, **limits: int) -> None:
         """Add the route ``POST /message`` to a FastAPI or Starlette application, before its other routes.
@@ -431,52 +417,24 @@ class MultiHopRouter(_core.HopRouter):
         """
         from starlette.routing import Route
 
-        endpoint = HopApplication(self._receive_batch, self._receive_advertisement, None, on_message, **limits)
+        endpoint = HopApplication(self._receiver(over_link=False), None, on_message, **limits)
         app.router.routes.insert(0, Route("/message", endpoint=endpoint, methods=["POST"]))
 
-    def _arrivals(self, *, over_link: bool) -> HopArrivals:
-        return HopArrivals(functools.partial(self._receive_batch, over_link=over_link), self._decode)
+    def _receiver(self, *, over_link: bool) -> HopReceiver:
+        return HopReceiver(
+            self.entity_id,
+            self._dispatcher,
+            self._relay_natively,
+            self._process_incoming,
+            self._after_receive,
+            over_link,
+            checks_signatures=self._signatures.required,
+        )
 
-    def _decode(self, text: bytes) -> Any:
-        """Decode a message from a link. One that is only relayed keeps its payload as bytes."""
-        if self._signatures.required:
-            return _core.read_json_body(text)
-        data = _core.read_hop_message(text)
-        payload = data.get("payload") if isinstance(data, dict) else None
-        if isinstance(payload, bytes) and (not data.get("forward") or _destination(data) == self.entity_id):
-            data["payload"] = _core.read_json_body(payload)
-        return data
-
-    async def _receive_batch(
-        self, messages: list[Any], decode: Callable[[Any], Any] = lambda data: data, *, over_link: bool = False
-    ) -> list[str]:
-        """Receive messages in order and return their outcomes. A slow handler delays neither the rest nor the response.
-
-        `decode` is applied to those that Python has to see; its exceptions propagate.
-        """
-        results = [""] * len(messages)
-        if self._forwarding.direct and not self._stopped and not self._overrides("get_route"):
-            results = self._forwarding.pass_on(messages, over_link)
-
-        async def receive(index: int, data: Any) -> None:
-            results[index] = await self._process_incoming(_last_hop(data), data, over_link) or "malformed"
-
-        handlers = []
-        try:
-            left = {index: decode(messages[index]) for index, result in enumerate(results) if not result}
-            for index, data in left.items():
-                if _destination(data) != self.entity_id:
-                    await receive(index, data)
-                    continue
-                results[index] = "local"  # unless its handler ends in time
-                if not (task := self._dispatcher.begin(receive, index, data)).done():
-                    task.add_done_callback(self._after_handler)
-                    handlers.append(task)
-        finally:
-            self._after_receive()
-        if handlers:
-            await asyncio.wait(handlers, timeout=_HANDLER_GRACE_S)
-        return list(results)
+    def _relay_natively(self, messages: list[Any], over_link: bool) -> list[str]:
+        if self._forwarding.direct and not self._stopped and not _METHODS.overridden(self, "get_route"):
+            return self._forwarding.pass_on(messages, over_link)
+        return [""] * len(messages)
 
     async def _receive_one(self, sender: Any, data: Any) -> str:
         """Return a message's outcome, as the counters name it; "" if it is not meant for a router."""
@@ -484,59 +442,32 @@ class MultiHopRouter(_core.HopRouter):
         self._after_receive()
         return outcome
 
-    async def _receive_advertisement(self, sender: Any, data: Any) -> str:
-        """Return the outcome; "" if `data` is no route advertisement, or this router learns no routes."""
-        learner = self._learner
-        if learner is None or not isinstance(data, dict) or data.get("type") != ADVERTISEMENT:
-            return ""
-        signatures = self._signatures
-        if signatures.required and not (await signatures.valid(data, self.entity_id) and learner.is_fresh(data)):
-            self._forwarding.count("unauthenticated")
-            return "unauthenticated"
-        return "learnt" if learner.receive(sender, data) else "malformed"
-
-    def _after_handler(self, task: asyncio.Task[None]) -> None:
-        if not task.cancelled():  # by `stop`
-            self._after_receive()
-
     def _after_receive(self) -> None:
-        self._settled()
+        self._submitter.flush()
         self._wake()
 
     async def _process_incoming(self, sender: Any, data: Any, over_link: bool) -> str:
         forwarding = self._forwarding
         if isinstance(data, dict) and not data.get("forward"):
-            return await self._receive_advertisement(sender, data)
+            return "" if self._learner is None else await self._learner.receive(sender, data)
         message_id = ""
         if self._signatures.required and not await self._signatures.valid(data, self.entity_id):
             outcome = "unauthenticated"
             forwarding.count(outcome)
-        elif self._stopped and _destination(data) != self.entity_id and not self._relays_when_stopped():
+        elif self._stopped and destination_of(data) != self.entity_id and not self._relays_when_stopped():
             outcome = "queue_full"  # so that the sender keeps it: here it would be neither sent nor saved
             forwarding.count(outcome)
         else:
-            if self._overrides("get_route"):
-                self._ask_for_route(_destination(data))
+            if _METHODS.overridden(self, "get_route"):
+                self._ask_for_route(destination_of(data))
             outcome, message_id = forwarding.receive(sender, data, over_link)
         if outcome == "local":
             outcome = await self._run_handler(message_id, data)
         elif outcome == "queued" and self._backlog is not None:
             outcome = await self._backlog.keep_incoming(message_id)
         if not forwarding.direct:
-            self._report_incoming(message_id, outcome, sender, data)
+            self._trace.report_incoming(message_id, outcome, sender, data)
         return outcome
-
-    def _report_incoming(self, message_id: str, outcome: str, sender: Any, data: Any) -> None:
-        if message_id:  # so it is well-formed
-            for node in data["forward"].get("path", ()):
-                if node != sender:
-                    self._trace.note(message_id, "passed", node)
-        self._trace.note(message_id, outcome, str(sender))
-        if self._options.last_result is not None:
-            try:
-                self._options.last_result(message_id, outcome)
-            except Exception:
-                logger.exception("last_result failed for %s", message_id, extra={"message_id": message_id})
 
     async def _run_handler(self, message_id: str, data: dict[str, Any]) -> str:
         """Pass a message to its handler, plain or async. It counts as delivered only afterwards."""
@@ -579,59 +510,26 @@ class MultiHopRouter(_core.HopRouter):
 
     async def _serve_hop(self, hop: str) -> None:
         """Send to a next hop until nothing is left that is due."""
-        forwarding = self._forwarding
-        if self._overrides("_send_to_peer", "_forward_message"):  # these see the messages one by one, as in v1.2
-            while (message_id := forwarding.first_waiting(hop)) is not None:
-                accepted = await self._forward_message(message_id)
-                if forwarding.first_waiting(hop) == message_id and forwarding.take_one(message_id) is not None:
-                    # The override has sent it without calling the original.
-                    self._record_responses(hop, [message_id], ["accepted" if accepted else "unreachable"])
-            return
-        while (transport := self._transport) is not None:
-            ids, texts = forwarding.take(hop, transport.most(hop), MAX_BATCH_BYTES)
-            if not ids:
-                return
-            self._record_responses(hop, ids, await transport.send(hop, texts))
-        await asyncio.sleep(1.0)  # an override of `_send_to_peer` was removed, and `start` has not been called
-        forwarding.release(hop)
+        if _METHODS.overridden(self, "_send_to_peer", "_forward_message"):  # overrides see single messages, as in v1.2
+            # The method is looked up for each message, since a patch may end meanwhile.
+            await self._sender.send_singly(hop, lambda message_id: self._forward_message(message_id))
+        else:
+            await self._sender.send_batches(hop)
 
     async def _forward_message(self, message_id: str) -> bool:
         """Send one message now, out of order; return whether the next hop accepted it."""
-        taken = self._forwarding.take_one(message_id)
-        if taken is None:
-            self._settled()
-            return False
-        hop, text = taken
-        try:
-            if self._overrides("_send_to_peer"):
-                response = "accepted" if await self._send_to_peer(hop, json.loads(text)) else "unreachable"
-            else:
-                response = await self._transmit(hop, text)
-        except (Exception, asyncio.CancelledError) as error:
-            self._record_responses(hop, [message_id], ["unreachable" if isinstance(error, Exception) else "unsent"])
-            raise
-        self._record_responses(hop, [message_id], [response])
-        return response in _ACCEPTED
+        override = self._send_to_peer if _METHODS.overridden(self, "_send_to_peer") else None
+        return await self._sender.send_one(message_id, override)
 
     async def _send_to_peer(self, peer_id: str, message: Dict) -> bool:  # type: ignore[type-arg]  # noqa: UP006
         """Send a message to a peer; False for every error, and before `start`."""
-        return self._transport is not None and await self._transmit(peer_id, _core.json_body(message)) in _ACCEPTED
+        sender = self._sender
+        return sender.transport is not None and await sender.transmit(peer_id, _core.json_body(message)) in ACCEPTED
 
     async def _send_advertisement(self, neighbour: str, message: dict[str, Any]) -> bool:
-        if self._overrides("_send_to_peer"):
+        if _METHODS.overridden(self, "_send_to_peer"):
             return await self._send_to_peer(neighbour, message)
-        return await self._transmit(neighbour, _core.json_body(message)) != "unreachable"
-
-    async def _transmit(self, hop: str, text: bytes) -> str:
-        return "unreachable" if self._transport is None else (await self._transport.send(hop, [text]))[0]
-
-    def _record_responses(self, hop: str, ids: list[str], responses: list[str]) -> None:
-        self._forwarding.settle(hop, ids, responses)
-        if self._options.trace:
-            for message_id, response in zip(ids, responses, strict=False):
-                self._trace.note(message_id, response, hop)
-        self._settled()
-        self._dispatcher.wake()
+        return await self._sender.transmit(neighbour, _core.json_body(message)) != "unreachable"
 
     # -- internals
 
@@ -652,34 +550,14 @@ class MultiHopRouter(_core.HopRouter):
         """Start sending what is due. Also called by the native methods."""
         may_start = not self._dispatcher.running and _METHODS.overridden(self, "_send_to_peer")
         if may_start and asyncio._get_running_loop() is not None:
-            self._dispatcher.start(self._serve_hop, self._settled)  # the caller's own transport needs no `start`
+            self._dispatcher.start(self._serve_hop, self._submitter.flush)  # an override needs no `start`
             if self._file is not None and not self._file.loaded:
                 self._dispatcher.own(self._file.load()).add_done_callback(lambda _: self._dispatcher.wake())
         self._dispatcher.wake()
 
-    def _settled(self) -> None:
-        """Resolve finished confirmations, update the disk queue, and sign this node's own confirmations."""
-        self._signatures.sign_confirmations(self._forwarding)
-        for message_id, delivered, reason in self._forwarding.confirmations():
-            confirmation = self._confirmations.pop(message_id, None)
-            if confirmation is not None:
-                confirmation.settle(delivered, reason or None)
-            self._trace.note(message_id, "delivered" if delivered else reason, "")
-        if self._backlog is not None and self._dispatcher.running:
-            self._backlog.release(self._dispatcher)
-
     def _relays_when_stopped(self) -> bool:
         """Whether messages that come after `stop` are kept for the next `start`, or are sent all the same."""
-        return self._backlog is not None or self._overrides("_send_to_peer")
-
-    def _fail_confirmations(self) -> None:
-        for confirmation in self._confirmations.values():
-            confirmation.settle(False, "stopped")
-        self._confirmations.clear()
-
-    def _overrides(self, *names: str) -> bool:
-        """Whether one of these methods is overridden or patched."""
-        return _METHODS.overridden(self, *names)
+        return self._backlog is not None or _METHODS.overridden(self, "_send_to_peer")
 
     def _ask_for_route(self, destination: str) -> bool:
         """Whether there may be a route: what an overriding `get_route` says is learnt first."""
@@ -688,7 +566,7 @@ class MultiHopRouter(_core.HopRouter):
                 return False
             self._forwarding.add_route(destination, destination, 1, [destination], True)
             return True
-        if not self._overrides("get_route"):
+        if not _METHODS.overridden(self, "get_route"):
             return True
         route = self.get_route(destination)
         if route is not None:
@@ -732,18 +610,6 @@ class MultiHopRouter(_core.HopRouter):
     def _forwarded_messages(self) -> dict[str, datetime]:
         passed = self._loaded().passed()
         return {message_id: datetime.fromtimestamp(at, timezone.utc) for message_id, at in passed.items()}
-
-
-def _last_hop(data: Any) -> str:
-    forward = data.get("forward") if isinstance(data, dict) else None
-    path = forward.get("path") if isinstance(forward, dict) else None
-    return str(path[-1]) if isinstance(path, list) and path else ""
-
-
-def _destination(data: Any) -> str:
-    forward = data.get("forward") if isinstance(data, dict) else None
-    destination = forward.get("final_destination") if isinstance(forward, dict) else None
-    return destination if isinstance(destination, str) else ""
 
 
 _METHODS = Originals(MultiHopRouter, "_send_to_peer", "_forward_message", "get_route")

@@ -42,11 +42,6 @@ class Signatures:
             text = signed_text(message_id, sender, destination, message["expires_at"], message["payload"])
             forwarding.sign(message_id, base64.b64encode(self._signer.sign(text)).decode())
 
-    def sign_confirmations(self, forwarding: _core.HopForwarding) -> None:
-        """Sign the confirmations that this node has made since the last call."""
-        for message_id in forwarding.unsigned_confirmations():
-            self.sign(forwarding, message_id)
-
     def sign_advertisement(self, message: dict[str, Any], to: str) -> None:
         """Sign a route advertisement for the neighbour `to`."""
         if self._signer is not None:

@@ -3,33 +3,51 @@
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Callable
 from datetime import datetime, timezone
+from typing import Any
 
 from peercore import _core
+from peercore.base.logs import get_logger
+from peercore.routing.multi_hop.options import HopOptions
+
+logger = get_logger("services.multi_hop_router")
 
 _MAX_EVENTS = 100
 
 
 class HopTrace:
-    """Remembers what happened to the last `size` messages. With a size of 0 it does nothing."""
+    """Remembers what happened to the last `size` messages. With a size of 0 it remembers nothing."""
 
-    def __init__(self, size: int, clock: Callable[[], float]) -> None:
-        self._size = size
-        self._clock = clock
+    def __init__(self, options: HopOptions) -> None:
+        self.size = options.trace
+        self._clock = options.clock
+        self._last_result = options.last_result
         self._events: OrderedDict[str, list[tuple[datetime, str, str]]] = OrderedDict()
 
     def note(self, message_id: str, event: str, peer: str) -> None:
         """Add an event; `peer` is the other node it has to do with."""
-        if not self._size:
+        if not self.size:
             return
         base = _core.base_message_id(message_id)
         events = self._events.setdefault(base, [])
         self._events.move_to_end(base)
         if len(events) < _MAX_EVENTS:
             events.append((datetime.fromtimestamp(self._clock(), timezone.utc), event, peer))
-        while len(self._events) > self._size:
+        while len(self._events) > self.size:
             self._events.popitem(last=False)
+
+    def report_incoming(self, message_id: str, outcome: str, sender: Any, data: Any) -> None:
+        """Record the path and the outcome of an incoming message, and call the option `last_result`."""
+        if message_id:  # a malformed message has none
+            for node in data["forward"].get("path", ()):
+                if node != sender:
+                    self.note(message_id, "passed", node)
+        self.note(message_id, outcome, str(sender))
+        if self._last_result is not None:
+            try:
+                self._last_result(message_id, outcome)
+            except Exception:
+                logger.exception("last_result failed for %s", message_id, extra={"message_id": message_id})
 
     def of(self, message_id: str) -> list[tuple[datetime, str, str]]:
         """Return (time, event, peer) of a message, oldest first."""

@@ -1,0 +1,83 @@
+"""Receives the batches of messages that a transport brings."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from typing import Any
+
+from peercore import _core
+from peercore.routing.multi_hop.dispatch import HopDispatcher
+
+_HANDLER_GRACE_S = 1.0
+"""How long the response to the sender waits for handlers. They go on after it."""
+
+
+@dataclass(frozen=True)
+class HopReceiver:
+    """One transport's way into a router. It belongs to that transport, and keeps the router alive."""
+
+    entity_id: str
+    dispatcher: HopDispatcher
+    relay_natively: Callable[[list[Any], bool], list[str]]
+    """Takes messages and `over_link`. Returns their outcomes, with "" for each that Python has to see."""
+    process: Callable[[Any, Any, bool], Awaitable[str]]
+    """Takes the last hop, a decoded message and `over_link`. Returns the outcome."""
+    after_receive: Callable[[], None]
+    over_link: bool
+    checks_signatures: bool
+
+    def decode(self, text: bytes) -> Any:
+        """Decode a message from a link. A message that is only relayed keeps its payload as bytes."""
+        if self.checks_signatures:
+            return _core.read_json_body(text)
+        data = _core.read_hop_message(text)
+        payload = data.get("payload") if isinstance(data, dict) else None
+        if isinstance(payload, bytes) and (not data.get("forward") or destination_of(data) == self.entity_id):
+            data["payload"] = _core.read_json_body(payload)
+        return data
+
+    async def receive(self, messages: list[Any], decode: Callable[[Any], Any] = lambda data: data) -> list[str]:
+        """Receive messages in order and return their outcomes. A slow handler delays neither the rest nor the response.
+
+        `decode` is applied to the messages that Python has to see. Its exceptions propagate.
+        """
+        outcomes = self.relay_natively(messages, self.over_link)
+
+        async def process(index: int, data: Any) -> None:
+            outcomes[index] = await self.process(_last_hop(data), data, self.over_link) or "malformed"
+
+        handlers = []
+        try:
+            remaining = {index: decode(messages[index]) for index, outcome in enumerate(outcomes) if not outcome}
+            for index, data in remaining.items():
+                if destination_of(data) != self.entity_id:
+                    await process(index, data)
+                    continue
+                outcomes[index] = "local"  # a handler that ends in time replaces this
+                if not (task := self.dispatcher.begin(process, index, data)).done():
+                    task.add_done_callback(self._after_handler)
+                    handlers.append(task)
+        finally:
+            self.after_receive()
+        if handlers:
+            await asyncio.wait(handlers, timeout=_HANDLER_GRACE_S)
+        return list(outcomes)
+
+    def _after_handler(self, task: asyncio.Task[None]) -> None:
+        if not task.cancelled():  # `stop` cancels the handlers
+            self.after_receive()
+
+
+def destination_of(data: Any) -> str:
+    """Return a message's final destination, or "" if it names none."""
+    forward = data.get("forward") if isinstance(data, dict) else None
+    destination = forward.get("final_destination") if isinstance(forward, dict) else None
+    return destination if isinstance(destination, str) else ""
+
+
+def _last_hop(data: Any) -> str:
+    forward = data.get("forward") if isinstance(data, dict) else None
+    path = forward.get("path") if isinstance(forward, dict) else None
+    return str(path[-1]) if isinstance(path, list) and path else ""
