@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import asyncio
 import inspect
 import math
 import sys
-from collections.abc import Callable
+import time
+from collections.abc import Callable, Iterable, Mapping
 from datetime import datetime, timedelta, timezone
+from itertools import islice
+from operator import length_hint
 from typing import Any, Optional
 
 from peercore import _core
@@ -14,13 +18,22 @@ from peercore.base.logs import get_logger
 from peercore.base.monitored import monitored
 from peercore.base.native import native
 from peercore.base.waiting import wait_for
-from peercore.routing import delivery, stack
-from peercore.routing.options import RouterOptions
+from peercore.registry import moves
+from peercore.routing import addresses, stack
+from peercore.routing.delivery import Delivery, Outcome, describe, failed_direct, summarize
+from peercore.routing.options import FIRST, ROUND_ROBIN, RouterOptions
 from peercore.routing.result import RoutingResult, RoutingStrategy, as_strategy
 from peercore.routing.round_robin import RoundRobin
 
 logger = get_logger("services.message_router")
 
+Message = dict[str, Any]
+
+_NO_SERVICE = "PeerService not available"
+_MAX_ANYCAST_ATTEMPTS = 3
+_MAX_ROUND_ROBINS = 10_000
+_MAX_BUSY_S = 0.005
+"""How long sends that never wait may block the event loop."""
 # Looking up an enum member is slow.
 _BROADCAST, _MULTICAST, _ANYCAST = RoutingStrategy.BROADCAST, RoutingStrategy.MULTICAST, RoutingStrategy.ANYCAST
 
@@ -167,30 +180,6 @@ class MessageRouter(_core.MessageRouter):
         """
         raise _not_a_router(self)  # for a router, the native operation always runs
 
-    async def _deliver(self, message: Any, strategy: Any, target: Any, capability: Any) -> tuple[Any, ...]:
-        """Choose the recipients and send. `route_message` calls this unless the message goes straight to its target."""
-        known = as_strategy(strategy)
-        if known is None:
-            return [], [], [f"Unknown routing strategy: {strategy}"]
-        if known is _BROADCAST:
-            outcome = await delivery.broadcast(self, message)
-        elif known is _MULTICAST:
-            outcome = await delivery.multicast(self, message, capability)
-        elif known is _ANYCAST:
-            outcome = await delivery.anycast(self, message, target, capability)
-        else:
-            outcome = await delivery.direct(self, message, target)
-        return (*outcome, message.get("msg_id", "unknown")) if self._options.v1_2 else outcome
-
-    _failed = staticmethod(delivery.failed_direct)  # called by `route_message`
-
-    @native("message_router.send")
-    async def _send(
-        self, peer: str, message: dict[str, Any], next_hop: str, on_wait: Callable[[], None] | None
-    ) -> delivery.Outcome:
-        """Send to a local agent, or to a peer through `next_hop`. Calls `on_wait` if the send has to wait."""
-        raise _not_a_router(self)
-
     # -- local agents
 
     def register_agent(self, agent_id: str, handler: Callable[[dict[str, Any]], Any]) -> None:
@@ -268,6 +257,223 @@ class MessageRouter(_core.MessageRouter):
     def __repr__(self) -> str:
         sends = "no peer service" if self._peer_service is None else f"peers={len(self._peer_service.peers)}"
         return f"<{type(self).__name__} {sends} routes={len(self._routing_table)} sent={self._sent_count()}>"
+
+    # -- the strategies
+
+    async def _deliver(self, message: Any, strategy: Any, target: Any, capability: Any) -> tuple[Any, ...]:
+        """Choose the recipients and send. `route_message` calls this unless the message goes straight to its target."""
+        known = as_strategy(strategy)
+        if known is None:
+            return [], [], [f"Unknown routing strategy: {strategy}"]
+        if known is _BROADCAST:
+            outcome = await self._deliver_broadcast(message)
+        elif known is _MULTICAST:
+            outcome = await self._deliver_multicast(message, capability)
+        elif known is _ANYCAST:
+            outcome = await self._deliver_anycast(message, target, capability)
+        else:
+            outcome = await self._deliver_direct(message, target)
+        return (*outcome, message.get("msg_id", "unknown")) if self._options.v1_2 else outcome
+
+    _failed = staticmethod(failed_direct)  # called by `route_message`
+
+    async def _deliver_direct(self, message: Message, target: str | None, endpoint: str | None = None) -> Delivery:
+        """Send to the target: a local agent, a peer, or the next hop that the routing table names."""
+        if not target:
+            return [], [], ["Target required for direct routing"]
+        service = self.peer_service
+        if not service and target not in self._agents:
+            return [], [target], [_NO_SERVICE]
+        if not endpoint and target in self._registry_peers:
+            addresses.refresh(service, self.registry, self._registry_peers, target)
+        (outcome,) = await self._send_to_each(message, {target: endpoint})
+        return ([target], [], []) if outcome is True else failed_direct(target, outcome)
+
+    async def _deliver_broadcast(self, message: Message) -> Delivery:
+        """Send to all peers: through the peer service's `broadcast_message`, or one by one if it has none."""
+        service = self.peer_service
+        if not service:
+            return [], [], [_NO_SERVICE]
+        for peer in list(self._registry_peers):
+            addresses.refresh(service, self.registry, self._registry_peers, peer)
+        if hasattr(service, "broadcast_message"):
+            try:
+                sent = service.broadcast_message(message.get("msg_type", "message"), message)
+                responses = await sent if inspect.isawaitable(sent) else sent
+                if type(responses) is dict and responses and all(responses.values()):
+                    return list(responses), [], []
+                outcomes: dict[str, Outcome] = {peer: bool(arrived) for peer, arrived in responses.items()}
+            except Exception as error:
+                if self._options.raise_transport_errors:
+                    raise
+                return [], [], ["All sends failed", describe(error)]
+        else:
+            peers = dict.fromkeys(service.peers)
+            outcomes = dict(zip(peers, await self._send_to_each(message, peers), strict=True))
+        recipients, failed, errors = summarize(outcomes)
+        return recipients, failed, ([] if recipients else ["All sends failed"]) + ([] if self._options.v1_2 else errors)
+
+    async def _deliver_multicast(self, message: Message, capability: str | None) -> Delivery:
+        """Send to every agent that has the capability in the registry, except this node."""
+        if not capability:
+            return [], [], ["Capability required for multicast routing"]
+        service = self.peer_service
+        endpoints = stack.agents_with(self.registry, capability)
+        if not self._options.multicast_self:
+            endpoints.pop(getattr(service, "entity_id", ""), None)
+        if not endpoints:
+            return [], [], [f"No agents found with capability: {capability}"]
+        if not service and endpoints.keys().isdisjoint(self._agents):
+            return [], list(endpoints), []
+        outcomes = await self._send_to_each(message, endpoints)
+        if outcomes.count(True) == len(outcomes):
+            return list(endpoints), [], []
+        return summarize(dict(zip(endpoints, outcomes, strict=True)))
+
+    async def _deliver_anycast(self, message: Message, target: str | None, capability: str | None) -> Delivery:
+        """Send to the target if it is reachable, or else to one agent with the capability."""
+        options, service = self._options, self.peer_service
+        peers = getattr(service, "peers", ())
+        notes = []
+        if target:
+            if target in peers or (not options.v1_2 and (target in self._agents or self._route_to(target))):
+                return await self._deliver_direct(message, target)
+            if not options.v1_2:
+                notes = [f"Target not reachable: {target}"]
+        candidates = {}
+        if capability and not (target and options.anycast_strict_target):
+            candidates = stack.agents_with(self.registry, capability)
+        if not candidates:
+            return [], [], ["No suitable peer found for anycast", *notes]
+        if options.anycast == FIRST:
+            recipients, failed, errors = await self._deliver_direct(message, *next(iter(candidates.items())))
+            return recipients, failed, errors + notes
+        if not service and candidates.keys().isdisjoint(self._agents):
+            return [], [next(iter(candidates))], [_NO_SERVICE, *notes]
+        turns = self._round_robin(capability) if options.anycast == ROUND_ROBIN else None
+        order: Iterable[str]
+        if turns:
+            order = islice(turns.attempts(list(candidates)), _MAX_ANYCAST_ATTEMPTS)
+        else:
+            local = self._agents
+            reachable = {peer for peer in candidates if peer in local or peer in peers} if local else peers
+            order = self._rank(tuple(candidates), reachable)[:_MAX_ANYCAST_ATTEMPTS]
+        outcomes: dict[str, Outcome] = {}
+        for peer in order:
+            (outcomes[peer],) = await self._send_to_each(message, {peer: candidates[peer]})
+            if turns:
+                turns.record(peer, outcomes[peer] is True)
+            if outcomes[peer] is True:
+                break
+        recipients, failed, errors = summarize(outcomes)
+        return recipients, failed, ([] if recipients else ["Send failed"]) + notes + errors
+
+    def _round_robin(self, capability: str | None) -> RoundRobin:
+        known = self._round_robins  # the least recently used comes first
+        turns = known[capability] = known.pop(capability) if capability in known else RoundRobin()
+        if len(known) > _MAX_ROUND_ROBINS:
+            del known[next(iter(known))]
+        return turns
+
+    def _route_to(self, target: str) -> dict[str, Any] | None:
+        return self._routing_table.get(target) if self._options.use_routing_table else None
+
+    # -- sending
+
+    @native("message_router.send")
+    async def _send(
+        self, peer: str, message: dict[str, Any], next_hop: str, on_wait: Callable[[], None] | None
+    ) -> Outcome:
+        """Send to a local agent, or to a peer through `next_hop`. Calls `on_wait` if the send has to wait."""
+        raise _not_a_router(self)
+
+    async def _send_to_each(self, message: Message, endpoints: Mapping[str, Any]) -> list[Outcome]:
+        """Send to each peer, and follow those that moved. `endpoints` has their addresses in the registry, or None."""
+        service = self._peer_service
+        unsettled = {} if self._options.v1_2 else addresses.sync(service, endpoints, self._agents)
+        known = addresses.known_to(service) if unsettled else {}
+        tried = {peer: known.get(peer) for peer in unsettled}
+        outcomes = await self._fan_out(message, list(endpoints), unsettled)
+        if unsettled:
+            if outcomes.count(True) < len(outcomes):
+                outcomes = await self._resend(message, dict(zip(endpoints, outcomes, strict=True)), unsettled, tried)
+            addresses.remember(service, unsettled, self._registry_peers)
+        return outcomes
+
+    async def _resend(
+        self, message: Message, outcomes: dict[str, Outcome], unsettled: Mapping[str, str], tried: Mapping[str, Any]
+    ) -> list[Outcome]:
+        """Try the registry's address of the peers that were not reached, and return all outcomes."""
+
+        async def send(peers: list[str]) -> list[bool]:
+            return [outcome is True for outcome in await self._fan_out(message, peers, unsettled)]
+
+        failed = {peer: address for peer, address in unsettled.items() if outcomes[peer] is not True}
+        outcomes |= dict.fromkeys(await moves.resend(self._peer_service, failed, send, tried), True)
+        return list(outcomes.values())
+
+    async def _fan_out(self, message: Message, peers: list[str], unsettled: Mapping[str, str]) -> list[Outcome]:
+        """Send to `peers` and return the outcomes in their order.
+
+        The caller's own task sends for as long as no send has to wait; from then on, tasks share the rest. An
+        exception that is meant for the caller cancels them all.
+        """
+        outcomes: list[Outcome] = [False] * len(peers)
+        pending = iter(range(len(peers)))
+        tasks: list[asyncio.Task[None]] = []
+        known = addresses.known_to(self._peer_service) if unsettled else {}
+        yield_at = time.monotonic() + _MAX_BUSY_S
+
+        async def work(on_wait: Callable[[], None] | None) -> None:
+            nonlocal yield_at
+            send, routes = self._send, self._routing_table
+            for index in pending:
+                peer = peers[index]
+                sending = send(peer, message, self._next_hop(peer) if peer in routes else peer, on_wait)
+                if peer in unsettled and type(known.get(peer)) is not str:  # a plain address stays as it is
+                    sending = self._introducing(peer, unsettled[peer], sending)
+                outcomes[index] = await sending
+                if on_wait and tasks:
+                    return
+                if time.monotonic() > yield_at and asyncio._get_running_loop() is not None:
+                    await asyncio.sleep(0)
+                    yield_at = time.monotonic() + _MAX_BUSY_S
+
+        def add_tasks() -> None:
+            if loop := asyncio._get_running_loop():  # under another async library the sends stay sequential
+                count = min(self._options.multicast_concurrency - 1, length_hint(pending))
+                tasks.extend(loop.create_task(work(None)) for _ in range(count))
+
+        try:
+            await work(add_tasks)
+            if tasks:
+                tasks.append(asyncio.create_task(work(None)))  # the caller's task now only watches for exceptions
+                done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_EXCEPTION)
+                for task in done:
+                    task.result()
+        except BaseException as error:
+            for task in tasks:
+                task.cancel()
+            if tasks and not isinstance(error, GeneratorExit):
+                await asyncio.gather(*tasks, return_exceptions=True)
+            raise
+        return outcomes
+
+    async def _introducing(self, peer: str, address: str, sending: Any) -> Outcome:
+        """Await the coroutine `sending` while the peer service knows the peer."""
+        try:
+            with addresses.introduced(self._peer_service, peer, address):
+                outcome: Outcome = await sending
+        except Exception as error:
+            sending.close()
+            if self._options.raise_transport_errors:
+                raise
+            return error
+        return outcome
+
+    def _next_hop(self, target: str) -> str:
+        route = self._route_to(target)
+        return target if route is None or target in getattr(self._peer_service, "peers", ()) else route["next_hop"]
 
 
 def _not_a_router(value: object) -> TypeError:

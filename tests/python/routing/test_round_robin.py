@@ -6,8 +6,6 @@ from collections import Counter
 import pytest
 from router_peers import Peers, router_for
 
-from peercore.routing import delivery
-
 
 def round_robin(agents, **options):
     service = Peers(*agents, **options)
@@ -57,7 +55,7 @@ async def test_the_agent_whose_turn_it_is_may_have_left():
 
 
 async def test_the_least_recently_used_capability_loses_its_turn(monkeypatch):
-    monkeypatch.setattr(delivery, "_MAX_ROUND_ROBINS", 2)
+    monkeypatch.setattr("peercore.routing.router._MAX_ROUND_ROBINS", 2)
     service, router = round_robin("abc")
     for capability in "xyxzxy":
         await send(router, capability)
