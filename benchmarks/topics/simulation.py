@@ -217,16 +217,16 @@ class Network:
             return
         overlay = member.overlay
         overlay.flush(self.now)
-        for peer_id in overlay.dials:
+        for peer_id in overlay.neighbours.dials:
             self._dial(member, self.members[peer_id])
-        for peer_id, frame in overlay.frames:
+        for peer_id, frame in overlay.neighbours.frames:
             if (latency := member.links.get(peer := self.members[peer_id])) is not None:
                 if frame[0] == "batch":
                     member.copies[frame[3][0], frame[3][1]] += 1
                 self._at(latency, peer, partial(self._arrive, member, peer, cbor.encode(self.tamper(member, frame))))
         for delivery in overlay.deliveries:
             member.received += [(delivery.sender, *each) for each in delivery.messages if not delivery.retained]
-        overlay.dials, overlay.frames, overlay.deliveries = [], [], []
+        overlay.neighbours.dials, overlay.neighbours.frames, overlay.deliveries = [], [], []
         if overlay.is_busy and not member.has_busy_tick:
             member.has_busy_tick = True
             self._at(BUSY_TICK_S, member, partial(self._busy_tick, member))

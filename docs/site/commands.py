@@ -7,8 +7,9 @@ from typing import Any
 
 from pages import DOCS, Sources, rows
 
-from peercore.cli import PROGRAM, app, run
+from peercore.cli import app, run
 from peercore.cli.commands import command_of
+from peercore.cli.program import PROGRAM
 
 ENTRY = DOCS / "reference/commands.md"
 

@@ -10,14 +10,12 @@ typer application (`peercore.cli.queue.app`).
 
 from __future__ import annotations
 
-import gc
 import io
 import os
 import sys
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Sequence
 
-PROGRAM = "peercore"
+from peercore.cli.program import PROGRAM, loading
 
 _MISSING_EXTRA = f"""\
 {PROGRAM}: this command needs the packages typer and rich: pip install 'peercore[cli]'
@@ -39,24 +37,6 @@ def main(argv: Sequence[str] | None = None) -> int:
         return _run(args, owns_process=argv is None)
     except KeyboardInterrupt:  # while something was imported; commands handle it themselves
         return 130
-
-
-@contextmanager
-def loading(owns_process: bool) -> Iterator[None]:
-    """Keep the garbage collector from the modules that are loaded inside, both now and at the exit.
-
-    They live as long as the process, and searching them takes a fifth of a short command's time. A program that calls
-    `main` with its own arguments keeps its collector as it is.
-    """
-    if not owns_process or not gc.isenabled():
-        yield
-        return
-    gc.disable()
-    try:
-        yield
-    finally:
-        gc.freeze()
-        gc.enable()
 
 
 def _run(args: list[str], owns_process: bool) -> int:

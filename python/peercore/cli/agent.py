@@ -29,7 +29,6 @@ from peercore.agents.seeds import parse_seeds
 from peercore.base.logs import printable
 from peercore.base.paths import user_path
 from peercore.base.waiting import end_task
-from peercore.cli import PROGRAM
 from peercore.cli.commands import new_app
 from peercore.cli.failures import complain, reported
 from peercore.cli.node import payload_in, print_json, run_async, termination
@@ -49,6 +48,7 @@ from peercore.cli.node_options import (
     node_arguments,
     stun_and_turn,
 )
+from peercore.cli.program import PROGRAM
 from peercore.identity import check_peer_id
 
 if TYPE_CHECKING:  # the mesh's commands share parts of this module, and need neither

@@ -10,9 +10,9 @@ from typing import Annotated, Any, Optional
 
 import typer
 
-from peercore.cli import PROGRAM, loading
 from peercore.cli.commands import command_of, new_app, require_command
 from peercore.cli.failures import reported, whoever_reads
+from peercore.cli.program import PROGRAM, loading
 
 # A line of \\b keeps the line breaks of the paragraph below it.
 _EPILOG = f"""\b

@@ -11,7 +11,6 @@ from typing import Annotated, Optional
 import typer
 
 from peercore.base.logs import printable
-from peercore.cli import PROGRAM
 from peercore.cli.commands import new_app, require_command
 from peercore.cli.failures import complain
 from peercore.cli.node import print_json, run_async, termination
@@ -20,6 +19,7 @@ from peercore.cli.node_options import (
     checked_by,
     network_key_in,
 )
+from peercore.cli.program import PROGRAM
 from peercore.dht import Dht
 from peercore.dht.addresses import read_address
 from peercore.dht.dht import MAX_VALUE_BYTES

@@ -11,7 +11,7 @@ from contextlib import contextmanager, suppress
 import typer
 
 from peercore.base.logs import printable
-from peercore.cli import PROGRAM
+from peercore.cli.program import PROGRAM
 
 _FAILED, _MISSING_PACKAGE, _INTERRUPTED = 1, 2, 130
 

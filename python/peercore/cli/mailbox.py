@@ -9,7 +9,6 @@ from typing import Annotated, Any
 import typer
 
 from peercore import Node
-from peercore.cli import PROGRAM
 from peercore.cli.commands import new_app, require_command
 from peercore.cli.failures import reported
 from peercore.cli.node import print_json, run_async, termination
@@ -24,6 +23,7 @@ from peercore.cli.node_options import (
     listening_node,
     stun_and_turn,
 )
+from peercore.cli.program import PROGRAM
 from peercore.mailbox.server import DEFAULT_MAX_BYTES, DEFAULT_MAX_MESSAGES, DEFAULT_TTL_S, Mailbox
 from peercore.node.errors import NodeError
 from peercore.queue.offline_queue import PersistentOfflineQueue

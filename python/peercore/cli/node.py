@@ -24,7 +24,6 @@ from peercore import Node, Relay, _core
 from peercore.base.json_form import as_json
 from peercore.base.open_files import raise_limit
 from peercore.base.url import without_credentials
-from peercore.cli import PROGRAM
 from peercore.cli.commands import new_app
 from peercore.cli.failures import discard_output, reader_watch, reported
 from peercore.cli.node_options import (
@@ -43,6 +42,7 @@ from peercore.cli.node_options import (
     listening_node,
     stun_and_turn,
 )
+from peercore.cli.program import PROGRAM
 from peercore.identity import check_peer_id
 from peercore.node.errors import NodeError, RequestFailed
 from peercore.node.nat import check as nat

@@ -12,7 +12,6 @@ import typer
 
 from peercore import Node
 from peercore.base.open_files import raise_limit
-from peercore.cli import PROGRAM
 from peercore.cli.commands import new_app
 from peercore.cli.node import MessagePrinter, MessageType, payload_in, print_json, run_async, runs_alone
 from peercore.cli.node_options import (
@@ -24,6 +23,7 @@ from peercore.cli.node_options import (
     dialling_node,
     listening_node,
 )
+from peercore.cli.program import PROGRAM
 from peercore.node.errors import TooFewRelays, UnknownPeer
 from peercore.services.distributed_registry import DistributedRegistry
 

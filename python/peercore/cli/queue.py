@@ -18,10 +18,11 @@ from typer.core import TyperGroup
 
 from peercore.base.logs import printable
 from peercore.base.url import without_credentials
-from peercore.cli import PROGRAM, queue_lines
+from peercore.cli import queue_lines
 from peercore.cli import queue_view as view
 from peercore.cli.commands import new_app, require_command
 from peercore.cli.failures import complain, reported, whoever_reads
+from peercore.cli.program import PROGRAM
 from peercore.cli.queue_file import (
     Filter,
     Location,

@@ -10,10 +10,11 @@ from typing import Annotated, Any, Optional
 
 import typer
 
-from peercore.cli import PROGRAM, registry_watch
 from peercore.cli import registry_view as view
+from peercore.cli import registry_watch
 from peercore.cli.commands import new_app, require_command, split_file
 from peercore.cli.failures import complain, reported
+from peercore.cli.program import PROGRAM
 from peercore.cli.queue_view import console, json_text
 from peercore.cli.registry_source import (
     DEFAULT_FILE,

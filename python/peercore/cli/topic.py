@@ -9,7 +9,6 @@ import typer
 
 from peercore import Node
 from peercore.base.url import scheme_of
-from peercore.cli import PROGRAM
 from peercore.cli.commands import new_app, require_command
 from peercore.cli.failures import complain
 from peercore.cli.node import payload_in, print_json, run_async, termination
@@ -26,6 +25,7 @@ from peercore.cli.node_options import (
     listening_node,
     stun_and_turn,
 )
+from peercore.cli.program import PROGRAM
 from peercore.node.errors import Unconfirmed
 from peercore.topics import TopicMessage, Topics
 from peercore.topics.names import check_filter, check_name

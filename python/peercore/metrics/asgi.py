@@ -7,7 +7,7 @@ import gzip
 import json
 import os
 import re
-from collections.abc import MutableMapping
+from collections.abc import Callable, MutableMapping
 from dataclasses import dataclass, field
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
@@ -18,7 +18,7 @@ from peercore.metrics.health import HEALTHY, UNHEALTHY, state_named
 from peercore.ratelimit.routes import UNMATCHED, route_template, router_of
 
 if TYPE_CHECKING:
-    from peercore.metrics.monitor import Monitor
+    from prometheus_client.registry import Collector
 
 HEALTH, METRICS = "/health", "/metrics"
 
@@ -45,9 +45,9 @@ class _Response:
 class MonitorApplication(Application):
     """Serves one monitor. Components are read in a thread, so that a slow disk does not block the event loop."""
 
-    def __init__(self, monitor: Monitor, app: Any = None) -> None:
+    def __init__(self, health: Callable[[], dict[str, Any]], monitor: Collector, registry: Any, app: Any) -> None:
         super().__init__(app)
-        self._monitor = monitor
+        self._health, self._monitor, self._registry = health, monitor, registry
 
     def serves(self, method: str, path: str) -> bool:
         """See Application."""
@@ -64,8 +64,10 @@ class MonitorApplication(Application):
         if scope["method"] != "GET":
             response.replace(405, _core.json_body({"detail": "Method Not Allowed"}))
             response.headers.append((b"allow", b"GET, HEAD"))
+        elif path == HEALTH:
+            await asyncio.to_thread(lambda: _add_health(self._health(), response))
         else:
-            await asyncio.to_thread(_add_health if path == HEALTH else _add_metrics, self._monitor, scope, response)
+            await asyncio.to_thread(_add_metrics, self._monitor, self._registry, scope, response)
         await send({"type": "http.response.start", "status": response.status, "headers": response.headers})
         await send({"type": "http.response.body", "body": response.body})
 
@@ -116,9 +118,8 @@ def _is_exposition(headers: Any) -> bool:
     return _header(headers, b"content-type").startswith(_EXPOSITIONS) and not _header(headers, b"content-encoding")
 
 
-def _add_health(monitor: Monitor, scope: Scope, response: _Response) -> None:
+def _add_health(health: dict[str, Any], response: _Response) -> None:
     """Add the monitor's keys to the application's JSON object, whose own keys stay unless its `status` is too good."""
-    health = monitor.health()
     state = health["status"]
     try:
         own = json.loads(response.body) if response.status == 200 else {}
@@ -133,7 +134,7 @@ def _add_health(monitor: Monitor, scope: Scope, response: _Response) -> None:
     response.replace(503 if state == UNHEALTHY else 200, _core.json_body(health))
 
 
-def _add_metrics(monitor: Monitor, scope: Scope, response: _Response) -> None:
+def _add_metrics(monitor: Collector, registry: Any, scope: Scope, response: _Response) -> None:
     """Add the monitor's metrics to the application's, or put all that there are in the place of its 404."""
     try:
         from peercore.metrics.prometheus import choose_encoder, gzip_accepted
@@ -149,7 +150,7 @@ def _add_metrics(monitor: Monitor, scope: Scope, response: _Response) -> None:
             body += choose_encoder(content_type)[0](monitor)
     else:
         encode, content_type = choose_encoder(_header(scope["headers"], b"accept"))
-        body = encode(_everything(monitor))
+        body = encode(_everything(monitor, registry))
     encodings = _header(scope["headers"], b"accept-encoding")
     is_refused = re.search(r"(?i)\bgzip *; *q=0\.?0* *(,|$)", encodings)  # which an older prometheus-client overlooks
     compress = gzip_accepted(encodings) and not is_refused
@@ -160,13 +161,13 @@ def _add_metrics(monitor: Monitor, scope: Scope, response: _Response) -> None:
         response.headers.append((b"content-encoding", b"gzip"))
 
 
-def _everything(monitor: Monitor) -> Any:
+def _everything(monitor: Collector, registry: Any) -> Any:
     """Return a collector of the monitor's registry. Where workers share their counts, the sums are in it."""
     from peercore.metrics.prometheus import REGISTRY, MultiProcessCollector
 
-    if monitor._registry not in (None, REGISTRY):
-        return monitor._registry
-    collectors: list[Any] = [REGISTRY] if monitor._registry else [REGISTRY, monitor]
+    if registry not in (None, REGISTRY):
+        return registry
+    collectors: list[Any] = [REGISTRY] if registry else [REGISTRY, monitor]
     if os.environ.get("PROMETHEUS_MULTIPROC_DIR"):
         collectors.append(MultiProcessCollector(None))  # type: ignore[no-untyped-call]
     families = {family.name: family for collector in collectors for family in collector.collect()}  # the later wins

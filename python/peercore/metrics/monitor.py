@@ -195,7 +195,7 @@ class Monitor:
         """
         from peercore.metrics.asgi import MonitorApplication
 
-        return MonitorApplication(self, app)
+        return MonitorApplication(lambda: self.health(), self, self._registry, app)  # `health` may be patched later
 
     def answer_to(self, *peer_ids: str) -> Handler:
         """Return a message handler that responds to the given peers with the result of `health`.

@@ -13,14 +13,18 @@ from __future__ import annotations
 
 import math
 from dataclasses import dataclass
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from peercore.base.backoff import backoff_delay
-from peercore.topics.wire import SECTION, Batch, check_fields, check_session, session_of
+from peercore.topics.broadcast import Broadcast
+from peercore.topics.channel import Channel
+from peercore.topics.unpacking import Unpacker
+from peercore.topics.wills import Wills
+from peercore.topics.wire import SECTION, Batch, Frame, check_fields, check_session, session_of
 
 if TYPE_CHECKING:
     from peercore.members import Entry, Members
-    from peercore.topics.overlay import Overlay
 
 HELLO_TIMEOUT_S = 3.0
 _SUCCESSORS, _MAX_CANDIDATES = 2, 8
@@ -47,10 +51,23 @@ class _Wanted:
 class Neighbours:
     """Opens and closes the channels of an overlay. It only reads `members`."""
 
-    def __init__(self, overlay: Overlay, members: Members, will: Batch | None) -> None:
+    def __init__(
+        self,
+        members: Members,
+        channels: dict[str, Channel],
+        broadcast: Broadcast,
+        unpacker: Unpacker,
+        session: bytes,
+        will: Batch | None,
+        started: float,
+    ) -> None:
+        self.dials: list[str] = []
+        self.frames: list[tuple[str, Frame]] = []
+        self.wills = Wills(members)
         self.linked: set[str] = set()
         self.is_stale = True  # `update` has something to do
-        self._overlay, self._members, self._will = overlay, members, will
+        self._members, self._channels, self._broadcast, self._unpacker = members, channels, broadcast, unpacker
+        self._session, self._will, self._started = session, will, started
         self._wanted: dict[str, _Wanted] = {}
         self._cut_off: set[str] = set()  # neighbours that went with their link, and may not have noticed
         self._without_topics = {each.peer_id for each in members.all() if _lacks_topics(each)}
@@ -63,7 +80,7 @@ class Neighbours:
         """A member's record or status has changed."""
         self.is_stale = True
         (self._without_topics.add if _lacks_topics(entry) else self._without_topics.discard)(entry.peer_id)
-        if entry.status == "dead" and entry.peer_id in self._overlay.channels:
+        if entry.status == "dead" and entry.peer_id in self._channels:
             self._dismiss(entry.peer_id, now)
         if entry.is_forgotten:
             self._cut_off.discard(entry.peer_id)
@@ -73,9 +90,9 @@ class Neighbours:
         self.is_stale = True
         (self.linked.add if up else self.linked.discard)(peer_id)
         if not up:
-            if peer_id in self._overlay.channels and self._members.get(peer_id):
+            if peer_id in self._channels and self._members.get(peer_id):
                 self._cut_off.add(peer_id)
-            self._overlay.neighbour_down(peer_id, now, link_lost=True)
+            self._close_channel(peer_id, now, link_lost=True)
             self.on_failure(peer_id, now)
         elif wanted := self._wanted.get(peer_id):
             wanted.greeted, wanted.due = None, now
@@ -100,7 +117,7 @@ class Neighbours:
         """Act on "hello" or "welcome". Raises InvalidFrame."""
         check_fields(fields, bytes, float, list)
         check_session(session := fields[0])
-        will, channels = Batch.read(fields[2]) if fields[2] else None, self._overlay.channels
+        will, channels = Batch.read(fields[2]) if fields[2] else None, self._channels
         if not is_hello and peer_id in channels:  # two hellos have crossed
             return
         wanted = self._wanted.get(peer_id)
@@ -108,22 +125,22 @@ class Neighbours:
         if not ((wanted and wanted.greeted is not None) or (is_hello and has_room)):
             self._dismiss(peer_id, now)
             return
-        self._overlay.neighbour_down(peer_id, now)
-        self._overlay.wills.hold(peer_id, session, will, now - fields[1])
+        self._close_channel(peer_id, now)
+        self.wills.hold(peer_id, session, will, now - fields[1])
         if is_hello:
             self._greet(peer_id, "welcome", now)
         if wanted:
             wanted.greeted, wanted.failures = None, 0
         self._cut_off.discard(peer_id)
-        self._overlay.neighbour_up(peer_id, now - fields[1], now)
+        self._open_channel(peer_id, now - fields[1], now)
 
     def on_bye(self, peer_id: str, fields: list[Any], now: float) -> None:
         """Act on "bye". Raises InvalidFrame."""
         session, is_leaving = check_fields(fields, bytes, bool)
-        self._overlay.neighbour_down(peer_id, now)
+        self._close_channel(peer_id, now)
         self.on_failure(peer_id, now)
         if is_leaving:
-            self._overlay.wills.discard(peer_id)
+            self.wills.discard(peer_id)
             self._dismiss(peer_id, now)  # it waits for this, after which nothing more comes
             if (wanted := self._wanted.get(peer_id)) and wanted.session == session:
                 wanted.failures, wanted.due = 1, math.inf
@@ -132,21 +149,21 @@ class Neighbours:
         """Greet those that are wanted, and dismiss those that no longer are."""
         self.is_stale = False
         before, self._wanted = self._wanted, self._choose(now)
-        for peer_id in sorted((before.keys() - self._wanted.keys()) & self._overlay.channels.keys()):
+        for peer_id in sorted((before.keys() - self._wanted.keys()) & self._channels.keys()):
             if session_of(self._members.get(peer_id)):  # one that stops says goodbye itself, after its last messages
                 self._dismiss(peer_id, now)
         for peer_id, wanted in self._wanted.items():
-            if peer_id not in self._overlay.channels and wanted.greeted is None and wanted.due <= now:
+            if peer_id not in self._channels and wanted.greeted is None and wanted.due <= now:
                 wanted.greeted = now
                 if peer_id in self.linked:
                     self._greet(peer_id, "hello", now)
                 else:  # a greeting in the node's queue would have a dead peer redialled, and reported
-                    self._overlay.dials.append(peer_id)
+                    self.dials.append(peer_id)
 
     def replace_will(self, will: Batch, now: float) -> None:
         """Begin anew with all who hold the last will, since only a greeting carries one."""
         self._will, self.is_stale = will, True
-        for peer_id in list(self._overlay.channels):
+        for peer_id in list(self._channels):
             self._dismiss(peer_id, now)
         for wanted in self._wanted.values():
             wanted.greeted = None
@@ -154,8 +171,8 @@ class Neighbours:
     def leave(self) -> None:
         """Tell all who may take this node for a neighbour."""
         greeted = [peer_id for peer_id, each in self._wanted.items() if each.greeted is not None]
-        for peer_id in [*self._overlay.channels, *greeted]:
-            self._overlay.send(peer_id, ["bye", self._overlay.session, True])
+        for peer_id in [*self._channels, *greeted]:
+            self._send(peer_id, ["bye", self._session, True])
 
     def _choose(self, now: float) -> dict[str, _Wanted]:
         members, chosen = self._members, {}
@@ -180,12 +197,28 @@ class Neighbours:
                     lacking -= take(peer_id)
         return chosen
 
+    def _open_channel(self, peer_id: str, started: float, now: float) -> None:
+        """Compare streams and retained messages with a new neighbour."""
+        assert peer_id not in self._channels, "the trees through an earlier channel have been mended"
+        self._channels[peer_id] = Channel(partial(self._send, peer_id), started)
+        self._broadcast.neighbour_up(peer_id, now)
+        self._unpacker.send_digest(peer_id, now)
+
+    def _close_channel(self, peer_id: str, now: float, *, link_lost: bool = False) -> None:
+        """Forget what was queued for a peer, if it is a neighbour."""
+        if self._channels.pop(peer_id, None):
+            self._broadcast.neighbour_down(peer_id, now)
+            self.wills.on_parted(peer_id, link_lost, now)
+
+    def _send(self, peer_id: str, frame: Frame) -> None:
+        self.frames.append((peer_id, frame))
+
     def _greet(self, peer_id: str, kind: str, now: float) -> None:
-        self._overlay.send(peer_id, [kind, self._overlay.session, now - self._overlay.started, list(self._will or ())])
+        self._send(peer_id, [kind, self._session, now - self._started, list(self._will or ())])
 
     def _dismiss(self, peer_id: str, now: float) -> None:
-        self._overlay.neighbour_down(peer_id, now)
-        self._overlay.send(peer_id, ["bye", self._overlay.session, False])
+        self._close_channel(peer_id, now)
+        self._send(peer_id, ["bye", self._session, False])
 
 
 def _lacks_topics(entry: Entry) -> bool:

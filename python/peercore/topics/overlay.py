@@ -5,7 +5,6 @@ from __future__ import annotations
 import math
 from collections import Counter, deque
 from collections.abc import Callable, Iterable
-from functools import partial
 from random import Random
 from typing import TYPE_CHECKING, Any
 
@@ -16,12 +15,10 @@ from peercore.topics.channel import MAX_QUEUE_BYTES, Channel, Entry
 from peercore.topics.neighbours import HELLO_TIMEOUT_S, Neighbours
 from peercore.topics.retained import Retained
 from peercore.topics.unpacking import Delivery, Unpacker
-from peercore.topics.wills import Wills
 from peercore.topics.wire import (
     MAX_WILL_BYTES,
     SESSION_BYTES,
     Batch,
-    Frame,
     InvalidFrame,
     check_fields,
     is_will,
@@ -42,9 +39,9 @@ _MAX_UPTIME_S = 1e9  # the author names its own, which must not make the frames 
 class Overlay:
     """Joins neighbours, wills, broadcast and retained messages.
 
-    After any event the caller calls `flush`, and empties `dials`, `frames` and `deliveries`. It calls `tick` every
-    `TICK_S`, or `BUSY_TICK_S` while `is_busy`. Times are those of `clock.uptime`: nodes compare the ages of
-    messages, so these must grow during a suspend too.
+    After any event the caller calls `flush`, and empties `deliveries`, `neighbours.dials` and `neighbours.frames`. It
+    calls `tick` every `TICK_S`, or `BUSY_TICK_S` while `is_busy`. Times are those of `clock.uptime`: nodes compare the
+    ages of messages, so these must grow during a suspend too.
     """
 
     def __init__(
@@ -57,8 +54,6 @@ class Overlay:
         random: Random,
         now: float,
     ) -> None:
-        self.dials: list[str] = []
-        self.frames: list[tuple[str, Frame]] = []
         self.deliveries: list[Delivery] = []
         self.position = 0  # how many messages this node has published
         self.channels: dict[str, Channel] = {}
@@ -68,10 +63,10 @@ class Overlay:
         # A will is the next batch of a stream of its own, so nodes take it once however many neighbours publish it.
         self._will_messages = [will] if will else []
         self._will = Batch.sign(identity, paired(self.session), 0, [will]) if will else None
-        self.wills, self.neighbours = Wills(members), Neighbours(self, members, self._will)
         self.unpacker = unpacker = Unpacker(identity, retained, self.channels, self._deliver, counts, now)
         broadcast = Broadcast(self._stream, now, self.channels, self._on_entry, unpacker.send_digest, counts)
         self.broadcast = broadcast
+        self.neighbours = Neighbours(members, self.channels, broadcast, unpacker, self.session, self._will, now)
         self._held_wills: deque[tuple[Entry, str]] = deque(maxlen=_MAX_HELD_WILLS)  # published, not yet delivered
         self._tick_due, self._joining_since = now, math.inf
         self._unconfirmed: deque[tuple[int, int]] = deque()  # end and size of the batches that no other node has
@@ -159,7 +154,7 @@ class Overlay:
             self.neighbours.replace_will(self._will, now)
         if self.neighbours.is_stale:
             self.neighbours.update(now)
-            for will, started in self.wills.take_due(now):
+            for will, started in self.neighbours.wills.take_due(now):
                 self.broadcast.publish(will, now, min(now - started, _MAX_UPTIME_S))
         congested: set[bytes] = set()
         for peer_id, channel in self.channels.items():
@@ -200,25 +195,6 @@ class Overlay:
             self._unconfirmed_backlog.consumed(self._unconfirmed.popleft()[1], now)
         while self._unconfirmed_backlog.size > MAX_QUEUE_BYTES:
             self._unconfirmed_backlog.discarded(self._unconfirmed.popleft()[1])
-
-    # -- for `neighbours`
-
-    def send(self, peer_id: str, frame: Frame) -> None:
-        """Queue a frame for the caller."""
-        self.frames.append((peer_id, frame))
-
-    def neighbour_up(self, peer_id: str, started: float, now: float) -> None:
-        """Compare streams and retained messages with a new neighbour."""
-        assert peer_id not in self.channels, "the trees through an earlier channel have been mended"
-        self.channels[peer_id] = Channel(partial(self.send, peer_id), started)
-        self.broadcast.neighbour_up(peer_id, now)
-        self.unpacker.send_digest(peer_id, now)
-
-    def neighbour_down(self, peer_id: str, now: float, *, link_lost: bool = False) -> None:
-        """Forget what was queued for a peer, if it is a neighbour."""
-        if self.channels.pop(peer_id, None):
-            self.broadcast.neighbour_down(peer_id, now)
-            self.wills.on_parted(peer_id, link_lost, now)
 
     # -- messages
 

@@ -455,9 +455,10 @@ class Topics(Protocol):
                 self._subscriptions.dispatch(delivery, now)
 
     def _send(self, overlay: Overlay) -> None:
-        dials, frames, overlay.dials, overlay.frames = overlay.dials, overlay.frames, [], []
+        neighbours = overlay.neighbours
+        dials, frames, neighbours.dials, neighbours.frames = neighbours.dials, neighbours.frames, [], []
         for peer_id, frame in frames:
-            if peer_id in overlay.neighbours.linked:
+            if peer_id in neighbours.linked:
                 with contextlib.suppress(NodeError):  # only a peer that asks without reading fills the stream
                     self._stream.post(peer_id, frame)
         for peer_id in dials:

@@ -14,7 +14,7 @@ from peercore.transports.addresses import public_form
 from peercore.transports.stream import Stream
 
 if TYPE_CHECKING:
-    from peercore.transports.quic import Endpoint
+    from peercore.transports.quic.endpoint import Endpoint
 
 _MAX_EARLY = 1024
 """Accepted streams that wait for the node to finish starting."""

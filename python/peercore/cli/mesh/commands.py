@@ -18,7 +18,7 @@ from peercore.agents import RpcError, rpc
 from peercore.agents.host import check_agent_name
 from peercore.base import json_form
 from peercore.base.logs import printable
-from peercore.cli import PROGRAM, agent
+from peercore.cli import agent
 from peercore.cli.commands import new_app
 from peercore.cli.failures import reported
 from peercore.cli.mesh import jobs, space, worker
@@ -46,6 +46,7 @@ from peercore.cli.mesh.options import (
 )
 from peercore.cli.node import print_json, run_async, termination
 from peercore.cli.node_options import NetworkKey, Stun, Turn, checked_by, stun_and_turn
+from peercore.cli.program import PROGRAM
 from peercore.mesh.delegated import DelegatedMesh
 from peercore.mesh.member_list import Member, logger
 from peercore.mesh.names import check_name

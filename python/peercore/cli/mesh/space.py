@@ -13,11 +13,11 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from peercore.cli import PROGRAM
 from peercore.cli.commands import new_app
 from peercore.cli.mesh.options import Home, Join, Name, Text, Texts, argument, open_mesh, option, run_delegate
 from peercore.cli.node import payload_in
 from peercore.cli.node_options import NetworkKey
+from peercore.cli.program import PROGRAM
 from peercore.mesh.delegated import DelegatedMesh
 from peercore.mesh.member_list import logger
 from peercore.mesh.spaces.definition import Definition

@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING
+from collections import Counter
+from collections.abc import Callable
 
 from peercore.base.backoff import backoff_delay
 from peercore.transports.brokers.frames import ACK, CLOSE, DATA, OVERHEAD, POLL, RESEND, Frame, encode, inbox_subject
-
-if TYPE_CHECKING:
-    from peercore.transports.brokers.multiplexer import Multiplexer
-    from peercore.transports.stream import Stream
+from peercore.transports.stream import Stream
 
 FIRST_WINDOW = 16 << 10
 """It grows with what is received, so that idle streams hold little of the budget."""
@@ -32,11 +30,21 @@ class Channel:
     that is frozen.
     """
 
-    def __init__(self, owner: Multiplexer, stream: Stream, first: Frame) -> None:
+    def __init__(
+        self,
+        stream: Stream,
+        first: Frame,
+        inbox: bytes,
+        channels: dict[tuple[bytes, bytes], Channel],
+        publish: Callable[[str, bytes], None],
+        counts: Counter[str],
+        max_message_bytes: int,
+    ) -> None:
         self.stream = stream
         self.find: tuple[str, bytes] | None = None
         """A dialer's subject and message that ask whether its listener has been started anew."""
-        self._owner = owner
+        self._inbox, self._publish, self._counts = inbox, publish, counts
+        self._channels = channels  # all that share the budget; a channel removes itself when it ends
         self._peer, self._id, self._subject = first.sender, first.stream, inbox_subject(first.sender)
         self._loop = asyncio.get_running_loop()
         self._timer: asyncio.TimerHandle | None = None
@@ -47,7 +55,7 @@ class Channel:
         self._limit = first.window
         self._is_writing = True
         self._losses = 0  # of the frame at `_acked`
-        self._size = self._max_size = min(_MAX_DATA_BYTES, owner.max_message_bytes - OVERHEAD)
+        self._size = self._max_size = min(_MAX_DATA_BYTES, max_message_bytes - OVERHEAD)
         self._proven_size = 0  # of the largest frame that has arrived
         self._trial_size = self._trial_end = 0  # of the largest one in flight
         self._grow_at = 0  # the offset from which a larger size is tried
@@ -92,9 +100,9 @@ class Channel:
         if kind == CLOSE:
             self._end(None)
         elif received > self._max_sent or offset + len(data) > self._granted:
-            self._owner.counts["broker_foreign_messages"] += 1
+            self._counts["broker_foreign_messages"] += 1
         elif received < self._acked or (data and offset + len(data) <= self._received):
-            self._owner.counts["broker_stale_messages"] += 1
+            self._counts["broker_stale_messages"] += 1
         else:
             self._limit = max(self._limit, received + window)
             if received > self._acked:
@@ -108,12 +116,12 @@ class Channel:
 
     def send(self, kind: int, data: bytes | bytearray = b"") -> None:
         """Publish a frame. Each one acknowledges what has arrived, and moves the window on."""
-        owner, received = self._owner, self._received
+        received = self._received
         if self._is_reading:
-            share = min(MAX_WINDOW, WINDOW_BUDGET // len(owner.channels), FIRST_WINDOW + received)
+            share = min(MAX_WINDOW, WINDOW_BUDGET // len(self._channels), FIRST_WINDOW + received)
             self._granted = max(self._granted, received + share)
-        message = encode(kind, owner.inbox, self._id, self._sent, received, self._granted - received, data)
-        owner.publish(self._subject, message)
+        message = encode(kind, self._inbox, self._id, self._sent, received, self._granted - received, data)
+        self._publish(self._subject, message)
 
     # -- receiving
 
@@ -144,7 +152,7 @@ class Channel:
             self.stream.resume_writing()
 
     def _go_back(self) -> None:
-        self._owner.counts["broker_resends"] += 1
+        self._counts["broker_resends"] += 1
         self._losses += 1
         lost_size = min(self._size, self._sent - self._acked)
         if self._losses > 1 and lost_size > max(self._proven_size, _MIN_DATA_BYTES):  # a size limit that nobody told
@@ -196,7 +204,7 @@ class Channel:
             self._start_timer(polls + 1)
             self.send(POLL)
             if polls >= _POLLS_BEFORE_FINDING and polls % 2 and self.find:
-                self._owner.publish(*self.find)
+                self._publish(*self.find)
 
     def _stop_timer(self) -> None:
         if self._timer is not None:
@@ -206,5 +214,5 @@ class Channel:
     def _end(self, error: Exception | None) -> None:
         self._has_ended = True
         self._stop_timer()
-        del self._owner.channels[self._peer, self._id]
+        del self._channels[self._peer, self._id]
         self.stream.connection_lost(error)

@@ -140,7 +140,8 @@ class Multiplexer:
         return frame.sender != self.inbox and tag in (b"", _tag(frame.stream, self._peer_id))
 
     def _open(self, first: Frame) -> Channel:
-        channel = self.channels[first.sender, first.stream] = Channel(self, Stream(), first)
+        channel = Channel(Stream(), first, self.inbox, self.channels, self.publish, self.counts, self.max_message_bytes)
+        self.channels[first.sender, first.stream] = channel
         channel.stream.connection_made(channel)
         return channel
 
