@@ -29,7 +29,7 @@ from peercore.agents.seeds import parse_seeds
 from peercore.base.logs import printable
 from peercore.base.paths import user_path
 from peercore.base.waiting import end_task
-from peercore.cli.commands import new_app
+from peercore.cli.commands import Texts, argument, new_app, option, wrong_usage
 from peercore.cli.failures import complain, reported
 from peercore.cli.node import payload_in, print_json, run_async, termination
 from peercore.cli.node_options import (
@@ -79,11 +79,7 @@ app = new_app("Serve and call MCP servers on plain nodes, without a mesh.", _EPI
 
 
 def _several(metavar: str, text: str, callback: Callable[[Any], Any]) -> Any:
-    return typer.Option(metavar=metavar, help=f"{text} Can be repeated.", show_default=False, callback=callback)
-
-
-def _checked(text: str, check: Callable[[str], object], metavar: str | None = None) -> Any:
-    return typer.Argument(metavar=metavar, help=text, show_default=False, callback=checked_by(check))
+    return option(metavar, f"{text} Can be repeated.", callback)
 
 
 def _check_seeds(text: str) -> None:
@@ -99,9 +95,8 @@ def _check_target(target: str) -> None:
         check_peer_id(node_id)
 
 
-# Optional[...]: where an old typer meets Python 3.10, it does not know `list[str] | None`.
 Seeds = Annotated[
-    Optional[list[str]],  # noqa: UP045
+    Texts,
     _several(
         "ADDRESS",
         "A running node through which to find the others, as ADDRESS or PEER_ID=ADDRESS. `ls`, `call` and "
@@ -110,7 +105,7 @@ Seeds = Annotated[
     ),
 ]
 Listen = Annotated[
-    Optional[list[str]],  # noqa: UP045
+    Texts,
     _several(
         "ADDRESS",
         "An address to listen on. Default: a free port on 127.0.0.1. An address that other hosts can reach "
@@ -119,7 +114,7 @@ Listen = Annotated[
     ),
 ]
 Allowed = Annotated[
-    Optional[list[str]],  # noqa: UP045
+    Texts,
     _several(
         "ID",
         "The peer id of a node that may call the agent. Default: every node that has the network key or, "
@@ -138,24 +133,22 @@ PassRoots = Annotated[
     ),
 ]
 Target = Annotated[
-    str, _checked("The agent, as `ls` shows it: its node's peer id, a colon and its name.", _check_target, "NODE:NAME")
+    str,
+    argument(
+        "The agent, as `ls` shows it: its node's peer id, a colon and its name.",
+        checked_by(_check_target),
+        metavar="NODE:NAME",
+    ),
 ]
-Method = Annotated[
-    str, typer.Argument(help="The JSON-RPC method to call, such as tools/list or tools/call.", show_default=False)
-]
+Method = Annotated[str, argument("The JSON-RPC method to call, such as tools/list or tools/call.")]
 Params = Annotated[str, typer.Argument(metavar="JSON", help="The parameters of the method, as JSON.")]
 
 
 @app.command()
 def serve(
-    name: Annotated[str, _checked("The name under which callers find the agent.", check_agent_name)],
+    name: Annotated[str, argument("The name under which callers find the agent.", checked_by(check_agent_name))],
     command: Annotated[
-        list[str],
-        typer.Argument(
-            metavar="-- COMMAND...",
-            help="The command that starts the MCP server, with its arguments.",
-            show_default=False,
-        ),
+        list[str], argument("The command that starts the MCP server, with its arguments.", metavar="-- COMMAND...")
     ],
     listen: Listen = None,
     allow: Allowed = None,
@@ -244,10 +237,8 @@ def show_id(
 
 def program_in(word: str, param_hint: str) -> str:
     """Return the program that the first word of a server's command means. Raises typer.BadParameter."""
-    try:
+    with wrong_usage(param_hint):
         program = user_path("the program", word)
-    except ValueError as error:
-        raise typer.BadParameter(str(error), param_hint=param_hint) from None
     if shutil.which(program) is None:
         hint = ". No shell runs the command, so put `env` in front to set a variable" if "=" in word else ""
         raise typer.BadParameter(f"no such program: {word!r}{hint}", param_hint=param_hint)

@@ -5,12 +5,11 @@ from __future__ import annotations
 import importlib
 from collections.abc import Sequence
 from contextlib import suppress
-from pathlib import Path
-from typing import Annotated, Any, Optional
+from typing import Annotated, Any
 
 import typer
 
-from peercore.cli.commands import command_of, new_app, require_command
+from peercore.cli.commands import OptionalPath, Texts, command_of, new_app, require_command
 from peercore.cli.failures import reported, whoever_reads
 from peercore.cli.program import PROGRAM, loading
 
@@ -71,7 +70,7 @@ def _node_addresses(given: Any) -> Any:
 @app.command(epilog=_DOCTOR_EPILOG)
 def doctor(
     path: Annotated[
-        Optional[Path],  # noqa: UP045  # an old typer on Python 3.10 does not know `Path | None`
+        OptionalPath,
         typer.Argument(
             exists=True,
             file_okay=False,
@@ -81,7 +80,7 @@ def doctor(
         ),
     ] = None,
     nodes: Annotated[
-        Optional[list[str]],  # noqa: UP045
+        Texts,
         typer.Option(
             "--node",
             metavar="ADDRESS",
@@ -91,7 +90,7 @@ def doctor(
         ),
     ] = None,
     identity: Annotated[
-        Optional[Path],  # noqa: UP045
+        OptionalPath,
         typer.Option(
             exists=True,
             dir_okay=False,
@@ -102,7 +101,7 @@ def doctor(
         ),
     ] = None,
     network_key: Annotated[
-        Optional[Path],  # noqa: UP045
+        OptionalPath,
         typer.Option(
             exists=True,
             dir_okay=False,

@@ -10,7 +10,7 @@ from dataclasses import replace
 from errno import EACCES, EISDIR
 from itertools import count
 from pathlib import Path
-from typing import Annotated, Optional
+from typing import Annotated
 
 import typer
 from rich.console import Console
@@ -26,6 +26,7 @@ from peercore.bench.queue_disk import NotADisk
 from peercore.bench.report import KINDS, Report
 from peercore.bench.rounds import ResultsDiffer
 from peercore.bench.scale import FULL, QUICK, SHORT, Scale
+from peercore.cli.commands import OptionalPath, Texts, argument
 from peercore.cli.queue_view import console
 
 _CHECK_FAILED, _USAGE_ERROR = 1, 2
@@ -33,12 +34,9 @@ _STDOUT = Path("-")
 
 
 def bench(
-    components: Annotated[
-        Optional[list[str]],  # noqa: UP045  # typer evaluates the text, also where an old typer meets Python 3.10
-        typer.Argument(help=f"The benchmarks to run: {', '.join(COMPONENTS)}. Default: all.", show_default=False),
-    ] = None,
+    components: Annotated[Texts, argument(f"The benchmarks to run: {', '.join(COMPONENTS)}. Default: all.")] = None,
     json_file: Annotated[
-        Optional[Path],  # noqa: UP045
+        OptionalPath,
         typer.Option(
             "--json",
             metavar="FILE",
@@ -46,7 +44,7 @@ def bench(
         ),
     ] = None,
     markdown: Annotated[
-        Optional[Path],  # noqa: UP045
+        OptionalPath,
         typer.Option(
             metavar="FILE",
             help="Write the report to this file as a Markdown page, which includes the chart of --plot. Give - to "
@@ -54,7 +52,7 @@ def bench(
         ),
     ] = None,
     plot: Annotated[
-        Optional[Path],  # noqa: UP045
+        OptionalPath,
         typer.Option(
             metavar="FILE",
             help="Draw a chart of the speed ratios into this .png, .svg or .pdf file. Charts of scaling and latency go "
@@ -62,7 +60,7 @@ def bench(
         ),
     ] = None,
     against: Annotated[
-        Optional[Path],  # noqa: UP045
+        OptionalPath,
         typer.Option(
             exists=True,
             file_okay=False,
@@ -72,7 +70,7 @@ def bench(
         ),
     ] = None,
     folder: Annotated[
-        Optional[Path],  # noqa: UP045
+        OptionalPath,
         typer.Option(
             exists=True,
             file_okay=False,

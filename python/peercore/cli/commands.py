@@ -4,14 +4,50 @@ from __future__ import annotations
 
 import copy
 import re
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
-from typing import Any, get_args, get_type_hints
+from typing import Any, Optional, get_args, get_type_hints
 
 import typer
 
 from peercore.base.paths import user_path
+
+# An old typer on Python 3.10 does not know `str | None`.
+Text = Optional[str]  # noqa: UP045
+Texts = Optional[list[str]]  # noqa: UP045
+Seconds = Optional[float]  # noqa: UP045
+OptionalPath = Optional[Path]  # noqa: UP045
+
+
+def option(metavar: str, text: str, callback: Callable[[Any], Any] | None = None) -> Any:
+    """Return an option whose help text names its default itself."""
+    return typer.Option(metavar=metavar, help=text, show_default=False, callback=callback)
+
+
+def argument(text: str, callback: Callable[[Any], Any] | None = None, *, metavar: str | None = None) -> Any:
+    """Return an argument whose help text names its default itself."""
+    return typer.Argument(metavar=metavar, help=text, show_default=False, callback=callback)
+
+
+def exit_codes(failure: str) -> str:
+    """Return a help text's table of exit codes, in which `failure` explains the code 1."""
+    return f"""\b
+Exit codes:
+  0    Success.
+  1    {failure}
+  2    Wrong usage.
+  130  Ctrl-C interrupted the command."""
+
+
+@contextmanager
+def wrong_usage(parameter: str | None = None) -> Iterator[None]:
+    """Report a ValueError as wrong usage of a parameter."""
+    try:
+        yield
+    except ValueError as error:
+        raise typer.BadParameter(str(error), param_hint=parameter) from None
 
 
 def new_app(summary: str | None = None, epilog: str | None = None) -> typer.Typer:
@@ -73,10 +109,8 @@ def path_in(word: str) -> Path:
     """Return the path that a word of the command line means. Raises typer.BadParameter."""
     if not word:  # pathlib would take it for this folder
         raise typer.BadParameter("the path is empty")
-    try:
+    with wrong_usage():
         path = Path(user_path("it", word))
-    except ValueError as error:
-        raise typer.BadParameter(str(error)) from None
     # pathlib drops a leading ./, and the library would then take ./~ for the home folder.
     return path.absolute() if re.match(r"\./[^/]*[~:=$]", word) else path
 

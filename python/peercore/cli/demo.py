@@ -8,11 +8,12 @@ import json
 import os
 import shlex
 import sys
-from typing import Annotated, Optional
+from typing import Annotated
 
 import typer
 
 from peercore.bench.rounds import ResultsDiffer
+from peercore.cli.commands import Texts, argument
 from peercore.cli.queue_view import console as stdout_console
 from peercore.demo import acts
 from peercore.demo.process import ProcessFailed
@@ -27,10 +28,7 @@ _NEXT = {
 
 
 def demo(
-    names: Annotated[
-        Optional[list[str]],  # noqa: UP045  # an old typer on Python 3.10 does not know `list[str] | None`
-        typer.Argument(metavar="ACT", help="The acts to play, from the list above. Default: all.", show_default=False),
-    ] = None,
+    names: Annotated[Texts, argument("The acts to play, from the list above. Default: all.", metavar="ACT")] = None,
     seconds: Annotated[
         float, typer.Option(min=3.0, max=90.0, metavar="N", help="How many seconds the clients run in the act `abuse`.")
     ] = 20.0,

@@ -6,19 +6,15 @@ import dataclasses
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
-from typing import Annotated, Optional
+from typing import Annotated
 
 import typer
 
 from peercore.base.logs import printable
-from peercore.cli.commands import new_app, require_command
+from peercore.cli.commands import Text, Texts, argument, exit_codes, new_app, option, require_command, wrong_usage
 from peercore.cli.failures import complain
 from peercore.cli.node import print_json, run_async, termination
-from peercore.cli.node_options import (
-    NetworkKey,
-    checked_by,
-    network_key_in,
-)
+from peercore.cli.node_options import NetworkKey, checked_by, network_key_in
 from peercore.cli.program import PROGRAM
 from peercore.dht import Dht
 from peercore.dht.addresses import read_address
@@ -27,12 +23,8 @@ from peercore.discovery.lan import on_lan
 from peercore.discovery.records import check_capability, find_providers
 from peercore.discovery.seeds import load_seeds
 
-_EPILOG = f"""\b
-Exit codes:
-  0    Success.
-  1    Nothing was found or stored, or no DHT node responded.
-  2    Wrong usage.
-  130  Ctrl-C interrupted the command.
+_EPILOG = f"""\
+{exit_codes("Nothing was found or stored, or no DHT node responded.")}
 
 \b
 Examples:
@@ -64,34 +56,25 @@ def _check_capability(name: str) -> None:
 app = new_app(
     "Run a node of a distributed hash table (DHT), read and write values, or find nodes by capability.", _EPILOG
 )
+app.callback(invoke_without_command=True)(require_command)
 
 Seeds = Annotated[
-    Optional[list[str]],  # noqa: UP045  # an old typer on Python 3.10 does not know `list[str] | None`
-    typer.Option(
-        metavar="ADDRESS",
-        help="A DHT node through which to join, as udp://HOST:PORT. Can be repeated. Default: the nodes that the "
+    Texts,
+    option(
+        "ADDRESS",
+        "A DHT node through which to join, as udp://HOST:PORT. Can be repeated. Default: the nodes that the "
         "variables PEERCORE_BOOTSTRAP_PEERS and PEERCORE_BOOTSTRAP_FILE name.",
-        show_default=False,
     ),
 ]
 Lan = Annotated[bool, typer.Option("--lan", help="Also look for DHT nodes on the local network.")]
 Listen = Annotated[
-    Optional[str],  # noqa: UP045
-    typer.Option(
-        metavar="ADDRESS",
-        help="The address of this command's own DHT node, as udp://HOST:PORT. Default: a free port on all interfaces.",
-        show_default=False,
+    Text,
+    option(
+        "ADDRESS",
+        "The address of this command's own DHT node, as udp://HOST:PORT. Default: a free port on all interfaces.",
     ),
 ]
-Key = Annotated[
-    str, typer.Argument(help="The key, which can be any text.", show_default=False, callback=checked_by(_check_text))
-]
-
-
-@app.callback(invoke_without_command=True)
-def dht(context: typer.Context) -> None:
-    """Run a node of a distributed hash table (DHT), read and write values, or find nodes by capability."""
-    require_command(context)
+Key = Annotated[str, argument("The key, which can be any text.", checked_by(_check_text))]
 
 
 @app.command()
@@ -145,12 +128,7 @@ def get(
 def set_value(
     key: Key,
     value: Annotated[
-        str,
-        typer.Argument(
-            help=f"The text to store, of at most {MAX_VALUE_BYTES} bytes.",
-            show_default=False,
-            callback=checked_by(_check_value),
-        ),
+        str, argument(f"The text to store, of at most {MAX_VALUE_BYTES} bytes.", checked_by(_check_value))
     ],
     bootstrap: Seeds = None,
     lan: Lan = False,
@@ -164,12 +142,7 @@ def set_value(
 @app.command()
 def find(
     capability: Annotated[
-        str,
-        typer.Argument(
-            help="The capability to look for, such as translate.",
-            show_default=False,
-            callback=checked_by(_check_capability),
-        ),
+        str, argument("The capability to look for, such as translate.", checked_by(_check_capability))
     ],
     bootstrap: Seeds = None,
     lan: Lan = False,
@@ -212,17 +185,13 @@ async def _joined(
     listen: str | None, bootstrap: list[str] | None, lan: bool, network_key: Path | None, needs_others: bool
 ) -> AsyncIterator[Dht]:
     key = network_key_in(network_key)
-    try:
+    with wrong_usage():
         seeds = bootstrap or load_seeds()
-    except ValueError as error:
-        raise typer.BadParameter(str(error)) from None
     if needs_others and not seeds and not lan:
         raise typer.BadParameter("no seed: give --bootstrap udp://host:port or --lan, or set PEERCORE_BOOTSTRAP_FILE")
-    try:
+    with wrong_usage():
         ipv6 = any(":" in read_address("--bootstrap", seed).host for seed in seeds)
         node = Dht(listen or ("udp://[::]:0" if ipv6 else "udp://0.0.0.0:0"), seeds, network_key=key)
-    except ValueError as error:
-        raise typer.BadParameter(str(error)) from None
     async with AsyncExitStack() as stack:
         await stack.enter_async_context(node)
         if lan:

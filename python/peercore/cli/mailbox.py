@@ -9,7 +9,7 @@ from typing import Annotated, Any
 import typer
 
 from peercore import Node
-from peercore.cli.commands import new_app, require_command
+from peercore.cli.commands import exit_codes, new_app, option, require_command, wrong_usage
 from peercore.cli.failures import reported
 from peercore.cli.node import print_json, run_async, termination
 from peercore.cli.node_options import (
@@ -32,12 +32,7 @@ _EPILOG = f"""\
 Always give --identity. Each message is bound to the mailbox's peer id. Without --identity, that id changes at a
 restart, and the stored messages can no longer be delivered.
 
-\b
-Exit codes:
-  0    Success.
-  1    The mailbox could not listen or could not open its queue.
-  2    Wrong usage.
-  130  Ctrl-C interrupted the command.
+{exit_codes("The mailbox could not listen or could not open its queue.")}
 
 \b
 Example:
@@ -52,11 +47,10 @@ app.callback(invoke_without_command=True)(require_command)
 def serve(
     allow: Annotated[
         list[str],
-        typer.Option(
-            metavar="ID",
-            help="The peer id of a node that may send and receive messages through this mailbox. Can be repeated.",
-            show_default=False,
-            callback=PEER_IDS,
+        option(
+            "ID",
+            "The peer id of a node that may send and receive messages through this mailbox. Can be repeated.",
+            PEER_IDS,
         ),
     ],
     queue: Annotated[
@@ -88,10 +82,8 @@ def serve(
         raise typer.BadParameter(f"{ttl} is not a number of seconds", param_hint="--ttl")
     servers = stun_and_turn(stun, turn, listen or [])
     with reported("mailbox", sqlite3.Error, NodeError):
-        try:
+        with wrong_usage("QUEUE"):
             store = PersistentOfflineQueue(queue)
-        except ValueError as error:
-            raise typer.BadParameter(str(error), param_hint="QUEUE") from None
         node = listening_node(identity, network_key, listen, relays, **servers)
         run_async(
             _serve(node, store, identity is None, allow=allow, max_messages=max_messages, max_bytes=max_bytes, ttl=ttl)

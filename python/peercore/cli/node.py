@@ -16,7 +16,7 @@ import time
 from collections.abc import Coroutine, Iterator
 from itertools import filterfalse
 from pathlib import Path
-from typing import Annotated, Any, Optional
+from typing import Annotated, Any
 
 import typer
 
@@ -24,7 +24,7 @@ from peercore import Node, Relay, _core
 from peercore.base.json_form import as_json
 from peercore.base.open_files import raise_limit
 from peercore.base.url import without_credentials
-from peercore.cli.commands import new_app
+from peercore.cli.commands import OptionalPath, Text, Texts, argument, exit_codes, new_app, option
 from peercore.cli.failures import discard_output, reader_watch, reported
 from peercore.cli.node_options import (
     ADDRESSES,
@@ -63,12 +63,7 @@ nats://HOST/NAME or amqp://HOST/NAME. The address relay://HOST:PORT reaches a no
 
 --stun and --turn need a quic:// address in --listen.
 
-\b
-Exit codes:
-  0    Success.
-  1    The other node could not be reached or refused the request.
-  2    Wrong usage.
-  130  Ctrl-C interrupted the command.
+{exit_codes("The other node could not be reached or refused the request.")}
 
 \b
 Examples:
@@ -101,29 +96,15 @@ def _is_stun(word: str) -> bool:
     return word.strip().lower().startswith("stun")
 
 
-Address = Annotated[
-    str,
-    typer.Argument(
-        help="The address of the other node, such as tcp://127.0.0.1:7400.", show_default=False, callback=ADDRESSES
-    ),
-]
+Address = Annotated[str, argument("The address of the other node, such as tcp://127.0.0.1:7400.", ADDRESSES)]
 MessageType = Annotated[
     str,
-    typer.Argument(
-        metavar="TYPE",
-        help="The type of the message, by which the receiver chooses a handler.",
-        show_default=False,
-        callback=checked_by(_check_text),
+    argument(
+        "The type of the message, by which the receiver chooses a handler.", checked_by(_check_text), metavar="TYPE"
     ),
 ]
 PeerId = Annotated[
-    Optional[str],  # noqa: UP045
-    typer.Option(
-        metavar="ID",
-        help="The peer id that the other node must have. Default: accept any node at the address.",
-        show_default=False,
-        callback=PEER_IDS,
-    ),
+    Text, option("ID", "The peer id that the other node must have. Default: accept any node at the address.", PEER_IDS)
 ]
 
 
@@ -133,13 +114,12 @@ def node(
     listen: Listen = None,
     identity: KeyFile = None,
     status_for: Annotated[
-        Optional[list[str]],  # noqa: UP045
-        typer.Option(
-            metavar="ID",
-            help="The peer id of a client that may read this node's health with `peercore status`. Can be repeated. "
+        Texts,
+        option(
+            "ID",
+            "The peer id of a client that may read this node's health with `peercore status`. Can be repeated. "
             "Default: nobody.",
-            show_default=False,
-            callback=PEER_IDS,
+            PEER_IDS,
         ),
     ] = None,
     network_key: NetworkKey = None,
@@ -186,16 +166,15 @@ def send(
 @app.command()
 def relay(
     peers: Annotated[
-        Optional[list[str]],  # noqa: UP045
-        typer.Argument(
+        Texts,
+        argument(
+            "The nodes that the relay dials itself, each with its peer id and its address.",
+            checked_by(_check_known_peer),
             metavar="[PEER_ID=ADDRESS]...",
-            help="The nodes that the relay dials itself, each with its peer id and its address.",
-            show_default=False,
-            callback=checked_by(_check_known_peer),
         ),
     ] = None,
     listen: Annotated[
-        Optional[list[str]],  # noqa: UP045
+        Texts,
         typer.Option(
             metavar="ADDRESS",
             help="An address to listen on, as tcp://HOST:PORT or unix:///PATH. Can be repeated. Default: a free port "
@@ -204,13 +183,12 @@ def relay(
         ),
     ] = None,
     allow: Annotated[
-        Optional[list[str]],  # noqa: UP045
-        typer.Option(
-            metavar="ID",
-            help="The peer id of a node that may hold a reservation. Such a node connects to the relay with --relay, "
+        Texts,
+        option(
+            "ID",
+            "The peer id of a node that may hold a reservation. Such a node connects to the relay with --relay, "
             "so the relay does not need to dial it. Can be repeated.",
-            show_default=False,
-            callback=PEER_IDS,
+            PEER_IDS,
         ),
     ] = None,
 ) -> None:
@@ -232,21 +210,19 @@ def relay(
 def check(
     servers: Annotated[
         list[str],
-        typer.Argument(
-            metavar="SERVER...",
-            help="The servers to ask, each as relay://HOST:PORT or stun:HOST:PORT. One relay is enough, but a second "
+        argument(
+            "The servers to ask, each as relay://HOST:PORT or stun:HOST:PORT. One relay is enough, but a second "
             "relay makes the result more reliable. With STUN, it takes two servers to tell the kind of NAT.",
-            show_default=False,
-            callback=checked_by(lambda word: read_stun(word) if _is_stun(word) else check_address(word)),
+            checked_by(lambda word: read_stun(word) if _is_stun(word) else check_address(word)),
+            metavar="SERVER...",
         ),
     ],
     identity: Annotated[
-        Optional[Path],  # noqa: UP045
-        typer.Option(
-            metavar="FILE",
-            help="Also check that each relay grants a reservation to the private key in this file. A missing file is "
+        OptionalPath,
+        option(
+            "FILE",
+            "Also check that each relay grants a reservation to the private key in this file. A missing file is "
             "created.",
-            show_default=False,
         ),
     ] = None,
 ) -> None:

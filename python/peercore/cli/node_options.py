@@ -6,7 +6,7 @@ import os
 import re
 from collections.abc import Callable
 from pathlib import Path
-from typing import Annotated, Any, Optional
+from typing import Annotated, Any
 
 import typer
 
@@ -16,6 +16,7 @@ from peercore.base.paths import user_path
 from peercore.base.text_files import read_text
 from peercore.base.url import scheme_of
 from peercore.base.variables import unquoted
+from peercore.cli.commands import OptionalPath, Texts, option, wrong_usage
 from peercore.identity import check_peer_id
 from peercore.node.nat.relay_client import check_address
 from peercore.node.nat.servers import read_all, read_stun, read_turn
@@ -47,18 +48,16 @@ def check_node_address(address: str) -> None:
 
 ADDRESSES, PEER_IDS = checked_by(check_node_address), checked_by(check_peer_id)
 
-# Optional[...]: where an old typer meets Python 3.10, it does not know `str | None`.
 KeyFile = Annotated[
-    Optional[Path],  # noqa: UP045
-    typer.Option(
-        metavar="FILE",
-        help="The file with this node's private key, which determines its peer id. A missing file is created. "
+    OptionalPath,
+    option(
+        "FILE",
+        "The file with this node's private key, which determines its peer id. A missing file is created. "
         "Default: a new key for each run.",
-        show_default=False,
     ),
 ]
 Listen = Annotated[
-    Optional[list[str]],  # noqa: UP045
+    Texts,
     typer.Option(
         metavar="ADDRESS",
         help="An address to listen on, such as tcp://0.0.0.0:7400. Can be repeated. Default: a free port on "
@@ -67,16 +66,15 @@ Listen = Annotated[
     ),
 ]
 NetworkKey = Annotated[
-    Optional[Path],  # noqa: UP045
-    typer.Option(
-        metavar="FILE",
-        help="The file with the network key, as 64 hex digits. Only nodes that have the same key can talk to each "
+    OptionalPath,
+    option(
+        "FILE",
+        "The file with the network key, as 64 hex digits. Only nodes that have the same key can talk to each "
         "other. Default: no key.",
-        show_default=False,
     ),
 ]
 Relays = Annotated[
-    Optional[list[str]],  # noqa: UP045
+    Texts,
     typer.Option(
         "--relay",
         metavar="ADDRESS",
@@ -87,24 +85,22 @@ Relays = Annotated[
     ),
 ]
 Stun = Annotated[
-    Optional[list[str]],  # noqa: UP045
-    typer.Option(
-        metavar="SERVER",
-        help="A STUN server, as stun:HOST:PORT. The server tells this node its public address for QUIC links. Can "
+    Texts,
+    option(
+        "SERVER",
+        "A STUN server, as stun:HOST:PORT. The server tells this node its public address for QUIC links. Can "
         "be repeated.",
-        show_default=False,
-        callback=checked_by(read_stun),
+        checked_by(read_stun),
     ),
 ]
 Turn = Annotated[
-    Optional[list[str]],  # noqa: UP045
-    typer.Option(
-        metavar="SERVER",
-        help="A TURN server, as turn:USER:PASSWORD@HOST:PORT. The server forwards QUIC links that cannot be "
+    Texts,
+    option(
+        "SERVER",
+        "A TURN server, as turn:USER:PASSWORD@HOST:PORT. The server forwards QUIC links that cannot be "
         "direct. Can be repeated. Default: the variable PEERCORE_TURN, which keeps the password off the "
         "command line.",
-        show_default=False,
-        callback=checked_by(read_turn),
+        checked_by(read_turn),
     ),
 ]
 
@@ -120,10 +116,8 @@ def stun_and_turn(stun: list[str] | None, turn: list[str] | None, listen: list[s
             hint = "--stun" if stun else "--turn"
             raise typer.BadParameter("it serves a QUIC listener: add --listen quic://0.0.0.0:0", param_hint=hint)
         return {}
-    try:
+    with wrong_usage("PEERCORE_TURN"):
         read_all(turn or inherited, read_turn)
-    except ValueError as error:
-        raise typer.BadParameter(str(error), param_hint="PEERCORE_TURN") from None
     return {"stun": stun, "turn": turn or inherited}
 
 
@@ -153,10 +147,8 @@ def identity_in(path: Path | None) -> Identity:
 
     The library announces a new file with a warning, which `logging` prints on stderr.
     """
-    try:
+    with wrong_usage("--identity"):
         return Identity.create() if path is None else Identity.load_or_create(path)
-    except ValueError as error:
-        raise typer.BadParameter(str(error), param_hint="--identity") from None
 
 
 def network_key_in(path: Path | None) -> bytes | None:

@@ -6,13 +6,13 @@ import asyncio
 import contextlib
 import time
 from collections.abc import AsyncIterator
-from typing import Annotated, Any, Optional
+from typing import Annotated, Any
 
 import typer
 
 from peercore import Node
 from peercore.base.open_files import raise_limit
-from peercore.cli.commands import new_app
+from peercore.cli.commands import Texts, argument, exit_codes, new_app, option
 from peercore.cli.node import MessagePrinter, MessageType, payload_in, print_json, run_async, runs_alone
 from peercore.cli.node_options import (
     ADDRESSES,
@@ -42,12 +42,7 @@ Relays learn of each other by gossip, so --join needs the address of only one re
 on which it listens, with the host's own address in place of 0.0.0.0. The other relays must be able to dial that
 address.
 
-\b
-Exit codes:
-  0    Success.
-  1    The message was not confirmed, or too few relays were found.
-  2    Wrong usage.
-  130  Ctrl-C interrupted the command.
+{exit_codes("The message was not confirmed, or too few relays were found.")}
 
 \b
 Examples:
@@ -67,7 +62,7 @@ def onion(
     context: typer.Context,
     listen: Listen = None,
     join: Annotated[
-        Optional[list[str]],  # noqa: UP045  # an old typer on Python 3.10 does not know `list[str] | None`
+        Texts,
         typer.Option(
             metavar="ADDRESS",
             help="The address of another onion relay. The first relay needs none. Can be repeated.",
@@ -84,17 +79,14 @@ def onion(
 
 @app.command()
 def send(
-    peer_id: Annotated[
-        str, typer.Argument(help="The peer id of the recipient.", show_default=False, callback=PEER_IDS)
-    ],
+    peer_id: Annotated[str, argument("The peer id of the recipient.", PEER_IDS)],
     message_type: MessageType,
     join: Annotated[
         list[str],
-        typer.Option(
-            metavar="ADDRESS",
-            help="The address of an onion relay, from which this command learns of the others. Can be repeated.",
-            show_default=False,
-            callback=ADDRESSES,
+        option(
+            "ADDRESS",
+            "The address of an onion relay, from which this command learns of the others. Can be repeated.",
+            ADDRESSES,
         ),
     ],
     payload: Annotated[str, typer.Argument(help="The payload, as JSON.")] = "null",

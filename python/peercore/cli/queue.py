@@ -20,7 +20,7 @@ from peercore.base.logs import printable
 from peercore.base.url import without_credentials
 from peercore.cli import queue_lines
 from peercore.cli import queue_view as view
-from peercore.cli.commands import new_app, require_command
+from peercore.cli.commands import Text, Texts, argument, exit_codes, new_app, require_command
 from peercore.cli.failures import complain, reported, whoever_reads
 from peercore.cli.program import PROGRAM
 from peercore.cli.queue_file import (
@@ -39,12 +39,7 @@ from peercore.queue.location import DEFAULT_PATH, URL_VARIABLE
 _EPILOG = f"""\
 FILE is a queue file or a postgresql:// URL. The default is the variable {URL_VARIABLE}, or else {DEFAULT_PATH}.
 
-\b
-Exit codes:
-  0    Success.
-  1    The command failed on this queue.
-  2    Wrong usage.
-  130  Ctrl-C interrupted the command.
+{exit_codes("The command failed on this queue.")}
 
 \b
 Examples:
@@ -62,23 +57,22 @@ _FILE_HELP = (
     f"FILE is the queue's file or postgresql:// URL. Default: the variable {URL_VARIABLE}, or else {DEFAULT_PATH}."
 )
 
-# Optional[...]: where an old typer meets Python 3.10, it does not know `str | None`.
-_FILE = typer.Argument(metavar="FILE", help=_FILE_HELP, show_default=False)
-File = Annotated[Optional[str], _FILE]  # noqa: UP045
+_FILE = argument(_FILE_HELP, metavar="FILE")
+File = Annotated[Text, _FILE]
 Status = Annotated[
-    Optional[str],  # noqa: UP045
+    Text,
     typer.Option(metavar="TEXT", help="Select only the messages with this status: pending, delivered or failed."),
 ]
 Recipient = Annotated[
-    Optional[str],  # noqa: UP045
+    Text,
     typer.Option(metavar="ID", help="Select only the messages for this recipient."),
 ]
 _AGE = typer.Option(
     metavar="AGE", help="Select only the messages that are older than this, such as 90s, 30m, 12h, 7d or 2w."
 )
-OlderThan = Annotated[Optional[str], _AGE]  # noqa: UP045
+OlderThan = Annotated[Text, _AGE]
 Ids = Annotated[
-    Optional[list[str]],  # noqa: UP045
+    Texts,
     typer.Option("--id", metavar="TEXT", help="Replay the message with this id. Can be repeated."),
 ]
 Limit = Annotated[

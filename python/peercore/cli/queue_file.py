@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 import typer
 
-from peercore.cli.commands import path_in
+from peercore.cli.commands import path_in, wrong_usage
 from peercore.postgres.libpq import ServerUrl
 from peercore.queue.errors import NoQueue
 from peercore.queue.location import DEFAULT_PATH, server_url
@@ -58,10 +58,8 @@ def located(word: str | None) -> Location:
     if word == DEFAULT_PATH:  # it was asked for, whatever the environment says
         return Path(word)
     word = DEFAULT_PATH if word is None else word
-    try:
+    with wrong_usage():
         return server_url(word) or path_in(word)
-    except ValueError as error:
-        raise typer.BadParameter(str(error)) from None
 
 
 def split_location(words: list[str], what: str) -> tuple[Location, str]:

@@ -6,13 +6,13 @@ import math
 import re
 import sys
 from pathlib import Path
-from typing import Annotated, Any, Optional
+from typing import Annotated, Any
 
 import typer
 
 from peercore.cli import registry_view as view
 from peercore.cli import registry_watch
-from peercore.cli.commands import new_app, require_command, split_file
+from peercore.cli.commands import Texts, argument, exit_codes, new_app, require_command, split_file
 from peercore.cli.failures import complain, reported
 from peercore.cli.program import PROGRAM
 from peercore.cli.queue_view import console, json_text
@@ -32,12 +32,7 @@ FILE is a registry.json, a node's export ({{"entries": [...]}}) or a gossip_entr
 A running registry saves heartbeats to its file about once a second. v1.2 and peercore 0.5 save heartbeats only together
 with the next other change, so their agents can look stale.
 
-\b
-Exit codes:
-  0    Success.
-  1    The file cannot be read or does not have the agent.
-  2    Wrong usage.
-  130  Ctrl-C interrupted the command.
+{exit_codes("The file cannot be read or does not have the agent.")}
 
 \b
 Examples:
@@ -50,15 +45,9 @@ app = new_app("List, show and watch the agents in a registry's file or a node's 
 
 _MAX_LISTED = 5  # invalid entries that are reported one by one
 
-# Optional[...]: where an old typer meets Python 3.10, it does not know `str | None`.
-File = Annotated[
-    Path,
-    typer.Argument(
-        metavar="FILE", help=f"The registry's file or a node's export. Default: {DEFAULT_FILE}.", show_default=False
-    ),
-]
+File = Annotated[Path, argument(f"The registry's file or a node's export. Default: {DEFAULT_FILE}.", metavar="FILE")]
 Capability = Annotated[
-    Optional[list[str]],  # noqa: UP045
+    Texts,
     typer.Option(
         metavar="NAME",
         help="Show only the agents that have this capability. Repeat the option to require several capabilities.",

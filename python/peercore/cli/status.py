@@ -13,6 +13,7 @@ from rich.table import Table
 from peercore import Node
 from peercore.base.logs import printable
 from peercore.base.url import HTTP_SCHEMES, parse_url, without_credentials
+from peercore.cli.commands import argument
 from peercore.cli.failures import whoever_reads
 from peercore.cli.node import PeerId, run_async
 from peercore.cli.node_options import (
@@ -33,12 +34,7 @@ _MAX_TIMEOUT_S = 1e6  # stands for inf, which a node does not take
 
 
 def status(
-    target: Annotated[
-        str,
-        typer.Argument(
-            metavar="ADDRESS", help="The address of a node, or the HTTP URL of a service.", show_default=False
-        ),
-    ],
+    target: Annotated[str, argument("The address of a node, or the HTTP URL of a service.", metavar="ADDRESS")],
     peer_id: PeerId = None,
     identity: KeyFile = None,
     timeout: Annotated[

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Annotated, Any, Optional
+from typing import Annotated, Any
 
 import typer
 
 from peercore import Node
 from peercore.base.url import scheme_of
-from peercore.cli.commands import new_app, require_command
+from peercore.cli.commands import Texts, argument, exit_codes, new_app, option, require_command, wrong_usage
 from peercore.cli.failures import complain
 from peercore.cli.node import payload_in, print_json, run_async, termination
 from peercore.cli.node_options import (
@@ -34,12 +33,7 @@ from peercore.transports.addresses import RELAY_SCHEMES, public_form
 _EPILOG = f"""\
 --join needs the address of only one node that uses topics. The first subscriber needs no --join.
 
-\b
-Exit codes:
-  0    Success.
-  1    No node that uses topics was reached.
-  2    Wrong usage.
-  130  Ctrl-C interrupted the command.
+{exit_codes("No node that uses topics was reached.")}
 
 \b
 Examples:
@@ -70,12 +64,9 @@ def _check_joinable(address: str) -> None:
 
 @app.command()
 def pub(
-    topic: Annotated[str, typer.Argument(help="The name of the topic, such as sensors/door.", show_default=False)],
-    join: Annotated[
-        list[str],
-        typer.Option(metavar="ADDRESS", help=_JOIN_HELP, show_default=False, callback=checked_by(_check_joinable)),
-    ],
-    payload: Annotated[str, typer.Argument(help="The payload, as JSON. Default: empty.", show_default=False)] = "",
+    topic: Annotated[str, argument("The name of the topic, such as sensors/door.")],
+    join: Annotated[list[str], option("ADDRESS", _JOIN_HELP, checked_by(_check_joinable))],
+    payload: Annotated[str, argument("The payload, as JSON. Default: empty.")] = "",
     qos: Qos = 0,
     retain: Annotated[
         bool,
@@ -92,7 +83,8 @@ def pub(
 
     Exit code 0 means that another node has confirmed the message.
     """
-    _check(check_name, topic, "TOPIC")
+    with wrong_usage("TOPIC"):
+        check_name(topic)
     value = payload_in(payload) if payload else b""
     run_async(_publish(dialling_node(identity, network_key), join, (topic, value, qos, retain)))
 
@@ -101,14 +93,13 @@ def pub(
 def sub(
     filter: Annotated[
         str,
-        typer.Argument(
-            help="The topics to subscribe to, such as sensors/+/door or sensors/#. A + matches one level of a name, "
-            "and a final # matches any number of levels.",
-            show_default=False,
+        argument(
+            "The topics to subscribe to, such as sensors/+/door or sensors/#. A + matches one level of a name, "
+            "and a final # matches any number of levels."
         ),
     ],
     join: Annotated[
-        Optional[list[str]],  # noqa: UP045
+        Texts,
         typer.Option(metavar="ADDRESS", help=_JOIN_HELP, callback=checked_by(_check_joinable)),
     ] = None,
     listen: Listen = None,
@@ -127,16 +118,10 @@ def sub(
     The first line of the output is a JSON object with the peer id and the addresses of the node. Each further line is a
     JSON object for one message. The command runs until Ctrl-C or SIGTERM.
     """
-    _check(check_filter, filter, "FILTER")
+    with wrong_usage("FILTER"):
+        check_filter(filter)
     node = listening_node(identity, network_key, listen, relays, **stun_and_turn(stun, turn, listen or []))
     run_async(_subscribe(node, join or [], filter, qos, count))
-
-
-def _check(check: Callable[[str], None], text: str, name: str) -> None:
-    try:
-        check(text)
-    except ValueError as error:
-        raise typer.BadParameter(str(error), param_hint=name) from None
 
 
 async def _dial_any(node: Node, addresses: list[str]) -> None:

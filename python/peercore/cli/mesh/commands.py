@@ -19,7 +19,7 @@ from peercore.agents.host import check_agent_name
 from peercore.base import json_form
 from peercore.base.logs import printable
 from peercore.cli import agent
-from peercore.cli.commands import new_app
+from peercore.cli.commands import Seconds, Text, Texts, argument, exit_codes, new_app, option, wrong_usage
 from peercore.cli.failures import reported
 from peercore.cli.mesh import jobs, space, worker
 from peercore.cli.mesh.http import Http, Origins, serving_http
@@ -31,13 +31,8 @@ from peercore.cli.mesh.options import (
     Join,
     Listen,
     Name,
-    Seconds,
-    Text,
-    Texts,
-    argument,
     not_negative,
     open_mesh,
-    option,
     positive,
     run_delegate,
     run_until,
@@ -62,12 +57,7 @@ Each command acts for one member, whose key and state are in the folder that --h
 run on a folder at a time. Any number of the other commands can use the folder at once, whether or not the member is
 running.
 
-\b
-Exit codes:
-  0    Success.
-  1    The action was refused or failed, or a join reached no member.
-  2    Wrong usage.
-  130  Ctrl-C interrupted the command.
+{exit_codes("The action was refused or failed, or a join reached no member.")}
   143  SIGTERM interrupted a short command, such as `call`.
 
 \b
@@ -113,9 +103,9 @@ def _check_push_origin(text: str) -> None:
 Target = Annotated[
     str,
     argument(
-        "TARGET",
         "The agent to call, as MEMBER:AGENT from the output of `ls`. If you give only an agent's name or a "
         "capability, the mesh chooses a member that offers it.",
+        metavar="TARGET",
     ),
 ]
 
@@ -212,10 +202,10 @@ def invite(
     name: Annotated[
         Text,
         argument(
-            "[NAME]",
             "The name of the new member. A removed member's name hands that member's rights on. Default: the new "
             "member chooses its name.",
             checked_by(check_name),
+            metavar="[NAME]",
         ),
     ] = None,
     admin: Annotated[
@@ -269,7 +259,7 @@ def invite(
 @app.command()
 def revoke(
     tickets: Annotated[
-        list[str], argument("TICKET...", "The tickets to revoke. Give - to read one ticket from stdin.")
+        list[str], argument("The tickets to revoke. Give - to read one ticket from stdin.", metavar="TICKET...")
     ],
     force: Force = False,
     join: Join = None,
@@ -313,7 +303,7 @@ def members(
 
 @app.command()
 def remove(
-    name: Annotated[str, argument("NAME", "The member's name or peer id.")],
+    name: Annotated[str, argument("The member's name or peer id.", metavar="NAME")],
     keep_ticket: Annotated[
         bool,
         typer.Option(
@@ -365,15 +355,14 @@ def call(
     method: Annotated[
         str,
         argument(
-            "METHOD",
             "The JSON-RPC method to call, such as tools/list. At an MCP server it may also be the name of a tool, and "
             "JSON then holds the tool's arguments.",
+            metavar="METHOD",
         ),
     ],
     params: agent.Params = "{}",
     timeout: Annotated[
-        Seconds,
-        option("SECONDS", "How many seconds to wait for the result. Default: no limit.", positive),
+        Seconds, option("SECONDS", "How many seconds to wait for the result. Default: no limit.", positive)
     ] = None,
     join: Join = None,
     name: Name = None,
@@ -403,11 +392,10 @@ def call(
 @app.command()
 def stream(
     target: Target,
-    method: Annotated[str, argument("METHOD", "The method that the agent gets.")],
+    method: Annotated[str, argument("The method that the agent gets.", metavar="METHOD")],
     params: agent.Params = "{}",
     timeout: Annotated[
-        Seconds,
-        option("SECONDS", "How many seconds to wait for each item. Default: no limit.", positive),
+        Seconds, option("SECONDS", "How many seconds to wait for each item. Default: no limit.", positive)
     ] = None,
     join: Join = None,
     name: Name = None,
@@ -438,9 +426,9 @@ def connect(
     target: Annotated[
         Text,
         argument(
-            "[TARGET]",
             "The agent to connect to, written as for `call`. Default: all MCP servers of the mesh, combined into "
             "one server.",
+            metavar="[TARGET]",
         ),
     ] = None,
     join: Join = None,
@@ -499,14 +487,12 @@ def _servers_in(given: list[str]) -> dict[str, list[str]]:
     servers = {}
     for text in given:
         name, _, command = text.partition("=")
-        try:
+        with wrong_usage("--serve"):
             if not (words := shlex.split(command)):
                 raise ValueError("expected NAME=COMMAND, such as time=mcp-server-time")
             check_agent_name(name)
             if name in servers:
                 raise ValueError(f"the name {name!r} is given twice")
-        except ValueError as error:
-            raise typer.BadParameter(str(error), param_hint="--serve") from None
         servers[name] = [agent.program_in(words[0], "--serve"), *words[1:]]
     return servers
 

@@ -11,8 +11,8 @@ import typer
 
 from peercore.base.extras import needs_extra
 from peercore.base.variables import unquoted
+from peercore.cli.commands import Text, Texts, option, wrong_usage
 from peercore.cli.failures import reported
-from peercore.cli.mesh.options import Text, Texts, option
 
 if TYPE_CHECKING:
     from peercore.mesh.mesh import Mesh
@@ -51,10 +51,8 @@ async def serving_http(mesh: Mesh, address: str | None, origins: list[str] | Non
     with reported("", ModuleNotFoundError), needs_extra("gateway", "--http"):
         from peercore.mesh.gateway.guard import TOKEN_VARIABLE
         from peercore.mesh.gateway.server import read_address, serving
-    try:
+    with wrong_usage():
         (host, port), gateway = read_address(address), mesh.asgi_app(origins=origins or ())
-    except ValueError as error:
-        raise typer.BadParameter(str(error)) from None
     given = unquoted(os.environ.pop(TOKEN_VARIABLE, "")).strip()  # so that no server inherits it
     async with serving(gateway, host, port) as url:
         yield {"url": url.partition("#")[0] if given else url}  # a service's output goes to its log

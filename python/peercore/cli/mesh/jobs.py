@@ -16,7 +16,8 @@ import typer
 
 from peercore.base.logs import printable
 from peercore.base.variables import unquoted
-from peercore.cli.mesh.options import Home, Text, Texts, argument, default_home, option, run_until, table_of
+from peercore.cli.commands import Text, Texts, argument, option
+from peercore.cli.mesh.options import Home, default_home, run_until, table_of
 from peercore.cli.node import print_json, run_async, termination
 from peercore.mesh.folder import Folder
 from peercore.mesh.member_list import logger
@@ -35,12 +36,12 @@ def jobs(
     action: Annotated[
         str,
         argument(
-            "[list|show|cancel|repeat]",
             "What to do. `show` prints each job as JSON, with its result or error. `cancel` cancels waiting or "
             "running jobs, or withdraws a stored `repeat`. `repeat` runs finished jobs again. Default: list.",
+            metavar="[list|show|cancel|repeat]",
         ),
     ] = "list",
-    ids: Annotated[Texts, argument("[ID]...", "The ids of the jobs to show, cancel or repeat.")] = None,
+    ids: Annotated[Texts, argument("The ids of the jobs to show, cancel or repeat.", metavar="[ID]...")] = None,
     status: Annotated[
         Texts, option("STATUS", f"List only jobs with this status: {', '.join(_STATUSES)}. Can be repeated.")
     ] = None,

@@ -7,13 +7,14 @@ import os
 import signal
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any, Optional, TypeVar
+from typing import TYPE_CHECKING, Annotated, Any, TypeVar
 
 import typer
 
 from peercore.base.paths import user_path
 from peercore.base.variables import unquoted
 from peercore.base.waiting import end_task
+from peercore.cli.commands import OptionalPath, Text, Texts, option
 from peercore.cli.failures import reported
 from peercore.cli.node import print_json, run_async
 from peercore.cli.node_options import ADDRESSES, checked_by, network_key_in
@@ -24,16 +25,6 @@ if TYPE_CHECKING:
     from peercore.mesh.mesh import Mesh
 
 _Kind = TypeVar("_Kind", "Mesh", DelegatedMesh)
-
-
-def option(metavar: str, text: str, callback: Callable[[Any], Any] | None = None) -> Any:
-    """Return an option whose help text names its default itself."""
-    return typer.Option(metavar=metavar, help=text, show_default=False, callback=callback)
-
-
-def argument(metavar: str, text: str, callback: Callable[[Any], Any] | None = None) -> Any:
-    """As `option`, for an argument."""
-    return typer.Argument(metavar=metavar, help=text, show_default=False, callback=callback)
 
 
 def positive(seconds: float | None) -> float | None:
@@ -50,12 +41,8 @@ def not_negative(seconds: float | None) -> float | None:
     return seconds
 
 
-# Optional[...]: where an old typer meets Python 3.10, it does not know `str | None`.
-Text = Optional[str]  # noqa: UP045
-Texts = Optional[list[str]]  # noqa: UP045
-Seconds = Optional[float]  # noqa: UP045
 Home = Annotated[
-    Optional[Path],  # noqa: UP045
+    OptionalPath,
     option(
         "FOLDER",
         "The folder with this member's key and state. Default: the variable PEERCORE_HOME, or else "

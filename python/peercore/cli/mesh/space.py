@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from peercore.cli.commands import new_app
-from peercore.cli.mesh.options import Home, Join, Name, Text, Texts, argument, open_mesh, option, run_delegate
+from peercore.cli.commands import Text, Texts, argument, new_app, option, wrong_usage
+from peercore.cli.mesh.options import Home, Join, Name, open_mesh, run_delegate
 from peercore.cli.node import payload_in
 from peercore.cli.node_options import NetworkKey
 from peercore.cli.program import PROGRAM
@@ -37,9 +37,10 @@ Examples:
 
 app = new_app("Read and write the shared maps and the event log of a space.", _EPILOG)
 
-Map = Annotated[str, argument("MAP", "The name of a map.")]
+Map = Annotated[str, argument("The name of a map.", metavar="MAP")]
 Value = Annotated[
-    str, argument("JSON", "The value as JSON, so a text needs double quotes. Give - to read the JSON from stdin.")
+    str,
+    argument("The value as JSON, so a text needs double quotes. Give - to read the JSON from stdin.", metavar="JSON"),
 ]
 Members = Annotated[
     Text,
@@ -52,15 +53,17 @@ Members = Annotated[
 
 
 @app.callback()
-def _choose(space: Annotated[str, argument("NAME", "The name of the space.")]) -> None:
+def _choose(space: Annotated[str, argument("The name of the space.", metavar="NAME")]) -> None:
     pass
 
 
 @app.command()
 def get(
     context: typer.Context,
-    map_name: Annotated[str, argument("MAP", "The name of a map, a set or a counter.")],
-    key: Annotated[Text, argument("[KEY]", "The key to read. Default: print the whole map, set or counter.")] = None,
+    map_name: Annotated[str, argument("The name of a map, a set or a counter.", metavar="MAP")],
+    key: Annotated[
+        Text, argument("The key to read. Default: print the whole map, set or counter.", metavar="[KEY]")
+    ] = None,
     members: Members = None,
     join: Join = None,
     name: Name = None,
@@ -86,7 +89,7 @@ def get(
 def set_(
     context: typer.Context,
     map_name: Map,
-    key: Annotated[str, argument("KEY", "The key to set, which can be any text.")],
+    key: Annotated[str, argument("The key to set, which can be any text.", metavar="KEY")],
     value: Value,
     members: Members = None,
     join: Join = None,
@@ -110,7 +113,9 @@ def set_(
 @app.command()
 def watch(
     context: typer.Context,
-    map_name: Annotated[Text, argument("[MAP]", "Watch only this map, set or counter. Default: all of them.")] = None,
+    map_name: Annotated[
+        Text, argument("Watch only this map, set or counter. Default: all of them.", metavar="[MAP]")
+    ] = None,
     members: Members = None,
     join: Join = None,
     name: Name = None,
@@ -133,9 +138,11 @@ def watch(
 @app.command()
 def append(
     context: typer.Context,
-    kind: Annotated[str, argument("KIND", "The kind of the event, which is a word of your choice, such as decision.")],
+    kind: Annotated[
+        str, argument("The kind of the event, which is a word of your choice, such as decision.", metavar="KIND")
+    ],
     payload: Annotated[
-        str, argument("JSON", "The event's payload as JSON. Give - to read it from stdin. Default: null.")
+        str, argument("The event's payload as JSON. Give - to read it from stdin. Default: null.", metavar="JSON")
     ] = "null",
     to: Annotated[
         Texts,
@@ -228,10 +235,8 @@ def _run(context: typer.Context, act: Callable[[_Ask], Awaitable[None]], *, may_
     assert context.parent is not None
     given, space = context.params, context.parent.params["space"]
     members = None if given["members"] is None else given["members"].split(",")
-    try:
+    with wrong_usage():
         Definition.checked(space, members)
-    except ValueError as error:
-        raise typer.BadParameter(str(error)) from None
 
     async def visit(mesh: DelegatedMesh) -> None:
         ask = partial(client.ask, space, members)

@@ -11,21 +11,8 @@ from typing import TYPE_CHECKING, Annotated, Any, cast
 
 import typer
 
-from peercore.cli.mesh.options import (
-    Advertise,
-    Ephemeral,
-    Home,
-    Join,
-    Listen,
-    Name,
-    Text,
-    Texts,
-    argument,
-    open_mesh,
-    option,
-    run_until,
-    stay_up,
-)
+from peercore.cli.commands import Text, Texts, argument, option
+from peercore.cli.mesh.options import Advertise, Ephemeral, Home, Join, Listen, Name, open_mesh, run_until, stay_up
 from peercore.cli.node import run_async, termination
 from peercore.cli.node_options import NetworkKey, Stun, Turn, stun_and_turn
 
@@ -36,7 +23,10 @@ if TYPE_CHECKING:
 def worker(
     module: Annotated[
         str,
-        argument("MODULE", "The module that defines the Task classes, as an import name or as the path of a .py file."),
+        argument(
+            "The module that defines the Task classes, as an import name or as the path of a .py file.",
+            metavar="MODULE",
+        ),
     ],
     concurrency: Annotated[
         int, typer.Option(min=1, metavar="N", help="How many tasks of each class may run at the same time.")
