@@ -31,7 +31,7 @@ class Wire:
         self.times: list[float] = []
         self.delay = 0.0
 
-    def most(self, hop: str) -> int:
+    def max_batch_size(self, hop: str) -> int:
         return self.together
 
     async def send(self, hop: str, messages: list[bytes]) -> list[str]:
@@ -124,7 +124,7 @@ def forwarded(message_id: Any = "m1", to: str = "d", **forward: Any) -> dict[str
 
 def without_fast_path() -> Any:
     """Return a context in which new routers leave every message to Python, whatever their options are."""
-    return patch.object(HopOptions, "watched", True)
+    return patch.object(HopOptions, "needs_python", True)
 
 
 @pytest.fixture(scope="module", params=[True, False], ids=["fast path on", "fast path off"])

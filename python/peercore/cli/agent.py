@@ -1,4 +1,4 @@
-"""``python -m peercore agent``: put a stdio MCP server on the mesh, and reach it from anywhere."""
+"""``python -m peercore agent``: serve a stdio MCP server on a `P2PNode`, and call it from other nodes."""
 
 from __future__ import annotations
 

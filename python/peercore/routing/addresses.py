@@ -26,16 +26,16 @@ def known_to(service: Any) -> Mapping[str, Any]:
 
 
 def sync(service: Any, endpoints: Mapping[str, Any], local: Container[str]) -> dict[str, str]:
-    """Return those of `endpoints` that the peer service did not have for good, and tell a Node of the moved ones."""
-    known, is_node, unsettled = known_to(service), _is_node(service), {}
+    """Return the `endpoints` that the peer service lacks or has only temporarily. Tell a Node which peers moved."""
+    known, is_node, unconfirmed = known_to(service), _is_node(service), {}
     for peer, endpoint in endpoints.items():
         if endpoint and peer not in local:
             address = known.get(peer)
             if address != endpoint or type(address) is _Temporary:
-                unsettled[peer] = endpoint
+                unconfirmed[peer] = endpoint
             if is_node and peer in known and isinstance(endpoint, str):
                 moves.follow(service, peer, endpoint)
-    return unsettled
+    return unconfirmed
 
 
 @contextmanager

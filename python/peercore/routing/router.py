@@ -350,10 +350,10 @@ class MessageRouter(_core.MessageRouter):
             return recipients, failed, errors + notes
         if not service and candidates.keys().isdisjoint(self._agents):
             return [], [next(iter(candidates))], [_NO_SERVICE, *notes]
-        turns = self._round_robin(capability) if options.anycast == ROUND_ROBIN else None
+        round_robin = self._round_robin(capability) if options.anycast == ROUND_ROBIN else None
         order: Iterable[str]
-        if turns:
-            order = islice(turns.attempts(list(candidates)), _MAX_ANYCAST_ATTEMPTS)
+        if round_robin:
+            order = islice(round_robin.attempts(list(candidates)), _MAX_ANYCAST_ATTEMPTS)
         else:
             local = self._agents
             reachable = {peer for peer in candidates if peer in local or peer in peers} if local else peers
@@ -361,19 +361,19 @@ class MessageRouter(_core.MessageRouter):
         outcomes: dict[str, Outcome] = {}
         for peer in order:
             (outcomes[peer],) = await self._send_to_each(message, {peer: candidates[peer]})
-            if turns:
-                turns.record(peer, outcomes[peer] is True)
+            if round_robin:
+                round_robin.record(peer, outcomes[peer] is True)
             if outcomes[peer] is True:
                 break
         recipients, failed, errors = summarize(outcomes)
         return recipients, failed, ([] if recipients else ["Send failed"]) + notes + errors
 
     def _round_robin(self, capability: str | None) -> RoundRobin:
-        known = self._round_robins  # the least recently used comes first
-        turns = known[capability] = known.pop(capability) if capability in known else RoundRobin()
+        known = self._round_robins  # the least recently used capability comes first
+        round_robin = known[capability] = known.pop(capability) if capability in known else RoundRobin()
         if len(known) > _MAX_ROUND_ROBINS:
             del known[next(iter(known))]
-        return turns
+        return round_robin
 
     def _route_to(self, target: str) -> dict[str, Any] | None:
         return self._routing_table.get(target) if self._options.use_routing_table else None
@@ -390,29 +390,29 @@ class MessageRouter(_core.MessageRouter):
     async def _send_to_each(self, message: Message, endpoints: Mapping[str, Any]) -> list[Outcome]:
         """Send to each peer, and follow those that moved. `endpoints` has their addresses in the registry, or None."""
         service = self._peer_service
-        unsettled = {} if self._options.v1_2 else addresses.sync(service, endpoints, self._agents)
-        known = addresses.known_to(service) if unsettled else {}
-        tried = {peer: known.get(peer) for peer in unsettled}
-        outcomes = await self._fan_out(message, list(endpoints), unsettled)
-        if unsettled:
+        unconfirmed = {} if self._options.v1_2 else addresses.sync(service, endpoints, self._agents)
+        known = addresses.known_to(service) if unconfirmed else {}
+        tried = {peer: known.get(peer) for peer in unconfirmed}
+        outcomes = await self._fan_out(message, list(endpoints), unconfirmed)
+        if unconfirmed:
             if outcomes.count(True) < len(outcomes):
-                outcomes = await self._resend(message, dict(zip(endpoints, outcomes, strict=True)), unsettled, tried)
-            addresses.remember(service, unsettled, self._registry_peers)
+                outcomes = await self._resend(message, dict(zip(endpoints, outcomes, strict=True)), unconfirmed, tried)
+            addresses.remember(service, unconfirmed, self._registry_peers)
         return outcomes
 
     async def _resend(
-        self, message: Message, outcomes: dict[str, Outcome], unsettled: Mapping[str, str], tried: Mapping[str, Any]
+        self, message: Message, outcomes: dict[str, Outcome], unconfirmed: Mapping[str, str], tried: Mapping[str, Any]
     ) -> list[Outcome]:
         """Try the registry's address of the peers that were not reached, and return all outcomes."""
 
         async def send(peers: list[str]) -> list[bool]:
-            return [outcome is True for outcome in await self._fan_out(message, peers, unsettled)]
+            return [outcome is True for outcome in await self._fan_out(message, peers, unconfirmed)]
 
-        failed = {peer: address for peer, address in unsettled.items() if outcomes[peer] is not True}
+        failed = {peer: address for peer, address in unconfirmed.items() if outcomes[peer] is not True}
         outcomes |= dict.fromkeys(await moves.resend(self._peer_service, failed, send, tried), True)
         return list(outcomes.values())
 
-    async def _fan_out(self, message: Message, peers: list[str], unsettled: Mapping[str, str]) -> list[Outcome]:
+    async def _fan_out(self, message: Message, peers: list[str], unconfirmed: Mapping[str, str]) -> list[Outcome]:
         """Send to `peers` and return the outcomes in their order.
 
         The caller's own task sends for as long as no send has to wait; from then on, tasks share the rest. An
@@ -421,7 +421,7 @@ class MessageRouter(_core.MessageRouter):
         outcomes: list[Outcome] = [False] * len(peers)
         pending = iter(range(len(peers)))
         tasks: list[asyncio.Task[None]] = []
-        known = addresses.known_to(self._peer_service) if unsettled else {}
+        known = addresses.known_to(self._peer_service) if unconfirmed else {}
         yield_at = time.monotonic() + _MAX_BUSY_S
 
         async def work(on_wait: Callable[[], None] | None) -> None:
@@ -430,8 +430,8 @@ class MessageRouter(_core.MessageRouter):
             for index in pending:
                 peer = peers[index]
                 sending = send(peer, message, self._next_hop(peer) if peer in routes else peer, on_wait)
-                if peer in unsettled and type(known.get(peer)) is not str:  # a plain address stays as it is
-                    sending = self._introducing(peer, unsettled[peer], sending)
+                if peer in unconfirmed and type(known.get(peer)) is not str:  # the address is missing or temporary
+                    sending = self._send_introduced(peer, unconfirmed[peer], sending)
                 outcomes[index] = await sending
                 if on_wait and tasks:
                     return
@@ -459,7 +459,7 @@ class MessageRouter(_core.MessageRouter):
             raise
         return outcomes
 
-    async def _introducing(self, peer: str, address: str, sending: Any) -> Outcome:
+    async def _send_introduced(self, peer: str, address: str, sending: Any) -> Outcome:
         """Await the coroutine `sending` while the peer service knows the peer."""
         try:
             with addresses.introduced(self._peer_service, peer, address):

@@ -127,7 +127,7 @@ async def test_a_message_whose_storing_was_cancelled_is_taken_when_it_comes_agai
             with pytest.raises(asyncio.CancelledError):
                 await relay._receive_one("a", forwarded(message_id))
             if noted:
-                await relay._backlog.settle()
+                await relay._backlog.flush()
             assert await relay._receive_one("a", forwarded(message_id)) == "queued"
         await until(lambda: len(got) == 2)
         await relay.stop()
@@ -142,7 +142,7 @@ async def test_two_may_note_at_once_what_has_gone(tmp_path: Path) -> None:
         for _ in range(5):
             await a.send_message("b", {})
         await until(lambda: not a._message_queue)
-        assert await asyncio.gather(a._backlog.settle(), a._backlog.settle()) == [True, True]
+        assert await asyncio.gather(a._backlog.flush(), a._backlog.flush()) == [True, True]
         assert (await queue.get_stats()).pending == 0
 
 

@@ -248,7 +248,7 @@ def test_a_handler_may_stop_its_router() -> None:
                 stopped.set()
 
         b.register_handler("default", stop)
-        b._dispatcher.own(b._receive_one("a", forwarded(to="b")))
+        b._dispatcher.spawn(b._receive_one("a", forwarded(to="b")))
         await asyncio.sleep(0.1)
         await asyncio.wait_for(b.stop(), 5)
         assert stopped.is_set()
@@ -287,7 +287,7 @@ def test_a_stop_ends_everything_though_whoever_waits_for_it_is_cancelled(tmp_pat
             await asyncio.wait_for(b.stop(), 5)
 
         b.register_handler("default", stop)
-        await asyncio.wait([b._dispatcher.own(b._receive_one("a", forwarded(to="b")))])
+        await asyncio.wait([b._dispatcher.spawn(b._receive_one("a", forwarded(to="b")))])
         await b.start()
         assert (tmp_path / "hops.json").exists()
         transport, closed = b._sender.transport, asyncio.Event()

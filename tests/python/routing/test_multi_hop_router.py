@@ -217,7 +217,7 @@ def test_how_many_messages_a_hop_takes_is_within_reason(said: str, most: int) ->
     transport = HopTransport(Endpoints(HopOptions().resolved()))
     answer = SimpleNamespace(status=200, content=f'{{"results": ["queued"], "together": {said}}}')
     assert transport._read("b", answer, 1) == ["accepted_ex"]
-    assert transport.most("b") == most
+    assert transport.max_batch_size("b") == most
 
 
 def test_a_message_whose_time_is_over_before_it_is_stored_is_told() -> None:

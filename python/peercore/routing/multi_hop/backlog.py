@@ -31,35 +31,35 @@ class Backlog:
         self._queue = queue
         self._forwarding = forwarding
         self._dispatcher = dispatcher
-        self._gone: dict[str, str] = {}  # message id: how it ended; not noted in the queue yet
-        self._settling: asyncio.Task[None] | None = None
+        self._finished: dict[str, str] = {}  # the final statuses that the queue does not have yet, by message id
+        self._flushing: asyncio.Task[None] | None = None
         self._failing = False
         self._loading = False
 
-    async def keep(self, message_id: str) -> bool:
+    async def store(self, message_id: str) -> bool:
         """Store a message that was just queued: only then may it be sent.
 
         Returns False if it was forwarded before a restart, which only the queue remembers. The message is then
         dropped, as it is when the queue raises; that exception propagates.
         """
         try:
-            kept = await self._store(message_id)
+            is_stored = await self._enqueue(message_id)
         except BaseException as error:
             self._forwarding.withdraw(message_id)
             if isinstance(error, asyncio.CancelledError):
-                self._gone[message_id] = _CANCELLED  # it may be on disk all the same
+                self._finished[message_id] = _CANCELLED  # the message may have reached the disk anyway
             raise
-        if kept:
-            self._gone.pop(message_id, None)  # it may have been cancelled, and come again
+        if is_stored:
+            self._finished.pop(message_id, None)  # an earlier attempt to store this message may have been cancelled
             self._forwarding.copied(message_id)
         else:
             self._forwarding.withdraw(message_id)
-        return kept
+        return is_stored
 
-    async def keep_incoming(self, message_id: str) -> str:
+    async def store_incoming(self, message_id: str) -> str:
         """Store a relayed message before it is acknowledged. Return "queued", "duplicate" or "queue_full"."""
         try:
-            if await self.keep(message_id):
+            if await self.store(message_id):
                 return "queued"
             outcome = "duplicate"
         except Exception as error:
@@ -71,7 +71,7 @@ class Backlog:
         self._forwarding.count(outcome)
         return outcome
 
-    async def _store(self, message_id: str) -> bool:
+    async def _enqueue(self, message_id: str) -> bool:
         stored = json.loads(self._forwarding.stored_message(message_id))
         try:
             await self._queue.enqueue(
@@ -87,13 +87,13 @@ class Backlog:
             status = await self._status(message_id)
             if status is None:
                 raise
-            if status == _FAILED:  # or its storing was cancelled; its sender still has it, and asks once more
+            if status == _FAILED:  # an earlier attempt failed or was cancelled, and the sender tries again
                 await self._queue.replay(message_ids=[message_id])
             return status != _DELIVERED
         return True
 
     async def _status(self, message_id: str) -> str | None:
-        """Return the status of a stored message; None also if the id is that of an application's own one."""
+        """Return the status of a stored message, or None if the id is not that of a router's message."""
         known = await self._queue.find(message_id)
         return known.status.value if known is not None and known.message_type == MESSAGE_TYPE else None
 
@@ -102,9 +102,9 @@ class Backlog:
         self._loading = True
         try:
             async for rows in pages(self._queue, status="pending"):
-                self._gone.update(self._forwarding.gone())
+                self._finished.update(self._forwarding.gone())
                 for row in rows:
-                    if row["message_type"] == MESSAGE_TYPE and row["message_id"] not in self._gone:
+                    if row["message_type"] == MESSAGE_TYPE and row["message_id"] not in self._finished:
                         self._restore(row, max_retries)
         finally:
             self._loading = False
@@ -117,33 +117,33 @@ class Backlog:
                 extra={"message_id": row["message_id"]},
             )
 
-    def release(self) -> None:
-        """Note in the background which messages were forwarded or ended."""
+    def flush_soon(self) -> None:
+        """Run `flush` in the background, unless the router is stopped."""
         if self._dispatcher.running:
-            self._gone.update(self._forwarding.gone())
-            if self._gone and not self._dispatcher.owns(self._settling):
-                self._settling = self._dispatcher.own(self._settle_in_time())
+            self._finished.update(self._forwarding.gone())
+            if self._finished and not self._dispatcher.owns(self._flushing):
+                self._flushing = self._dispatcher.spawn(self._flush_with_retries())
 
-    async def _settle_in_time(self) -> None:
-        while not await self.settle():  # noqa: ASYNC110  # a disk has no event
+    async def _flush_with_retries(self) -> None:
+        while not await self.flush():  # noqa: ASYNC110  # a disk has no event
             await asyncio.sleep(_RETRY_S)
 
-    async def settle(self) -> bool:
-        """Note in the queue which messages were forwarded or ended; False if its file cannot be written now.
+    async def flush(self) -> bool:
+        """Mark the finished messages in the queue. Return False if that has to be tried again.
 
-        Those that are not noted are sent again after a restart. Nothing is forgotten while `load` runs: it may have
-        read the rows before they were changed.
+        Unmarked messages are sent again after a restart. The statuses are kept while `load` runs, since `load` may
+        have read the rows before they were marked.
         """
-        self._gone.update(self._forwarding.gone())
+        self._finished.update(self._forwarding.gone())
         try:
-            while self._gone:
-                some = list(islice(self._gone.items(), _BATCH))
-                await asyncio.gather(*(self._note(*each) for each in some))  # at the same time, for one commit
+            while self._finished:
+                batch = list(islice(self._finished.items(), _BATCH))
+                await asyncio.gather(*(self._mark(*each) for each in batch))  # at the same time, for one commit
                 if self._loading:
                     return False
-                for message_id, status in some:
-                    if self._gone.get(message_id) == status:  # it may have come and gone once more meanwhile
-                        del self._gone[message_id]
+                for message_id, status in batch:
+                    if self._finished.get(message_id) == status:  # the message may have finished again meanwhile
+                        del self._finished[message_id]
         except sqlite3.Error as error:
             if not self._failing:
                 logger.warning("The queue cannot record which messages have gone on (%s); trying again", error)
@@ -152,7 +152,7 @@ class Backlog:
         self._failing = False
         return True
 
-    async def _note(self, message_id: str, status: str) -> None:
+    async def _mark(self, message_id: str, status: str) -> None:
         if status == _DELIVERED:
             await self._queue.mark_delivered(message_id)
         elif status != _CANCELLED or await self._status(message_id) is not None:

@@ -23,35 +23,35 @@ class HopDispatcher:
     def __init__(self, forwarding: _core.HopForwarding) -> None:
         self._forwarding = forwarding
         self._serve: Serve | None = None
-        self._after: Callable[[], None] | None = None
+        self._after_tick: Callable[[], None] | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
-        self._process = os.getpid()
+        self._pid = os.getpid()
         self._timer: asyncio.TimerHandle | None = None
         self._tasks = TaskGroup()
         self._paused: dict[str, bool] = {}  # by next hop: whether `wake` has claimed its lane meanwhile
 
     @property
     def running(self) -> bool:
-        """Whether it has been started, in this process and on a loop that is not closed."""
-        return self._loop is not None and not self._loop.is_closed() and self._process == os.getpid()
+        """Whether the dispatcher has been started, in this process and on a loop that is not closed."""
+        return self._loop is not None and not self._loop.is_closed() and self._pid == os.getpid()
 
-    def start(self, serve: Serve, after: Callable[[], None]) -> None:
-        """Begin on the running loop. serve: sends what waits for a next hop. after: called after each `tick`."""
+    def start(self, serve: Serve, after_tick: Callable[[], None]) -> None:
+        """Start on the running loop. `serve` sends the messages of a lane, and `after_tick` follows each timer."""
         if not self.running:
             # Tasks of the last run may not have released their lanes: they were lost with their loop, or cancelled
             # before their first step.
             self._forget_lost_tasks()
             self._forwarding.release_all()
             self._paused.clear()
-        self._end_timer()
-        self._serve, self._after = serve, after
-        self._loop, self._process = asyncio.get_running_loop(), os.getpid()
+        self._cancel_timer()
+        self._serve, self._after_tick = serve, after_tick
+        self._loop, self._pid = asyncio.get_running_loop(), os.getpid()
         for hop in list(self._paused):  # their timers may be on a loop that no longer runs
             self._resume(hop)
         self.wake()
 
     def wake(self) -> None:
-        """Have messages sent that can be sent now. Callable from any thread; does nothing before `start`."""
+        """Start a task for each lane that is due. Callable from any thread; does nothing before `start`."""
         loop, serve = self._loop, self._serve
         if loop is None or serve is None:
             return
@@ -63,24 +63,24 @@ class HopDispatcher:
             if hop in self._paused:
                 self._paused[hop] = True
             else:
-                self.own(self._lane(serve, hop))
+                self.spawn(self._run_lane(serve, hop))
         self._set_timer(loop)
 
-    def own(self, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
-        """Run `work` as a task that is kept, and ended by `stop`."""
+    def spawn(self, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
+        """Run `work` as a task that `stop` cancels."""
         task = asyncio.ensure_future(work)
         self._tasks.keep(task)
         return task
 
-    def begin(self, work: Callable[..., Awaitable[None]], *arguments: Any) -> asyncio.Task[None]:
-        """As `own`, but `work(*arguments)` runs here up to where it first waits, and may be done then."""
+    def spawn_eagerly(self, work: Callable[..., Awaitable[None]], *arguments: Any) -> asyncio.Task[None]:
+        """Spawn `work(*arguments)`, and run it at once until it first waits. The task may be done on return."""
 
-        async def kept() -> None:
+        async def run() -> None:
             task: Any = asyncio.current_task()
-            self._tasks.add(task)  # already now: a handler may stop the router
+            self._tasks.add(task)  # before the work begins, since a handler may stop the router
             await work(*arguments)
 
-        task = start_eagerly(kept())
+        task = start_eagerly(run())
         if task.done():
             self._tasks.discard(task)
         else:
@@ -91,7 +91,7 @@ class HopDispatcher:
         """Whether a task is one of those that `stop` would end."""
         return task is not None and task in self._tasks and not task.done()
 
-    async def _lane(self, serve: Serve, hop: str) -> None:
+    async def _run_lane(self, serve: Serve, hop: str) -> None:
         try:
             await serve(hop)
         except GeneratorExit:  # a task whose loop has closed: the next `start` has given the lane to another
@@ -100,7 +100,7 @@ class HopDispatcher:
             self._forwarding.release(hop)
             asyncio.get_running_loop().call_later(1.0, self._resume, hop)  # a persistent error must not flood the log
             if not isinstance(error, Exception):
-                # `asyncio.run` cancels the tasks only once, so one that began during its last turns would never end.
+                # `asyncio.run` cancels the tasks only once, so a new task during its shutdown would never end.
                 self._paused.setdefault(hop, False)
                 raise  # `stop` has cancelled this task, or the caller's own method raises CancelledError
             logger.exception("Sending to next hop %s failed", hop, extra={"peer_id": hop})
@@ -114,32 +114,32 @@ class HopDispatcher:
 
     def _set_timer(self, loop: asyncio.AbstractEventLoop) -> None:
         due = loop.time() + max(self._forwarding.next_due(), 0.001)
-        if self._timer is None or due < self._timer.when():  # one that is too early is set again when it fires
-            self._end_timer()
-            self._timer = loop.call_at(due, self._on_time)
+        if self._timer is None or due < self._timer.when():  # a timer that is too early is set again when it fires
+            self._cancel_timer()
+            self._timer = loop.call_at(due, self._on_timer)
 
-    def _end_timer(self) -> None:
+    def _cancel_timer(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
 
-    def _on_time(self) -> None:
+    def _on_timer(self) -> None:
         self._timer = None
         try:
             self._forwarding.tick()
-            if self._after is not None:
-                self._after()
+            if self._after_tick is not None:
+                self._after_tick()
         finally:
             self.wake()
 
     def _forget_lost_tasks(self) -> None:
         """Forget the tasks of a loop that has closed, or of this process's parent: they never end."""
-        forked = self._process != os.getpid()
+        forked = self._pid != os.getpid()
         self._tasks.difference_update([task for task in self._tasks if forked or task.get_loop().is_closed()])
 
     async def stop(self) -> None:
         """End every task and wait for them."""
-        self._loop = self._serve = self._after = None  # so that the router can be freed
-        self._end_timer()
+        self._loop = self._serve = self._after_tick = None  # so that the router can be freed
+        self._cancel_timer()
         self._forget_lost_tasks()
         await asyncio.gather(*self._tasks.cancel(), return_exceptions=True)

@@ -30,7 +30,7 @@ from peercore.routing.multi_hop.types import restore
 logger = get_logger("services.multi_hop_router")
 
 _SLICE_S = 0.005
-"""How long reading or serializing the backlog may keep the event loop at a time."""
+"""How long reading or serializing the queue may block the event loop at a time."""
 _PRIVATE = 0o600
 """The file shows who sends what to whom."""
 
@@ -38,7 +38,7 @@ _PRIVATE = 0o600
 class HopFile:
     """Keeps a forwarding queue in a file.
 
-    The file is read here. On a running event loop only its beginning is, and `load` reads the rest in slices.
+    The constructor reads the file. On a running event loop it reads only the beginning, and `load` reads the rest.
     """
 
     def __init__(self, path: str | os.PathLike[str], forwarding: _core.HopForwarding, max_retries: int) -> None:
@@ -46,11 +46,12 @@ class HopFile:
         self._backup = self.path.with_name(f"{self.path.name}.bak")
         self._forwarding = forwarding
         self._damage: str | None = None
-        self._saved: int | None = None
-        self._errno: int | None = 0  # of the last save; 0 if it worked
-        self._direct, forwarding.direct = forwarding.direct, False  # new messages wait for the stored ones
-        self._reading = threading.Lock()  # metrics read from other threads
-        self._steps = self._restore_all(max_retries)
+        self._saved_version: int | None = None
+        self._errno: int | None = 0  # the last save's error, or 0 if that save worked
+        # The fast path is off until the file is loaded, so that new messages wait for the stored ones.
+        self._had_fast_path, forwarding.direct = forwarding.direct, False
+        self._load_lock = threading.Lock()  # metrics read from other threads
+        self._load_steps = self._restore_all(max_retries)
         self.loaded = False
         self.load_now(math.inf if asyncio._get_running_loop() is None else 4 * _SLICE_S)
 
@@ -65,10 +66,10 @@ class HopFile:
         """Load more of the file, for at most `seconds` of CPU time; return whether it is complete."""
         if not self.loaded:
             end = time.thread_time() + seconds
-            with self._reading:
-                if any(time.thread_time() > end for _ in self._steps):
+            with self._load_lock:
+                if any(time.thread_time() > end for _ in self._load_steps):
                     return False
-            self.loaded, self._forwarding.direct = True, self._direct
+            self.loaded, self._forwarding.direct = True, self._had_fast_path
         return True
 
     def _restore_all(self, max_retries: int) -> Iterator[None]:
@@ -98,12 +99,12 @@ class HopFile:
     async def keep_saved(self, delay: float, on_disk_full: Callable[[bool], None]) -> None:
         """Save whenever something has changed, at most once in `delay` seconds. Runs until it is cancelled.
 
-        on_disk_full: told after each save whether it failed for lack of room, and False at the end.
+        `on_disk_full` is called after each save with whether the disk was full, and with False at the end.
         """
         try:
             while True:
                 await asyncio.sleep(delay)
-                if self._forwarding.version() != self._saved:
+                if self._forwarding.version() != self._saved_version:
                     await self.save()
                     on_disk_full(self._errno in DISK_FULL)
         finally:
@@ -126,7 +127,7 @@ class HopFile:
                 logger.error("%s cannot be written: %s", self.path, error)
             self._errno = error.errno
             return
-        self._saved, self._errno = version, 0
+        self._saved_version, self._errno = version, 0
 
     async def _serialize(self) -> bytes:
         """Return the file's text. What changes between two slices changes the version too, and is saved next time."""
@@ -153,7 +154,7 @@ class HopFile:
         self._damage = None
 
     def _make_private(self) -> None:
-        """Close a file that v1.2 or an earlier release left open to all. A mode such as 0640 was chosen, and stays."""
+        """Restrict a file to its owner if every user has access. A mode such as 0640 was chosen, and stays."""
         with contextlib.suppress(OSError):
             mode = os.stat(self.path).st_mode
             if stat.S_ISREG(mode) and mode & stat.S_IRWXO:
@@ -162,7 +163,7 @@ class HopFile:
     def _keep_backup(self) -> None:
         """Give the present version a second name: it stays whole whatever happens to the next one."""
         link = f"{self._backup}.new"
-        with contextlib.suppress(OSError):  # none yet, or a file system without links
+        with contextlib.suppress(OSError):  # the file does not exist yet, or the file system has no hard links
             with contextlib.suppress(FileNotFoundError):
                 os.unlink(link)
             os.link(self.path, link)

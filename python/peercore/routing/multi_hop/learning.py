@@ -23,8 +23,8 @@ logger = get_logger("services.multi_hop_router")
 ADVERTISEMENT = "route_advertisement"
 """`type` of the message."""
 
-_HOLD = 3.5
-"""Number of intervals for which an advertisement holds, so that the next two may be lost."""
+_LIFETIME_INTERVALS = 3.5
+"""Number of intervals for which an advertisement is valid, so that the next two may be lost."""
 _MIN_INTERVAL_S = 0.2
 """Shortest time between two advertisements, so that changes close together travel in one."""
 _MAX_CLOCK_SKEW_S = 60.0
@@ -50,10 +50,10 @@ class RouteLearner:
         self._send, self._wake = send, wake
         self._signatures = Signatures(options.signer, options.verifier)
         self._interval = options.learn_routes
-        self._core = _core.RouteLearner(forwarding, _HOLD * self._interval)
+        self._core = _core.RouteLearner(forwarding, _LIFETIME_INTERVALS * self._interval)
         self._changed = asyncio.Event()
         self._in_flight: set[str] = set()
-        self._heard: dict[str, float] = {}
+        self._signed_at: dict[str, float] = {}  # the timestamp of each neighbour's last valid advertisement
 
     async def receive(self, sender: Any, data: dict[str, Any]) -> str:
         """Apply an advertisement and return its outcome, or "" if `data` is another kind of message."""
@@ -75,25 +75,25 @@ class RouteLearner:
         """
         try:
             sender, signed = data["sender"], datetime.fromisoformat(data["timestamp"]).timestamp()
-            if abs(signed - self._options.clock()) > _MAX_CLOCK_SKEW_S or signed <= self._heard.get(sender, 0.0):
+            if abs(signed - self._options.clock()) > _MAX_CLOCK_SKEW_S or signed <= self._signed_at.get(sender, 0.0):
                 return False
         except (KeyError, TypeError, ValueError, OverflowError):
             return False
-        self._heard[sender] = signed
+        self._signed_at[sender] = signed
         return True
 
     async def run(self, dispatcher: HopDispatcher) -> None:
         """Advertise until it is cancelled: at every interval, and soon after a change. May be run again."""
-        self._changed = asyncio.Event()  # the one before belongs to the loop of the last run
+        self._changed = asyncio.Event()  # the previous event belongs to the loop of the last run
         self._in_flight.clear()
         while True:
             self._core.tick()
             oldest = self._options.clock() - _MAX_CLOCK_SKEW_S
-            self._heard = {sender: signed for sender, signed in self._heard.items() if signed >= oldest}
+            self._signed_at = {sender: signed for sender, signed in self._signed_at.items() if signed >= oldest}
             for neighbour in self._neighbours():
                 if neighbour not in self._in_flight:  # a slow neighbour delays no other
                     self._in_flight.add(neighbour)
-                    dispatcher.own(self._advertise(neighbour))
+                    dispatcher.spawn(self._advertise(neighbour))
             await asyncio.sleep(min(_MIN_INTERVAL_S, self._interval))
             with contextlib.suppress(asyncio.TimeoutError):
                 await wait_for(self._changed.wait(), self._interval)

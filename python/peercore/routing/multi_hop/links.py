@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 from peercore import _core
 from peercore.routing.multi_hop.receiver import HopReceiver
-from peercore.routing.multi_hop.transport import MAX_BATCH_SIZE, HopTransport, answer_of, warn_not_taken
+from peercore.routing.multi_hop.transport import MAX_BATCH_SIZE, HopTransport, response_of, warn_send_failed
 
 if TYPE_CHECKING:
     from peercore.node.node import Node
@@ -24,26 +24,26 @@ _TIMEOUT_S = 30.0
 
 
 class HopLinks:
-    """Sends to next hops over links, and by `http` to those that the node has none with; takes what others send."""
+    """Sends and receives over a node's links. It uses `http` for next hops to which the node has no link."""
 
     def __init__(self, node: Node, receiver: HopReceiver, http: HopTransport) -> None:
         self._node = node
         self._receiver = receiver
         self._http = http
-        self._refusing = set[str]()
+        self._routerless = set[str]()
         node.on(TYPE, self._receive)
 
-    def most(self, hop: str) -> int:
-        """How many messages the hop takes at once."""
-        return MAX_BATCH_SIZE if self._node.speaks_links(hop) else self._http.most(hop)
+    def max_batch_size(self, hop: str) -> int:
+        """Return how many messages the hop accepts in one request."""
+        return MAX_BATCH_SIZE if self._node.speaks_links(hop) else self._http.max_batch_size(hop)
 
     async def send(self, hop: str, messages: Sequence[bytes]) -> list[str]:
         """Do what `HopTransport.send` does."""
         if not self._node.speaks_links(hop):
             return await self._http.send(hop, messages)
-        outcomes = await _request(self._node.request, hop, TYPE, messages, self._refusing)
+        outcomes = await _request(self._node.request, hop, TYPE, messages, self._routerless)
         if "unreachable" in outcomes:
-            self._http.endpoints.note_unreachable(hop)
+            self._http.endpoints.on_unreachable(hop)
         return outcomes
 
     async def close(self) -> None:
@@ -51,31 +51,31 @@ class HopLinks:
         await self._http.close()
 
     async def _receive(self, message: _core.Message) -> list[str]:
-        def read(text: bytes) -> Any:
+        def decode(text: bytes) -> Any:
             data = self._receiver.decode(text)
             if isinstance(data, dict) and not data.get("forward"):
                 data["sender"] = message.sender  # trust the link, not the message, about who advertises routes
             return data
 
-        return await self._receiver.receive(_texts(message.payload), read)
+        return await self._receiver.receive(_texts(message.payload), decode)
 
 
 class PrivateHops:
-    """Sends to a message's destination over onion relays, never to a next hop; takes what others send that way."""
+    """Sends and receives over onion relays. A message goes to its destination, never to a next hop."""
 
     def __init__(self, node: Node, receiver: HopReceiver) -> None:
         self._onion = node.onion
         self._receiver = receiver
-        self._refusing = set[str]()
+        self._routerless = set[str]()
         node.on(PRIVATE_TYPE, self._receive)
 
-    def most(self, hop: str) -> int:
-        """How many messages the hop takes at once."""
+    def max_batch_size(self, hop: str) -> int:
+        """Return how many messages the hop accepts in one request."""
         return MAX_BATCH_SIZE
 
     async def send(self, hop: str, messages: Sequence[bytes]) -> list[str]:
         """Do what `HopTransport.send` does."""
-        return await _request(self._onion.request, hop, PRIVATE_TYPE, messages, self._refusing)
+        return await _request(self._onion.request, hop, PRIVATE_TYPE, messages, self._routerless)
 
     async def close(self) -> None:
         """Nothing to close: the node keeps running."""
@@ -89,25 +89,25 @@ async def _request(
     hop: str,
     message_type: str,
     messages: Sequence[bytes],
-    refusing: set[str],
+    routerless: set[str],
 ) -> list[str]:
-    """Send messages and read the result of each. `refusing`: nodes that have no router, each logged once."""
+    """Send messages and read the result of each. `routerless`: nodes that have no router, each logged once."""
     from peercore.node.errors import MessageTooLarge, NodeError, RequestFailed
 
     try:
         results = await request(hop, message_type, list(messages), timeout=_TIMEOUT_S)
     except (NodeError, asyncio.TimeoutError) as error:
         if not isinstance(error, RequestFailed):
-            warn_not_taken(hop, len(messages), error)
-        elif hop not in refusing:
-            refusing.add(hop)
-            warn_not_taken(hop, len(messages), error)
+            warn_send_failed(hop, len(messages), error)
+        elif hop not in routerless:
+            routerless.add(hop)
+            warn_send_failed(hop, len(messages), error)
         # Only a single message can be too large: batches are bounded.
         return ["refused" if isinstance(error, MessageTooLarge) else "unreachable"] * len(messages)
-    refusing.discard(hop)
+    routerless.discard(hop)
     if not isinstance(results, list) or len(results) != len(messages):
         return ["declined"] * len(messages)
-    return [answer_of(result) for result in results]
+    return [response_of(result) for result in results]
 
 
 def _texts(texts: Any) -> list[Any]:

@@ -14,7 +14,7 @@ DEFAULT_MAX_PAYLOAD_BYTES = 4 * 2**20
 _MAX_ONION_PAYLOAD_BYTES = 2_000_000
 """Leaves room in one onion request for the ids that travel with the payload."""
 _REMEMBERED_S, _SIGNED_REMEMBERED_S = 3600, 7 * 86400
-"""How long a router remembers the ids of messages that have passed, if none lives longer: 100,000 of them at most."""
+"""How long a router remembers the ids that it has seen, unless `default_ttl` is longer. It keeps at most 100,000."""
 
 Resolver = Callable[[str], "str | Awaitable[str | None] | None"]
 """Peer id -> URL that `/message` is appended to, or None if it is unknown."""
@@ -64,7 +64,7 @@ class HopOptions:
         return self.compat == V1_2
 
     @property
-    def watched(self) -> bool:
+    def needs_python(self) -> bool:
         """Whether Python code has to see every message: the native fast path is off then."""
         return any((self.privacy, self.queue, self.signer, self.verifier, self.last_result, self.trace))
 
@@ -91,10 +91,10 @@ class HopOptions:
         max_payload_bytes = (
             min(self.max_payload_bytes, _MAX_ONION_PAYLOAD_BYTES) if self.privacy else self.max_payload_bytes
         )
-        one_for_all = v1_2 and self.resolver is None and self.transport is None  # a node knows where its peers are
+        uses_v1_2_url = v1_2 and self.resolver is None and self.transport is None  # a node knows where its peers are
         return replace(
             self,
-            endpoint=self.endpoint or ("http://localhost:8000" if one_for_all else None),
+            endpoint=self.endpoint or ("http://localhost:8000" if uses_v1_2_url else None),
             max_retries=self.max_retries or retries,
             clamp_incoming=not v1_2 if self.clamp_incoming is None else self.clamp_incoming,
             keep_forwarded=v1_2 if self.keep_forwarded is None else self.keep_forwarded,

@@ -56,7 +56,7 @@ class HopReceiver:
                     await process(index, data)
                     continue
                 outcomes[index] = "local"  # a handler that ends in time replaces this
-                if not (task := self.dispatcher.begin(process, index, data)).done():
+                if not (task := self.dispatcher.spawn_eagerly(process, index, data)).done():
                     task.add_done_callback(self._after_handler)
                     handlers.append(task)
         finally:

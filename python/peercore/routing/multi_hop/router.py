@@ -145,7 +145,7 @@ class MultiHopRouter(_core.HopRouter):
         clock = None if chosen.clock is HopOptions.clock else chosen.clock
         config = chosen.forwarding(max_queue_size, default_ttl)
         self._forwarding = _core.HopForwarding(entity_id, config, clock, chosen.max_payload_bytes)
-        self._forwarding.direct = not chosen.watched
+        self._forwarding.direct = not chosen.needs_python
         self._max_queue_size, self._disk_full = self._forwarding.max_queue_size, False
         self._message_handlers: dict[Any, Handler] = {}
         self._refusal_throttle = LogThrottle(10, 60.0)
@@ -160,10 +160,10 @@ class MultiHopRouter(_core.HopRouter):
         if chosen.learn_routes is not None:
             self._learner = RouteLearner(entity_id, self._forwarding, chosen, self._send_advertisement, self._wake)
         self._start_stop_lock: tuple[asyncio.AbstractEventLoop, asyncio.Lock] | None = None
-        self._ending: asyncio.Task[None] | None = None
+        self._shutdown_task: asyncio.Task[None] | None = None
         self._stopped = False
         self._handling = 0
-        if storage_path:  # few routers have one, and pathlib is slow to import
+        if storage_path:  # few routers have a file, and pathlib is slow to import
             from peercore.routing.multi_hop.file import HopFile
 
             self._file = HopFile(storage_path, self._forwarding, chosen.max_retries or 1)
@@ -180,10 +180,10 @@ class MultiHopRouter(_core.HopRouter):
                     await self._file.load()
                 if self._backlog is not None:
                     await self._backlog.load(self._options.max_retries or 1)
-                if not self._stopped:  # meanwhile
-                    self._begin()
+                if not self._stopped:  # `stop` may have been called during the loading
+                    self._start_sending()
 
-    def _begin(self) -> None:
+    def _start_sending(self) -> None:
         node = self._options.transport
         if self._options.privacy is not None:
             self._sender.transport = PrivateHops(node, self._receiver(over_link=False))
@@ -192,12 +192,12 @@ class MultiHopRouter(_core.HopRouter):
             self._sender.transport = http if node is None else HopLinks(node, self._receiver(over_link=True), http)
         self._dispatcher.start(self._serve_hop, self._submitter.flush)
         if self._learner is not None:
-            self._dispatcher.own(self._learner.run(self._dispatcher))
+            self._dispatcher.spawn(self._learner.run(self._dispatcher))
         if self._file is not None and not self._options.save_on_stop_only:
-            self._dispatcher.own(self._file.keep_saved(self._options.save_delay, self._note_disk_full))
+            self._dispatcher.spawn(self._file.keep_saved(self._options.save_delay, self._set_disk_full))
 
-    def _note_disk_full(self, full: bool) -> None:
-        """Take no message that a restart would lose. With `queue`, that decides instead."""
+    def _set_disk_full(self, full: bool) -> None:
+        """Refuse new messages while the file cannot be saved. With `queue`, a restart does not depend on the file."""
         self._disk_full = full and self._backlog is None
         self._forwarding.max_queue_size = 0 if self._disk_full else self._max_queue_size
 
@@ -209,32 +209,32 @@ class MultiHopRouter(_core.HopRouter):
         """
         self._stopped = True
         if self._dispatcher.owns(asyncio.current_task()):
-            await self._end()  # another `stop` may be waiting for this handler
+            await self._shut_down()  # another `stop` may be waiting for this handler
         else:
             lock = self._lifecycle_lock()
             await lock.acquire()
-            # The caller may be cancelled, even by this: on CPython 3.11 a handler's `wait_for` has its own task.
-            self._ending = asyncio.ensure_future(self._end())
-            self._ending.add_done_callback(lambda _: lock.release())
-            await asyncio.shield(self._ending)
+            # The shutdown itself may cancel the caller: on CPython 3.11 a handler's `wait_for` has its own task.
+            self._shutdown_task = asyncio.ensure_future(self._shut_down())
+            self._shutdown_task.add_done_callback(lambda _: lock.release())
+            await asyncio.shield(self._shutdown_task)
 
     __aenter__ = life_cycle.enter
     __aexit__ = life_cycle.leave
 
     def _lifecycle_lock(self) -> asyncio.Lock:
-        """Return the lock that `start` and `stop` take: a new one for a new event loop, as asyncio wants it."""
+        """Return the lock of `start` and `stop`. Each event loop needs a new lock."""
         loop = asyncio.get_running_loop()
         if self._start_stop_lock is None or self._start_stop_lock[0] is not loop:
             self._start_stop_lock = loop, asyncio.Lock()
         return self._start_stop_lock[1]
 
-    async def _end(self) -> None:
+    async def _shut_down(self) -> None:
         await self._dispatcher.stop()
         await self._sender.close()
         self._submitter.flush()
         self._submitter.fail_confirmations()
         if self._backlog is not None:
-            await self._backlog.settle()
+            await self._backlog.flush()
         if self._file is not None:
             await self._file.save()
 
@@ -328,7 +328,7 @@ class MultiHopRouter(_core.HopRouter):
             await self._file.load()
         given = ttl if ttl is not None and (ttl or not self._options.v1_2) else self.default_ttl
         seconds = max(min(math.ceil(given), _MAX_TTL_S), 0)
-        if isinstance(destination, str) and self._ask_for_route(destination):
+        if isinstance(destination, str) and self._prepare_route(destination):
             message_id, reason = await self._submitter.submit(destination, payload, seconds, confirmation)
         else:
             message_id, reason = None, "no_route"
@@ -387,7 +387,7 @@ class MultiHopRouter(_core.HopRouter):
         the last hop appears with the event ``"passed"``, and with the time at which the message arrived here. So at the
         message's destination, the peers of the events are its whole path.
         """
-        return self._trace.of(message_id)
+        return self._trace.events_of(message_id)
 
     def __repr__(self) -> str:
         stats = self._forwarding.stats()
@@ -455,22 +455,22 @@ class MultiHopRouter(_core.HopRouter):
             outcome = "unauthenticated"
             forwarding.count(outcome)
         elif self._stopped and destination_of(data) != self.entity_id and not self._relays_when_stopped():
-            outcome = "queue_full"  # so that the sender keeps it: here it would be neither sent nor saved
+            outcome = "queue_full"  # the sender keeps the message, which this node would neither send nor save
             forwarding.count(outcome)
         else:
             if _METHODS.overridden(self, "get_route"):
-                self._ask_for_route(destination_of(data))
+                self._prepare_route(destination_of(data))
             outcome, message_id = forwarding.receive(sender, data, over_link)
         if outcome == "local":
             outcome = await self._run_handler(message_id, data)
         elif outcome == "queued" and self._backlog is not None:
-            outcome = await self._backlog.keep_incoming(message_id)
+            outcome = await self._backlog.store_incoming(message_id)
         if not forwarding.direct:
             self._trace.report_incoming(message_id, outcome, sender, data)
         return outcome
 
     async def _run_handler(self, message_id: str, data: dict[str, Any]) -> str:
-        """Pass a message to its handler, plain or async. It counts as delivered only afterwards."""
+        """Pass a message to its handler, and await an async one. The message counts as delivered only afterwards."""
         forwarding = self._forwarding
         payload = data.get("payload", {})
         kind = payload.get("type", "default")
@@ -482,7 +482,7 @@ class MultiHopRouter(_core.HopRouter):
             forwarding.handled(message_id, "queue_full")
             return "queue_full"
         self._handling += 1
-        outcome = "handler_error"  # also when it is cancelled
+        outcome = "handler_error"  # a cancelled handler counts as failed
         try:
             handler = self._message_handlers.get(kind) if type(kind) is str or isinstance(kind, Hashable) else None
             if handler is None:
@@ -502,7 +502,7 @@ class MultiHopRouter(_core.HopRouter):
         return outcome
 
     def _log_handler_error(self, message_id: str, kind: object, error: Exception) -> None:
-        """Also called by the native methods."""
+        """Log a handler's exception. Also called by the native methods."""
         extra = {"message_id": message_id, "message_type": kind}
         logger.error("The handler of %r failed for message %s", kind, message_id, exc_info=error, extra=extra)
 
@@ -552,15 +552,15 @@ class MultiHopRouter(_core.HopRouter):
         if may_start and asyncio._get_running_loop() is not None:
             self._dispatcher.start(self._serve_hop, self._submitter.flush)  # an override needs no `start`
             if self._file is not None and not self._file.loaded:
-                self._dispatcher.own(self._file.load()).add_done_callback(lambda _: self._dispatcher.wake())
+                self._dispatcher.spawn(self._file.load()).add_done_callback(lambda _: self._dispatcher.wake())
         self._dispatcher.wake()
 
     def _relays_when_stopped(self) -> bool:
         """Whether messages that come after `stop` are kept for the next `start`, or are sent all the same."""
         return self._backlog is not None or _METHODS.overridden(self, "_send_to_peer")
 
-    def _ask_for_route(self, destination: str) -> bool:
-        """Whether there may be a route: what an overriding `get_route` says is learnt first."""
+    def _prepare_route(self, destination: str) -> bool:
+        """Add the route that `privacy` or an overridden `get_route` gives. Return False if they know of none."""
         if self._options.privacy is not None:
             if not self._options.transport.onion.knows(destination):
                 return False
@@ -587,7 +587,7 @@ class MultiHopRouter(_core.HopRouter):
     def max_queue_size(self, size: int) -> None:
         self._forwarding.max_queue_size = size
         self._max_queue_size = self._forwarding.max_queue_size
-        self._note_disk_full(self._disk_full)
+        self._set_disk_full(self._disk_full)
 
     @property
     def default_ttl(self) -> int:

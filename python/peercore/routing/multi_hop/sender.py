@@ -37,7 +37,7 @@ class HopSender:
     async def send_batches(self, hop: str) -> None:
         """Send all messages that are due for a next hop."""
         while (transport := self.transport) is not None:
-            ids, texts = self._forwarding.take(hop, transport.most(hop), MAX_BATCH_BYTES)
+            ids, texts = self._forwarding.take(hop, transport.max_batch_size(hop), MAX_BATCH_BYTES)
             if not ids:
                 return
             self._record_responses(hop, ids, await transport.send(hop, texts))
@@ -78,6 +78,6 @@ class HopSender:
         self._forwarding.settle(hop, ids, responses)
         if self._trace.size:
             for message_id, response in zip(ids, responses, strict=False):
-                self._trace.note(message_id, response, hop)
+                self._trace.record(message_id, response, hop)
         self._flush()
         self._dispatcher.wake()

@@ -33,11 +33,11 @@ class HopSubmitter:
             return None, reason
         if confirmation is not None:
             self._confirmations[message_id] = confirmation
-        self._trace.note(message_id, "submitted", destination)
+        self._trace.record(message_id, "submitted", destination)
         try:
             self._signatures.sign(self._forwarding, message_id)
             if self._backlog is not None:
-                await self._backlog.keep(message_id)
+                await self._backlog.store(message_id)
                 self.flush()
         except BaseException as error:
             self._forwarding.withdraw(message_id)
@@ -56,9 +56,9 @@ class HopSubmitter:
             confirmation = self._confirmations.pop(message_id, None)
             if confirmation is not None:
                 confirmation.settle(delivered, reason or None)
-            self._trace.note(message_id, "delivered" if delivered else reason, "")
+            self._trace.record(message_id, "delivered" if delivered else reason, "")
         if self._backlog is not None:
-            self._backlog.release()
+            self._backlog.flush_soon()
 
     def fail_confirmations(self) -> None:
         """Resolve every pending confirmation to False, because the router has stopped."""

@@ -24,7 +24,7 @@ class HopTrace:
         self._last_result = options.last_result
         self._events: OrderedDict[str, list[tuple[datetime, str, str]]] = OrderedDict()
 
-    def note(self, message_id: str, event: str, peer: str) -> None:
+    def record(self, message_id: str, event: str, peer: str) -> None:
         """Add an event; `peer` is the other node it has to do with."""
         if not self.size:
             return
@@ -41,14 +41,14 @@ class HopTrace:
         if message_id:  # a malformed message has none
             for node in data["forward"].get("path", ()):
                 if node != sender:
-                    self.note(message_id, "passed", node)
-        self.note(message_id, outcome, str(sender))
+                    self.record(message_id, "passed", node)
+        self.record(message_id, outcome, str(sender))
         if self._last_result is not None:
             try:
                 self._last_result(message_id, outcome)
             except Exception:
                 logger.exception("last_result failed for %s", message_id, extra={"message_id": message_id})
 
-    def of(self, message_id: str) -> list[tuple[datetime, str, str]]:
+    def events_of(self, message_id: str) -> list[tuple[datetime, str, str]]:
         """Return (time, event, peer) of a message, oldest first."""
         return list(self._events.get(_core.base_message_id(message_id), ()))

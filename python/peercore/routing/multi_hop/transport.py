@@ -36,8 +36,8 @@ _SETTINGS = {
 }
 _HEADERS = {"Content-Type": "application/json"}
 _OK = 200
-_TAKEN = frozenset({"queued", "local", "confirmed", "duplicate", "no_handler", "handler_error"})
-_LATER = frozenset({"no_route", "queue_full"})
+_ACCEPTED_OUTCOMES = frozenset({"queued", "local", "confirmed", "duplicate", "no_handler", "handler_error"})
+_RETRYABLE_OUTCOMES = frozenset({"no_route", "queue_full"})
 
 
 class Endpoints:
@@ -50,7 +50,7 @@ class Endpoints:
         self.fixed = options.endpoint
         self._node = options.transport
         self._peers = getattr(options.transport, "peers", {})
-        self._resolver: Resolver = options.resolver or self._known
+        self._resolver: Resolver = options.resolver or self._look_up
         self._has_resolver = options.resolver is not None
         self._moved: set[str] = set()  # peers that are tried at the registry's endpoint
 
@@ -66,7 +66,7 @@ class Endpoints:
             return None
         return url if isinstance(url, str) and url else None
 
-    def note_unreachable(self, peer_id: str) -> None:
+    def on_unreachable(self, peer_id: str) -> None:
         """The peer may have moved: try it in turn at the registry's endpoint and at its configured address."""
         if self.fixed is not None or self._has_resolver:
             return
@@ -79,7 +79,7 @@ class Endpoints:
         elif self._configured(peer_id):
             self._moved.add(peer_id)
 
-    def _known(self, peer_id: str) -> str | None:
+    def _look_up(self, peer_id: str) -> str | None:
         if peer_id in self._moved:
             return _registered(peer_id) or self._configured(peer_id)
         return self._configured(peer_id) or _registered(peer_id)
@@ -102,11 +102,11 @@ class HopTransport:
         self._urls: dict[str, str] = {}
         self._batch_sizes: dict[str, int] = {}
 
-    def most(self, hop: str) -> int:
-        """How many messages the hop takes at once."""
-        return self._batch_sizes.get(self._peer(hop), 1)
+    def max_batch_size(self, hop: str) -> int:
+        """Return how many messages the hop accepts in one request."""
+        return self._batch_sizes.get(self._pool_key(hop), 1)
 
-    def _peer(self, hop: str) -> str:
+    def _pool_key(self, hop: str) -> str:
         """Return a hop's name in the pool. With one URL for all they share a name, since peers can invent hops."""
         return self.endpoints.fixed or hop
 
@@ -118,12 +118,12 @@ class HopTransport:
         body = messages[0] if len(messages) == 1 else b'{"bundle": [' + b", ".join(messages) + b"]}"
         try:
             response = await self._post(hop, body)
-        except Exception as error:  # of the network, of HTTP, or from a bad URL
-            warn_not_taken(hop, len(messages), error)
+        except Exception as error:  # the network or HTTP has failed, or the URL is invalid
+            warn_send_failed(hop, len(messages), error)
             response = None
         if response is None:
-            self._batch_sizes.pop(self._peer(hop), None)  # the next node at that address may accept fewer
-            self.endpoints.note_unreachable(hop)
+            self._batch_sizes.pop(self._pool_key(hop), None)  # the next node at that address may accept fewer
+            self.endpoints.on_unreachable(hop)
             return ["unreachable"] * len(messages)
         return self._read(hop, response, len(messages)) or await self._send_one_by_one(hop, messages)
 
@@ -138,11 +138,11 @@ class HopTransport:
         if url is None:
             logger.warning("No URL is known for next hop %s", hop, extra={"peer_id": hop})
             return None
-        if self._pool is None:  # a third of this service's import, which a router that has links is spared
+        if self._pool is None:  # the pool is slow to import, and a router that has links never needs it
             from peercore.pool.manager import PooledConnectionManager
 
             self._pool = PooledConnectionManager(compat="native")
-        peer = self._peer(hop)
+        peer = self._pool_key(hop)
         if self._urls.get(peer) != url:
             self._pool.register_peer(peer, url, **_SETTINGS)
             self._urls[peer] = url
@@ -154,11 +154,11 @@ class HopTransport:
         try:
             body = json.loads(response.content)
             results = body["results"]
-            self._batch_sizes[self._peer(hop)] = max(1, min(int(body["together"]), MAX_BATCH_SIZE))
+            self._batch_sizes[self._pool_key(hop)] = max(1, min(int(body["together"]), MAX_BATCH_SIZE))
         except (ValueError, TypeError, KeyError, OverflowError, RecursionError):  # a v1.2 node
-            self._batch_sizes.pop(self._peer(hop), None)
+            self._batch_sizes.pop(self._pool_key(hop), None)
         if isinstance(results, list) and len(results) == count:
-            return [answer_of(result) for result in results]
+            return [response_of(result) for result in results]
         return ["accepted" if response.status == _OK else "declined"] if count == 1 else []
 
     async def close(self) -> None:
@@ -169,7 +169,7 @@ class HopTransport:
             await self._pool.stop()
 
 
-def warn_not_taken(hop: str, count: int, error: Exception) -> None:
+def warn_send_failed(hop: str, count: int, error: Exception) -> None:
     """Log that messages did not get to a next hop."""
     logger.warning(
         "Next hop %s did not take %d messages: %s",
@@ -180,8 +180,8 @@ def warn_not_taken(hop: str, count: int, error: Exception) -> None:
     )
 
 
-def answer_of(result: Any) -> str:
+def response_of(result: Any) -> str:
     """Convert a native node's result for a message to the response that `HopForwarding.settle` takes."""
     if not isinstance(result, str):
         return "declined"
-    return "accepted_ex" if result in _TAKEN else "declined" if result in _LATER else "refused"
+    return "accepted_ex" if result in _ACCEPTED_OUTCOMES else "declined" if result in _RETRYABLE_OUTCOMES else "refused"
