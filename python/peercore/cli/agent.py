@@ -56,7 +56,7 @@ if TYPE_CHECKING:  # the mesh's commands share parts of this module, and need ne
     from peercore.agents.bridge import Bridge
 
 _EPILOG = f"""\
-These commands run a `P2PNode`, which has no members and no tickets. For a mesh, use `peercore mesh`.
+These commands run a `P2PNode`, which has no members and no tickets.
 
 \b
 Exit codes:
@@ -75,7 +75,7 @@ Examples:
   {PROGRAM} agent connect 5f1c…:time --bootstrap tcp://10.0.0.2:7400 --identity laptop.pem
 """
 
-app = new_app("Serve and call MCP servers on plain nodes, without a mesh.", _EPILOG)
+app = new_app("Serve and call MCP servers on plain nodes.", _EPILOG)
 
 
 def _several(metavar: str, text: str, callback: Callable[[Any], Any]) -> Any:

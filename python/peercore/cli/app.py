@@ -8,6 +8,7 @@ from contextlib import suppress
 from typing import Annotated, Any
 
 import typer
+from typer.core import TyperGroup
 
 from peercore.cli.commands import OptionalPath, Texts, command_of, new_app, require_command
 from peercore.cli.failures import reported, whoever_reads
@@ -45,10 +46,40 @@ Examples:
 # The part parses the words itself, also --help and the "--" before a word that is no option.
 _PASS_ON = {"allow_extra_args": True, "ignore_unknown_options": True, "allow_interspersed_args": False}
 
+_BELOW_THE_MESH = {  # each command, with what a mesh's user wants instead
+    "node": f"`{PROGRAM} mesh up`",
+    "agent": f"`{PROGRAM} mesh up --serve` and `{PROGRAM} mesh call`",
+    "topic": "`Mesh.topics` in Python",
+    "mailbox": f"`{PROGRAM} mesh up --hub`",
+    "dht": f"`{PROGRAM} mesh space` for values, and `{PROGRAM} mesh ls` to find agents",
+    "onion": "`Mesh.send` in Python, which does not hide the sender",
+}
+_GROUPS = {
+    "Commands for the services": ["doctor", "run", "queue", "registry", "bench", "demo"],
+    "Commands for the mesh": ["mesh"],
+    "Commands for advanced use": ["status", "dashboard", *_BELOW_THE_MESH],
+}
+
+
+class _GroupedCommands(TyperGroup):
+    def format_commands(self, ctx: Any, formatter: Any) -> None:
+        """List the commands in the manual's groups."""
+        width = max(map(len, self.commands))
+        for heading, names in _GROUPS.items():
+            summaries = {name: self.commands[name].get_short_help_str(limit=120) for name in names}
+            with formatter.section(heading):
+                formatter.write_dl([(name.ljust(width), f"{summaries[name]} {_mesh_advice(name)}") for name in names])
+
+
+def _mesh_advice(name: str) -> str:
+    instead = _BELOW_THE_MESH.get(name)
+    return f"This command works below the mesh. With a mesh, use {instead}." if instead else ""
+
+
 app = new_app("Run a mesh of agents, or the native services for Peer Communication Protocol v1.2.", _EPILOG)
 
 
-@app.callback(invoke_without_command=True)
+@app.callback(cls=_GroupedCommands, invoke_without_command=True)
 def root(
     context: typer.Context,
     version: Annotated[bool, typer.Option("--version", help="Show the version and exit.")] = False,
@@ -148,7 +179,7 @@ PARTS = {
     "topic": "Publish to a topic, or subscribe to topics.",
     "mailbox": "Keep encrypted messages for nodes that are offline.",
     "status": "Show the health of a running service.",
-    "agent": "Serve and call MCP servers on plain nodes, without a mesh.",
+    "agent": "Serve and call MCP servers on plain nodes.",
 }
 
 
@@ -162,7 +193,11 @@ def load_part(name: str, words: Sequence[str] = ()) -> Any:
     if part is None:
         part = new_app()
         part.command(name)(getattr(module, name))
-    return command_of(part, words)
+    command = command_of(part, words)
+    if advice := _mesh_advice(name):
+        summary, _, details = command.help.partition("\n\n")
+        command.help = f"{summary}\n\n{advice}\n\n{details}".rstrip()
+    return command
 
 
 def _run_part(context: typer.Context) -> None:

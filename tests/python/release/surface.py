@@ -79,7 +79,7 @@ def flags(words):
 def commands(words=()):
     """Yield the words of every command."""
     yield words
-    listed = help_of(words).partition("\nCommands:\n")[2].partition("\n\n")[0]
+    listed = "".join(re.findall(r"^Commands.*:\n((?:.+\n)+)", help_of(words), re.MULTILINE))
     for name in re.findall(r"^  (\w[\w-]*)", listed, re.MULTILINE):
         yield from commands((*words, name))
 
