@@ -26,7 +26,7 @@ from peercore.bench.queue_disk import NotADisk
 from peercore.bench.report import KINDS, Report
 from peercore.bench.rounds import ResultsDiffer
 from peercore.bench.scale import FULL, QUICK, SHORT, Scale
-from peercore.cli.commands import OptionalPath, Texts, argument
+from peercore.cli.commands import OptionalPath, Texts, argument, option
 from peercore.cli.queue_view import console
 
 _CHECK_FAILED, _USAGE_ERROR = 1, 2
@@ -45,17 +45,17 @@ def bench(
     ] = None,
     markdown: Annotated[
         OptionalPath,
-        typer.Option(
-            metavar="FILE",
-            help="Write the report to this file as a Markdown page, which includes the chart of --plot. Give - to "
+        option(
+            "FILE",
+            "Write the report to this file as a Markdown page, which includes the chart of --plot. Give - to "
             "print the page in place of the table.",
         ),
     ] = None,
     plot: Annotated[
         OptionalPath,
-        typer.Option(
-            metavar="FILE",
-            help="Draw a chart of the speed ratios into this .png, .svg or .pdf file. Charts of scaling and latency go "
+        option(
+            "FILE",
+            "Draw a chart of the speed ratios into this .png, .svg or .pdf file. Charts of scaling and latency go "
             "into files whose names end in -scaling and -latency. Needs matplotlib.",
         ),
     ] = None,

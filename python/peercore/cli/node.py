@@ -175,11 +175,11 @@ def relay(
     ] = None,
     listen: Annotated[
         Texts,
-        typer.Option(
-            metavar="ADDRESS",
-            help="An address to listen on, as tcp://HOST:PORT or unix:///PATH. Can be repeated. Default: a free port "
+        option(
+            "ADDRESS",
+            "An address to listen on, as tcp://HOST:PORT or unix:///PATH. Can be repeated. Default: a free port "
             "on 127.0.0.1, which other hosts cannot reach.",
-            callback=ADDRESSES,
+            ADDRESSES,
         ),
     ] = None,
     allow: Annotated[

@@ -58,11 +58,11 @@ KeyFile = Annotated[
 ]
 Listen = Annotated[
     Texts,
-    typer.Option(
-        metavar="ADDRESS",
-        help="An address to listen on, such as tcp://0.0.0.0:7400. Can be repeated. Default: a free port on "
+    option(
+        "ADDRESS",
+        "An address to listen on, such as tcp://0.0.0.0:7400. Can be repeated. Default: a free port on "
         "127.0.0.1, which other hosts cannot reach.",
-        callback=ADDRESSES,
+        ADDRESSES,
     ),
 ]
 NetworkKey = Annotated[

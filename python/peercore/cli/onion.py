@@ -63,10 +63,8 @@ def onion(
     listen: Listen = None,
     join: Annotated[
         Texts,
-        typer.Option(
-            metavar="ADDRESS",
-            help="The address of another onion relay. The first relay needs none. Can be repeated.",
-            callback=ADDRESSES,
+        option(
+            "ADDRESS", "The address of another onion relay. The first relay needs none. Can be repeated.", ADDRESSES
         ),
     ] = None,
     identity: KeyFile = None,

@@ -20,7 +20,7 @@ from peercore.base.logs import printable
 from peercore.base.url import without_credentials
 from peercore.cli import queue_lines
 from peercore.cli import queue_view as view
-from peercore.cli.commands import Text, Texts, argument, exit_codes, new_app, require_command
+from peercore.cli.commands import Text, Texts, argument, exit_codes, new_app, option, require_command
 from peercore.cli.failures import complain, reported, whoever_reads
 from peercore.cli.program import PROGRAM
 from peercore.cli.queue_file import (
@@ -59,17 +59,9 @@ _FILE_HELP = (
 
 _FILE = argument(_FILE_HELP, metavar="FILE")
 File = Annotated[Text, _FILE]
-Status = Annotated[
-    Text,
-    typer.Option(metavar="TEXT", help="Select only the messages with this status: pending, delivered or failed."),
-]
-Recipient = Annotated[
-    Text,
-    typer.Option(metavar="ID", help="Select only the messages for this recipient."),
-]
-_AGE = typer.Option(
-    metavar="AGE", help="Select only the messages that are older than this, such as 90s, 30m, 12h, 7d or 2w."
-)
+Status = Annotated[Text, option("TEXT", "Select only the messages with this status: pending, delivered or failed.")]
+Recipient = Annotated[Text, option("ID", "Select only the messages for this recipient.")]
+_AGE = option("AGE", "Select only the messages that are older than this, such as 90s, 30m, 12h, 7d or 2w.")
 OlderThan = Annotated[Text, _AGE]
 Ids = Annotated[
     Texts,
@@ -94,10 +86,7 @@ class _Commands(TyperGroup):
             raise
 
 
-@app.callback(cls=_Commands, invoke_without_command=True)
-def queue(context: typer.Context) -> None:
-    """Inspect and repair an offline queue, even while services use it."""
-    require_command(context)
+app.callback(cls=_Commands, invoke_without_command=True)(require_command)
 
 
 @app.command()

@@ -12,7 +12,7 @@ import typer
 
 from peercore.cli import registry_view as view
 from peercore.cli import registry_watch
-from peercore.cli.commands import Texts, argument, exit_codes, new_app, require_command, split_file
+from peercore.cli.commands import Texts, argument, exit_codes, new_app, option, require_command, split_file
 from peercore.cli.failures import complain, reported
 from peercore.cli.program import PROGRAM
 from peercore.cli.queue_view import console, json_text
@@ -42,15 +42,15 @@ Examples:
 """
 
 app = new_app("List, show and watch the agents in a registry's file or a node's export.", _EPILOG)
+app.callback(invoke_without_command=True)(require_command)
 
 _MAX_LISTED = 5  # invalid entries that are reported one by one
 
 File = Annotated[Path, argument(f"The registry's file or a node's export. Default: {DEFAULT_FILE}.", metavar="FILE")]
 Capability = Annotated[
     Texts,
-    typer.Option(
-        metavar="NAME",
-        help="Show only the agents that have this capability. Repeat the option to require several capabilities.",
+    option(
+        "NAME", "Show only the agents that have this capability. Repeat the option to require several capabilities."
     ),
 ]
 Alive = Annotated[
@@ -58,12 +58,6 @@ Alive = Annotated[
 ]
 AsLines = Annotated[bool, typer.Option("--json", help="Print JSON, one line for each agent.")]
 AsJson = Annotated[bool, typer.Option("--json", help="Print the agent as JSON.")]
-
-
-@app.callback(invoke_without_command=True)
-def registry(context: typer.Context) -> None:
-    """List, show and watch the agents in a registry's file or a node's export."""
-    require_command(context)
 
 
 @app.command()

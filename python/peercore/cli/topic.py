@@ -98,10 +98,7 @@ def sub(
             "and a final # matches any number of levels."
         ),
     ],
-    join: Annotated[
-        Texts,
-        typer.Option(metavar="ADDRESS", help=_JOIN_HELP, callback=checked_by(_check_joinable)),
-    ] = None,
+    join: Annotated[Texts, option("ADDRESS", _JOIN_HELP, checked_by(_check_joinable))] = None,
     listen: Listen = None,
     qos: Qos = 0,
     count: Annotated[
