@@ -117,9 +117,9 @@ def bench(
             raise typer.BadParameter(f"--short has no row of {name}; it has rows of: {', '.join(main_rows.PARTS)}")
     if plot is not None and environment.version_of("matplotlib") is None:
         raise typer.BadParameter("--plot needs matplotlib: pip install 'peercore[bench]'")
-    for option, path in (("--json", json_file), ("--markdown", markdown), ("--plot", plot)):
+    for flag, path in (("--json", json_file), ("--markdown", markdown), ("--plot", plot)):
         if path is not None and path != _STDOUT:
-            _check_writable(option, path)
+            _check_writable(flag, path)
     if plot is not None and plot.suffix not in picture.SUFFIXES:
         raise typer.BadParameter(f"--plot: no picture is drawn as {plot.name}; use {', '.join(picture.SUFFIXES)}")
     for path in [] if plot is None else [picture.beside(plot, kind) for kind in KINDS]:
