@@ -55,20 +55,6 @@ class ContextCopy {
   Ref copy_;
 };
 
-/// What a weak reference refers to, borrowed: only its address may be used, while the GIL is held.
-PyObject* referent(PyObject* weak) noexcept {
-#if PY_VERSION_HEX >= 0x030D0000
-  PyObject* found = nullptr;
-  if (PyWeakref_GetRef(weak, &found) == 1) {
-    Py_DECREF(found);
-  }
-  return found;
-#else
-  PyObject* found = PyWeakref_GET_OBJECT(weak);
-  return found == Py_None ? nullptr : found;
-#endif
-}
-
 // Null with a Python error set.
 Ref running_loop() noexcept {
   return import_cached(get_running_loop_, "asyncio.events", "get_running_loop") != nullptr
@@ -94,7 +80,6 @@ std::shared_ptr<LoopIo> LoopIo::create(PyObject* loop, std::shared_ptr<const Clo
   if (!made->weak_loop_ || !made->wakeups_) {
     return nullptr;
   }
-  made->thread_ = PyThread_get_thread_ident();
   static std::uint64_t last_serial = 0;  // the GIL
   made->serial_ = ++last_serial;
   made->clock_ = clock != nullptr ? std::move(clock) : std::make_shared<SystemClock>();
@@ -125,14 +110,15 @@ void LoopIo::begin_batch() noexcept {
 }
 
 void LoopIo::defer_output() noexcept {
-  batch_wanted_ = false;
-  in_batch_ = true;
+  state_ = State::batch;
   http_->cork();
 }
 
 void LoopIo::end_batch() noexcept {
   const std::shared_ptr<LoopIo> self = shared_from_this();
-  in_batch_ = false;
+  if (state_ == State::batch) {  // a nested run of the loop may have ended it, and made another one due
+    state_ = State::idle;
+  }
   http_->uncork();
   for (std::size_t i = 0; i < clients_.size(); ++i) {  // one may be removed meanwhile
     clients_[i]->after_batch();
@@ -140,7 +126,10 @@ void LoopIo::end_batch() noexcept {
 }
 
 void LoopIo::want_batch() noexcept {
-  if (!in_batch_ && alive() && !std::exchange(batch_wanted_, true) && !turning_) {
+  if (state_ == State::turn) {
+    state_ = State::batch_due;  // `run_once` opens it
+  } else if (state_ == State::idle && alive()) {
+    state_ = State::batch_due;
     run_batch_soon(wakeups_.get(), loop_);
   }
 }
@@ -148,7 +137,8 @@ void LoopIo::want_batch() noexcept {
 // The responses of their handlers are sent in one batch, like the output of woken Tasks. Tasks that wait for the
 // handlers are stepped in this iteration too.
 bool LoopIo::notify_clients() {
-  if (batch_wanted_ || clients_have_events()) {
+  PEERCORE_ASSERT(state_ == State::idle || state_ == State::batch_due);
+  if (state_ == State::batch_due || clients_have_events()) {
     begin_batch();
   } else {
     defer_output();  // without the timer, whose own turn would set it again
@@ -172,10 +162,17 @@ bool LoopIo::clients_have_events() const noexcept {
   return std::any_of(clients_.begin(), clients_.end(), [](const auto* each) { return each->has_pending_events(); });
 }
 
-bool LoopIo::alive() const noexcept { return weak_loop_ && referent(weak_loop_.get()) != nullptr; }
+bool LoopIo::alive() const noexcept {
+#if PY_VERSION_HEX >= 0x030D0000
+  PyObject* found = nullptr;
+  return weak_loop_ && PyWeakref_GetRef(weak_loop_.get(), &found) == 1 && Ref::steal(found);
+#else
+  return weak_loop_ && PyWeakref_GET_OBJECT(weak_loop_.get()) != Py_None;
+#endif
+}
 
 bool LoopIo::is_running() const noexcept {
-  if (in_batch_ && on_own_thread()) [[likely]] {  // asking asyncio costs a system call up to CPython 3.11
+  if (state_ == State::batch && on_own_thread()) [[likely]] {  // asking asyncio costs a system call up to CPython 3.11
     return true;
   }
   const Ref loop = running_loop();
@@ -183,25 +180,22 @@ bool LoopIo::is_running() const noexcept {
   return loop && is_for(loop.get());
 }
 
-bool LoopIo::on_own_thread() const noexcept { return PyThread_get_thread_ident() == thread_; }
-
 PyObject* LoopIo::new_future(bool direct) const {
-  PyObject* running = loop();
-  if (running == nullptr) {
+  if (!alive()) {
     PyErr_SetString(PyExc_RuntimeError, "Event loop is closed");
     return nullptr;
   }
-  return new_loop_future(running, wakeups_.get(), direct);
+  return new_loop_future(loop_, wakeups_.get(), direct);
 }
 
 void LoopIo::wake(Wakeup wakeup) noexcept {
-  if (PyObject* running = loop()) {
-    wake_soon(wakeups_.get(), running, std::move(wakeup));
+  if (alive()) {
+    wake_soon(wakeups_.get(), loop_, std::move(wakeup));
   }
 }
 
 bool LoopIo::drain() {
-  if (in_batch_) [[unlikely]] {  // a nested run of the loop
+  if (state_ == State::batch) [[unlikely]] {  // a nested run of the loop
     end_batch();
   }
   const ContextCopy context;
@@ -236,21 +230,20 @@ bool LoopIo::linger() {
 }
 
 bool LoopIo::run_once(std::size_t& done, std::size_t max_events) {
+  PEERCORE_ASSERT(state_ != State::batch && !http_->corked);
   begin_turn(wakeups_.get());
-  turning_ = true;  // the clients are notified below, so no batch has to be scheduled
+  state_ = state_ == State::batch_due ? State::batch_due : State::turn;
   done = driver_->turn(max_events);
-  turning_ = false;
-  const bool fine = end_turn(wakeups_.get(), loop_);
-  if (fine && !clients_.empty()) {
-    return notify_clients();
-  }
-  if (!fine) {
+  state_ = state_ == State::batch_due ? State::batch_due : State::idle;
+  if (!end_turn(wakeups_.get(), loop_)) {
     want_turn();  // for the clients
+    return false;
   }
-  return fine;
+  return (clients_.empty() && state_ == State::idle) || notify_clients();
 }
 
 void LoopIo::add_client(LoopClient& client) {
+  PEERCORE_ASSERT(std::find(clients_.begin(), clients_.end(), &client) == clients_.end());
   clients_.push_back(&client);
   linger_ = std::max(linger_, client.linger());
 }
@@ -298,12 +291,9 @@ net::HttpOrigin* LoopIo::find_origin(std::uint64_t peer) const noexcept {
 }
 
 void LoopIo::close_origin(std::uint64_t peer, const Error& error) {
-  const auto found = origins_.find(peer);
-  if (found != origins_.end()) {
-    // Erased first: a callback that the close triggers may create it again.
-    const std::unique_ptr<net::HttpOrigin> origin = std::move(found->second);
-    origins_.erase(found);
-    origin->close(error);
+  // The origin leaves the map first, because a callback that the close triggers may create it again.
+  if (const auto origin = origins_.extract(peer)) {
+    origin.mapped()->close(error);
   }
 }
 

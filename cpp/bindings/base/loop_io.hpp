@@ -10,6 +10,7 @@
 #include "base/large_bytes.hpp"
 #include "base/python_api.hpp"
 #include "base/wakeups.hpp"
+#include "peercore/base/assert.hpp"
 #include "peercore/net/http_origin.hpp"
 #include "peercore/net/loop_driver.hpp"
 
@@ -39,6 +40,18 @@ class LoopClient {
 
 /// The native I/O of one asyncio or uvloop loop: what `loop.add_reader(driver.fileno(), driver.drain)` keeps going.
 ///
+/// A turn is one `LoopDriver::turn`, which handles ready sockets and timers. A batch is the Python code that runs
+/// because of it: woken Tasks and the clients' handlers. A batch's output is held back, and sent together at its end.
+///
+///   State      Meaning                                              Next state
+///   idle       No batch is open or due.                             turn, batch, batch_due (`want_batch`)
+///   turn       `drain` is in a turn, and no batch is due.           idle, batch_due (`want_batch`)
+///   batch_due  `drain` or a scheduled callback will open a batch.   batch
+///   batch      A batch is open, and HTTP output is corked.          idle (`end_batch`)
+///
+/// Batches do not nest: if code in a batch runs the loop again (nest_asyncio), `drain` ends that batch early. `close`
+/// may come in any state, and does not change it.
+///
 /// Thread safety: the GIL, which is released only between rounds of I/O, so a pool may be stopped from another thread.
 /// Only waking a Task must happen on the loop's thread (`on_own_thread`). Ownership: shared by Python and by requests
 /// in flight; it does not keep the loop alive.
@@ -59,7 +72,10 @@ class LoopIo final : public std::enable_shared_from_this<LoopIo>,
   [[nodiscard]] bool drain();
   /// Busy-polls while `pending()`, for at most `max_time`. Trades CPU for the latency of waking an idle core.
   void spin(const std::function<bool()>& pending, Seconds max_time);
-  void count_in_flight(int more) noexcept { in_flight_ += more; }
+  void count_in_flight(int more) noexcept {
+    in_flight_ += more;
+    PEERCORE_ASSERT(in_flight_ >= 0);
+  }
   [[nodiscard]] int in_flight() const noexcept { return in_flight_; }
   /// Closes every connection; requests in flight fail. In a forked child the parent's connections are not affected.
   void close();
@@ -92,13 +108,15 @@ class LoopIo final : public std::enable_shared_from_this<LoopIo>,
   [[nodiscard]] PyObject* loop() const noexcept { return alive() ? loop_ : nullptr; }
   /// Whether its loop is the one that runs on this thread.
   [[nodiscard]] bool is_running() const noexcept;
-  [[nodiscard]] bool on_own_thread() const noexcept;
+  [[nodiscard]] bool on_own_thread() const noexcept { return PyThread_get_thread_ident() == thread_; }
   /// A new LoopFuture. Null with a Python error set.
   [[nodiscard]] PyObject* new_future(bool direct = false) const;
   /// Schedules a callback for the loop's next iteration.
   void wake(Wakeup wakeup) noexcept;
 
  private:
+  enum class State : std::uint8_t { idle, turn, batch_due, batch };
+
   explicit LoopIo(PyObject* loop) : loop_(loop) {}
   [[nodiscard]] bool alive() const noexcept;
   /// Output of the Tasks that this driver woke is deferred, and sent together when all have been stepped.
@@ -116,7 +134,7 @@ class LoopIo final : public std::enable_shared_from_this<LoopIo>,
   PyObject* loop_;  ///< compared and used only while `alive`
   Ref weak_loop_;
   Ref wakeups_;
-  unsigned long thread_ = 0;
+  unsigned long thread_ = PyThread_get_thread_ident();
   std::uint64_t serial_ = 0;
   std::shared_ptr<const Clock> clock_;
   std::unique_ptr<net::LoopDriver> driver_;
@@ -126,9 +144,7 @@ class LoopIo final : public std::enable_shared_from_this<LoopIo>,
   std::vector<LoopClient*> clients_;
   Seconds linger_{0};  ///< the maximum over the clients
   net::Timer nesting_guard_;
-  bool in_batch_ = false;
-  bool batch_wanted_ = false;
-  bool turning_ = false;
+  State state_ = State::idle;
   int in_flight_ = 0;  ///< exchanges
   bool closed_ = false;
 };
