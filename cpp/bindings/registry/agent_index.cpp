@@ -1,11 +1,14 @@
 #include "registry/agent_index.hpp"
 
+#include <algorithm>
 #include <chrono>
+#include <numeric>
 #include <utility>
 
 #include "base/collection_paused.hpp"
 #include "base/datetime.hpp"
 #include "base/dict_items.hpp"
+#include "peercore/base/assert.hpp"
 
 namespace peercore::bindings {
 namespace {
@@ -57,35 +60,38 @@ bool AgentIndex::put(PyObject* id, PyObject* agent) {
   if ((agent != nullptr ? PyDict_SetItem(agents_.get(), id, agent) : PyDict_DelItem(agents_.get(), id)) < 0) {
     return false;
   }
-  // Whatever goes wrong, the next query can still follow the whole dict. That also closes the gaps that removals leave.
-  if (!std::exchange(dict_is_lent_, true) && follow_change(id, before.get(), agent, garbage)) {
-    dict_is_lent_ = std::cmp_not_equal(size_, PyDict_GET_SIZE(agents_.get())) || entries_.size() > 2 * size_;
+  // Unless the entries are updated below, the next query reads the whole dict. That also closes the gaps of removals.
+  const Escaped previous = std::exchange(escaped_, Escaped::dict);
+  if (previous == Escaped::dict) {
+    return true;
+  }
+  const std::optional<Place> place = before ? take_place(id, before.get()) : static_cast<Place>(entries_.size());
+  if (!place) {
+    return true;
+  }
+  if (agent == nullptr) {
+    drop(*place, garbage);
+  } else {
+    store(*place, id, agent, garbage);
+    lend(*place);
+  }
+  if (std::cmp_equal(size_, PyDict_GET_SIZE(agents_.get())) && entries_.size() <= 2 * size_) {
+    escaped_ = previous;
   }
   return true;
 }
 
-bool AgentIndex::follow_change(PyObject* id, PyObject* before, PyObject* agent, std::vector<Ref>& garbage) {
-  const std::optional<Place> place = before != nullptr ? take_place(id, before) : static_cast<Place>(entries_.size());
-  if (!place) {
-    return false;
-  }
-  if (agent == nullptr) {
-    drop(*place, garbage);
-    return true;
-  }
-  if (before == nullptr) {
+inline void AgentIndex::store(Place place, PyObject* id, PyObject* agent, std::vector<Ref>& garbage) {
+  if (place == entries_.size()) {
     entries_.push_back({.id = Ref::share(id), .agent = Ref::share(agent)});
     ++size_;
-  } else {
-    garbage.push_back(std::exchange(entries_[*place].agent, Ref::share(agent)));
+  } else if (entries_[place].agent.get() != agent) {
+    PEERCORE_ASSERT(entries_[place].agent);  // a gap is never filled, because that would change the order
+    garbage.push_back(std::exchange(entries_[place].agent, Ref::share(agent)));
   }
   if (!places_.empty()) {
-    places_[agent] = *place;
+    places_[agent] = place;
   }
-  if (!all_are_lent_) {
-    lend(*place);
-  }
-  return true;
 }
 
 // Nothing if a caller has stored the agent under several ids, or under one that is no text.
@@ -114,15 +120,16 @@ void AgentIndex::drop(Place place, std::vector<Ref>& garbage) {
 }
 
 PyObject* AgentIndex::list_all() {
-  all_are_lent_ = true;
+  escaped_ = std::max(escaped_, Escaped::all_agents);
   std::vector<Ref> garbage;
   const CollectionPaused no_collection;
-  if (dict_is_lent_ && Py_REFCNT(agents_.get()) == 1) {
+  if (escaped_ == Escaped::dict && Py_REFCNT(agents_.get()) == 1) {
     follow_dict(garbage);
   }
-  if (dict_is_lent_) {
+  if (escaped_ == Escaped::dict) {
     return PyDict_Values(agents_.get());
   }
+  PEERCORE_ASSERT(std::cmp_equal(size_, PyDict_GET_SIZE(agents_.get())));
   PyObject* const list = PyList_New(PyDict_GET_SIZE(agents_.get()));  // filled faster than from the dict
   Py_ssize_t size = 0;
   for (auto entry = entries_.begin(); list != nullptr && entry != entries_.end(); ++entry) {
@@ -136,9 +143,10 @@ PyObject* AgentIndex::list_all() {
 PyObject* AgentIndex::select(const AgentQuery& query) {
   std::vector<Ref> garbage;  // released last, since that may run Python code
   const CollectionPaused no_collection;
-  if (dict_is_lent_) {
+  if (escaped_ == Escaped::dict) {
     follow_dict(garbage);
   }
+  PEERCORE_ASSERT(std::cmp_equal(size_, PyDict_GET_SIZE(agents_.get())));
   plain_type_ = nullptr;
   if (!collect(query)) {
     PyErr_Clear();  // the scan in Python raises it again
@@ -168,7 +176,9 @@ bool AgentIndex::collect(const AgentQuery& query) {
         return false;
       }
     }
-    all_are_lent_ = all_are_lent_ || query.alive;  // stale ones are only counted or removed
+    if (query.alive) {  // stale agents are only counted or removed
+      escaped_ = std::max(escaped_, Escaped::all_agents);
+    }
     return true;
   }
   if (!reindex()) {
@@ -190,6 +200,7 @@ bool AgentIndex::collect(const AgentQuery& query) {
 // A dict keeps the order of the keys that stay, and puts new ones at its end. So one pass over both finds the changes.
 void AgentIndex::follow_dict(std::vector<Ref>& garbage) {
   places_.clear();
+  lent_.clear();  // `reindex` fills it again
   const auto drop_from = [&](Place place) {
     for (Place each = place; each < entries_.size(); ++each) {
       drop(each, garbage);
@@ -205,16 +216,10 @@ void AgentIndex::follow_dict(std::vector<Ref>& garbage) {
     for (; place < entries_.size() && entries_[place].id.get() != id; ++place) {
       drop(place, garbage);
     }
-    if (place == entries_.size()) {
-      entries_.push_back({.id = Ref::share(id), .agent = Ref::share(agent)});
-      ++size_;
-    } else if (entries_[place].agent.get() != agent) {
-      garbage.push_back(std::exchange(entries_[place].agent, Ref::share(agent)));
-    }
+    store(place, id, agent, garbage);
   }
   drop_from(place);
-  all_are_lent_ = true;
-  dict_is_lent_ = Py_REFCNT(agents_.get()) > 1;
+  escaped_ = Py_REFCNT(agents_.get()) > 1 ? Escaped::dict : Escaped::all_agents;
 }
 
 void AgentIndex::lend(Place place) {
@@ -234,15 +239,13 @@ void AgentIndex::index_under(Place place, std::string_view capabilities) {
 }
 
 bool AgentIndex::reindex() {
-  if (all_are_lent_) {
-    lent_.clear();
-    for (Place place = 0; place < entries_.size(); ++place) {
-      entries_[place].is_lent = false;
-      if (entries_[place].agent) {
-        lend(place);
-      }
+  if (escaped_ != Escaped::some_agents) {
+    lent_.resize(entries_.size());
+    std::iota(lent_.begin(), lent_.end(), Place{0});
+    for (Entry& entry : entries_) {
+      entry.is_lent = true;
     }
-    all_are_lent_ = false;
+    escaped_ = escaped_ == Escaped::dict ? Escaped::dict : Escaped::some_agents;
   }
   bool all_are_plain = true;
   std::erase_if(lent_, [&](Place place) {
@@ -253,6 +256,7 @@ bool AgentIndex::reindex() {
 }
 
 bool AgentIndex::reindex(Place place) {
+  PEERCORE_ASSERT(place < entries_.size() && entries_[place].is_lent);
   Entry& entry = entries_[place];
   if (!entry.agent) {
     entry.is_lent = false;
@@ -278,6 +282,7 @@ bool AgentIndex::reindex(Place place) {
 
 // Brings the entry up to date. Returns the agent's `__dict__`, or null if the agent is not plain.
 Ref AgentIndex::read_fields(Entry& entry) {
+  PEERCORE_ASSERT(entry.agent);  // so the capability index has no removed agent
   if (PyTypeObject* const type = Py_TYPE(entry.agent.get()); type != plain_type_) {
     if (!is_plain(type)) {
       return {};

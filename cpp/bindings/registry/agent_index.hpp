@@ -28,7 +28,15 @@ struct AgentQuery {
 /// Selects from the dict of a ServiceRegistry's agents, with the result that a scan in Python would give.
 ///
 /// v1.2 hands out the agents themselves, plain dataclass objects, and even their dict, so callers may change them in
-/// place. An agent that a caller may still reference is "lent": its capabilities are read again for each query.
+/// place. An object has "escaped" from when it is handed out until its reference count shows that no caller holds it.
+/// Queries read escaped objects again, and `escaped_` says which those are. Each state includes the ones above it.
+///
+///   Escaped      What may have changed            Entered by                      Left for the state above by
+///   some_agents  the agents in `lent_`
+///   all_agents   any agent's capabilities         `list_all`, a select of all     `reindex`
+///   dict         also the dict's ids and agents   `escape_dict`, `put` (rarely)   `follow_dict`, if no caller holds it
+///
+/// Unless the dict has escaped, the entries that have an agent are exactly the dict's items, in the same order.
 /// Thread safety: the GIL. No Python code runs during a selection.
 class AgentIndex {
  public:
@@ -41,7 +49,7 @@ class AgentIndex {
   [[nodiscard]] PyObject* agents() const noexcept { return agents_.get(); }
   /// The same for somebody who may change the dict.
   [[nodiscard]] PyObject* escape_dict() noexcept {
-    dict_is_lent_ = true;
+    escaped_ = Escaped::dict;
     return agents_.get();
   }
   /// Stores an agent, or removes it if `agent` is null, at a constant cost. False with a Python error set.
@@ -54,6 +62,7 @@ class AgentIndex {
   int traverse(visitproc visit, void* arg) const;
 
  private:
+  enum class Escaped : std::uint8_t { some_agents, all_agents, dict };
   using Place = std::uint32_t;
   struct Entry {
     Ref id;
@@ -68,7 +77,7 @@ class AgentIndex {
   };
 
   void follow_dict(std::vector<Ref>& garbage);
-  [[nodiscard]] bool follow_change(PyObject* id, PyObject* before, PyObject* agent, std::vector<Ref>& garbage);
+  void store(Place place, PyObject* id, PyObject* agent, std::vector<Ref>& garbage);
   [[nodiscard]] std::optional<Place> take_place(PyObject* id, PyObject* agent);
   void drop(Place place, std::vector<Ref>& garbage);
   void lend(Place place);
@@ -85,8 +94,7 @@ class AgentIndex {
   std::unordered_map<PyObject*, Place> places_;
   registry::CapabilityIndex index_;
   std::vector<Place> lent_;
-  bool all_are_lent_ = false;
-  bool dict_is_lent_ = false;
+  Escaped escaped_ = Escaped::some_agents;
   PyTypeObject* plain_type_ = nullptr;  ///< checked during this selection
   std::vector<Place> found_;
   std::string scratch_;
