@@ -3,6 +3,7 @@
 #include <algorithm>
 
 #include "base/datetime.hpp"
+#include "peercore/base/assert.hpp"
 
 namespace peercore::bindings {
 
@@ -22,16 +23,9 @@ int EntryTable::traverse(visitproc visit, void* arg) const {
 }
 
 void EntryTable::clear() noexcept {
-  watched_.clear();
-  lent_.clear();
-  const std::vector<PyObject*> objects = std::exchange(objects_, {});
-  for (std::size_t slot = 0; slot < objects.size(); ++slot) {
-    if (objects[slot] != nullptr) {
-      const crdt::Entry& entry = registry_.entry(static_cast<Slot>(slot));
-      detach(*as_entry(objects[slot]),
-             Py_REFCNT(objects[slot]) > 1 ? std::make_unique<crdt::Entry>(entry.view()) : nullptr);
-      Py_DECREF(objects[slot]);
-    }
+  for (Slot slot = 0; slot < objects_.size(); ++slot) {
+    const bool is_shared = objects_[slot] != nullptr && Py_REFCNT(objects_[slot]) > 1;
+    const Ref former = detach_object(slot, is_shared ? copy_of(slot) : nullptr);
   }
 }
 
@@ -47,30 +41,31 @@ Ref EntryTable::object_of(Slot slot) {
 }
 
 Ref EntryTable::live_object_of(Slot slot) {
-  if (slot < objects_.size() && objects_[slot] != nullptr) [[likely]] {
+  if (PyObject* const object = object_at(slot)) [[likely]] {
     lent_[slot] = 1;
-    return Ref::share(objects_[slot]);
+    return Ref::share(object);
   }
   const std::uint64_t order = registry_.order(slot);
-  Ref object = Ref::steal(new_entry());
-  if (!object || !still_there({slot, order}) || (slot < objects_.size() && objects_[slot] != nullptr)) {
-    return object && still_there({slot, order}) ? Ref::share(objects_[slot]) : Ref();
+  const Ref object = Ref::steal(new_entry());
+  if (!object || !still_there({slot, order})) {
+    return {};
   }
-  attach(*as_entry(object.get()), *this, slot);
-  keep_object(slot, object.get());
-  return object;
+  if (object_at(slot) == nullptr) {  // a finalizer may have asked for the same entry
+    attach_object(slot, *as_entry(object.get()));
+  }
+  return Ref::share(objects_[slot]);
 }
 
-void EntryTable::keep_object(Slot slot, PyObject* object) {
+void EntryTable::attach_object(Slot slot, EntryObject& entry) {
+  PEERCORE_ASSERT(entry.table == nullptr);
   if (slot >= objects_.size()) {
     objects_.resize(std::max<std::size_t>(slot + 1, 2 * objects_.size()));
     lent_.resize(objects_.size());
   }
+  const Ref former = detach_object(slot, nullptr);
+  objects_[slot] = Py_NewRef(reinterpret_cast<PyObject*>(&entry));
   lent_[slot] = 1;
-  const Ref old = Ref::steal(std::exchange(objects_[slot], Py_NewRef(object)));
-  if (old) {
-    detach_object(old.get(), nullptr);
-  }
+  attach(entry, *this, slot);
 }
 
 bool EntryTable::still_there(const Found& found) const noexcept {
@@ -84,17 +79,11 @@ PyObject* EntryTable::list_of_objects(const std::vector<Found>& found) {
   }
   Py_ssize_t size = 0;
   for (const Found& each : found) {
-    if (!still_there(each)) [[unlikely]] {
-      continue;
+    if (Ref object = still_there(each) ? object_of(each.slot) : Ref()) [[likely]] {
+      PyList_SET_ITEM(list.get(), size++, object.release());
+    } else if (PyErr_Occurred() != nullptr) {
+      return nullptr;
     }
-    Ref object = object_of(each.slot);
-    if (!object) [[unlikely]] {
-      if (PyErr_Occurred() != nullptr) {
-        return nullptr;
-      }
-      continue;
-    }
-    PyList_SET_ITEM(list.get(), size++, object.release());
   }
   if (size < static_cast<Py_ssize_t>(found.size()) && PyList_SetSlice(list.get(), size, PY_SSIZE_T_MAX, nullptr) < 0)
       [[unlikely]] {
@@ -103,22 +92,20 @@ PyObject* EntryTable::list_of_objects(const std::vector<Found>& found) {
   return list.release();
 }
 
-void EntryTable::detach_object(PyObject* object, std::unique_ptr<crdt::Entry> content) noexcept {
-  unwatch_parts(*as_entry(object));
-  detach(*as_entry(object), std::move(content));
-}
-
 // Detaches the slot's object, if it has one, which keeps `content`. Releasing the result may run Python code, so the
 // caller does that only when every other object has an entry again.
-Ref EntryTable::take_object(Slot slot, std::unique_ptr<crdt::Entry> content) {
+Ref EntryTable::detach_object(Slot slot, std::unique_ptr<crdt::Entry> content) noexcept {
   Ref object = Ref::steal(slot < objects_.size() ? std::exchange(objects_[slot], nullptr) : nullptr);
-  if (object) {
-    detach_object(object.get(), std::move(content));
+  if (EntryObject* const entry = as_entry(object.get())) {
+    PEERCORE_ASSERT(entry->table == this && entry->slot == slot);
+    unwatch_parts(*entry);
+    detach(*entry, std::move(content));
   }
   return object;
 }
 
 void EntryTable::watch_parts(EntryObject& entry) {
+  PEERCORE_ASSERT(as_entry(object_at(entry.slot)) == &entry);
   if (!is_watched(entry)) {
     entry.watch_index = static_cast<std::uint32_t>(watched_.size());
     watched_.push_back(&entry);
@@ -135,9 +122,8 @@ void EntryTable::unwatch_parts(const EntryObject& entry) noexcept {
 }
 
 void EntryTable::sync_id(PyObject* id) {
-  const Slot slot = watched_.empty() ? Registry::kNone : slot_of(id);
-  if (slot < objects_.size() && objects_[slot] != nullptr) {
-    sync_and_release(*as_entry(objects_[slot]));
+  if (PyObject* const object = watched_.empty() ? nullptr : object_at(slot_of(id))) {
+    sync_and_release(*as_entry(object));
   }
 }
 
@@ -158,10 +144,8 @@ void EntryTable::sync() {
 }
 
 void EntryTable::sync(EntryObject& entry) {
-  if (!has_parts(entry)) {
-    return;
-  }
-  if (entry.clock == nullptr && list_agrees(entry, registry_.entry(entry.slot).capabilities())) {
+  PEERCORE_ASSERT(!has_parts(entry) || (is_watched(entry) && lent_[entry.slot] != 0));
+  if (!has_parts(entry) || (entry.clock == nullptr && list_agrees(entry, registry_.entry(entry.slot).capabilities()))) {
     return;
   }
   EntryReader reader(options_.naive);
@@ -189,20 +173,19 @@ void EntryTable::replace(Slot slot, crdt::EntryView view) {
 // A copy of an entry that is about to be replaced, or null if only the table references its object. v1.2 stores another
 // object then, so the one that a caller holds keeps its content.
 std::unique_ptr<crdt::Entry> EntryTable::copy_if_referenced(Slot slot) {
-  if (slot == Registry::kNone || slot >= lent_.size() || lent_[slot] == 0) {
+  if (slot >= lent_.size() || lent_[slot] == 0) {
     return nullptr;
   }
   if (objects_[slot] == nullptr || (Py_REFCNT(objects_[slot]) == 1 && !has_parts(*as_entry(objects_[slot])))) {
     lent_[slot] = 0;
     return nullptr;
   }
-  return std::make_unique<crdt::Entry>(registry_.entry(slot).view());
+  return copy_of(slot);
 }
 
 Registry::Merged EntryTable::merge_read(EntryReader& reader, std::int64_t now) {
   Slot known = registry_.find(reader.id());
-  if (!watched_.empty() && known < objects_.size() && objects_[known] != nullptr &&
-      has_parts(*as_entry(objects_[known]))) {
+  if (!watched_.empty() && object_at(known) != nullptr && has_parts(*as_entry(objects_[known]))) {
     reader.hold();  // syncing the parts may run Python code
     sync(*as_entry(Ref::share(objects_[known]).get()));
     known = registry_.find(reader.id());
@@ -218,7 +201,7 @@ Registry::Merged EntryTable::merge_at(Slot known, const KeyView& id, const crdt:
     gossip_.note_owner(view.node_id);
   }
   if (merged.replaced && before != nullptr) {
-    const Ref former = take_object(merged.slot, std::move(before));
+    const Ref former = detach_object(merged.slot, std::move(before));
   }
   return merged;
 }
@@ -269,14 +252,9 @@ bool EntryTable::merge(PyObject* object, EntryReader& reader, std::int64_t now) 
 bool EntryTable::adopt(EntryObject* entry, const Registry::Merged& merged) {
   const bool taken = merged.change == Registry::Change::added || merged.replaced;
   if (taken && entry != nullptr && entry->table == nullptr) {
-    adopt(*entry, merged.slot);
+    attach_object(merged.slot, *entry);
   }
   return merged.change == Registry::Change::added || merged.change == Registry::Change::changed;
-}
-
-void EntryTable::adopt(EntryObject& entry, Slot slot) {
-  keep_object(slot, reinterpret_cast<PyObject*>(&entry));
-  attach(entry, *this, slot);
 }
 
 PyObject* EntryTable::register_local(std::array<PyObject*, kEntryFields> fields, std::int64_t now) {
@@ -295,7 +273,7 @@ PyObject* EntryTable::register_local(std::array<PyObject*, kEntryFields> fields,
     merged = registry_.register_local(reader.id(), reader.view(), now);
     refusal = merged.refusal;
     if (merged.replaced && before != nullptr) {
-      const Ref former = take_object(merged.slot, std::move(before));
+      const Ref former = detach_object(merged.slot, std::move(before));
     }
   }
   if (refusal != Refusal::none) {
@@ -323,37 +301,28 @@ bool EntryTable::put(PyObject* id, PyObject* object) {
   if (ours && as_entry(object)->table == this) {
     return true;  // it is there already
   }
-  Ref former;
-  if (const Slot known = registry_.find(key); known != Registry::kNone) {
-    former = take_object(known, std::make_unique<crdt::Entry>(registry_.entry(known).view()));
-  }
+  const Slot known = registry_.find(key);
+  const Ref former = object_at(known) != nullptr ? detach_object(known, copy_of(known)) : Ref();
   const Slot slot = registry_.put(key, reader.view());
   if (slot == Registry::kNone) {
     raise_refused(Refusal::registry_full, id);
     return false;
   }
   if (ours && as_entry(object)->table == nullptr) {
-    adopt(*as_entry(object), slot);
+    attach_object(slot, *as_entry(object));
   }
   return true;
 }
 
 void EntryTable::remove(Slot slot) {
-  const Ref former = take_object(slot, std::make_unique<crdt::Entry>(registry_.erase(slot)));
+  const Ref former = detach_object(slot, std::make_unique<crdt::Entry>(registry_.erase(slot)));
 }
 
 std::size_t EntryTable::cleanup(std::int64_t now) {
   sync();
-  std::vector<std::pair<Slot, std::unique_ptr<crdt::Entry>>> gone;
-  const Registry::Cleaned cleaned = registry_.cleanup_expired(now, [&](Slot slot) {
-    const bool shown = slot < objects_.size() && objects_[slot] != nullptr;
-    gone.emplace_back(slot, shown ? std::make_unique<crdt::Entry>(registry_.entry(slot).view()) : nullptr);
-  });
-  std::vector<Ref> former;
-  former.reserve(gone.size());
-  for (auto& [slot, content] : gone) {
-    former.push_back(take_object(slot, std::move(content)));
-  }
+  std::vector<Ref> gone;
+  const Registry::Cleaned cleaned = registry_.cleanup_expired(
+      now, [&](Slot slot) { gone.push_back(object_at(slot) != nullptr ? detach_object(slot, copy_of(slot)) : Ref()); });
   // Forgetting silent nodes may scan all entries, so it is throttled.
   constexpr std::int64_t kScanIntervalUs = 60'000'000;
   if (!gone.empty() || now < last_silent_scan_ || now - last_silent_scan_ > kScanIntervalUs) {

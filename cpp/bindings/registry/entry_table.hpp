@@ -13,6 +13,15 @@ namespace peercore::bindings {
 /// The registry's core with the Python objects of its entries: at most one for each, made when it is first asked for
 /// and kept as long as the entry is.
 ///
+///   A slot's object  Meaning                                             Next state
+///   none             No caller has asked for the entry.                  escaped (`attach_object`)
+///   escaped          A caller may hold it, and keeps the old content     watched (`watch_parts`),
+///                    if the entry is replaced.                           unshared (`copy_if_referenced`)
+///   watched          A caller may also hold its parts (see `sync`).      escaped (`sync_and_release`)
+///   unshared         Only the table holds it, so a merge may reuse it.   escaped (`live_object_of`)
+///
+/// `detach_object` leads from every state to none.
+///
 /// Thread safety: the GIL. Whatever allocates Python objects can run Python code (a finalizer, on CPython up to 3.11),
 /// and that can change the table. So queries take two steps: slots are collected, then objects are made for
 /// those that still hold the same entry.
@@ -81,16 +90,21 @@ class EntryTable {
   }
   void unwatch_parts(const EntryObject& entry) noexcept;
   bool sync_and_release(EntryObject& entry);
-  void keep_object(Slot slot, PyObject* object);
-  void detach_object(PyObject* object, std::unique_ptr<crdt::Entry> content) noexcept;
-  [[nodiscard]] Ref take_object(Slot slot, std::unique_ptr<crdt::Entry> content);
+  /// Borrowed. Null if the slot has no object, and for kNone.
+  [[nodiscard]] PyObject* object_at(Slot slot) const noexcept {
+    return slot < objects_.size() ? objects_[slot] : nullptr;
+  }
+  void attach_object(Slot slot, EntryObject& entry);
+  [[nodiscard]] Ref detach_object(Slot slot, std::unique_ptr<crdt::Entry> content) noexcept;
+  [[nodiscard]] std::unique_ptr<crdt::Entry> copy_of(Slot slot) const {
+    return std::make_unique<crdt::Entry>(registry_.entry(slot).view());
+  }
   [[nodiscard]] std::unique_ptr<crdt::Entry> copy_if_referenced(Slot slot);
   void replace(Slot slot, crdt::EntryView view);
   [[nodiscard]] bool merge(PyObject* object, EntryReader& reader, std::int64_t now);
   [[nodiscard]] registry::Registry::Merged merge_at(Slot known, const KeyView& id, const crdt::EntryView& view,
                                                     std::int64_t now);
   [[nodiscard]] bool adopt(EntryObject* entry, const registry::Registry::Merged& merged);
-  void adopt(EntryObject& entry, Slot slot);
 
   Options options_;
   registry::Registry registry_;

@@ -80,7 +80,7 @@ py::object get_visible(EntryTable& table, py::handle id, double seconds) {
   const std::int64_t now = to_us(seconds);
   const EntryTable::Slot slot = table.slot_of(id.ptr());
   Ref object = slot != Registry::kNone && table.core().is_visible(slot, now) ? table.object_of(slot) : Ref();
-  return object || PyErr_Occurred() != nullptr ? steal_or_throw(object.release()) : py::none();
+  return object || PyErr_Occurred() != nullptr ? steal_or_raise(object.release()) : py::none();
 }
 
 template <Ref (EntryTable::*ObjectOf)(EntryTable::Slot)>
@@ -90,7 +90,7 @@ py::object get_stored(EntryTable& table, py::handle id) {
   if (!object && PyErr_Occurred() == nullptr) {
     throw_key_error(id);
   }
-  return steal_or_throw(object.release());
+  return steal_or_raise(object.release());
 }
 
 py::object visible_of(EntryTable& table, const OrderedSlots& slots, std::int64_t now) {
@@ -101,7 +101,7 @@ py::object visible_of(EntryTable& table, const OrderedSlots& slots, std::int64_t
       found.push_back({item.slot, item.order});
     }
   }
-  return steal_or_throw(table.list_of_objects(found));
+  return steal_or_raise(table.list_of_objects(found));
 }
 
 py::object find_capable(EntryTable& table, py::handle capability, double seconds) {
@@ -141,7 +141,7 @@ py::object newer_than(EntryTable& table, py::handle versions, double now) {
     }
     return overflow > 0 || ours <= theirs;
   });
-  return steal_or_throw(table.list_of_objects(found));
+  return steal_or_raise(table.list_of_objects(found));
 }
 
 py::dict refusal_counts(EntryTable& table) {
@@ -216,7 +216,7 @@ void count_rejected(EntryTable& table, const std::string& reason) {
            })
       .def("register",
            [](EntryTable& table, const std::array<py::object, 4>& fields, double now) {
-             return steal_or_throw(table.register_local(
+             return steal_or_raise(table.register_local(
                  {fields[0].ptr(), fields[1].ptr(), fields[2].ptr(), fields[3].ptr()}, to_us(now)));
            })
       .def("unregister", change_own<&Registry::unregister_local>)
@@ -296,7 +296,7 @@ void set_vector_clock(EntryTable& table, py::handle clocks) {
       .def("vector_clock",
            [](EntryTable& table) {
              const std::string copy = table.core().vector_clock();  // making the dict may run Python code
-             return steal_or_throw(dict_of({copy, 0}));
+             return steal_or_raise(dict_of({copy, 0}));
            })
       .def("set_vector_clock", set_vector_clock);
 }
@@ -310,17 +310,17 @@ void set_vector_clock(EntryTable& table, py::handle clocks) {
     if (!is_entry(entry.ptr())) {
       throw py::type_error(std::string("expected a RegistryEntry, not ") + Py_TYPE(entry.ptr())->tp_name);
     }
-    return steal_or_throw(entry_to_wire(*as_entry(entry.ptr()), with_key));
+    return steal_or_raise(entry_to_wire(*as_entry(entry.ptr()), with_key));
   });
-  module.def("entry_from_wire", [](py::handle wire) { return steal_or_throw(entry_from_wire(wire.ptr())); });
+  module.def("entry_from_wire", [](py::handle wire) { return steal_or_raise(entry_from_wire(wire.ptr())); });
   module.def("join_entries", [](py::handle first, py::handle second, bool v1_2) {
-    return steal_or_throw(join_entries(first.ptr(), second.ptr(), v1_2));
+    return steal_or_raise(join_entries(first.ptr(), second.ptr(), v1_2));
   });
   module.def(
       "wire_json",
       [](py::handle value) {
         Ref text = json_text(value.ptr());
-        return text ? steal_or_throw(text.release()) : py::none();
+        return text ? steal_or_raise(text.release()) : py::none();
       },
       "JSON text as json.dumps writes it; None for values that only Python's encoder knows.");
 }

@@ -177,7 +177,7 @@ py::list wire_of(EntryTable& table, const std::vector<EntryTable::Found>& found)
   for (const EntryTable::Found& each : found) {
     if (table.still_there(each)) {
       const crdt::Entry copy(table.core().entry(each.slot).view());
-      list.append(steal_or_throw(wire_dict(copy.view(), nullptr, table.options().emit_public_key)));
+      list.append(steal_or_raise(wire_dict(copy.view(), nullptr, table.options().emit_public_key)));
     }
   }
   return list;
@@ -189,7 +189,7 @@ py::list decode_entries(EntryTable& table, const py::list& entries) {
     if (const Refusal refusal = check(reader.view(), table.options().registry.limits); refusal != Refusal::none) {
       table.core().count_refusal(refusal);
     } else {
-      list.append(steal_or_throw(new_entry(reader.view(), reader.id().hash)));
+      list.append(steal_or_raise(new_entry(reader.view(), reader.id().hash)));
     }
   });
   return list;

@@ -5,14 +5,6 @@
 
 namespace peercore::bindings {
 
-/// Takes over the result of a call of the C API; throws the Python error if it is null.
-[[nodiscard]] inline pybind11::object steal_or_throw(PyObject* result) {
-  if (result == nullptr) {
-    throw pybind11::error_already_set();
-  }
-  return pybind11::reinterpret_steal<pybind11::object>(result);
-}
-
 // `now`: microseconds since the epoch. Invalid input is counted in the registry and raises nothing.
 
 /// The entries that are not expired, in the order of insertion.
