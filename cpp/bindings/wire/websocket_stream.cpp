@@ -6,6 +6,7 @@
 #include <utility>
 
 #include "base/errors.hpp"
+#include "peercore/base/assert.hpp"
 #include "peercore/net/random_pool.hpp"
 #include "wire/json_writer.hpp"
 
@@ -134,14 +135,14 @@ bool WebSocketStream::deliver(Ref message) {
   const auto is_full = [this](std::size_t factor) {
     return messages_.size() >= factor * kQueuedMessages || queued_bytes_ >= factor * kQueuedBytes;
   };
-  discarding_ = discarding_ || (closing_ && is_full(kClosingFactor));
-  if (discarding_) {
+  if (reading_ == Reading::discarding || (reading_ == Reading::closing && is_full(kClosingFactor))) {
+    reading_ = Reading::discarding;
     return true;
   }
   queued_bytes_ += size_of(message.get());
   messages_.push_back(std::move(message));
-  if (!wake_next() && !reading_paused_ && !closing_ && transport_ && is_full(1)) {
-    reading_paused_ = true;
+  if (!wake_next() && reading_ == Reading::open && transport_ && is_full(1)) {
+    reading_ = Reading::paused;
     return static_cast<bool>(Ref::steal(PyObject_CallMethodNoArgs(transport_.get(), names_.pause_reading)));
   }
   return true;
@@ -171,20 +172,17 @@ bool WebSocketStream::report_callback() {
 bool WebSocketStream::tell_owner(PyObject* method, int code, std::string_view text) {
   const Ref number = Ref::steal(PyLong_FromLong(code));
   const Ref bytes = Ref::steal(PyBytes_FromStringAndSize(text.data(), static_cast<Py_ssize_t>(text.size())));
-  if (!number || !bytes) {
-    return false;
-  }
-  return static_cast<bool>(Ref::steal(PyObject_CallMethodObjArgs(owner_, method, number.get(), bytes.get(), nullptr)));
+  return number && bytes && Ref::steal(PyObject_CallMethodObjArgs(owner_, method, number.get(), bytes.get(), nullptr));
 }
 
 PyObject* WebSocketStream::pop_message() {
+  PEERCORE_ASSERT(has_message());
   Ref message = std::move(messages_.front());
   messages_.pop_front();
   queued_bytes_ -= size_of(message.get());
-  if (reading_paused_ && messages_.empty()) {
-    reading_paused_ = false;
-    const Ref resumed = Ref::steal(PyObject_CallMethodNoArgs(transport_.get(), names_.resume_reading));
-    if (!resumed) {
+  if (reading_ == Reading::paused && messages_.empty()) {
+    reading_ = Reading::open;
+    if (!Ref::steal(PyObject_CallMethodNoArgs(transport_.get(), names_.resume_reading))) {
       PyErr_Clear();  // the transport is closed: nothing more comes anyway
     }
   }
@@ -192,6 +190,7 @@ PyObject* WebSocketStream::pop_message() {
 }
 
 PyObject* WebSocketStream::wait() {
+  PEERCORE_ASSERT(!has_message() && queued_bytes_ == 0 && reading_ != Reading::paused);
   if (ended_) {
     raise_again(ended_.get());
     return nullptr;
@@ -217,8 +216,7 @@ void WebSocketStream::end(PyObject* exception) {
   detach();
   ended_ = Ref::share(exception);
   for (const Ref& waiter : std::exchange(waiters_, {})) {
-    const Ref set = Ref::steal(PyObject_CallMethodOneArg(waiter.get(), names_.set_exception, exception));
-    if (!set) {
+    if (!Ref::steal(PyObject_CallMethodOneArg(waiter.get(), names_.set_exception, exception))) {
       PyErr_Clear();  // cancelled meanwhile, or the loop is closed
     }
   }
@@ -231,21 +229,11 @@ bool WebSocketStream::send(Opcode opcode, std::string_view payload) {
     raise_again(ended_ ? ended_.get() : closing_.get());
     return false;
   }
-  const Result<void> framed = codec_.append(out_, opcode, payload);
-  if (!framed) {
-    raise(framed.error());
-    return false;
-  }
-  return flush();
+  return flush(codec_.append(out_, opcode, payload));
 }
 
 bool WebSocketStream::send_close(std::uint16_t code, std::string_view reason) {
-  const Result<void> framed = codec_.append_close(out_, code, reason);
-  if (!framed) {
-    raise(framed.error());
-    return false;
-  }
-  return out_.empty() || flush();
+  return flush(codec_.append_close(out_, code, reason));
 }
 
 bool WebSocketStream::send_json(PyObject* message) {
@@ -273,9 +261,13 @@ bool WebSocketStream::transport_holds_back() {
 
 // Sends what is in `out_`. What the socket does not take at once, the transport keeps until it does; errors of the
 // socket come from there as well, through connection_lost.
-bool WebSocketStream::flush() {
+bool WebSocketStream::flush(const Result<void>& framed) {
+  if (!framed) {
+    raise(framed.error());
+    return false;
+  }
   std::size_t sent = 0;
-  if (fd_ >= 0 && !transport_holds_back()) {
+  if (fd_ >= 0 && !out_.empty() && !transport_holds_back()) {
     const ssize_t taken = ::send(fd_, out_.data(), out_.size(), MSG_NOSIGNAL | MSG_DONTWAIT);
     sent = taken > 0 ? static_cast<std::size_t>(taken) : 0;
   }
@@ -315,27 +307,20 @@ void WebSocketStream::clear() noexcept {
 }
 
 bool intern_stream_names() {
-  const std::array<std::pair<PyObject**, const char*>, 12> all = {{
-      {&names_.create_future, "create_future"},
-      {&names_.set_result, "set_result"},
-      {&names_.set_exception, "set_exception"},
-      {&names_.write, "write"},
-      {&names_.buffered, "get_write_buffer_size"},
-      {&names_.pause_reading, "pause_reading"},
-      {&names_.resume_reading, "resume_reading"},
-      {&names_.on_pong, "_on_pong"},
-      {&names_.on_close, "_on_close"},
-      {&names_.on_error, "_on_error"},
-      {&names_.on_callback_error, "_on_callback_error"},
-      {&names_.dumps, "_dumps"},
-  }};
-  for (const auto& [name, text] : all) {
-    *name = PyUnicode_InternFromString(text);
-    if (*name == nullptr) {
-      return false;
-    }
-  }
-  return true;
+  const auto intern = PyUnicode_InternFromString;
+  names_ = {.create_future = intern("create_future"),
+            .set_result = intern("set_result"),
+            .set_exception = intern("set_exception"),
+            .write = intern("write"),
+            .buffered = intern("get_write_buffer_size"),
+            .pause_reading = intern("pause_reading"),
+            .resume_reading = intern("resume_reading"),
+            .on_pong = intern("_on_pong"),
+            .on_close = intern("_on_close"),
+            .on_error = intern("_on_error"),
+            .on_callback_error = intern("_on_callback_error"),
+            .dumps = intern("_dumps")};
+  return PyErr_Occurred() == nullptr;
 }
 
 }  // namespace peercore::bindings

@@ -1,5 +1,6 @@
 #pragma once
 
+#include <algorithm>
 #include <cstddef>
 #include <deque>
 #include <optional>
@@ -18,6 +19,15 @@ namespace peercore::bindings {
 /// Reading: bytes arrive in a buffer that all connections of a loop share; whole messages become Python objects and go
 /// to the callback, or into a queue, which stops the transport when it is full. Writing: frames go straight to the
 /// socket while the transport holds nothing back, else through the transport.
+///
+///   Reading     Meaning                                                    Next state
+///   open        Messages are queued.                                       paused (queue full), closing
+///   paused      The transport is paused, and the queue is not empty.       open (queue empty), closing
+///   closing     `begin_closing` was called. Reading does not pause, so     discarding (queue far beyond full)
+///               that the peer's close frame can arrive.
+///   discarding  All further messages are dropped, which leaves no gap.
+///
+/// `end` may come in any state, and does not change it: queued messages can still be received.
 class WebSocketStream {
  public:
   struct Options {
@@ -67,7 +77,10 @@ class WebSocketStream {
   /// Removes a waiter; if it was woken for a message, the next one is woken instead.
   void forget(PyObject* future) noexcept;
   /// Our close frame is sent: sending raises this exception, and messages that cross the frame are still queued.
-  void begin_closing(PyObject* exception) noexcept { closing_ = Ref::share(exception); }
+  void begin_closing(PyObject* exception) noexcept {
+    reading_ = std::max(reading_, Reading::closing);
+    closing_ = Ref::share(exception);
+  }
   /// No more messages come: waiters, and callers that find the queue empty, get this exception.
   void end(PyObject* exception);
 
@@ -75,6 +88,8 @@ class WebSocketStream {
   void clear() noexcept;
 
  private:
+  enum class Reading : std::uint8_t { open, paused, closing, discarding };
+
   [[nodiscard]] bool handle(wire::websocket::WebSocketCodec::Event event);
   [[nodiscard]] bool send_pong();
   [[nodiscard]] bool deliver(Ref message);
@@ -82,7 +97,7 @@ class WebSocketStream {
   bool wake_next() noexcept;
   [[nodiscard]] bool report_callback();
   [[nodiscard]] bool tell_owner(PyObject* method, int code, std::string_view text);
-  [[nodiscard]] bool flush();
+  [[nodiscard]] bool flush(const Result<void>& framed);
   [[nodiscard]] bool transport_holds_back();
 
   PyObject* const owner_;
@@ -103,8 +118,7 @@ class WebSocketStream {
   int fd_ = -1;
   bool spilled_ = false;  // the transport was given bytes that the socket did not take
   bool write_paused_ = false;
-  bool reading_paused_ = false;
-  bool discarding_ = false;  // the queue ran full while closing
+  Reading reading_ = Reading::open;
   bool feeding_ = false;
 };
 
