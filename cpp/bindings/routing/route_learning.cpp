@@ -2,7 +2,6 @@
 #include "peercore/routing/route_learning.hpp"
 
 #include <cmath>
-#include <memory>
 #include <string>
 #include <utility>
 
@@ -13,6 +12,7 @@ namespace peercore::bindings {
 namespace {
 
 namespace py = pybind11;
+using namespace py::literals;
 using routing::AdvertisedRoute;
 using routing::Advertisement;
 using routing::RouteLearning;
@@ -43,10 +43,7 @@ class RouteLearner {
       const py::object metric = std::isinf(route.metric) ? py::object(py::none()) : py::float_(route.metric);
       routes.append(py::make_tuple(route.destination, route.sequence, metric));
     }
-    py::dict payload;
-    payload["routes"] = std::move(routes);
-    payload["wanted"] = py::cast(advertised.wanted);
-    return payload;
+    return py::dict("routes"_a = routes, "wanted"_a = advertised.wanted);
   }
 
   void tick() {
@@ -57,11 +54,8 @@ class RouteLearner {
   [[nodiscard]] bool urgent() noexcept { return core_.urgent(); }
 
   [[nodiscard]] py::dict stats() const {
-    py::dict numbers;
-    numbers["neighbours"] = core_.neighbours();
-    numbers["destinations"] = core_.destinations();
-    numbers["refused"] = core_.refused();
-    return numbers;
+    return py::dict("neighbours"_a = core_.neighbours(), "destinations"_a = core_.destinations(),
+                    "refused"_a = core_.refused());
   }
 
  private:

@@ -76,13 +76,11 @@ void RouterState::end_message(PyObject* id, bool arrived) {
   if (arrived && PyUnicode_CheckExact(id) && sent_.end_newest({.text = id})) [[likely]] {
     return;
   }
-  PyObject *type = nullptr, *value = nullptr, *traceback = nullptr;
-  PyErr_Fetch(&type, &value, &traceback);
+  const SavedError saved;
   if (MessageId key; read_id(id, false, key)) {
     sent_.end(key, hash(key), arrived);
   }
   objects_.settle();
-  PyErr_Restore(type, value, traceback);
 }
 
 PyObject* RouterState::sent_ages() const {

@@ -32,12 +32,16 @@ class OpenValues {
 
   [[nodiscard]] std::size_t size() const noexcept { return size_; }
   [[nodiscard]] PyObject* const* from(std::size_t base) const noexcept { return values_ + base; }
-  /// Takes over a reference.
-  void push(PyObject* value) {
+  /// Takes over a reference. Returns false for null.
+  [[nodiscard]] bool push(PyObject* value) {
+    if (value == nullptr) {
+      return false;
+    }
     if (size_ == room_) {
       grow();
     }
     values_[size_++] = value;
+    return true;
   }
   /// All from `base` on have another owner now.
   void release(std::size_t base) noexcept { size_ = base; }
@@ -90,8 +94,7 @@ PyObject* any_text(const char* at, const scan::TextShape& shape) {
 class Reader {
  public:
   /// `left`: key of the outermost object whose value is to be its JSON text, in bytes; null: none.
-  explicit Reader(std::string_view text, PyObject* left = nullptr)
-      : at_(text.data()), end_(text.data() + text.size()), left_(left) {}
+  Reader(std::string_view text, PyObject* left) : at_(text.data()), end_(text.data() + text.size()), left_(left) {}
 
   PyObject* document() {
     skip_space();
@@ -119,11 +122,11 @@ class Reader {
       case '[':
         return nested(&Reader::array);
       case 't':
-        return word("true", Py_True);
+        return take("true") ? Py_NewRef(Py_True) : nullptr;
       case 'f':
-        return word("false", Py_False);
+        return take("false") ? Py_NewRef(Py_False) : nullptr;
       case 'n':
-        return word("null", Py_None);
+        return take("null") ? Py_NewRef(Py_None) : nullptr;
       default:
         return number();
     }
@@ -146,7 +149,7 @@ class Reader {
     if (!take(']')) {
       do {
         skip_space();
-        if (!push(value())) {
+        if (!values_.push(value())) {
           return nullptr;
         }
         skip_space();
@@ -177,7 +180,7 @@ class Reader {
     if (!take('}')) {
       do {
         skip_space();
-        if (peek() != '"' || !push(key())) {
+        if (peek() != '"' || !values_.push(key())) {
           return nullptr;
         }
         skip_space();
@@ -185,7 +188,7 @@ class Reader {
           return nullptr;
         }
         skip_space();
-        if (!push(value_of(*(values_.from(values_.size()) - 1)))) {
+        if (!values_.push(value_of(*(values_.from(values_.size()) - 1)))) {
           return nullptr;
         }
         skip_space();
@@ -225,13 +228,6 @@ class Reader {
     return made.release();
   }
 
-  bool push(PyObject* value) {
-    if (value != nullptr) {
-      values_.push(value);
-    }
-    return value != nullptr;
-  }
-
   PyObject* key() {
     const char* const start = at_ + 1;
     const char* const stop = scan::plain_end(start, end_);
@@ -258,13 +254,10 @@ class Reader {
     return any_text(start, shape);
   }
 
-  PyObject* word(std::string_view spelling, PyObject* meaning) {
-    if (static_cast<std::size_t>(end_ - at_) < spelling.size() || !std::equal(spelling.begin(), spelling.end(), at_)) {
-      return nullptr;
-    }
-    at_ += spelling.size();
-    Py_INCREF(meaning);
-    return meaning;
+  bool take(std::string_view word) noexcept {
+    const bool found = std::string_view(at_, end_).starts_with(word);
+    at_ += found ? word.size() : 0;
+    return found;
   }
 
   PyObject* number() {
@@ -284,20 +277,11 @@ class Reader {
 
   // json's own tokens.
   PyObject* not_finite() {
-    constexpr double kInfinity = std::numeric_limits<double>::infinity();
-    constexpr struct {
-      std::string_view spelling;
-      double meaning;
-    } kTokens[] = {
-        {"NaN", std::numeric_limits<double>::quiet_NaN()}, {"Infinity", kInfinity}, {"-Infinity", -kInfinity}};
-    const std::string_view rest(at_, static_cast<std::size_t>(end_ - at_));
-    for (const auto& token : kTokens) {
-      if (rest.starts_with(token.spelling)) {
-        at_ += token.spelling.size();
-        return PyFloat_FromDouble(token.meaning);
-      }
+    if (take("NaN")) {
+      return PyFloat_FromDouble(std::numeric_limits<double>::quiet_NaN());
     }
-    return nullptr;
+    const double sign = take('-') ? -1.0 : 1.0;
+    return take("Infinity") ? PyFloat_FromDouble(sign * std::numeric_limits<double>::infinity()) : nullptr;
   }
 
   const char* at_;
@@ -308,8 +292,9 @@ class Reader {
   OpenValues values_;
 };
 
-// Null without an error: fall back to Python's parser.
-PyObject* try_read(std::string_view text, PyObject* left = nullptr) {
+}  // namespace
+
+PyObject* try_read_json(std::string_view text, PyObject* left) {
   try {
     return Reader(text, left).document();
   } catch (const std::bad_alloc&) {
@@ -317,12 +302,8 @@ PyObject* try_read(std::string_view text, PyObject* left = nullptr) {
   }
 }
 
-}  // namespace
-
-PyObject* try_read_json(std::string_view text) { return try_read(text); }
-
 PyObject* read_json(const char* text, std::size_t size) {
-  PyObject* found = try_read({text, size});
+  PyObject* found = try_read_json({text, size});
   if (found != nullptr || PyErr_Occurred() != nullptr) {
     return found;
   }
@@ -341,7 +322,7 @@ PyObject* read_json_body(std::string_view body) {
 }
 
 PyObject* read_json_around(std::string_view body, PyObject* left) {
-  PyObject* found = try_read(body, left);
+  PyObject* found = try_read_json(body, left);
   return found != nullptr || PyErr_Occurred() != nullptr ? found : read_json_body(body);
 }
 

@@ -20,7 +20,7 @@ namespace peercore::bindings {
 [[nodiscard]] PyObject* read_json(const char* text, std::size_t size);
 
 /// The same for a caller with another reader for the rest: null without an error for what this one does not know.
-[[nodiscard]] PyObject* try_read_json(std::string_view text);
+[[nodiscard]] PyObject* try_read_json(std::string_view text, PyObject* left = nullptr);
 
 /// The value of an HTTP response body in UTF-8, as aiohttp's `response.json()` gives it: stripped as bytes.strip()
 /// does, None when nothing is left, else read as above. So a form feed around the text is no error, and the positions
