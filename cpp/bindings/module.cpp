@@ -15,6 +15,7 @@ PYBIND11_MODULE(_core, module) {
   }
   pc::register_runtime(module);
   pc::register_url(module);
+  pc::register_certificates(module);
   pc::register_queue_messages(module);
   pc::register_queue_engine(module);
   pc::register_identity(module);

@@ -56,6 +56,7 @@ void register_queue_engine(pybind11::module_& module);
 void register_identity(pybind11::module_& module);
 void register_entry_verifier(pybind11::module_& module);
 void register_entry_table(pybind11::module_& module);
+void register_certificates(pybind11::module_& module);
 void register_url(pybind11::module_& module);
 void register_websocket_handshake(pybind11::module_& module);
 /// Call it after all classes are registered.

@@ -1,10 +1,9 @@
-// The URL parser for peercore.base.url, and key pins; also targets and redirects, for tests that compare with yarl.
+// The URL parser for peercore.base.url. Request targets and redirects are bound for tests that compare with yarl.
 #include <string>
 #include <string_view>
 #include <vector>
 
 #include "base/bindings.hpp"
-#include "peercore/net/tls_context.hpp"
 #include "peercore/wire/http/target.hpp"
 
 namespace peercore::bindings {
@@ -37,14 +36,6 @@ py::tuple split_at_host(std::string_view text) {
   return py::make_tuple(py::bytes(text.substr(0, at)), py::bytes(host), py::bytes(text.substr(at + host.size())));
 }
 
-py::bytes spki_digest(std::string_view der) {
-  const auto digest = net::public_key_digest(der);
-  if (!digest) {
-    throw py::value_error("the server showed no readable certificate to check spki_pins against");
-  }
-  return {reinterpret_cast<const char*>(digest->data()), digest->size()};
-}
-
 }  // namespace
 
 [[gnu::cold]] void register_url(pybind11::module_& module) {
@@ -52,7 +43,6 @@ py::bytes spki_digest(std::string_view der) {
   module.def("parse_url", &url_parts, py::arg("text"),
              "Return the fields of peercore.base.url.Url. Raises ValueError.");
   module.def("split_at_host", &split_at_host, py::arg("text"), "Return a URL before its host, the host, and the rest.");
-  module.def("public_key_digest", &spki_digest, py::arg("der"), "Return SHA-256 of a certificate's public key.");
   module.def("http_request_target", &http_request_target, py::arg("base"), py::arg("path"), py::arg("parameters"),
              "Return the target of a request to a path below a base URL. Raises ValueError.");
   module.def("http_redirect", &http_redirect, py::arg("base"), py::arg("target"), py::arg("location"),

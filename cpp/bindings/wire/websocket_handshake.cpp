@@ -7,7 +7,6 @@
 #include "base/bindings.hpp"
 #include "peercore/wire/websocket/endpoint.hpp"
 #include "peercore/wire/websocket/handshake.hpp"
-#include "wire/ephemeral_certificate.hpp"
 
 namespace peercore::bindings {
 namespace {
@@ -87,8 +86,6 @@ class Handshake {
           "read",
           [](Handshake& self, const py::bytes& received) { return self.read(static_cast<std::string>(received)); },
           py::arg("received"), "Return the length of the response in the received bytes; 0 while incomplete.");
-
-  module.def("ephemeral_certificate", &ephemeral_certificate, "Return a new self-signed certificate and its key.");
 
   using Server = websocket::ServerHandshake;
   py::class_<Server>(module, "WebSocketServerHandshake", "The opening handshake of one incoming connection.")
