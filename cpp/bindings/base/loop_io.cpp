@@ -25,24 +25,24 @@ PyObject* get_running_loop_ = nullptr;
 PyObject* io_of_ = nullptr;
 PyObject* log_accept_failure_ = nullptr;
 
-// The driver used last: nearly always that of the running loop. A weak reference, or a loop's sockets would outlive it.
-std::weak_ptr<LoopIo> last_;
+// The LoopIo used last, nearly always that of the running loop. It is weak, or a loop's sockets would outlive it.
+std::weak_ptr<LoopIo> last_used_;
 
 /// Replaces the current context with a copy for its lifetime. The loop enters the reader callback's context for every
 /// call, which fails if a call further up the stack is still in it.
 class ContextCopy {
  public:
-  ContextCopy() noexcept : own_(Ref::share(current_context())), copy_(Ref::steal(PyContext_CopyCurrent())) {
-    if (!own_ || !copy_ || !replace(own_, copy_)) {  // called by hand, in the thread's own context
+  ContextCopy() noexcept : original_(Ref::share(current_context())), copy_(Ref::steal(PyContext_CopyCurrent())) {
+    if (!original_ || !copy_ || !replace(original_, copy_)) {  // called by hand, in the thread's own context
       PyErr_Clear();
-      own_ = Ref();
+      original_ = Ref();
     }
   }
   ContextCopy(const ContextCopy&) = delete;
   ContextCopy& operator=(const ContextCopy&) = delete;
   ~ContextCopy() {
-    if (own_) {
-      replace(copy_, own_);
+    if (original_) {
+      replace(copy_, original_);
     }
   }
 
@@ -51,7 +51,7 @@ class ContextCopy {
     return PyContext_Exit(current.get()) == 0 && PyContext_Enter(other.get()) == 0;
   }
 
-  Ref own_;
+  Ref original_;
   Ref copy_;
 };
 
@@ -80,7 +80,7 @@ std::shared_ptr<LoopIo> LoopIo::create(PyObject* loop, std::shared_ptr<const Clo
   if (!made->weak_loop_ || !made->wakeups_) {
     return nullptr;
   }
-  static std::uint64_t last_serial = 0;  // the GIL
+  static std::uint64_t last_serial = 0;  // guarded by the GIL
   made->serial_ = ++last_serial;
   made->clock_ = clock != nullptr ? std::move(clock) : std::make_shared<SystemClock>();
   auto driver = net::LoopDriver::create(*made->clock_);
@@ -100,16 +100,16 @@ LoopIo::~LoopIo() {
   }
 }
 
-// Code in the batch may run the loop from inside (nest_asyncio), which nothing tells us. The timer has `drain` called
-// there. It is not cancelled, so that batches in a row share one.
+// Nothing tells us when code in the batch runs the loop again (nest_asyncio). The timer makes such a nested run call
+// `drain`, which sends the held output. The timer is never cancelled, so that consecutive batches share it.
 void LoopIo::begin_batch() noexcept {
   if (!driver_->timers().is_scheduled(nesting_guard_)) {
     nesting_guard_ = driver_->schedule(now() + kNestingDelay, *this);
   }
-  defer_output();
+  open_batch();
 }
 
-void LoopIo::defer_output() noexcept {
+void LoopIo::open_batch() noexcept {
   state_ = State::batch;
   http_->cork();
 }
@@ -120,49 +120,49 @@ void LoopIo::end_batch() noexcept {
     state_ = State::idle;
   }
   http_->uncork();
-  for (std::size_t i = 0; i < clients_.size(); ++i) {  // one may be removed meanwhile
+  for (std::size_t i = 0; i < clients_.size(); ++i) {  // by index, because a client may be removed meanwhile
     clients_[i]->after_batch();
   }
 }
 
 void LoopIo::want_batch() noexcept {
   if (state_ == State::turn) {
-    state_ = State::batch_due;  // `run_once` opens it
-  } else if (state_ == State::idle && alive()) {
+    state_ = State::batch_due;  // `run_turn` opens it
+  } else if (state_ == State::idle && has_loop()) {
     state_ = State::batch_due;
     run_batch_soon(wakeups_.get(), loop_);
   }
 }
 
-// The responses of their handlers are sent in one batch, like the output of woken Tasks. Tasks that wait for the
-// handlers are stepped in this iteration too.
+// Runs the clients' handlers as one batch, so that their responses are sent together. Tasks that the handlers wake
+// are stepped in this loop iteration too.
 bool LoopIo::notify_clients() {
   PEERCORE_ASSERT(state_ == State::idle || state_ == State::batch_due);
   if (state_ == State::batch_due || clients_have_events()) {
     begin_batch();
   } else {
-    defer_output();  // without the timer, whose own turn would set it again
+    open_batch();  // no nesting guard: the turn that it causes would set it again, for ever
   }
   begin_turn(wakeups_.get());
-  bool fine = true;
-  for (std::size_t i = 0; fine && i < clients_.size(); ++i) {
-    fine = clients_[i]->after_turn();
+  bool ok = true;
+  for (std::size_t i = 0; ok && i < clients_.size(); ++i) {
+    ok = clients_[i]->after_turn();
   }
-  if (!fine) {
+  if (!ok) {
     want_turn();  // for the remaining clients
   }
   {
     const SavedError saved;
     end_batch();
   }
-  return fine && end_turn(wakeups_.get(), loop_);
+  return ok && end_turn(wakeups_.get(), loop_);
 }
 
 bool LoopIo::clients_have_events() const noexcept {
   return std::any_of(clients_.begin(), clients_.end(), [](const auto* each) { return each->has_pending_events(); });
 }
 
-bool LoopIo::alive() const noexcept {
+bool LoopIo::has_loop() const noexcept {
 #if PY_VERSION_HEX >= 0x030D0000
   PyObject* found = nullptr;
   return weak_loop_ && PyWeakref_GetRef(weak_loop_.get(), &found) == 1 && Ref::steal(found);
@@ -181,7 +181,7 @@ bool LoopIo::is_running() const noexcept {
 }
 
 PyObject* LoopIo::new_future(bool direct) const {
-  if (!alive()) {
+  if (!has_loop()) {
     PyErr_SetString(PyExc_RuntimeError, "Event loop is closed");
     return nullptr;
   }
@@ -189,7 +189,7 @@ PyObject* LoopIo::new_future(bool direct) const {
 }
 
 void LoopIo::wake(Wakeup wakeup) noexcept {
-  if (alive()) {
+  if (has_loop()) {
     wake_soon(wakeups_.get(), loop_, std::move(wakeup));
   }
 }
@@ -200,40 +200,40 @@ bool LoopIo::drain() {
   }
   const ContextCopy context;
   awake_.emplace(*driver_);
-  std::size_t done = 0;
-  bool fine = run_once(done, kMaxEvents);
-  // Between two nodes of this loop the next message is there already. Taking it now saves a wake-up.
+  std::size_t events = 0;
+  bool ok = run_turn(events, kMaxEvents);
+  // Between two nodes of this loop the next message is there already. Reading it now saves a wake-up.
   if (driver_->has_memory_input()) {
-    for (const Seconds end = now() + kMaxMemoryTurnsTime; fine && driver_->has_memory_input() && now() < end;) {
-      fine = run_once(done, net::LoopDriver::kMemoryOnly);
+    for (const Seconds end = now() + kMaxMemoryTurnsTime; ok && driver_->has_memory_input() && now() < end;) {
+      ok = run_turn(events, net::LoopDriver::kMemoryOnly);
     }
   }
-  fine = fine && (linger_ <= Seconds{0} || linger());
+  ok = ok && (linger_ <= Seconds{0} || busy_poll());
   awake_.reset();
   if (const auto failure = driver_->pop_accept_failure()) [[unlikely]] {
-    fine = fine && log_accept_failure(*failure);
+    ok = ok && log_accept_failure(*failure);
   }
-  return fine;
+  return ok;
 }
 
-// Busy-polls for the next message.
-bool LoopIo::linger() {
+// Busy-polls until no event has come for `linger_`.
+bool LoopIo::busy_poll() {
   constexpr Seconds kMaxPollTime{1e-3};  // the loop's other work waits meanwhile
-  const Seconds begun = now();
-  bool fine = true;
-  std::size_t done = 0;
-  for (Seconds last = begun; fine && now() < std::min(last + linger_, begun + kMaxPollTime);) {
-    fine = run_once(done, driver_->poll_briefly() ? net::LoopDriver::kMemoryOnly : kMaxEvents);
-    last = done > 0 ? now() : last;
+  const Seconds start = now();
+  bool ok = true;
+  std::size_t events = 0;
+  for (Seconds last_event = start; ok && now() < std::min(last_event + linger_, start + kMaxPollTime);) {
+    ok = run_turn(events, driver_->poll_briefly() ? net::LoopDriver::kMemoryOnly : kMaxEvents);
+    last_event = events > 0 ? now() : last_event;
   }
-  return fine;
+  return ok;
 }
 
-bool LoopIo::run_once(std::size_t& done, std::size_t max_events) {
+bool LoopIo::run_turn(std::size_t& events, std::size_t max_events) {
   PEERCORE_ASSERT(state_ != State::batch && !http_->corked);
   begin_turn(wakeups_.get());
   state_ = state_ == State::batch_due ? State::batch_due : State::turn;
-  done = driver_->turn(max_events);
+  events = driver_->turn(max_events);
   state_ = state_ == State::batch_due ? State::batch_due : State::idle;
   if (!end_turn(wakeups_.get(), loop_)) {
     want_turn();  // for the clients
@@ -278,7 +278,7 @@ void LoopIo::close() {
   while (!origins_.empty()) {
     close_origin(origins_.begin()->first, {Errc::connection_lost, "the event loop was closed"});
   }
-  while (!clients_.empty()) {  // closing one may remove others
+  while (!clients_.empty()) {  // closing a client may remove others
     LoopClient* const client = clients_.back();
     clients_.pop_back();
     client->on_close();
@@ -302,18 +302,18 @@ std::shared_ptr<LoopIo> running_io() {
   if (!loop) {
     return nullptr;
   }
-  std::shared_ptr<LoopIo> found = last_.lock();
+  std::shared_ptr<LoopIo> found = last_used_.lock();
   if (found != nullptr && !found->closed() && found->is_for(loop.get())) [[likely]] {
     return found;
   }
-  const Ref driver = import_cached(io_of_, "peercore.base.loop_io", "io_of") != nullptr
+  const Ref object = import_cached(io_of_, "peercore.base.loop_io", "io_of") != nullptr
                          ? Ref::steal(PyObject_CallOneArg(io_of_, loop.get()))
                          : Ref();
-  if (!driver) {
+  if (!object) {
     return nullptr;
   }
-  found = pybind11::handle(driver.get()).cast<std::shared_ptr<LoopIo>>();
-  last_ = found;
+  found = pybind11::handle(object.get()).cast<std::shared_ptr<LoopIo>>();
+  last_used_ = found;
   return found;
 }
 

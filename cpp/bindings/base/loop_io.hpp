@@ -22,9 +22,9 @@ class LoopClient {
  public:
   /// Whether `after_turn` has anything to do.
   [[nodiscard]] virtual bool has_pending_events() const noexcept = 0;
-  /// One round of I/O has been processed. False with a Python error set, KeyboardInterrupt or SystemExit.
+  /// Calls the handlers for what a turn has brought. False with a Python error set: KeyboardInterrupt or SystemExit.
   [[nodiscard]] virtual bool after_turn() = 0;
-  /// Python code has run that may have sent something.
+  /// Sends what the batch's Python code has left to be sent.
   virtual void after_batch() noexcept = 0;
   /// The loop is gone, or belongs to the parent process.
   virtual void on_close() noexcept = 0;
@@ -38,7 +38,7 @@ class LoopClient {
   ~LoopClient() = default;
 };
 
-/// The native I/O of one asyncio or uvloop loop: what `loop.add_reader(driver.fileno(), driver.drain)` keeps going.
+/// The native I/O of one asyncio or uvloop loop: what `loop.add_reader(io.fileno(), io.drain)` keeps going.
 ///
 /// A turn is one `LoopDriver::turn`, which handles ready sockets and timers. A batch is the Python code that runs
 /// because of it: woken Tasks and the clients' handlers. A batch's output is held back, and sent together at its end.
@@ -52,7 +52,7 @@ class LoopClient {
 /// Batches do not nest: if code in a batch runs the loop again (nest_asyncio), `drain` ends that batch early. `close`
 /// may come in any state, and does not change it.
 ///
-/// Thread safety: the GIL, which is released only between rounds of I/O, so a pool may be stopped from another thread.
+/// Thread safety: the GIL, which is released only between turns, so a pool may be stopped from another thread.
 /// Only waking a Task must happen on the loop's thread (`on_own_thread`). Ownership: shared by Python and by requests
 /// in flight; it does not keep the loop alive.
 class LoopIo final : public std::enable_shared_from_this<LoopIo>,
@@ -68,19 +68,19 @@ class LoopIo final : public std::enable_shared_from_this<LoopIo>,
   [[nodiscard]] int fd() const noexcept { return driver_->fd(); }
   [[nodiscard]] Seconds now() const noexcept { return driver_->now(); }
   [[nodiscard]] std::optional<Seconds> next_deadline() const noexcept { return driver_->timers().next(); }
-  /// Does what is ready; the loop's reader callback. False with a Python error set, KeyboardInterrupt or SystemExit.
+  /// The loop's reader callback: runs a turn. False with a Python error set: KeyboardInterrupt or SystemExit.
   [[nodiscard]] bool drain();
   /// Busy-polls while `pending()`, for at most `max_time`. Trades CPU for the latency of waking an idle core.
   void spin(const std::function<bool()>& pending, Seconds max_time);
-  void count_in_flight(int more) noexcept {
-    in_flight_ += more;
+  void count_in_flight(int change) noexcept {
+    in_flight_ += change;
     PEERCORE_ASSERT(in_flight_ >= 0);
   }
   [[nodiscard]] int in_flight() const noexcept { return in_flight_; }
   /// Closes every connection; requests in flight fail. In a forked child the parent's connections are not affected.
   void close();
   [[nodiscard]] bool closed() const noexcept { return closed_; }
-  /// Unique and never 0: distinguishes a driver from a later one at the same address.
+  /// Unique and never 0: distinguishes this object from a later one at the same address.
   [[nodiscard]] std::uint64_t serial() const noexcept { return serial_; }
 
   /// The connections to the peer of this number, made by `settings` when there are none yet.
@@ -103,9 +103,9 @@ class LoopIo final : public std::enable_shared_from_this<LoopIo>,
   /// Requests `after_turn` in the loop's next iteration.
   void want_turn() { driver_->schedule(now(), *this); }
 
-  [[nodiscard]] bool is_for(PyObject* loop) const noexcept { return loop_ == loop && alive(); }
-  /// Null once the loop is gone. Borrowed.
-  [[nodiscard]] PyObject* loop() const noexcept { return alive() ? loop_ : nullptr; }
+  [[nodiscard]] bool is_for(PyObject* loop) const noexcept { return loop_ == loop && has_loop(); }
+  /// The event loop, borrowed. Null once it is gone.
+  [[nodiscard]] PyObject* loop() const noexcept { return has_loop() ? loop_ : nullptr; }
   /// Whether its loop is the one that runs on this thread.
   [[nodiscard]] bool is_running() const noexcept;
   [[nodiscard]] bool on_own_thread() const noexcept { return PyThread_get_thread_ident() == thread_; }
@@ -118,38 +118,37 @@ class LoopIo final : public std::enable_shared_from_this<LoopIo>,
   enum class State : std::uint8_t { idle, turn, batch_due, batch };
 
   explicit LoopIo(PyObject* loop) : loop_(loop) {}
-  [[nodiscard]] bool alive() const noexcept;
-  /// Output of the Tasks that this driver woke is deferred, and sent together when all have been stepped.
+  [[nodiscard]] bool has_loop() const noexcept;
   void begin_batch() noexcept override;
   void end_batch() noexcept override;
-  void defer_output() noexcept;
-  /// One round of I/O and its callbacks. `done`: the number of events.
-  [[nodiscard]] bool run_once(std::size_t& done, std::size_t max_events);
-  [[nodiscard]] bool linger();
+  void open_batch() noexcept;
+  /// Runs one turn and its batches. `events` receives the number of events that the turn handled.
+  [[nodiscard]] bool run_turn(std::size_t& events, std::size_t max_events);
+  [[nodiscard]] bool busy_poll();
   [[nodiscard]] bool clients_have_events() const noexcept;
   [[nodiscard]] bool notify_clients();
   /// The timer only wakes the loop.
   void on_timer(net::Timer /*timer*/, std::uint64_t /*tag*/) override {}
 
-  PyObject* loop_;  ///< compared and used only while `alive`
+  PyObject* loop_;  ///< compared and used only while `has_loop`
   Ref weak_loop_;
   Ref wakeups_;
   unsigned long thread_ = PyThread_get_thread_ident();
   std::uint64_t serial_ = 0;
   std::shared_ptr<const Clock> clock_;
   std::unique_ptr<net::LoopDriver> driver_;
-  std::optional<net::LoopDriver::Awake> awake_;  ///< during `drain`; a nested one ends that of the one around it
+  std::optional<net::LoopDriver::Awake> awake_;  ///< set during `drain`, until it or a nested `drain` returns
   std::unique_ptr<net::HttpLoop> http_;
   std::unordered_map<std::uint64_t, std::unique_ptr<net::HttpOrigin>> origins_;
   std::vector<LoopClient*> clients_;
   Seconds linger_{0};  ///< the maximum over the clients
   net::Timer nesting_guard_;
   State state_ = State::idle;
-  int in_flight_ = 0;  ///< exchanges
+  int in_flight_ = 0;  ///< HTTP exchanges
   bool closed_ = false;
 };
 
-/// The driver of the running loop. Null with a Python error set: RuntimeError when none runs.
+/// The LoopIo of the running loop. Null with a Python error set: RuntimeError when none runs.
 [[nodiscard]] std::shared_ptr<LoopIo> running_io();
 
 }  // namespace peercore::bindings

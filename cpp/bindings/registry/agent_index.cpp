@@ -13,14 +13,14 @@
 namespace peercore::bindings {
 namespace {
 
-PyObject* own_is_alive_ = nullptr;
+PyObject* default_is_alive_ = nullptr;
 PyObject* is_alive_name_ = nullptr;
 PyObject* heartbeat_name_ = nullptr;
 PyObject* capabilities_name_ = nullptr;
 
-// Whether objects of this class keep the fields in their `__dict__`, and are alive by our rule.
-bool is_plain(PyTypeObject* type) noexcept {
-  return type->tp_getattro == PyObject_GenericGetAttr && lookup_in_type(type, is_alive_name_) == own_is_alive_ &&
+// Whether objects of this class keep the fields in their `__dict__`, and use the default `is_alive`.
+bool has_no_overrides(PyTypeObject* type) noexcept {
+  return type->tp_getattro == PyObject_GenericGetAttr && lookup_in_type(type, is_alive_name_) == default_is_alive_ &&
          lookup_in_type(type, heartbeat_name_) == nullptr && lookup_in_type(type, capabilities_name_) == nullptr;
 }
 
@@ -44,7 +44,7 @@ std::optional<std::string_view> comparable_text(PyObject* object) {
 }
 
 bool AgentIndex::prepare(PyObject* is_alive) {
-  Py_XSETREF(own_is_alive_, Py_NewRef(is_alive));
+  Py_XSETREF(default_is_alive_, Py_NewRef(is_alive));
   is_alive_name_ = PyUnicode_InternFromString("is_alive");
   heartbeat_name_ = PyUnicode_InternFromString("last_heartbeat");
   capabilities_name_ = PyUnicode_InternFromString("capabilities");
@@ -65,57 +65,57 @@ bool AgentIndex::put(PyObject* id, PyObject* agent) {
   if (previous == Escaped::dict) {
     return true;
   }
-  const std::optional<Place> place = before ? take_place(id, before.get()) : static_cast<Place>(entries_.size());
-  if (!place) {
+  const std::optional<Slot> slot = before ? pop_slot(id, before.get()) : static_cast<Slot>(entries_.size());
+  if (!slot) {
     return true;
   }
   if (agent == nullptr) {
-    drop(*place, garbage);
+    drop(*slot, garbage);
   } else {
-    store(*place, id, agent, garbage);
-    lend(*place);
+    store(*slot, id, agent, garbage);
+    mark_escaped(*slot);
   }
-  if (std::cmp_equal(size_, PyDict_GET_SIZE(agents_.get())) && entries_.size() <= 2 * size_) {
+  if (std::cmp_equal(agent_count_, PyDict_GET_SIZE(agents_.get())) && entries_.size() <= 2 * agent_count_) {
     escaped_ = previous;
   }
   return true;
 }
 
-inline void AgentIndex::store(Place place, PyObject* id, PyObject* agent, std::vector<Ref>& garbage) {
-  if (place == entries_.size()) {
+inline void AgentIndex::store(Slot slot, PyObject* id, PyObject* agent, std::vector<Ref>& garbage) {
+  if (slot == entries_.size()) {
     entries_.push_back({.id = Ref::share(id), .agent = Ref::share(agent)});
-    ++size_;
-  } else if (entries_[place].agent.get() != agent) {
-    PEERCORE_ASSERT(entries_[place].agent);  // a gap is never filled, because that would change the order
-    garbage.push_back(std::exchange(entries_[place].agent, Ref::share(agent)));
+    ++agent_count_;
+  } else if (entries_[slot].agent.get() != agent) {
+    PEERCORE_ASSERT(entries_[slot].agent);  // a gap is never filled, because that would change the order
+    garbage.push_back(std::exchange(entries_[slot].agent, Ref::share(agent)));
   }
-  if (!places_.empty()) {
-    places_[agent] = place;
+  if (!slot_by_agent_.empty()) {
+    slot_by_agent_[agent] = slot;
   }
 }
 
-// Nothing if a caller has stored the agent under several ids, or under one that is no text.
-std::optional<AgentIndex::Place> AgentIndex::take_place(PyObject* id, PyObject* agent) {
-  if (places_.empty()) {
-    for (Place place = 0; place < entries_.size(); ++place) {
-      if (entries_[place].agent) {
-        places_[entries_[place].agent.get()] = place;
+// Pops the agent's slot from the cache. Finds none if the agent is stored under several ids, or its id is no str.
+std::optional<AgentIndex::Slot> AgentIndex::pop_slot(PyObject* id, PyObject* agent) {
+  if (slot_by_agent_.empty()) {
+    for (Slot slot = 0; slot < entries_.size(); ++slot) {
+      if (entries_[slot].agent) {
+        slot_by_agent_[entries_[slot].agent.get()] = slot;
       }
     }
   }
-  const auto found = places_.extract(agent);
+  const auto found = slot_by_agent_.extract(agent);
   PyObject* const known = found ? entries_[found.mapped()].id.get() : nullptr;
   const bool is_same =
       known != nullptr && PyUnicode_Check(known) && PyUnicode_Check(id) && PyUnicode_Compare(known, id) == 0;
   return is_same ? std::optional(found.mapped()) : std::nullopt;
 }
 
-void AgentIndex::drop(Place place, std::vector<Ref>& garbage) {
-  if (entries_[place].agent) {
-    index_under(place, {});
-    garbage.push_back(std::exchange(entries_[place].agent, Ref()));
-    garbage.push_back(std::exchange(entries_[place].id, Ref()));
-    --size_;
+void AgentIndex::drop(Slot slot, std::vector<Ref>& garbage) {
+  if (entries_[slot].agent) {
+    index_under(slot, {});
+    garbage.push_back(std::exchange(entries_[slot].agent, Ref()));
+    garbage.push_back(std::exchange(entries_[slot].id, Ref()));
+    --agent_count_;
   }
 }
 
@@ -124,12 +124,12 @@ PyObject* AgentIndex::list_all() {
   std::vector<Ref> garbage;
   const CollectionPaused no_collection;
   if (escaped_ == Escaped::dict && Py_REFCNT(agents_.get()) == 1) {
-    follow_dict(garbage);
+    sync_with_dict(garbage);
   }
   if (escaped_ == Escaped::dict) {
     return PyDict_Values(agents_.get());
   }
-  PEERCORE_ASSERT(std::cmp_equal(size_, PyDict_GET_SIZE(agents_.get())));
+  PEERCORE_ASSERT(std::cmp_equal(agent_count_, PyDict_GET_SIZE(agents_.get())));
   PyObject* const list = PyList_New(PyDict_GET_SIZE(agents_.get()));  // filled faster than from the dict
   Py_ssize_t size = 0;
   for (auto entry = entries_.begin(); list != nullptr && entry != entries_.end(); ++entry) {
@@ -144,12 +144,12 @@ PyObject* AgentIndex::select(const AgentQuery& query) {
   std::vector<Ref> garbage;  // released last, since that may run Python code
   const CollectionPaused no_collection;
   if (escaped_ == Escaped::dict) {
-    follow_dict(garbage);
+    sync_with_dict(garbage);
   }
-  PEERCORE_ASSERT(std::cmp_equal(size_, PyDict_GET_SIZE(agents_.get())));
-  plain_type_ = nullptr;
+  PEERCORE_ASSERT(std::cmp_equal(agent_count_, PyDict_GET_SIZE(agents_.get())));
+  checked_type_ = nullptr;
   if (!collect(query)) {
-    PyErr_Clear();  // the scan in Python raises it again
+    PyErr_Clear();  // the scan in Python raises the error again
     Py_RETURN_NONE;
   }
   PyObject* const list = PyList_New(static_cast<Py_ssize_t>(found_.size()));
@@ -161,18 +161,18 @@ PyObject* AgentIndex::select(const AgentQuery& query) {
 
 bool AgentIndex::collect(const AgentQuery& query) {
   found_.clear();
-  const auto consider = [&](Place place) {
-    if (!read_fields(entries_[place])) {
+  const auto consider = [&](Slot slot) {
+    if (!read_fields(entries_[slot])) {
       return false;
     }
-    if (is_alive(entries_[place].heartbeat_us, query) == query.alive) {
-      found_.push_back(place);
+    if (is_alive(entries_[slot].heartbeat_us, query) == query.alive) {
+      found_.push_back(slot);
     }
     return true;
   };
   if (!query.capability) {
-    for (Place place = 0; place < entries_.size(); ++place) {
-      if (entries_[place].agent && !consider(place)) {
+    for (Slot slot = 0; slot < entries_.size(); ++slot) {
+      if (entries_[slot].agent && !consider(slot)) {
         return false;
       }
     }
@@ -184,82 +184,82 @@ bool AgentIndex::collect(const AgentQuery& query) {
   if (!reindex()) {
     return false;
   }
-  if (const registry::OrderedSlots* const places = index_.find(*query.capability)) {
-    for (const auto& item : places->items()) {
+  if (const registry::OrderedSlots* const slots = index_.find(*query.capability)) {
+    for (const auto& item : slots->items()) {
       if (item.slot != registry::OrderedSlots::kErased && !consider(item.slot)) {
         return false;
       }
     }
   }
-  for (const Place place : found_) {
-    lend(place);
+  for (const Slot slot : found_) {
+    mark_escaped(slot);
   }
   return true;
 }
 
 // A dict keeps the order of the keys that stay, and puts new ones at its end. So one pass over both finds the changes.
-void AgentIndex::follow_dict(std::vector<Ref>& garbage) {
-  places_.clear();
-  lent_.clear();  // `reindex` fills it again
-  const auto drop_from = [&](Place place) {
-    for (Place each = place; each < entries_.size(); ++each) {
+void AgentIndex::sync_with_dict(std::vector<Ref>& garbage) {
+  slot_by_agent_.clear();
+  escaped_slots_.clear();  // `reindex` fills it again
+  const auto drop_from = [&](Slot slot) {
+    for (Slot each = slot; each < entries_.size(); ++each) {
       drop(each, garbage);
     }
-    entries_.resize(place);
+    entries_.resize(slot);
   };
   if (entries_.size() > 2 * static_cast<std::size_t>(PyDict_GET_SIZE(agents_.get()))) {
-    drop_from(0);  // most places are empty
+    drop_from(0);  // most slots are empty
   }
-  Place place = 0;
+  Slot slot = 0;
   PyObject *id = nullptr, *agent = nullptr;
-  for (Py_ssize_t position = 0; next_item(agents_.get(), position, id, agent); ++place) {
-    for (; place < entries_.size() && entries_[place].id.get() != id; ++place) {
-      drop(place, garbage);
+  for (Py_ssize_t position = 0; next_item(agents_.get(), position, id, agent); ++slot) {
+    for (; slot < entries_.size() && entries_[slot].id.get() != id; ++slot) {
+      drop(slot, garbage);
     }
-    store(place, id, agent, garbage);
+    store(slot, id, agent, garbage);
   }
-  drop_from(place);
+  drop_from(slot);
   escaped_ = Py_REFCNT(agents_.get()) > 1 ? Escaped::dict : Escaped::all_agents;
 }
 
-void AgentIndex::lend(Place place) {
-  if (!entries_[place].is_lent) {
-    lent_.push_back(place);
-    entries_[place].is_lent = true;
+void AgentIndex::mark_escaped(Slot slot) {
+  if (!entries_[slot].has_escaped) {
+    escaped_slots_.push_back(slot);
+    entries_[slot].has_escaped = true;
   }
 }
 
-void AgentIndex::index_under(Place place, std::string_view capabilities) {
-  std::string& indexed = entries_[place].indexed;
+void AgentIndex::index_under(Slot slot, std::string_view capabilities) {
+  std::string& indexed = entries_[slot].indexed;
   if (indexed != capabilities) {
-    index_.remove(crdt::TextList(indexed, 0), place);
+    index_.remove(crdt::TextList(indexed, 0), slot);
     indexed = capabilities;
-    index_.add(crdt::TextList(indexed, 0), place, place);
+    index_.add(crdt::TextList(indexed, 0), slot, slot);
   }
 }
 
 bool AgentIndex::reindex() {
   if (escaped_ != Escaped::some_agents) {
-    lent_.resize(entries_.size());
-    std::iota(lent_.begin(), lent_.end(), Place{0});
+    escaped_slots_.resize(entries_.size());
+    std::iota(escaped_slots_.begin(), escaped_slots_.end(), Slot{0});
     for (Entry& entry : entries_) {
-      entry.is_lent = true;
+      entry.has_escaped = true;
     }
     escaped_ = escaped_ == Escaped::dict ? Escaped::dict : Escaped::some_agents;
   }
-  bool all_are_plain = true;
-  std::erase_if(lent_, [&](Place place) {
-    all_are_plain = all_are_plain && reindex(place);
-    return !entries_[place].is_lent;
+  bool all_are_readable = true;
+  std::erase_if(escaped_slots_, [&](Slot slot) {
+    all_are_readable = all_are_readable && reindex(slot);
+    return !entries_[slot].has_escaped;
   });
-  return all_are_plain;
+  return all_are_readable;
 }
 
-bool AgentIndex::reindex(Place place) {
-  PEERCORE_ASSERT(place < entries_.size() && entries_[place].is_lent);
-  Entry& entry = entries_[place];
+bool AgentIndex::reindex(Slot slot) {
+  PEERCORE_ASSERT(slot < entries_.size() && entries_[slot].has_escaped);
+  Entry& entry = entries_[slot];
   if (!entry.agent) {
-    entry.is_lent = false;
+    entry.has_escaped = false;
     return true;
   }
   const Ref fields = read_fields(entry);
@@ -274,20 +274,21 @@ bool AgentIndex::reindex(Place place) {
     }
     crdt::TextList::append(scratch_, *capability);
   }
-  index_under(place, scratch_);
+  index_under(slot, scratch_);
   // Ours are two references to the agent (the dict's and the entry's), two to its fields, and one to its list.
-  entry.is_lent = Py_REFCNT(entry.agent.get()) > 2 || Py_REFCNT(fields.get()) > 2 || Py_REFCNT(entry.capabilities) > 1;
+  entry.has_escaped =
+      Py_REFCNT(entry.agent.get()) > 2 || Py_REFCNT(fields.get()) > 2 || Py_REFCNT(entry.capabilities) > 1;
   return true;
 }
 
-// Brings the entry up to date. Returns the agent's `__dict__`, or null if the agent is not plain.
+// Brings the entry up to date. Returns the agent's `__dict__`, or null if only Python can read the agent.
 Ref AgentIndex::read_fields(Entry& entry) {
   PEERCORE_ASSERT(entry.agent);  // so the capability index has no removed agent
-  if (PyTypeObject* const type = Py_TYPE(entry.agent.get()); type != plain_type_) {
-    if (!is_plain(type)) {
+  if (PyTypeObject* const type = Py_TYPE(entry.agent.get()); type != checked_type_) {
+    if (!has_no_overrides(type)) {
       return {};
     }
-    plain_type_ = type;
+    checked_type_ = type;
   }
   Ref fields = Ref::steal(PyObject_GenericGetDict(entry.agent.get(), nullptr));
   if (!fields || (entry.version != 0 && entry.version == dict_version_tag(fields.get()))) {

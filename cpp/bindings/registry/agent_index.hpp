@@ -31,10 +31,10 @@ struct AgentQuery {
 /// place. An object has "escaped" from when it is handed out until its reference count shows that no caller holds it.
 /// Queries read escaped objects again, and `escaped_` says which those are. Each state includes the ones above it.
 ///
-///   Escaped      What may have changed            Entered by                      Left for the state above by
-///   some_agents  the agents in `lent_`
-///   all_agents   any agent's capabilities         `list_all`, a select of all     `reindex`
-///   dict         also the dict's ids and agents   `escape_dict`, `put` (rarely)   `follow_dict`, if no caller holds it
+///   Escaped      What may have changed            Entered by                     Left for the state above by
+///   some_agents  the agents in `escaped_slots_`   `put`, `select` by capability
+///   all_agents   any agent's capabilities         `list_all`, `select` of all    `reindex`
+///   dict         also the dict's ids and agents   `escape_dict`, rarely `put`    `sync_with_dict`, if nobody holds it
 ///
 /// Unless the dict has escaped, the entries that have an agent are exactly the dict's items, in the same order.
 /// Thread safety: the GIL. No Python code runs during a selection.
@@ -45,9 +45,9 @@ class AgentIndex {
 
   AgentIndex(Ref agents, const crypto::HashKey& hash_key) : agents_(std::move(agents)), index_(hash_key) {}
 
-  /// Borrowed, for a lookup whose result does not reach a caller.
+  /// The dict, borrowed, for a lookup whose result does not reach a caller.
   [[nodiscard]] PyObject* agents() const noexcept { return agents_.get(); }
-  /// The same for somebody who may change the dict.
+  /// The dict, borrowed, for a caller who may change it.
   [[nodiscard]] PyObject* escape_dict() noexcept {
     escaped_ = Escaped::dict;
     return agents_.get();
@@ -56,47 +56,47 @@ class AgentIndex {
   [[nodiscard]] bool put(PyObject* id, PyObject* agent);
   /// A new list of all agents.
   [[nodiscard]] PyObject* list_all();
-  /// A new list in order of arrival. None if an agent has values or methods that only Python can judge.
+  /// A new list of the matching agents, oldest first. None if an agent has overrides, or fields of other types.
   [[nodiscard]] PyObject* select(const AgentQuery& query);
 
   int traverse(visitproc visit, void* arg) const;
 
  private:
   enum class Escaped : std::uint8_t { some_agents, all_agents, dict };
-  using Place = std::uint32_t;
+  using Slot = std::uint32_t;
   struct Entry {
     Ref id;
-    Ref agent;  ///< null once it was removed
-    bool is_lent = false;
-    /// As long as the agent's `__dict__` has this version, the next two fields are true.
+    Ref agent;  ///< null in the gap that a removed agent leaves
+    bool has_escaped = false;
+    /// As long as the agent's `__dict__` has this version, the next two fields are valid.
     std::uint64_t version = 0;
     std::int64_t heartbeat_us = 0;
     PyObject* capabilities = nullptr;
-    /// The TextList under which it is in the index.
+    /// The capabilities under which `index_` lists the agent, as a TextList's bytes.
     std::string indexed{};
   };
 
-  void follow_dict(std::vector<Ref>& garbage);
-  void store(Place place, PyObject* id, PyObject* agent, std::vector<Ref>& garbage);
-  [[nodiscard]] std::optional<Place> take_place(PyObject* id, PyObject* agent);
-  void drop(Place place, std::vector<Ref>& garbage);
-  void lend(Place place);
-  void index_under(Place place, std::string_view capabilities);
+  void sync_with_dict(std::vector<Ref>& garbage);
+  void store(Slot slot, PyObject* id, PyObject* agent, std::vector<Ref>& garbage);
+  [[nodiscard]] std::optional<Slot> pop_slot(PyObject* id, PyObject* agent);
+  void drop(Slot slot, std::vector<Ref>& garbage);
+  void mark_escaped(Slot slot);
+  void index_under(Slot slot, std::string_view capabilities);
   [[nodiscard]] bool reindex();
-  [[nodiscard]] bool reindex(Place place);
+  [[nodiscard]] bool reindex(Slot slot);
   [[nodiscard]] Ref read_fields(Entry& entry);
   [[nodiscard]] bool collect(const AgentQuery& query);
 
   Ref agents_;
   std::vector<Entry> entries_;
-  std::size_t size_ = 0;  ///< entries that have an agent
-  /// By agent. It is filled when a change first needs it, and emptied when the whole dict is followed.
-  std::unordered_map<PyObject*, Place> places_;
+  std::size_t agent_count_ = 0;  ///< entries that have an agent
+  /// A cache, which `pop_slot` fills when it first needs it, and `sync_with_dict` empties.
+  std::unordered_map<PyObject*, Slot> slot_by_agent_;
   registry::CapabilityIndex index_;
-  std::vector<Place> lent_;
+  std::vector<Slot> escaped_slots_;
   Escaped escaped_ = Escaped::some_agents;
-  PyTypeObject* plain_type_ = nullptr;  ///< checked during this selection
-  std::vector<Place> found_;
+  PyTypeObject* checked_type_ = nullptr;  ///< a class that this selection has found to have no overrides
+  std::vector<Slot> found_;
   std::string scratch_;
 };
 

@@ -42,7 +42,7 @@ Ref EntryTable::object_of(Slot slot) {
 
 Ref EntryTable::live_object_of(Slot slot) {
   if (PyObject* const object = object_at(slot)) [[likely]] {
-    lent_[slot] = 1;
+    escaped_[slot] = 1;
     return Ref::share(object);
   }
   const std::uint64_t order = registry_.order(slot);
@@ -60,11 +60,11 @@ void EntryTable::attach_object(Slot slot, EntryObject& entry) {
   PEERCORE_ASSERT(entry.table == nullptr);
   if (slot >= objects_.size()) {
     objects_.resize(std::max<std::size_t>(slot + 1, 2 * objects_.size()));
-    lent_.resize(objects_.size());
+    escaped_.resize(objects_.size());
   }
   const Ref former = detach_object(slot, nullptr);
   objects_[slot] = Py_NewRef(reinterpret_cast<PyObject*>(&entry));
-  lent_[slot] = 1;
+  escaped_[slot] = 1;
   attach(entry, *this, slot);
 }
 
@@ -110,7 +110,7 @@ void EntryTable::watch_parts(EntryObject& entry) {
     entry.watch_index = static_cast<std::uint32_t>(watched_.size());
     watched_.push_back(&entry);
   }
-  lent_[entry.slot] = 1;
+  escaped_[entry.slot] = 1;
 }
 
 void EntryTable::unwatch_parts(const EntryObject& entry) noexcept {
@@ -144,25 +144,25 @@ void EntryTable::sync() {
 }
 
 void EntryTable::sync(EntryObject& entry) {
-  PEERCORE_ASSERT(!has_parts(entry) || (is_watched(entry) && lent_[entry.slot] != 0));
+  PEERCORE_ASSERT(!has_parts(entry) || (is_watched(entry) && escaped_[entry.slot] != 0));
   if (!has_parts(entry) || (entry.clock == nullptr && list_agrees(entry, registry_.entry(entry.slot).capabilities()))) {
     return;
   }
   EntryReader reader(options_.naive);
   const std::uint64_t order = registry_.order(entry.slot);
-  // Reading a vector clock may run Python code; the copy's bytes stay where they are.
+  // The entry is copied, because reading a vector clock may run Python code that moves the stored bytes.
   const crdt::Entry before(registry_.entry(entry.slot).view());
   if (!parts_agree(entry, before.view(), reader) && entry.table == this && still_there({entry.slot, order})) {
     replace(entry.slot, reader.view());
   }
 }
 
-// Python code changed what an entry says. An own one gets a new stamp, or the change would lose to older copies. The
-// node's clock does not follow one that the caller has set far ahead.
+// Stores a caller's change. An entry of this node gets a newer HLC, or older copies would win over the change. If the
+// caller has set the entry's HLC far ahead, the node's clock does not follow it.
 void EntryTable::replace(Slot slot, crdt::EntryView view) {
   const registry::Config& config = options_.registry;
-  const bool stamped = view.hlc != registry_.entry(slot).hlc();
-  if (view.node_id == config.node_id && !stamped && config.merge_policy == registry::MergePolicy::join) {
+  const bool hlc_was_set = view.hlc != registry_.entry(slot).hlc();
+  if (view.node_id == config.node_id && !hlc_was_set && config.merge_policy == registry::MergePolicy::join) {
     view.hlc = std::max(registry_.clock().tick(0), crdt::Hlc{view.hlc.ms, view.hlc.counter + 1});
   }
   registry_.replace(slot, view);
@@ -173,11 +173,11 @@ void EntryTable::replace(Slot slot, crdt::EntryView view) {
 // A copy of an entry that is about to be replaced, or null if only the table references its object. v1.2 stores another
 // object then, so the one that a caller holds keeps its content.
 std::unique_ptr<crdt::Entry> EntryTable::copy_if_referenced(Slot slot) {
-  if (slot >= lent_.size() || lent_[slot] == 0) {
+  if (slot >= escaped_.size() || escaped_[slot] == 0) {
     return nullptr;
   }
   if (objects_[slot] == nullptr || (Py_REFCNT(objects_[slot]) == 1 && !has_parts(*as_entry(objects_[slot])))) {
-    lent_[slot] = 0;
+    escaped_[slot] = 0;
     return nullptr;
   }
   return copy_of(slot);
@@ -193,7 +193,7 @@ Registry::Merged EntryTable::merge_read(EntryReader& reader, std::int64_t now) {
   return merge_at(known, reader.id(), reader.view(), now);
 }
 
-// `known` is what `find(id)` says. Runs no Python code except finalizers, at the end.
+// `known` is the result of `find(id)`. Runs no Python code except finalizers, at the end.
 Registry::Merged EntryTable::merge_at(Slot known, const KeyView& id, const crdt::EntryView& view, std::int64_t now) {
   auto before = copy_if_referenced(known);
   const Registry::Merged merged = registry_.merge(known, id, view, now);
@@ -209,7 +209,7 @@ Registry::Merged EntryTable::merge_at(Slot known, const KeyView& id, const crdt:
 bool EntryTable::merge(PyObject* object, std::int64_t now) {
   EntryObject* entry = is_entry(object) ? as_entry(object) : nullptr;
   if (entry != nullptr && entry->table == this) {
-    // v1.2: of equal stamps the incoming one wins.
+    // v1.2: of two entries with equal HLCs, the incoming one wins.
     return options_.registry.merge_policy == registry::MergePolicy::v1_2;
   }
   if (entry != nullptr && entry->own != nullptr && entry->id_hash != 0 && !has_parts(*entry) && watched_.empty()) {
@@ -227,13 +227,13 @@ bool EntryTable::merge(PyObject* object, std::int64_t now) {
     }
     PyErr_Clear();
   }
-  if (reading_) {  // Python code that ran while an entry was read merges another one
+  if (reader_in_use_) {  // Python code that ran while an entry was read merges another one
     EntryReader reader(options_.naive);
     return merge(object, reader, now);
   }
-  reading_ = true;
+  reader_in_use_ = true;
   const bool changed = merge(object, reader_, now);
-  reading_ = false;
+  reader_in_use_ = false;
   return changed;
 }
 
@@ -250,8 +250,8 @@ bool EntryTable::merge(PyObject* object, EntryReader& reader, std::int64_t now) 
 
 // An entry that was stored whole becomes the slot's object, if it is of our class. Returns whether anything changed.
 bool EntryTable::adopt(EntryObject* entry, const Registry::Merged& merged) {
-  const bool taken = merged.change == Registry::Change::added || merged.replaced;
-  if (taken && entry != nullptr && entry->table == nullptr) {
+  const bool stored_whole = merged.change == Registry::Change::added || merged.replaced;
+  if (stored_whole && entry != nullptr && entry->table == nullptr) {
     attach_object(merged.slot, *entry);
   }
   return merged.change == Registry::Change::added || merged.change == Registry::Change::changed;
@@ -297,9 +297,9 @@ bool EntryTable::put(PyObject* id, PyObject* object) {
     raise_refused(refusal, id);
     return false;
   }
-  const bool ours = is_entry(object);
-  if (ours && as_entry(object)->table == this) {
-    return true;  // it is there already
+  const bool is_native = is_entry(object);
+  if (is_native && as_entry(object)->table == this) {
+    return true;  // the object is stored already
   }
   const Slot known = registry_.find(key);
   const Ref former = object_at(known) != nullptr ? detach_object(known, copy_of(known)) : Ref();
@@ -308,7 +308,7 @@ bool EntryTable::put(PyObject* id, PyObject* object) {
     raise_refused(Refusal::registry_full, id);
     return false;
   }
-  if (ours && as_entry(object)->table == nullptr) {
+  if (is_native && as_entry(object)->table == nullptr) {
     attach_object(slot, *as_entry(object));
   }
   return true;
@@ -320,12 +320,13 @@ void EntryTable::remove(Slot slot) {
 
 std::size_t EntryTable::cleanup(std::int64_t now) {
   sync();
-  std::vector<Ref> gone;
-  const Registry::Cleaned cleaned = registry_.cleanup_expired(
-      now, [&](Slot slot) { gone.push_back(object_at(slot) != nullptr ? detach_object(slot, copy_of(slot)) : Ref()); });
+  std::vector<Ref> removed;
+  const Registry::Cleaned cleaned = registry_.cleanup_expired(now, [&](Slot slot) {
+    removed.push_back(object_at(slot) != nullptr ? detach_object(slot, copy_of(slot)) : Ref());
+  });
   // Forgetting silent nodes may scan all entries, so it is throttled.
   constexpr std::int64_t kScanIntervalUs = 60'000'000;
-  if (!gone.empty() || now < last_silent_scan_ || now - last_silent_scan_ > kScanIntervalUs) {
+  if (!removed.empty() || now < last_silent_scan_ || now - last_silent_scan_ > kScanIntervalUs) {
     last_silent_scan_ = now;
     gossip_.forget_silent(registry_, now);
   }
@@ -338,7 +339,7 @@ bool EntryTable::set_field(EntryObject& entry, std::size_t field, PyObject* valu
   const std::uint64_t revision = registry_.revision(entry.slot);
   EntryReader reader(options_.naive);
   Refusal refusal = reader.read_change(field, value, registry_.entry(entry.slot).view());
-  // Reading the value may have run Python code that changed the entry: then once more, from what it says now.
+  // Reading the value may have run Python code that changed the entry. The assignment then starts again.
   if (!id || entry.table != this || registry_.revision(entry.slot) != revision) {
     if (!id || Py_EnterRecursiveCall(" while a field of an entry was set") != 0) {
       return false;
@@ -362,7 +363,7 @@ bool EntryTable::set_field(EntryObject& entry, std::size_t field, PyObject* valu
   } else if (field == field_version) {
     registry_.set_version(entry.slot, reader.view().version);
   } else if (field == field_signature || field >= kV12Fields) {
-    registry_.replace(entry.slot, reader.view());  // signs the entry as it is; a new stamp would be another entry
+    registry_.replace(entry.slot, reader.view());  // signs the entry as it is; a new HLC would void the signature
   } else {
     replace(entry.slot, reader.view());
   }

@@ -55,9 +55,9 @@ class EntryTable {
   [[nodiscard]] bool still_there(const Found& found) const noexcept;
   /// The entry's own object. Null with a Python error set, or without one if the entry was removed meanwhile.
   [[nodiscard]] Ref live_object_of(Slot slot);
-  /// The same for callers: a copy with `copy_on_read`.
+  /// The object that callers get: the entry's own, or a copy with `copy_on_read`.
   [[nodiscard]] Ref object_of(Slot slot);
-  /// A new list of `object_of` those that are still there; null with a Python error set.
+  /// A new list with `object_of` each entry that is still stored; null with a Python error set.
   [[nodiscard]] PyObject* list_of_objects(const std::vector<Found>& found);
 
   // Changes. `now`: microseconds since the epoch. Null or false with a Python error set, unless noted.
@@ -72,11 +72,12 @@ class EntryTable {
   [[nodiscard]] std::size_t cleanup(std::int64_t now);
   [[nodiscard]] bool set_field(EntryObject& entry, std::size_t field, PyObject* value);
 
-  /// Applies in-place changes of lists and vector clocks that were handed out.
+  /// Copies to the core what callers have changed in place in "parts": capability lists and vector clocks. May run
+  /// Python code, so call it before you collect slots. The changes above call it themselves where they need to.
   void sync();
-  /// The same for one stored entry.
+  /// Syncs one stored entry.
   void sync(EntryObject& entry);
-  /// The same for the entry with this id, if there is one.
+  /// Syncs the entry with this id, if there is one.
   void sync_id(PyObject* id);
   void watch_parts(EntryObject& entry);
 
@@ -111,10 +112,10 @@ class EntryTable {
   registry::Gossip gossip_;
   std::int64_t last_silent_scan_ = 0;  ///< microseconds since the epoch
   EntryReader reader_;
-  bool reading_ = false;               ///< `reader_` is in use
+  bool reader_in_use_ = false;
   std::vector<PyObject*> objects_;     ///< by slot, owned
-  std::vector<std::uint8_t> lent_;     ///< by slot: 0 if only the table has its object; saves merges a cache miss
-  std::vector<EntryObject*> watched_;  ///< those with parts handed out
+  std::vector<std::uint8_t> escaped_;  ///< by slot: 0 if only the table has its object; saves merges a cache miss
+  std::vector<EntryObject*> watched_;  ///< the entries whose parts were handed out
 };
 
 /// The table of a `peercore._core.EntryTable`; null for any other object.

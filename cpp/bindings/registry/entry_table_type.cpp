@@ -1,4 +1,8 @@
 // `peercore._core.EntryTable`, and the functions behind the methods of RegistryEntry. `now` is in epoch seconds.
+//
+// A binding must call `sync` first if it makes the core read, send or overwrite an entry's capabilities, vector clock
+// or HLC, because a caller may have changed those in place. It need not if it reads only ids, versions, times and
+// statuses, or returns entry objects, which show their own changes.
 #include <cmath>
 #include <random>
 
@@ -93,7 +97,7 @@ py::object get_stored(EntryTable& table, py::handle id) {
   return steal_or_raise(object.release());
 }
 
-py::object visible_of(EntryTable& table, const OrderedSlots& slots, std::int64_t now) {
+py::object visible_entries(EntryTable& table, const OrderedSlots& slots, std::int64_t now) {
   std::vector<EntryTable::Found> found;
   found.reserve(slots.size());
   for (const OrderedSlots::Item& item : slots.items()) {
@@ -104,12 +108,12 @@ py::object visible_of(EntryTable& table, const OrderedSlots& slots, std::int64_t
   return steal_or_raise(table.list_of_objects(found));
 }
 
-py::object find_capable(EntryTable& table, py::handle capability, double seconds) {
+py::object find_by_capability(EntryTable& table, py::handle capability, double seconds) {
   const std::int64_t now = to_us(seconds);
   table.sync();
   std::string_view text;
   const OrderedSlots* slots = view_of_text(capability.ptr(), text) ? table.core().with_capability(text) : nullptr;
-  return slots != nullptr ? visible_of(table, *slots, now) : py::object(py::list());
+  return slots != nullptr ? visible_entries(table, *slots, now) : py::object(py::list());
 }
 
 py::list stored_ids(EntryTable& table) {
@@ -161,8 +165,9 @@ py::dict refusal_counts(EntryTable& table) {
       .def("contains", [](EntryTable& table, py::handle id) { return table.slot_of(id.ptr()) != Registry::kNone; })
       .def("size", [](EntryTable& table) { return table.core().size(); })
       .def("ids", stored_ids)
-      .def("find", find_capable)
-      .def("all", [](EntryTable& table, double now) { return visible_of(table, table.core().slots(), to_us(now)); })
+      .def("find", find_by_capability)
+      .def("all",
+           [](EntryTable& table, double now) { return visible_entries(table, table.core().slots(), to_us(now)); })
       .def("since", newer_than)
       .def("digest", [](EntryTable& table, double now) { return digest_of(table, to_us(now)); })
       .def("wire",
@@ -172,7 +177,7 @@ py::dict refusal_counts(EntryTable& table) {
            })
       .def("stats",
            [](EntryTable& table, double now) {
-             table.sync();
+             table.sync();  // the counts do not need it, but it frees the parts that callers have dropped
              const Registry::Stats stats = table.core().stats(to_us(now));
              return py::make_tuple(stats.total, stats.local, stats.expired, stats.tombstones);
            })
@@ -183,7 +188,7 @@ py::dict refusal_counts(EntryTable& table) {
 // ---- changes
 
 template <bool (Registry::*Change)(const KeyView&, std::int64_t)>
-bool change_own(EntryTable& table, py::handle id, double seconds) {
+bool change_local(EntryTable& table, py::handle id, double seconds) {
   const std::int64_t now = to_us(seconds);
   table.sync_id(id.ptr());
   KeyView key;
@@ -219,8 +224,8 @@ void count_rejected(EntryTable& table, const std::string& reason) {
              return steal_or_raise(table.register_local(
                  {fields[0].ptr(), fields[1].ptr(), fields[2].ptr(), fields[3].ptr()}, to_us(now)));
            })
-      .def("unregister", change_own<&Registry::unregister_local>)
-      .def("heartbeat", change_own<&Registry::heartbeat>)
+      .def("unregister", change_local<&Registry::unregister_local>)
+      .def("heartbeat", change_local<&Registry::heartbeat>)
       .def("cleanup", [](EntryTable& table, double now) { return table.cleanup(to_us(now)); })
       .def("sync", py::overload_cast<>(&EntryTable::sync))
       .def("count_rejected", count_rejected);
@@ -269,7 +274,7 @@ py::list gossip_round(EntryTable& table, double now, std::uint64_t seed) {
 
 // ---- this node's clocks
 
-std::pair<std::int64_t, std::int64_t> pair_of(const crdt::Hlc& stamp) { return {stamp.ms, stamp.counter}; }
+std::pair<std::int64_t, std::int64_t> pair_of(const crdt::Hlc& hlc) { return {hlc.ms, hlc.counter}; }
 
 void set_vector_clock(EntryTable& table, py::handle clocks) {
   EntryReader reader(NaiveTime::as_utc);

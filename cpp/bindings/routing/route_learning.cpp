@@ -23,7 +23,7 @@ class RouteLearner {
   RouteLearner(HopForwarding& forwarding, double hold)
       : forwarding_(forwarding), core_(forwarding.core().own_id(), {.hold = Seconds{hold}}) {}
 
-  void exchanged(std::string_view neighbour, std::optional<double> seconds) {
+  void record_round_trip(std::string_view neighbour, std::optional<double> seconds) {
     core_.exchanged(neighbour, seconds ? std::optional(Seconds{*seconds}) : std::nullopt, now());
     apply_changes();
   }
@@ -31,9 +31,10 @@ class RouteLearner {
   bool receive(const py::str& neighbour, const py::handle& payload) {
     const std::string_view name = utf8_of(neighbour.ptr());
     Advertisement advertised;
-    const bool taken = !name.empty() && read(payload, advertised) && core_.receive(name, advertised, now());
+    const bool accepted =
+        !name.empty() && parse_advertisement(payload, advertised) && core_.receive(name, advertised, now());
     apply_changes();
-    return taken;
+    return accepted;
   }
 
   py::dict advertisement(std::string_view neighbour) {
@@ -64,7 +65,7 @@ class RouteLearner {
   void apply_changes() { forwarding_.core().learn(core_.changes(), forwarding_.now()); }
 
   // The payload is untrusted: one field of the wrong shape rejects all of it.
-  [[nodiscard]] static bool read(const py::handle& payload, Advertisement& advertised) {
+  [[nodiscard]] static bool parse_advertisement(const py::handle& payload, Advertisement& advertised) {
     if (!py::isinstance<py::dict>(payload)) {
       return false;
     }
@@ -97,12 +98,12 @@ class RouteLearner {
                            "Routes that neighbours advertise, added to a HopForwarding's table.")
       .def(py::init<HopForwarding&, double>(), py::arg("forwarding"), py::arg("hold"), py::keep_alive<1, 2>(),
            "hold: seconds for which an advertisement is valid.")
-      .def("exchanged", &RouteLearner::exchanged,
+      .def("exchanged", &RouteLearner::record_round_trip,
            "Record the round trip of an advertisement in seconds, or None if it failed.")
       .def("receive", &RouteLearner::receive, "Apply a neighbour's advertisement; False when it is malformed.")
       .def("advertisement", &RouteLearner::advertisement, "Return the payload of the advertisement for a neighbour.")
       .def("tick", &RouteLearner::tick, "Expire advertisements that were not renewed.")
-      .def("urgent", &RouteLearner::urgent, "Whether a change should be advertised at once. True once.")
+      .def("urgent", &RouteLearner::urgent, "Whether a change should be advertised at once. The call clears that flag.")
       .def("stats", &RouteLearner::stats);
 }
 

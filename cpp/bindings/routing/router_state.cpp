@@ -27,7 +27,7 @@ RouterState::RouterState(const crypto::HashKey& key) : hash_key_(key) {
 }
 
 RouterState::~RouterState() {
-  sent_.each([this](const MessageId& id, Seconds /*begun*/) { release(id); });
+  sent_.each([this](const MessageId& id, Seconds /*sent_at*/) { release(id); });
 }
 
 // Freeing a str runs no Python code. Other objects may, so they are freed by `settle`, outside the table.
@@ -35,18 +35,18 @@ void RouterState::release(const MessageId& id) {
   if (id.text != nullptr) {
     Py_DECREF(id.text);
   } else {
-    objects_.forget(id.object_key());
+    object_keys_.forget(id.object_key());
   }
 }
 
 // `add`: whether an unknown object gets a number. False with a Python error set.
-bool RouterState::read_id(PyObject* object, bool add, MessageId& id) {
+bool RouterState::to_message_id(PyObject* object, bool add, MessageId& id) {
   if (KeyRing::is_text(object)) [[likely]] {
     id.text = object;
     return PyUnicode_GetLength(object) >= 0;  // before CPython 3.12 this also readies a legacy str
   }
   KeyView view;
-  if (!(add ? objects_.resolve(object, view) : objects_.resolve_known(object, view))) {
+  if (!(add ? object_keys_.resolve(object, view) : object_keys_.resolve_known(object, view))) {
     return false;
   }
   std::memcpy(&id.number, view.text.data(), sizeof id.number);
@@ -58,41 +58,41 @@ std::uint32_t RouterState::hash(const MessageId& id) const noexcept {
 }
 
 RouterState::Begin RouterState::begin_message(PyObject* id) {
-  // An instance of a str subclass may refer to anything, so a plain copy is stored.
+  // An instance of a str subclass may refer to anything, so a copy of exact type is stored.
   const Ref stored = KeyRing::is_text(id) ? Ref::steal(PyUnicode_FromObject(id)) : Ref::share(id);
   MessageId key;
-  if (!stored || !read_id(stored.get(), true, key)) {
+  if (!stored || !to_message_id(stored.get(), true, key)) {
     return Begin::raised;
   }
-  const bool begun = sent_.begin(key, hash(key), SystemClock::coarse_monotonic());
-  if (begun) {
+  const bool is_new = sent_.begin(key, hash(key), SystemClock::coarse_monotonic());
+  if (is_new) {
     Py_XINCREF(key.text);
   }
-  objects_.settle();
-  return begun ? Begin::begun : Begin::duplicate;
+  object_keys_.settle();
+  return is_new ? Begin::begun : Begin::duplicate;
 }
 
-void RouterState::end_message(PyObject* id, bool arrived) {
-  if (arrived && PyUnicode_CheckExact(id) && sent_.end_newest({.text = id})) [[likely]] {
+void RouterState::end_message(PyObject* id, bool delivered) {
+  if (delivered && PyUnicode_CheckExact(id) && sent_.end_newest({.text = id})) [[likely]] {
     return;
   }
   const SavedError saved;
-  if (MessageId key; read_id(id, false, key)) {
-    sent_.end(key, hash(key), arrived);
+  if (MessageId key; to_message_id(id, false, key)) {
+    sent_.end(key, hash(key), delivered);
   }
-  objects_.settle();
+  object_keys_.settle();
 }
 
 PyObject* RouterState::sent_ages() const {
   const Seconds now = SystemClock().monotonic();
-  std::vector<std::pair<Ref, Seconds>> known;  // a copy, because an id's __hash__ may send messages
-  sent_.each([&](const MessageId& id, Seconds begun) {
-    known.emplace_back(id.text != nullptr ? Ref::share(id.text) : Ref::steal(objects_.to_object(id.object_key())),
-                       begun);
+  std::vector<std::pair<Ref, Seconds>> ids;  // a copy, because an id's __hash__ may send messages
+  sent_.each([&](const MessageId& id, Seconds sent_at) {
+    ids.emplace_back(id.text != nullptr ? Ref::share(id.text) : Ref::steal(object_keys_.to_object(id.object_key())),
+                     sent_at);
   });
   Ref ages = Ref::steal(PyDict_New());
-  for (const auto& [id, begun] : known) {
-    const Ref age = Ref::steal(PyFloat_FromDouble((now - begun).count()));
+  for (const auto& [id, sent_at] : ids) {
+    const Ref age = Ref::steal(PyFloat_FromDouble((now - sent_at).count()));
     if (!ages || !age || !id || PyDict_SetItem(ages.get(), id.get(), age.get()) < 0) {
       return nullptr;
     }
@@ -100,14 +100,14 @@ PyObject* RouterState::sent_ages() const {
   return ages.release();
 }
 
-void RouterState::record_send(PyObject* peer, bool arrived, Seconds suspended_at) {
+void RouterState::record_send(PyObject* peer, bool delivered, Seconds suspended_at) {
   const bool waited = suspended_at != Seconds{0.0};
   KeyView key;
-  if ((arrived && !waited && scores_.empty()) || !KeyRing::is_text(peer) || !objects_.resolve(peer, key)) {
+  if ((delivered && !waited && scores_.empty()) || !KeyRing::is_text(peer) || !object_keys_.resolve(peer, key)) {
     return;
   }
   const Seconds now = SystemClock().monotonic();
-  if (arrived) {
+  if (delivered) {
     scores_.arrived(key, now, waited ? std::optional(now - suspended_at) : std::nullopt);
   } else {
     scores_.failed(key, now);
@@ -120,7 +120,7 @@ PyObject* RouterState::rank(PyObject* peers, PyObject* reachable) {
     PyObject* const peer = PyTuple_GET_ITEM(peers, i);
     const int found = PySequence_Contains(reachable, peer);
     KeyView key;
-    if (found < 0 || (KeyRing::is_text(peer) && !objects_.resolve(peer, key))) {
+    if (found < 0 || (KeyRing::is_text(peer) && !object_keys_.resolve(peer, key))) {
       return nullptr;
     }
     candidates.push_back({key, found == 1});

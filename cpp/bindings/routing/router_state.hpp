@@ -10,7 +10,8 @@
 
 namespace peercore::bindings {
 
-/// A message router's sent ids and peer scores, keyed by Python objects. Thread safety: the GIL.
+/// What a message router remembers: the ids of recent messages, to reject duplicates, and each peer's failures and
+/// latency, to rank the peers. Ids and peers are Python objects. Thread safety: the GIL.
 class RouterState {
  public:
   explicit RouterState(const crypto::HashKey& key);
@@ -21,23 +22,23 @@ class RouterState {
   void configure(const routing::SentMessagesLimits& limits) noexcept { sent_.configure(limits); }
 
   enum class Begin : std::uint8_t { begun, duplicate, raised };
-  /// Marks a message as in flight. Raises TypeError for an unhashable id.
+  /// Marks a message as in flight, unless its id is a duplicate. Raises TypeError for an unhashable id.
   [[nodiscard]] Begin begin_message(PyObject* id);
-  /// Preserves a Python error that is set.
-  void end_message(PyObject* id, bool arrived);
+  /// Records the outcome of a message in flight. Preserves a Python error that is set.
+  void end_message(PyObject* id, bool delivered);
   [[nodiscard]] std::size_t sent_count() const noexcept { return sent_.size(); }
-  /// A new dict: id -> seconds since the message was begun. Null with a Python error set.
+  /// A new dict from each remembered id to the seconds since its `begin_message`. Null with a Python error set.
   [[nodiscard]] PyObject* sent_ages() const;
 
-  /// `suspended_at`: monotonic time at which the send began to wait, or 0 if it never did. Only str peers are scored.
-  void record_send(PyObject* peer, bool arrived, Seconds suspended_at);
+  /// Updates the score of a str peer. `suspended_at`: the monotonic time at which the send began to wait, or 0.
+  void record_send(PyObject* peer, bool delivered, Seconds suspended_at);
   /// A new list of the tuple `peers`, best first. `reachable`: any container. Null with a Python error set.
   [[nodiscard]] PyObject* rank(PyObject* peers, PyObject* reachable);
 
-  [[nodiscard]] int traverse(visitproc visit, void* arg) const { return objects_.traverse(visit, arg); }
+  [[nodiscard]] int traverse(visitproc visit, void* arg) const { return object_keys_.traverse(visit, arg); }
 
  private:
-  /// A reference to a str, or the number that `objects_` has given to any other hashable.
+  /// A reference to a str, or the number that `object_keys_` has given to any other hashable.
   struct MessageId {
     PyObject* text = nullptr;
     std::uint64_t number = 0;
@@ -47,11 +48,11 @@ class RouterState {
     [[nodiscard]] bool operator==(const MessageId& other) const noexcept;
   };
 
-  [[nodiscard]] bool read_id(PyObject* object, bool add, MessageId& id);
+  [[nodiscard]] bool to_message_id(PyObject* object, bool add, MessageId& id);
   [[nodiscard]] std::uint32_t hash(const MessageId& id) const noexcept;
   void release(const MessageId& id);
 
-  KeyRing objects_;
+  KeyRing object_keys_;
   crypto::HashKey hash_key_;
   routing::SentMessages<MessageId> sent_{{}};
   routing::PeerScores scores_;

@@ -20,13 +20,13 @@ namespace scan = wire::json;
 // Deeper text is left to Python's parser, whose limit depends on the caller's stack depth.
 constexpr int kMaxDepth = 200;
 
-// What the containers that are still open hold so far. Owns the references.
-class OpenValues {
+// The items read so far of the arrays and objects that are still open. Owns the references.
+class ValueStack {
  public:
-  OpenValues() = default;
-  OpenValues(const OpenValues&) = delete;
-  OpenValues& operator=(const OpenValues&) = delete;
-  ~OpenValues() {
+  ValueStack() = default;
+  ValueStack(const ValueStack&) = delete;
+  ValueStack& operator=(const ValueStack&) = delete;
+  ~ValueStack() {
     std::for_each(values_, values_ + size_, [](PyObject* value) { Py_DECREF(value); });
   }
 
@@ -37,32 +37,32 @@ class OpenValues {
     if (value == nullptr) {
       return false;
     }
-    if (size_ == room_) {
+    if (size_ == capacity_) {
       grow();
     }
     values_[size_++] = value;
     return true;
   }
-  /// All from `base` on have another owner now.
+  /// Pops the values from `base` on. Their references pass to the caller.
   void release(std::size_t base) noexcept { size_ = base; }
 
  private:
   void grow() {
-    std::vector<PyObject*> more(room_ * 2);
-    std::copy_n(values_, size_, more.data());
-    more_.swap(more);
-    values_ = more_.data();
-    room_ = more_.size();
+    std::vector<PyObject*> larger(capacity_ * 2);
+    std::copy_n(values_, size_, larger.data());
+    heap_.swap(larger);
+    values_ = heap_.data();
+    capacity_ = heap_.size();
   }
 
-  std::array<PyObject*, 128> first_;  // enough for most texts; uninitialised, because clearing it would cost more
-  std::vector<PyObject*> more_;
-  PyObject** values_ = first_.data();
+  std::array<PyObject*, 128> inline_;  // enough for most texts; uninitialised, because clearing it would cost more
+  std::vector<PyObject*> heap_;
+  PyObject** values_ = inline_.data();
   std::size_t size_ = 0;
-  std::size_t room_ = first_.size();
+  std::size_t capacity_ = inline_.size();
 };
 
-PyObject* ascii_text(std::string_view text) {
+PyObject* ascii_str(std::string_view text) {
   PyObject* made = PyUnicode_New(static_cast<Py_ssize_t>(text.size()), '~');
   // The empty str is a singleton and must not be written to.
   if (made != nullptr && !text.empty()) {
@@ -71,7 +71,7 @@ PyObject* ascii_text(std::string_view text) {
   return made;
 }
 
-PyObject* any_text(const char* at, const scan::TextShape& shape) {
+PyObject* unescaped_str(const char* at, const scan::TextShape& shape) {
   PyObject* made = PyUnicode_New(static_cast<Py_ssize_t>(shape.characters), shape.highest);
   if (made == nullptr || shape.characters == 0) {
     return made;
@@ -89,16 +89,17 @@ PyObject* any_text(const char* at, const scan::TextShape& shape) {
   return made;
 }
 
-// One pass over the text. A step that fails returns null, with a Python error set (no memory) or without (fall back to
-// Python's parser).
+// A recursive-descent parser. A method that fails returns null. A Python error is then set if memory ran out. If none
+// is set, the caller falls back to Python's parser.
 class Reader {
  public:
-  /// `left`: key of the outermost object whose value is to be its JSON text, in bytes; null: none.
-  Reader(std::string_view text, PyObject* left) : at_(text.data()), end_(text.data() + text.size()), left_(left) {}
+  /// `raw_key`: a key of the outermost object whose value stays JSON text, in bytes. It may be null.
+  Reader(std::string_view text, PyObject* raw_key)
+      : at_(text.data()), end_(text.data() + text.size()), raw_key_(raw_key) {}
 
   PyObject* document() {
     skip_space();
-    Ref found = Ref::steal(left_ != nullptr && peek() == '{' ? nested(&Reader::outline) : value());
+    Ref found = Ref::steal(raw_key_ != nullptr && peek() == '{' ? nested(&Reader::object_with_raw_value) : value());
     skip_space();
     return at_ == end_ ? found.release() : nullptr;
   }
@@ -107,8 +108,8 @@ class Reader {
   // The current byte, or zero at the end, which starts no token.
   [[nodiscard]] char peek() const noexcept { return at_ != end_ ? *at_ : '\0'; }
   void skip_space() noexcept { at_ = scan::skip_space(at_, end_); }
-  bool take(char wanted) noexcept {
-    const bool found = peek() == wanted;
+  bool consume(char expected) noexcept {
+    const bool found = peek() == expected;
     at_ += found ? 1 : 0;
     return found;
   }
@@ -116,17 +117,17 @@ class Reader {
   PyObject* value() {
     switch (peek()) {
       case '"':
-        return text();
+        return string();
       case '{':
         return nested(&Reader::object);
       case '[':
         return nested(&Reader::array);
       case 't':
-        return take("true") ? Py_NewRef(Py_True) : nullptr;
+        return consume("true") ? Py_NewRef(Py_True) : nullptr;
       case 'f':
-        return take("false") ? Py_NewRef(Py_False) : nullptr;
+        return consume("false") ? Py_NewRef(Py_False) : nullptr;
       case 'n':
-        return take("null") ? Py_NewRef(Py_None) : nullptr;
+        return consume("null") ? Py_NewRef(Py_None) : nullptr;
       default:
         return number();
     }
@@ -146,15 +147,15 @@ class Reader {
 
   PyObject* array() {
     const std::size_t base = values_.size();
-    if (!take(']')) {
+    if (!consume(']')) {
       do {
         skip_space();
         if (!values_.push(value())) {
           return nullptr;
         }
         skip_space();
-      } while (take(','));
-      if (!take(']')) {
+      } while (consume(','));
+      if (!consume(']')) {
         return nullptr;
       }
     }
@@ -170,21 +171,21 @@ class Reader {
   PyObject* object() {
     return object_of([this](PyObject* /*key*/) { return value(); });
   }
-  PyObject* outline() {
-    return object_of([this](PyObject* key) { return PyUnicode_Compare(key, left_) == 0 ? text_of_value() : value(); });
+  PyObject* object_with_raw_value() {
+    return object_of([this](PyObject* key) { return PyUnicode_Compare(key, raw_key_) == 0 ? raw_value() : value(); });
   }
 
   template <class Value>
   PyObject* object_of(Value value_of) {
     const std::size_t base = values_.size();
-    if (!take('}')) {
+    if (!consume('}')) {
       do {
         skip_space();
         if (peek() != '"' || !values_.push(key())) {
           return nullptr;
         }
         skip_space();
-        if (!take(':')) {
+        if (!consume(':')) {
           return nullptr;
         }
         skip_space();
@@ -192,15 +193,15 @@ class Reader {
           return nullptr;
         }
         skip_space();
-      } while (take(','));
-      if (!take('}')) {
+      } while (consume(','));
+      if (!consume('}')) {
         return nullptr;
       }
     }
     return dict(base);
   }
 
-  PyObject* text_of_value() {
+  PyObject* raw_value() {
     const char* const start = at_;
     const char* const stop = scan::value_end(start, end_, static_cast<std::size_t>(kMaxDepth - depth_));
     if (stop == nullptr) {
@@ -210,7 +211,7 @@ class Reader {
     return PyBytes_FromStringAndSize(start, stop - start);
   }
 
-  // Keys and values alternate from `base` on. The last one of equal keys wins, at the place of the first.
+  // Keys and values alternate from `base` on. A repeated key keeps its first position and its last value.
   PyObject* dict(std::size_t base) {
     const std::size_t count = (values_.size() - base) / 2;
     Ref made = Ref::steal(new_presized_dict(count));
@@ -233,28 +234,28 @@ class Reader {
     const char* const stop = scan::plain_end(start, end_);
     const auto length = static_cast<std::size_t>(stop - start);
     if (stop == end_ || *stop != '"' || length > JsonKeys::kMaxKeyBytes) {
-      return text();
+      return string();
     }
     at_ = stop + 1;
     return keys_.find({start, length});
   }
 
-  PyObject* text() {
+  PyObject* string() {
     const char* const start = at_ + 1;
     const char* const stop = scan::plain_end(start, end_);
     if (stop != end_ && *stop == '"') {
       at_ = stop + 1;
-      return ascii_text({start, stop});
+      return ascii_str({start, stop});
     }
     const scan::TextShape shape = scan::measure_text(start, end_);
     if (shape.end == nullptr) {
       return nullptr;
     }
     at_ = shape.end + 1;
-    return any_text(start, shape);
+    return unescaped_str(start, shape);
   }
 
-  bool take(std::string_view word) noexcept {
+  bool consume(std::string_view word) noexcept {
     const bool found = std::string_view(at_, end_).starts_with(word);
     at_ += found ? word.size() : 0;
     return found;
@@ -275,28 +276,28 @@ class Reader {
     return not_finite();
   }
 
-  // json's own tokens.
+  // Python's json module accepts NaN, Infinity and -Infinity, which JSON does not have.
   PyObject* not_finite() {
-    if (take("NaN")) {
+    if (consume("NaN")) {
       return PyFloat_FromDouble(std::numeric_limits<double>::quiet_NaN());
     }
-    const double sign = take('-') ? -1.0 : 1.0;
-    return take("Infinity") ? PyFloat_FromDouble(sign * std::numeric_limits<double>::infinity()) : nullptr;
+    const double sign = consume('-') ? -1.0 : 1.0;
+    return consume("Infinity") ? PyFloat_FromDouble(sign * std::numeric_limits<double>::infinity()) : nullptr;
   }
 
   const char* at_;
   const char* end_;
-  PyObject* left_;
+  PyObject* raw_key_;
   int depth_ = 0;
   JsonKeys& keys_ = common_keys();
-  OpenValues values_;
+  ValueStack values_;
 };
 
 }  // namespace
 
-PyObject* try_read_json(std::string_view text, PyObject* left) {
+PyObject* try_read_json(std::string_view text, PyObject* raw_key) {
   try {
-    return Reader(text, left).document();
+    return Reader(text, raw_key).document();
   } catch (const std::bad_alloc&) {
     return PyErr_NoMemory();
   }
@@ -321,8 +322,8 @@ PyObject* read_json_body(std::string_view body) {
   return read_json(body.data() + first, last + 1 - first);
 }
 
-PyObject* read_json_around(std::string_view body, PyObject* left) {
-  PyObject* found = try_read_json(body, left);
+PyObject* read_json_around(std::string_view body, PyObject* raw_key) {
+  PyObject* found = try_read_json(body, raw_key);
   return found != nullptr || PyErr_Occurred() != nullptr ? found : read_json_body(body);
 }
 

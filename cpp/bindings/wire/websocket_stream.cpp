@@ -20,10 +20,10 @@ using Event = WebSocketCodec::Event;
 // Unread messages and bytes at which reading pauses.
 constexpr std::size_t kQueuedMessages = 256;
 constexpr std::size_t kQueuedBytes = std::size_t{1} << 20U;
-// While closing, reading goes on to reach the server's close frame. Beyond so many times as much, messages are dropped.
+// While closing, reading goes on to reach the server's close frame. The limits above are multiplied by this.
 constexpr std::size_t kClosingFactor = 8;
-// Memory kept for the next frame; a larger one gives its memory back.
-constexpr std::size_t kKeptBytes = std::size_t{64} << 10U;
+// Memory kept for the next frame; a larger buffer gives its memory back.
+constexpr std::size_t kMaxRetainedBytes = std::size_t{64} << 10U;
 
 struct Names {
   PyObject *create_future, *set_result, *set_exception, *write, *buffered, *pause_reading, *resume_reading, *on_pong,
@@ -31,7 +31,7 @@ struct Names {
 };
 Names names_{};
 
-void take_mask(std::span<std::uint8_t, 4> key) {
+void random_mask(std::span<std::uint8_t, 4> key) {
   thread_local net::RandomPool pool;
   pool.take(key);
 }
@@ -42,7 +42,7 @@ PyObject* message_of(Event event, std::string_view payload) {
                               : PyBytes_FromStringAndSize(payload.data(), size);
 }
 
-// The same exception for every caller, without earlier tracebacks.
+// Raises a stored exception, without the traceback of its last raise.
 void raise_again(PyObject* exception) noexcept {
   PyException_SetTraceback(exception, Py_None);
   PyErr_SetObject(reinterpret_cast<PyObject*>(Py_TYPE(exception)), exception);
@@ -57,7 +57,7 @@ std::size_t size_of(PyObject* message) noexcept {
 
 WebSocketStream::WebSocketStream(PyObject* owner, PyObject* loop, PyObject* buffer, const Options& options)
     : owner_(owner),
-      codec_(options.role, {options.message_bytes}, take_mask),
+      codec_(options.role, {options.message_bytes}, random_mask),
       loop_(Ref::share(loop)),
       buffer_(Ref::share(buffer)) {
   if (PyObject_GetBuffer(buffer, &view_, PyBUF_WRITABLE) != 0) {
@@ -84,12 +84,12 @@ bool WebSocketStream::feed(std::string_view bytes) {
     return false;
   }
   feeding_ = true;
-  bool good = true;
-  for (Event event = codec_.next(bytes); good && event != Event::need_more; event = codec_.next(bytes)) {
-    good = handle(event);
+  bool ok = true;
+  for (Event event = codec_.next(bytes); ok && event != Event::need_more; event = codec_.next(bytes)) {
+    ok = handle(event);
   }
   feeding_ = false;
-  return good;
+  return ok;
 }
 
 bool WebSocketStream::handle(Event event) {
@@ -103,17 +103,17 @@ bool WebSocketStream::handle(Event event) {
       pending_ping_ = codec_.payload();
       return send_pong();
     case Event::pong:
-      return tell_owner(names_.on_pong, 0, codec_.payload());
+      return call_owner(names_.on_pong, 0, codec_.payload());
     case Event::close:
-      return tell_owner(names_.on_close, codec_.close_code(), codec_.payload());
+      return call_owner(names_.on_close, codec_.close_code(), codec_.payload());
     default:
-      return tell_owner(names_.on_error, codec_.close_code(), codec_.error().message());
+      return call_owner(names_.on_error, codec_.close_code(), codec_.error().message());
   }
 }
 
 // Under backpressure only the latest ping is kept (RFC 6455 §5.5.3): otherwise pongs would pile up.
 bool WebSocketStream::send_pong() {
-  if (write_paused_ || !pending_ping_ || ended_ || codec_.close_sent()) {
+  if (write_paused_ || !pending_ping_ || end_error_ || codec_.close_sent()) {
     return true;
   }
   const std::string payload = std::move(*pending_ping_);
@@ -130,7 +130,7 @@ bool WebSocketStream::deliver(Ref message) {
   if (callback_) {
     const Ref callback = Ref::share(callback_.get());
     const Ref result = Ref::steal(PyObject_CallOneArg(callback.get(), message.get()));
-    return result || report_callback();
+    return result || report_callback_error();
   }
   const auto is_full = [this](std::size_t factor) {
     return messages_.size() >= factor * kQueuedMessages || queued_bytes_ >= factor * kQueuedBytes;
@@ -155,13 +155,13 @@ bool WebSocketStream::wake_next() noexcept {
     if (const Ref set = Ref::steal(PyObject_CallMethodOneArg(first.get(), names_.set_result, Py_None))) {
       return true;
     }
-    PyErr_Clear();  // cancelled meanwhile
+    PyErr_Clear();  // the waiter was cancelled
   }
   return false;
 }
 
 // A callback's error does not end the connection; Ctrl-C and the like go on to the loop.
-bool WebSocketStream::report_callback() {
+bool WebSocketStream::report_callback_error() {
   if (PyErr_ExceptionMatches(PyExc_Exception) == 0) {
     return false;
   }
@@ -169,7 +169,7 @@ bool WebSocketStream::report_callback() {
   return error && Ref::steal(PyObject_CallMethodOneArg(owner_, names_.on_callback_error, error.get()));
 }
 
-bool WebSocketStream::tell_owner(PyObject* method, int code, std::string_view text) {
+bool WebSocketStream::call_owner(PyObject* method, int code, std::string_view text) {
   const Ref number = Ref::steal(PyLong_FromLong(code));
   const Ref bytes = Ref::steal(PyBytes_FromStringAndSize(text.data(), static_cast<Py_ssize_t>(text.size())));
   return number && bytes && Ref::steal(PyObject_CallMethodObjArgs(owner_, method, number.get(), bytes.get(), nullptr));
@@ -191,8 +191,8 @@ PyObject* WebSocketStream::pop_message() {
 
 PyObject* WebSocketStream::wait() {
   PEERCORE_ASSERT(!has_message() && queued_bytes_ == 0 && reading_ != Reading::paused);
-  if (ended_) {
-    raise_again(ended_.get());
+  if (end_error_) {
+    raise_again(end_error_.get());
     return nullptr;
   }
   Ref waiter = Ref::steal(PyObject_CallMethodNoArgs(loop_.get(), names_.create_future));
@@ -210,14 +210,14 @@ void WebSocketStream::forget(PyObject* future) noexcept {
 }
 
 void WebSocketStream::end(PyObject* exception) {
-  if (ended_) {
+  if (end_error_) {
     return;
   }
   detach();
-  ended_ = Ref::share(exception);
+  end_error_ = Ref::share(exception);
   for (const Ref& waiter : std::exchange(waiters_, {})) {
     if (!Ref::steal(PyObject_CallMethodOneArg(waiter.get(), names_.set_exception, exception))) {
-      PyErr_Clear();  // cancelled meanwhile, or the loop is closed
+      PyErr_Clear();  // the waiter was cancelled, or the loop is closed
     }
   }
 }
@@ -225,8 +225,8 @@ void WebSocketStream::end(PyObject* exception) {
 // ---- writing
 
 bool WebSocketStream::send(Opcode opcode, std::string_view payload) {
-  if (ended_ || closing_) {
-    raise_again(ended_ ? ended_.get() : closing_.get());
+  if (end_error_ || closing_error_) {
+    raise_again(end_error_ ? end_error_.get() : closing_error_.get());
     return false;
   }
   return flush(codec_.append(out_, opcode, payload));
@@ -246,8 +246,8 @@ bool WebSocketStream::send_json(PyObject* message) {
   return utf8 != nullptr && send(Opcode::text, {utf8, static_cast<std::size_t>(size)});
 }
 
-bool WebSocketStream::transport_holds_back() {
-  if (!spilled_) {
+bool WebSocketStream::transport_has_buffered() {
+  if (!transport_may_buffer_) {
     return false;
   }
   const Ref size = Ref::steal(PyObject_CallMethodNoArgs(transport_.get(), names_.buffered));
@@ -255,37 +255,37 @@ bool WebSocketStream::transport_holds_back() {
   if (held < 0) {
     PyErr_Clear();
   }
-  spilled_ = held != 0;
-  return spilled_;
+  transport_may_buffer_ = held != 0;
+  return transport_may_buffer_;
 }
 
-// Sends what is in `out_`. What the socket does not take at once, the transport keeps until it does; errors of the
-// socket come from there as well, through connection_lost.
+// Sends the frame in `out_`, or raises the error of framing it. The transport buffers what the socket does not accept
+// at once. It also reports the socket's errors, through connection_lost.
 bool WebSocketStream::flush(const Result<void>& framed) {
   if (!framed) {
     raise(framed.error());
     return false;
   }
   std::size_t sent = 0;
-  if (fd_ >= 0 && !out_.empty() && !transport_holds_back()) {
-    const ssize_t taken = ::send(fd_, out_.data(), out_.size(), MSG_NOSIGNAL | MSG_DONTWAIT);
-    sent = taken > 0 ? static_cast<std::size_t>(taken) : 0;
+  if (fd_ >= 0 && !out_.empty() && !transport_has_buffered()) {
+    const ssize_t written = ::send(fd_, out_.data(), out_.size(), MSG_NOSIGNAL | MSG_DONTWAIT);
+    sent = written > 0 ? static_cast<std::size_t>(written) : 0;
   }
-  bool good = true;
+  bool ok = true;
   if (sent < out_.size() && transport_) {
-    spilled_ = true;
+    transport_may_buffer_ = true;
     const Ref rest =
         Ref::steal(PyBytes_FromStringAndSize(out_.data() + sent, static_cast<Py_ssize_t>(out_.size() - sent)));
     out_.clear();
-    good = rest && Ref::steal(PyObject_CallMethodOneArg(transport_.get(), names_.write, rest.get()));
+    ok = rest && Ref::steal(PyObject_CallMethodOneArg(transport_.get(), names_.write, rest.get()));
   }
   out_.clear();
-  if (out_.capacity() > kKeptBytes) {
+  if (out_.capacity() > kMaxRetainedBytes) {
     out_.shrink_to_fit();
     json_.clear();
     json_.shrink_to_fit();
   }
-  return good;
+  return ok;
 }
 
 // ---- garbage collection
@@ -294,7 +294,7 @@ int WebSocketStream::traverse(visitproc visit, void* arg) const {
   for (const Ref& each : waiters_) {
     Py_VISIT(each.get());
   }
-  for (const Ref* held : {&loop_, &buffer_, &transport_, &callback_, &closing_, &ended_}) {
+  for (const Ref* held : {&loop_, &buffer_, &transport_, &callback_, &closing_error_, &end_error_}) {
     Py_VISIT(held->get());
   }
   return 0;
@@ -302,7 +302,8 @@ int WebSocketStream::traverse(visitproc visit, void* arg) const {
 
 void WebSocketStream::clear() noexcept {
   const std::vector<Ref> waiters = std::exchange(waiters_, {});
-  const std::array<Ref, 4> dropped{std::move(transport_), std::move(callback_), std::move(closing_), std::move(ended_)};
+  const std::array<Ref, 4> dropped{std::move(transport_), std::move(callback_), std::move(closing_error_),
+                                   std::move(end_error_)};
   detach();
 }
 

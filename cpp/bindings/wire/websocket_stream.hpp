@@ -18,7 +18,7 @@ namespace peercore::bindings {
 ///
 /// Reading: bytes arrive in a buffer that all connections of a loop share; whole messages become Python objects and go
 /// to the callback, or into a queue, which stops the transport when it is full. Writing: frames go straight to the
-/// socket while the transport holds nothing back, else through the transport.
+/// socket while the transport's buffer is empty, else through the transport.
 ///
 ///   Reading     Meaning                                                    Next state
 ///   open        Messages are queued.                                       paused (queue full), closing
@@ -48,16 +48,16 @@ class WebSocketStream {
     return {static_cast<const char*>(view_.buf), size};
   }
 
-  /// `fd`: of a plain socket, to be written to directly; -1 to leave that to the transport.
+  /// `fd`: of a socket without TLS, to be written to directly; -1 to leave that to the transport.
   void attach(PyObject* transport, int fd) noexcept;
-  /// Nothing goes to the socket any more. Before the transport is closed: its descriptor may then be another's.
+  /// Ends direct writes to the socket. Call it before the transport closes, after which the descriptor may be reused.
   void detach() noexcept { fd_ = -1; }
   void set_callback(PyObject* callback) noexcept { callback_ = Ref::share(callback == Py_None ? nullptr : callback); }
   /// When the pause ends, the latest ping that came during it gets its pong. False with a Python error set.
   [[nodiscard]] bool set_write_paused(bool paused);
   [[nodiscard]] bool write_paused() const noexcept { return write_paused_; }
 
-  /// Takes in what was received. False with a Python error set: memory ran out, or a call back from within.
+  /// Decodes received bytes. False with a Python error set: memory ran out, or a callback has called `feed`.
   [[nodiscard]] bool feed(std::string_view bytes);
 
   /// Sends one frame. False with a Python error set.
@@ -71,15 +71,15 @@ class WebSocketStream {
   [[nodiscard]] bool has_message() const noexcept { return !messages_.empty(); }
   /// A new reference to the oldest message.
   [[nodiscard]] PyObject* pop_message();
-  /// A future (new reference) that is done when a message has come, which another may take first. Null with the error
-  /// set that ended the connection.
+  /// A future (new reference) that is done when a message has come, which another waiter may pop first. Null
+  /// with the error set that ended the connection.
   [[nodiscard]] PyObject* wait();
   /// Removes a waiter; if it was woken for a message, the next one is woken instead.
   void forget(PyObject* future) noexcept;
   /// Our close frame is sent: sending raises this exception, and messages that cross the frame are still queued.
   void begin_closing(PyObject* exception) noexcept {
     reading_ = std::max(reading_, Reading::closing);
-    closing_ = Ref::share(exception);
+    closing_error_ = Ref::share(exception);
   }
   /// No more messages come: waiters, and callers that find the queue empty, get this exception.
   void end(PyObject* exception);
@@ -95,10 +95,10 @@ class WebSocketStream {
   [[nodiscard]] bool deliver(Ref message);
   /// Wakes the oldest waiter; false if there is none.
   bool wake_next() noexcept;
-  [[nodiscard]] bool report_callback();
-  [[nodiscard]] bool tell_owner(PyObject* method, int code, std::string_view text);
+  [[nodiscard]] bool report_callback_error();
+  [[nodiscard]] bool call_owner(PyObject* method, int code, std::string_view text);
   [[nodiscard]] bool flush(const Result<void>& framed);
-  [[nodiscard]] bool transport_holds_back();
+  [[nodiscard]] bool transport_has_buffered();
 
   PyObject* const owner_;
   wire::websocket::WebSocketCodec codec_;
@@ -108,21 +108,21 @@ class WebSocketStream {
   Ref transport_;
   Ref callback_;
   std::vector<Ref> waiters_;  // futures, oldest first
-  Ref closing_;
-  Ref ended_;
+  Ref closing_error_;
+  Ref end_error_;
   std::deque<Ref> messages_;
   std::size_t queued_bytes_ = 0;
   std::optional<std::string> pending_ping_;
   std::string out_;
   std::string json_;
   int fd_ = -1;
-  bool spilled_ = false;  // the transport was given bytes that the socket did not take
+  bool transport_may_buffer_ = false;  // the transport was given bytes that the socket did not accept
   bool write_paused_ = false;
   Reading reading_ = Reading::open;
   bool feeding_ = false;
 };
 
-/// The awaitable of one message (new reference): a coroutine to asyncio. `stream` belongs to `owner`.
+/// The awaitable of one message (new reference): a coroutine to asyncio.
 [[nodiscard]] PyObject* make_receive(PyObject* owner, bool json);
 
 /// Called by the type of the awaitable: the stream of an owner.
