@@ -40,7 +40,7 @@ def rate_limiter(limiter: Any) -> Figures:
         "evicted": inner.evicted,
         "buckets": inner._bucket_count(),
         "memory_bytes": inner.memory_bytes,
-        "waiting": inner._waiting,
+        "waiting": inner._waiting.count,
         "max_waiters": inner.max_waiters,
         "store": inner._store_url,
         "store_error": inner._remote and inner._remote.error,

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import sys
-import threading
 import weakref
 from collections.abc import Callable, Hashable, Iterable, Mapping
 from typing import TYPE_CHECKING, Any
@@ -22,8 +21,8 @@ from peercore.ratelimit.config import RateLimitConfig
 from peercore.ratelimit.remote_queue import wait_for_remote_tokens
 from peercore.ratelimit.settings import flag, seconds
 from peercore.ratelimit.stores import Kind, check_name, default_name, store_url, use_shared_memory
-from peercore.ratelimit.token_queue import drop_waiters, wait_for_tokens
-from peercore.ratelimit.views import BucketsView, StatsView, attributes_of, replace_contents
+from peercore.ratelimit.token_queue import Waiting, wait_for_tokens
+from peercore.ratelimit.views import BucketsView, StatsView, attributes_of
 
 if TYPE_CHECKING:
     from peercore.ratelimit.endpoint import EndpointRateLimiter
@@ -37,7 +36,7 @@ DEFAULT_STORE_TIMEOUT_S = 0.1
 
 _SWEEP_SLICE = 4096
 """Buckets that a cleanup visits before it yields to the event loop: at most 0.5 ms of work."""
-_NOT_COPIED = ("_cleanup_task", "_lock", "_loop_lock", "_owner", "_wait_lock", "_waiting")
+_NOT_COPIED = ("_cleanup_task", "_lock", "_loop_lock", "_owner", "_waiting")
 """What ties a limiter to its event loops, its threads and its owner."""
 
 
@@ -104,7 +103,6 @@ class TokenBucketRateLimiter(_core.RateLimiter):
         "_store_name",
         "_store_url",
         "_v1_2",
-        "_wait_lock",
         "_waiting",
         "max_waiters",
     )
@@ -146,10 +144,9 @@ class TokenBucketRateLimiter(_core.RateLimiter):
         self._owner: weakref.ref[EndpointRateLimiter] | None = None
         # The mapping of the EndpointRateLimiter that made this one, for the middleware once that object is gone.
         self._path_limits: Mapping[str, RateLimitConfig] = {}
-        self._wait_lock = threading.RLock()
         self._loop_lock: asyncio.Lock | None = None
-        self._waiting = 0
-        reset_after_fork(self, drop_waiters)
+        self._waiting = Waiting(self._wait_queues)
+        reset_after_fork(self._waiting, Waiting.reset)
         self._open_store(store_url(store), name, on_store_error, store_timeout)
 
     def _open_store(self, url: str | None, name: str | None, on_error: str, timeout: float) -> None:
@@ -261,9 +258,9 @@ class TokenBucketRateLimiter(_core.RateLimiter):
             `max_waiters` callers are waiting already.
         """
         if self._remote is not None:
-            await wait_for_remote_tokens(self, self._remote, key, cost)
+            await wait_for_remote_tokens(self, self._waiting, key, cost, self.max_waiters, self._remote)
         else:
-            await wait_for_tokens(self, key, cost)
+            await wait_for_tokens(self, self._waiting, key, cost, self.max_waiters, self.get_config)
 
     # -- housekeeping
 
@@ -343,11 +340,13 @@ class TokenBucketRateLimiter(_core.RateLimiter):
     @property
     def _buckets(self) -> BucketsView:
         """key -> RateLimitState over the live buckets."""
-        return BucketsView(self)
+        return BucketsView(self, self.get_config)
 
     @_buckets.setter
     def _buckets(self, contents: Mapping[Any, Any]) -> None:
-        replace_contents(BucketsView(self), contents)
+        buckets = list(contents.items())  # first, because `contents` may be a view of this limiter
+        self._bucket_clear()
+        BucketsView(self, self.get_config).update(buckets)
 
     @_buckets.deleter
     def _buckets(self) -> None:
@@ -360,7 +359,7 @@ class TokenBucketRateLimiter(_core.RateLimiter):
 
     @_stats.setter
     def _stats(self, contents: Mapping[str, int]) -> None:
-        replace_contents(StatsView(self), contents)
+        StatsView(self).update(contents)
 
     @property
     def _lock(self) -> asyncio.Lock:
@@ -388,7 +387,7 @@ class TokenBucketRateLimiter(_core.RateLimiter):
             "default_config": self.default_config,
             "_configs": self._configs,
             "_stats": dict(StatsView(self)),
-            "_buckets": BucketsView(self).copy(),
+            "_buckets": BucketsView(self, self.get_config).copy(),
         }
 
     def __setstate__(self, state: dict[str, Any]) -> None:

@@ -6,14 +6,12 @@ import asyncio
 import time
 from collections.abc import Iterable
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from urllib.parse import quote
 
+from peercore import _core
 from peercore.ratelimit.keys import stored_key
 from peercore.ratelimit.redis_client import DELETION, GIVE_BACK, REQUEST, TAKE, Decision, client_for
-
-if TYPE_CHECKING:
-    from peercore.ratelimit.limiter import TokenBucketRateLimiter
 
 Result = tuple[bool, dict[str, Any]]
 
@@ -37,13 +35,13 @@ class RedisStore:
         """The reason of the outage, while there is one."""
         return self._client.outages.get(self._prefix)
 
-    async def check(self, limiter: TokenBucketRateLimiter, key: Any, config: Any, cost: int) -> Result:
+    async def check(self, limiter: _core.RateLimiter, key: Any, config: Any, cost: int) -> Result:
         """`check_rate_limit`."""
         config, numbers = limiter._remote_request(key, config, cost, False)
         decision = await self._submit(key, TAKE, numbers)
         return self._result(limiter, key, config, cost, numbers, decision)
 
-    async def check_many(self, limiter: TokenBucketRateLimiter, keys: Iterable[Any], cost: int) -> list[bool]:
+    async def check_many(self, limiter: _core.RateLimiter, keys: Iterable[Any], cost: int) -> list[bool]:
         """`check_many`."""
         if isinstance(keys, str):
             raise TypeError("keys must be an iterable of keys, not one str")
@@ -56,7 +54,7 @@ class RedisStore:
             for (key, config, numbers), future in zip(requests, futures, strict=True)
         ]
 
-    async def take(self, limiter: TokenBucketRateLimiter, key: Any, cost: int) -> float:
+    async def take(self, limiter: _core.RateLimiter, key: Any, cost: int) -> float:
         """Take the tokens and return 0, or return the seconds until they are there. Cancelled, it gives them back."""
         config, numbers = limiter._remote_request(key, None, cost, True)
 
@@ -103,7 +101,7 @@ class RedisStore:
 
     def _result(
         self,
-        limiter: TokenBucketRateLimiter,
+        limiter: _core.RateLimiter,
         key: Any,
         config: Any,
         cost: int,

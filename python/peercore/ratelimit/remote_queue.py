@@ -7,14 +7,13 @@ is first in its key's queue, and wakes the next when it leaves. Waiters on a loo
 from __future__ import annotations
 
 import asyncio
-import threading
 from collections import OrderedDict
 from typing import TYPE_CHECKING, Any
 
-from peercore.ratelimit.token_queue import MAX_POLLS_PER_S, MIN_DELAY_S, POLL_S, call_on, check_room
+from peercore import _core
+from peercore.ratelimit.token_queue import MAX_POLLS_PER_S, MIN_DELAY_S, POLL_S, Waiting, call_on
 
 if TYPE_CHECKING:
-    from peercore.ratelimit.limiter import TokenBucketRateLimiter
     from peercore.ratelimit.redis_store import RedisStore
 
 
@@ -22,7 +21,7 @@ class _Waiter:
     def __init__(self) -> None:
         self.loop = asyncio.get_running_loop()
         self.woken = asyncio.Event()
-        self.counted = False  # among the limiter's `_waiting`
+        self.counted = False  # in `Waiting.count`
 
     def wake(self) -> None:
         call_on(self.loop, asyncio.Event.set, self.woken)
@@ -36,32 +35,32 @@ class _Waiter:
 
 
 class RemoteQueue:
-    """The callers of `acquire` for one key, under the limiter's `_wait_lock`. To the limiter it is a TokenQueue."""
+    """The callers of `acquire` for one key, under `Waiting.lock`. To the limiter it is a TokenQueue."""
 
-    def __init__(self, limiter: TokenBucketRateLimiter, key: Any) -> None:
-        self._limiter, self._key, self._lock = limiter, key, limiter._wait_lock
+    def __init__(self, waiting: Waiting, key: Any) -> None:
+        self._waiting, self._key = waiting, key
         self.waiters: OrderedDict[_Waiter, None] = OrderedDict()
         self.starved = False
         """Tokens were lacking. Until then the callers wait only for the server, and keep no check from its tokens."""
 
     def first(self) -> _Waiter | None:
         """Return the waiter whose turn it is."""
-        with self._lock:
+        with self._waiting.lock:
             return next((waiter for waiter in self.waiters if waiter.loop.is_running()), None)
 
     def remove(self, waiter: _Waiter) -> None:
         """Take a waiter out, and those at the front whose loops were closed under them; wake the next."""
-        with self._lock:
+        with self._waiting.lock:
             if waiter not in self.waiters:
                 return
             had_turn = self.first() is waiter
             gone: _Waiter | None = waiter
             while gone is waiter or (gone is not None and gone.loop.is_closed()):
                 del self.waiters[gone]
-                self._limiter._waiting -= gone.counted
+                self._waiting.count -= gone.counted
                 gone = next(iter(self.waiters), None)
             if not self.waiters:
-                del self._limiter._wait_queues[self._key]
+                del self._waiting.queues[self._key]
             elif had_turn:
                 self.reschedule()
 
@@ -74,37 +73,38 @@ class RemoteQueue:
         if (waiter := self.first()) is not None:
             waiter.wake()
 
-    def abandon(self, lock: threading.RLock) -> None:
-        """Forget the waiters, whose loops run in another process, and the lock, which one of its threads may hold."""
-        self._lock = lock
+    def abandon(self) -> None:
+        """Forget the waiters, whose loops run in another process."""
         self.waiters.clear()
 
 
-async def wait_for_remote_tokens(limiter: TokenBucketRateLimiter, store: RedisStore, key: Any, cost: int) -> None:
+async def wait_for_remote_tokens(
+    limiter: _core.RateLimiter, waiting: Waiting, key: Any, cost: int, max_waiters: int, store: RedisStore
+) -> None:
     """Return once `cost` tokens of `key` have been taken, in FIFO order. See `TokenBucketRateLimiter.acquire`."""
     limiter._remote_request(key, None, cost, True)  # refuses a bad cost now, rather than when the waiter is first
     waiter = _Waiter()
-    with limiter._wait_lock:
-        queue = limiter._wait_queues.setdefault(key, RemoteQueue(limiter, key))
+    with waiting.lock:
+        queue = waiting.queues.setdefault(key, RemoteQueue(waiting, key))
         queue.waiters[waiter] = None
     try:
         while True:
             waiter.woken.clear()
-            delay = max(POLL_S, limiter._waiting / MAX_POLLS_PER_S)
+            delay = max(POLL_S, waiting.count / MAX_POLLS_PER_S)
             has_turn = queue.first() is waiter
             if has_turn:
                 due = await store.take(limiter, key, cost)
                 if due <= 0.0:
                     return
                 delay = min(max(due, MIN_DELAY_S), delay)
-            with limiter._wait_lock:
+            with waiting.lock:
                 if has_turn and not queue.starved:
                     queue.starved = True
                     for other in [each for each in queue.waiters if each is not waiter]:
                         other.wake()  # to be counted
                 if queue.starved and not waiter.counted:
-                    check_room(limiter)
-                    limiter._waiting += 1
+                    waiting.check_capacity(max_waiters)
+                    waiting.count += 1
                     waiter.counted = True
             await waiter.sleep(delay)
     finally:

@@ -9,14 +9,12 @@ import os
 import re
 import struct
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
+from peercore import _core
 from peercore.base import shared_memory
 from peercore.base.url import REDIS_SCHEMES, scheme_of
 from peercore.base.variables import unquoted
-
-if TYPE_CHECKING:
-    from peercore.ratelimit.limiter import TokenBucketRateLimiter
 
 VARIABLE = "PEERCORE_LIMITER_STORE"
 
@@ -58,7 +56,7 @@ def default_name(kind: str, config: Any, enforce_window: bool) -> str:
     return f"{stem}-{next(_created.setdefault(stem, itertools.count(1)))}"
 
 
-def use_shared_memory(limiter: TokenBucketRateLimiter, url: str, name: str, capacity: int) -> None:
+def use_shared_memory(limiter: _core.RateLimiter, url: str, name: str, capacity: int) -> None:
     """Move a limiter to its file of the store ``shm://NAME``, which is made if need be."""
     store = url.removeprefix("shm://")
     if not re.fullmatch(r"[\w.-]{1,200}", store, re.ASCII):

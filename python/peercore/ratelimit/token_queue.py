@@ -14,12 +14,11 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections import OrderedDict
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable
+from typing import Any
 
+from peercore import _core
 from peercore.ratelimit.errors import RateLimitExceeded
-
-if TYPE_CHECKING:
-    from peercore.ratelimit.limiter import TokenBucketRateLimiter
 
 _MAX_GRANTS_PER_TICK = 64
 """Grants before the loop runs other work: about 0.5 ms, with the waiters that they wake."""
@@ -32,6 +31,28 @@ POLL_S = 1.0
 
 MAX_POLLS_PER_S = 1000
 """With more queues, each polls less often: about 1 % of a core in all."""
+
+
+class Waiting:
+    """What the queues of one limiter share: their lock, and the number of callers that wait for tokens."""
+
+    def __init__(self, queues: dict[Any, Any]) -> None:
+        self.queues = queues  # by key; the native checks read this dict too
+        self.lock = threading.RLock()
+        self.count = 0
+
+    def check_capacity(self, max_waiters: int) -> None:
+        """Raise RateLimitExceeded unless one more caller may wait."""
+        if self.count >= max_waiters:
+            raise RateLimitExceeded(f"{self.count} callers are waiting already: retry later, or raise max_waiters")
+
+    def reset(self) -> None:
+        """In a forked child: the waiters' loops stayed in the parent, and another thread may have held the lock."""
+        self.lock = threading.RLock()
+        for queue in self.queues.values():
+            queue.abandon()
+        self.queues.clear()
+        self.count = 0
 
 
 class _Waiter:
@@ -54,14 +75,14 @@ class _Waiter:
 
 
 class TokenQueue:
-    """The waiters for one key of one limiter. Thread-safe: every method runs under the limiter's `_wait_lock`."""
+    """The waiters for one key of one limiter. Thread-safe: every method runs under `Waiting.lock`."""
 
-    __slots__ = ("_advancing", "_key", "_last_loop", "_limiter", "_lock", "_timers", "_waiters")
+    __slots__ = ("_advancing", "_key", "_last_loop", "_limiter", "_timers", "_waiters", "_waiting")
 
-    def __init__(self, limiter: TokenBucketRateLimiter, key: Any, lock: threading.RLock) -> None:
+    def __init__(self, limiter: _core.RateLimiter, waiting: Waiting, key: Any) -> None:
         self._limiter = limiter
         self._key = key
-        self._lock = lock
+        self._waiting = waiting
         self._waiters: OrderedDict[_Waiter, None] = OrderedDict()
         self._timers: dict[asyncio.AbstractEventLoop, asyncio.Handle] = {}
         self._last_loop = asyncio.get_running_loop()  # where a timer was last set
@@ -72,7 +93,7 @@ class TokenQueue:
         loop = asyncio.get_running_loop()
         waiter = _Waiter(loop, cost)
         self._waiters[waiter] = None
-        self._limiter._waiting += 1
+        self._waiting.count += 1
         if loop not in self._timers:
             # Loops may come and go for as long as the queue exists.
             for closed in [known for known in self._timers if known.is_closed()]:
@@ -83,28 +104,27 @@ class TokenQueue:
     def serve_due(self) -> bool:
         """Grant what is due, if the loop that would do so is stopped; return whether any waiter is left."""
         # A check never blocks: the thread that holds the lock is serving the queues already.
-        if not self._last_loop.is_running() and self._lock.acquire(blocking=False):
+        if not self._last_loop.is_running() and self._waiting.lock.acquire(blocking=False):
             try:
                 self._advance()
             finally:
-                self._lock.release()
+                self._waiting.lock.release()
         return bool(self._waiters)
 
     def reschedule(self) -> None:
         """Tokens may be due earlier than the timers wait for: bucket, configuration or first waiter were replaced."""
-        with self._lock:
+        with self._waiting.lock:
             for loop in list(self._timers):
                 if loop.is_running():
                     call_on(loop, self._on_time, loop)
 
-    def abandon(self, lock: threading.RLock) -> None:
-        """Forget the waiters, whose loops run in another process, and the lock, which one of its threads may hold."""
-        self._lock = lock
+    def abandon(self) -> None:
+        """Forget the waiters, whose loops run in another process."""
         self._waiters.clear()
 
     def leave(self, waiter: _Waiter) -> None:
         """A waiter was cancelled before or after it was granted its tokens."""
-        with self._lock:
+        with self._waiting.lock:
             if waiter not in self._waiters:
                 if waiter.has_tokens:
                     self._give_back(waiter)
@@ -118,7 +138,7 @@ class TokenQueue:
 
     def _remove(self, waiter: _Waiter) -> None:
         del self._waiters[waiter]
-        self._limiter._waiting -= 1
+        self._waiting.count -= 1
 
     def _first(self) -> _Waiter | None:
         """The first whose loop is open; those before it can no longer be reached and are dropped."""
@@ -133,7 +153,7 @@ class TokenQueue:
         # The tokens taken in its name return to the bucket, for the waiter that is first now.
         waiter.has_tokens = False
         self._limiter._give_back(self._key, waiter.cost)
-        queue = self._limiter._wait_queues.get(self._key)  # a new one, if this one was closed meanwhile
+        queue = self._waiting.queues.get(self._key)  # a new one, if this one was closed meanwhile
         if queue is not None:
             queue.reschedule()
 
@@ -169,7 +189,7 @@ class TokenQueue:
         return 0.0
 
     def _on_time(self, loop: asyncio.AbstractEventLoop) -> None:
-        with self._lock:
+        with self._waiting.lock:
             delay = self._advance()
             if self._waiters:
                 self._arm(loop, delay)
@@ -181,7 +201,7 @@ class TokenQueue:
         if earlier is not None:
             earlier.cancel()
         if delay > 0.0:
-            poll_s = max(POLL_S, len(self._limiter._wait_queues) / MAX_POLLS_PER_S)
+            poll_s = max(POLL_S, len(self._waiting.queues) / MAX_POLLS_PER_S)
             self._timers[loop] = loop.call_later(min(max(delay, MIN_DELAY_S), poll_s), self._on_time, loop)
         else:
             self._timers[loop] = loop.call_soon(self._on_time, loop)
@@ -192,14 +212,16 @@ class TokenQueue:
         if loop in self._timers:
             self._timers[loop].cancel()
         self._timers.clear()
-        if self._limiter._wait_queues.get(self._key) is self:
-            del self._limiter._wait_queues[self._key]
+        if self._waiting.queues.get(self._key) is self:
+            del self._waiting.queues[self._key]
 
 
-async def wait_for_tokens(limiter: TokenBucketRateLimiter, key: Any, cost: int) -> None:
+async def wait_for_tokens(
+    limiter: _core.RateLimiter, waiting: Waiting, key: Any, cost: int, max_waiters: int, config_of: Callable[[Any], Any]
+) -> None:
     """Returns once `cost` tokens of `key` have been taken, in FIFO order. See `TokenBucketRateLimiter.acquire`."""
-    with limiter._wait_lock:
-        queue = limiter._wait_queues.get(key)
+    with waiting.lock:
+        queue = waiting.queues.get(key)
         delay = 0.0
         if queue is None or not queue.serve_due():
             queue = None
@@ -207,22 +229,16 @@ async def wait_for_tokens(limiter: TokenBucketRateLimiter, key: Any, cost: int) 
             if delay <= 0.0:
                 return
         else:
-            _check_cost(cost, limiter.get_config(key).burst_size)
-        check_room(limiter)
+            _check_cost(cost, config_of(key).burst_size)
+        waiting.check_capacity(max_waiters)
         if queue is None:
-            queue = limiter._wait_queues[key] = TokenQueue(limiter, key, limiter._wait_lock)
+            queue = waiting.queues[key] = TokenQueue(limiter, waiting, key)
         waiter = queue.join(cost, delay)
     try:
         await waiter.future
     except (asyncio.CancelledError, GeneratorExit):
         queue.leave(waiter)
         raise
-
-
-def check_room(limiter: TokenBucketRateLimiter) -> None:
-    """Raise RateLimitExceeded unless one more caller may wait."""
-    if limiter._waiting >= limiter.max_waiters:
-        raise RateLimitExceeded(f"{limiter._waiting} callers are waiting already: retry later, or raise max_waiters")
 
 
 def _check_cost(cost: int, burst_size: float) -> None:
@@ -233,15 +249,6 @@ def _check_cost(cost: int, burst_size: float) -> None:
         raise ValueError(f"cost must be at least 1, got {cost}")
     if cost > burst_size:
         raise ValueError(f"cost {cost} is more than a full bucket holds (burst_size {burst_size})")
-
-
-def drop_waiters(limiter: TokenBucketRateLimiter) -> None:
-    """In a forked child: the waiters' loops stayed in the parent, and another thread may have held the lock."""
-    lock = limiter._wait_lock = threading.RLock()
-    for queue in limiter._wait_queues.values():
-        queue.abandon(lock)
-    limiter._wait_queues.clear()
-    limiter._waiting = 0
 
 
 def call_on(loop: asyncio.AbstractEventLoop, callback: Any, argument: Any) -> bool:

@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 import copyreg
-from collections.abc import Iterator, Mapping, MutableMapping
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable, Iterator, MutableMapping
+from typing import Any
 
-from peercore.ratelimit.config import RateLimitState
-
-if TYPE_CHECKING:
-    from peercore.ratelimit.limiter import TokenBucketRateLimiter
+from peercore import _core
+from peercore.ratelimit.config import RateLimitConfig, RateLimitState
 
 _FIELDS = ("tokens", "last_update", "request_count", "window_start")
 
@@ -20,10 +18,8 @@ class _LiveState(RateLimitState):
     Once the bucket is gone (reset, evicted) it keeps the last values it knew, as v1.2's detached object did.
     """
 
-    def __init__(self, limiter: TokenBucketRateLimiter, key: Any, known: tuple[float, float, int, float]) -> None:
-        object.__setattr__(self, "_limiter", limiter)
-        object.__setattr__(self, "_key", key)
-        object.__setattr__(self, "_known", known)
+    def __init__(self, buckets: BucketsView, key: Any, known: tuple[float, float, int, float]) -> None:
+        vars(self).update(_buckets=buckets, _key=key, _known=known)
 
     @property  # type: ignore[misc]
     def __class__(self) -> type:  # so that == and isinstance take it for the dataclass that it stands for
@@ -32,7 +28,7 @@ class _LiveState(RateLimitState):
     def __getattribute__(self, name: str) -> Any:
         if name not in _FIELDS:
             return object.__getattribute__(self, name)
-        known = self._limiter._bucket_get(self._key) or self._known
+        known = self._buckets.fields_of(self._key) or self._known
         object.__setattr__(self, "_known", known)
         return known[_FIELDS.index(name)]
 
@@ -40,8 +36,8 @@ class _LiveState(RateLimitState):
         if name not in _FIELDS:
             raise AttributeError(f"RateLimitState has no field {name!r}")
         values = {field: getattr(self, field) for field in _FIELDS} | {name: value}
-        if self._limiter._bucket_contains(self._key):
-            self._limiter._buckets[self._key] = RateLimitState(**values)
+        if self._key in self._buckets:
+            self._buckets[self._key] = RateLimitState(**values)
         object.__setattr__(self, "_known", tuple(values[field] for field in _FIELDS))
 
     def __repr__(self) -> str:
@@ -55,11 +51,15 @@ class BucketsView(MutableMapping[Any, RateLimitState]):
     """key -> RateLimitState, in order of creation. Setting an item replaces the bucket's state; deleting one drops the
     bucket, which the next check recreates full."""
 
-    __slots__ = ("_limiter",)
-    __hash__ = None  # type: ignore[assignment]
+    __slots__ = ("_config_of", "_limiter")
 
-    def __init__(self, limiter: TokenBucketRateLimiter) -> None:
+    def __init__(self, limiter: _core.RateLimiter, config_of: Callable[[Any], RateLimitConfig]) -> None:
         self._limiter = limiter
+        self._config_of = config_of
+
+    def fields_of(self, key: Any) -> tuple[float, float, int, float] | None:
+        """Return the values of a bucket's fields, or None if the key has no bucket."""
+        return self._limiter._bucket_get(key)
 
     def __len__(self) -> int:
         return self._limiter._bucket_count()
@@ -71,15 +71,14 @@ class BucketsView(MutableMapping[Any, RateLimitState]):
         return iter(self._limiter._bucket_keys())
 
     def __getitem__(self, key: Any) -> RateLimitState:
-        known = self._limiter._bucket_get(key)  # in one call: other threads may drop the bucket in between
+        known = self.fields_of(key)  # in one call: other threads may drop the bucket in between
         if known is None:
             raise KeyError(key)
-        return _LiveState(self._limiter, key, known)
+        return _LiveState(self, key, known)
 
     def __setitem__(self, key: Any, state: RateLimitState) -> None:
-        limiter = self._limiter
-        limiter._bucket_put(
-            key, limiter.get_config(key), state.tokens, state.last_update, state.request_count, state.window_start
+        self._limiter._bucket_put(
+            key, self._config_of(key), state.tokens, state.last_update, state.request_count, state.window_start
         )
 
     def __delitem__(self, key: Any) -> None:
@@ -91,7 +90,7 @@ class BucketsView(MutableMapping[Any, RateLimitState]):
 
     def copy(self) -> dict[Any, RateLimitState]:
         """Return the buckets as they are now."""
-        found = ((key, self._limiter._bucket_get(key)) for key in self)
+        found = ((key, self.fields_of(key)) for key in self)
         return {key: RateLimitState(*known) for key, known in found if known is not None}
 
     def __reduce__(self) -> tuple[Any, ...]:
@@ -105,10 +104,9 @@ class StatsView(MutableMapping[str, int]):
     """The counters `allowed`, `denied` and `cleaned`; they can be set, not removed."""
 
     __slots__ = ("_limiter",)
-    __hash__ = None  # type: ignore[assignment]
     _NAMES = ("allowed", "denied", "cleaned")
 
-    def __init__(self, limiter: TokenBucketRateLimiter) -> None:
+    def __init__(self, limiter: _core.RateLimiter) -> None:
         self._limiter = limiter
 
     def __len__(self) -> int:
@@ -146,12 +144,3 @@ def attributes_of(instance: object) -> dict[str, Any]:
     """Return what `vars` would if the object and its subclasses had no slots."""
     slots: list[str] = copyreg._slotnames(type(instance))  # type: ignore[attr-defined]
     return {name: getattr(instance, name) for name in slots if hasattr(instance, name)} | vars(instance)
-
-
-def replace_contents(view: MutableMapping[Any, Any], contents: Mapping[Any, Any]) -> None:
-    """What assigning a new dictionary to the attribute means: the view stays, its contents become `contents`."""
-    items = list(contents.items())
-    if isinstance(view, BucketsView):
-        view.clear()
-    for key, value in items:
-        view[key] = value

@@ -49,7 +49,7 @@ def test_a_child_forked_while_another_thread_has_a_lock_gets_along(made, use):
         from peercore.services.rate_limiter import RateLimitConfig, TokenBucketRateLimiter
         logging.getLogger("services.rate_limiter").addHandler(logging.NullHandler())
         made = {made}
-        lock = made._throttle._lock if isinstance(made, DenialLog) else made._wait_lock
+        lock = made._throttle._lock if isinstance(made, DenialLog) else made._waiting.lock
         thread = threading.Thread(target=lock.acquire)
         thread.start()
         thread.join()
@@ -161,7 +161,7 @@ async def main():
 try:
     asyncio.run(main())
 except KeyboardInterrupt:
-    print('interrupted', limiter._waiting, limiter._wait_queues)
+    print('interrupted', limiter._waiting.count, limiter._wait_queues)
 """
     process = subprocess.Popen(
         [sys.executable, "-c", code], stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, env=os.environ.copy()

@@ -161,7 +161,7 @@ async def test_an_outage_under_load_is_decided_as_chosen_told_once_and_ends_by_i
         await limiters["deny"].reset()
     await limiters["local"].acquire("b")
     waiter = asyncio.create_task(limiters["deny"].acquire("b"))
-    await until(lambda: limiters["deny"]._waiting)
+    await until(lambda: limiters["deny"]._waiting.count)
     assert monitor.health()["status"] == "degraded"
     getattr(server, mend)()
     await until(lambda: monitor.health()["status"] == "healthy")

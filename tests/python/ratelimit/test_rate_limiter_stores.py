@@ -150,14 +150,14 @@ async def test_waiters_are_served_in_order_and_nobody_overtakes_them(store):
     limiter.set_config("a", RateLimitConfig(6000, 3))
     await asyncio.gather(*tasks)
     assert served == [0, 1, 2, 3]
-    assert (limiter._waiting, limiter._wait_queues) == (0, {})
+    assert (limiter._waiting.count, limiter._wait_queues) == (0, {})
 
 
 async def test_a_cancelled_waiter_lets_the_next_one_go_and_reset_wakes_the_rest(store):
     limiter = limiter_on(store, 2)
     await limiter.acquire("a")
     large, small, last = (asyncio.create_task(limiter.acquire("a", cost)) for cost in (2, 1, 2))
-    await until(lambda: limiter._waiting == 3)
+    await until(lambda: limiter._waiting.count == 3)
     large.cancel()
     await small
     assert not last.done()

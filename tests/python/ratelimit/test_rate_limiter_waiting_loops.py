@@ -85,7 +85,7 @@ def test_a_closed_loop_blocks_nobody(fast):
     fast.set_config("slow", RateLimitConfig(1, 1))
     assert fast.allow_now("slow") is True
     task = abandon_a_waiter(fast, "slow")
-    assert fast._waiting == 1
+    assert fast._waiting.count == 1
     fast.set_config("slow", RateLimitConfig(60_000, 1))
     while not fast.allow_now("slow"):
         pass
@@ -153,7 +153,7 @@ def test_those_who_wait_do_not_depend_on_a_loop_that_ends(end, monkeypatch):
         await limiter.acquire("k", 2)
         (task,) = await queue_up(limiter, 1)
         behind.start()
-        while limiter._waiting < 2:
+        while limiter._waiting.count < 2:
             await asyncio.sleep(0.001)
         return task
 
@@ -180,7 +180,7 @@ async def test_a_second_loop_waits_behind_the_first(fast):
 
     thread = threading.Thread(target=other)
     thread.start()
-    while fast._waiting < 2:
+    while fast._waiting.count < 2:
         await asyncio.sleep(0.001)
     fast.set_config("k", RateLimitConfig(60_000, 1))
     first[0].cancel()
@@ -200,7 +200,7 @@ async def test_in_a_forked_child_nobody_waits(fast):
     held, release = threading.Event(), threading.Event()
 
     def hold():
-        with fast._wait_lock:
+        with fast._waiting.lock:
             held.set()
             release.wait(TIMEOUT_S)
 
@@ -213,7 +213,7 @@ async def test_in_a_forked_child_nobody_waits(fast):
     release.set()
     holder.join()
     assert await asyncio.to_thread(exit_status, child) == 0
-    assert fast._waiting == 3
+    assert fast._waiting.count == 3
     fast.set_config("k", RateLimitConfig(60_000, 1))
     tasks[0].cancel()  # its timer was set for the slow rate; the next one's is set anew by the check below
     await cancel_all(tasks)

@@ -24,7 +24,7 @@ class StickyLoop(asyncio.SelectorEventLoop):
 
 
 def assert_nobody_waits(limiter):
-    assert limiter._waiting == 0
+    assert limiter._waiting.count == 0
     assert limiter._wait_queues == {}
 
 
