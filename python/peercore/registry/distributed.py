@@ -17,7 +17,7 @@ from peercore.originals import Originals
 from peercore.registry.bounded_tasks import BoundedTaskSet
 from peercore.registry.callbacks import GossipCallback, GossipCallbacks, logger
 from peercore.registry.entry import EXPIRY, RegistryEntry
-from peercore.registry.links import LinkGossip
+from peercore.registry.links import TYPE, LinkGossip
 from peercore.registry.options import Validator, check_bootstrap, resolve_options
 from peercore.registry.own_expiry import ScanningQueries
 from peercore.registry.ownership import Owners
@@ -25,7 +25,7 @@ from peercore.registry.received import plain_digest, plain_message
 from peercore.registry.refusals import RefusalLog
 from peercore.registry.service_registry import ServiceRegistry
 from peercore.registry.signing import OwnSignatures
-from peercore.registry.upkeep import Upkeep
+from peercore.registry.upkeep import Upkeep, unless_clock_jumped
 from peercore.registry.validation import SignatureGate
 from peercore.registry.vector_clock import VectorClock
 from peercore.registry.views import EntriesView, NodesView
@@ -167,7 +167,7 @@ class DistributedRegistry(_core.DistributedRegistry):
         self._gossip_round = 0
         self._gossip_callbacks: List[GossipCallback] = []  # noqa: UP006
         self._callbacks = GossipCallbacks(self._gossip_callbacks)
-        self._links = LinkGossip(self, transport, peers) if transport is not None else None
+        self._links = self._gossip_over(transport, peers) if transport is not None else None
         owners = Owners(self._table, node_id, options["merge_policy"], clock)
         self._gate = SignatureGate(validator, require_signatures, owners)
         self._checks = BoundedTaskSet(2 * max_message_entries)
@@ -364,7 +364,14 @@ class DistributedRegistry(_core.DistributedRegistry):
 
     async def start(self) -> None:
         """Start the gossip, anti-entropy and cleanup tasks on the running event loop. A second call does nothing."""
-        self._upkeep.start(self)
+        # The lambdas see attributes that are assigned or patched later.
+        cleanup = unless_clock_jumped(lambda: self.cleanup_expired(), lambda: self.cleanup_interval, self._clock)
+        schedule = {
+            "gossip": (lambda: self.gossip_interval, self._do_gossip_round),
+            "anti-entropy": (lambda: self.anti_entropy_interval, self._do_anti_entropy),
+            "cleanup": (lambda: self.cleanup_interval, cleanup),
+        }
+        self._upkeep.start(self.node_id, schedule)
 
     async def stop(self, *, timeout: float = 5.0) -> None:
         """Stop the background tasks, and wait until they have ended. You can start the registry again afterwards.
@@ -388,7 +395,7 @@ class DistributedRegistry(_core.DistributedRegistry):
         self._gossip_round += 1
         self._signatures.renew()
         if self._links is not None:
-            self._links.note_peers()
+            self._links.note_peers(self.get_entry, self.get_all_entries)
         now, seed = self._clock(), _seed()
         messages = [(self.node_id, {})] if self._to_self else self._table.round(now, seed)
         if self._to_self or _METHODS.overridden(self, "get_digest"):
@@ -496,6 +503,12 @@ class DistributedRegistry(_core.DistributedRegistry):
         return self._upkeep.task("anti-entropy")
 
     # -- internals
+
+    def _gossip_over(self, node: Node, bootstrap: Iterable[Any]) -> LinkGossip:
+        links = LinkGossip(self._table, self.node_id, node, bootstrap)
+        self.add_gossip_callback(links.send)
+        node.on(TYPE, lambda message: self.on_gossip(message.sender, message.payload))
+        return links
 
     def _queries(self) -> _core.EntryTable | ScanningQueries:
         return self._scanning if EXPIRY.is_overridden(RegistryEntry) else self._table

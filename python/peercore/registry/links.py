@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any
 
 from peercore import _core
@@ -12,10 +12,10 @@ from peercore.base.logs import get_logger
 from peercore.base.task_group import TaskGroup
 from peercore.base.url import without_credentials
 from peercore.registry import moves
+from peercore.registry.entry import RegistryEntry
 
 if TYPE_CHECKING:
     from peercore.node.node import Node
-    from peercore.registry.distributed import DistributedRegistry
 
 logger = get_logger("services.distributed_registry")
 
@@ -28,38 +28,39 @@ _ENTRIES_PER_MESSAGE = 1000
 _MAX_DEPARTED = 16
 """Removed peers that are still probed, one each round, so that a partitioned cluster joins again."""
 
+_GetEntry = Callable[[str], RegistryEntry | None]
+_GetAllEntries = Callable[[], list[RegistryEntry]]
+
 
 class LinkGossip:
-    """Carries a registry's messages.
+    """Sends a registry's messages, and keeps the node's peers in step with its entries.
 
     bootstrap: node ids and `BootstrapPeer`s; the node learns where the latter are, unless it knows it. Raises
     ValueError for an endpoint that a node cannot reach.
     """
 
-    def __init__(self, registry: DistributedRegistry, node: Node, bootstrap: Iterable[Any]) -> None:
-        self._registry = registry
+    def __init__(self, table: _core.EntryTable, node_id: str, node: Node, bootstrap: Iterable[Any]) -> None:
+        self._table = table
         self._node = node
         self._sending = TaskGroup()
         self._waiting: Counter[str] = Counter()
         self._addresses: dict[str, str] = {}
         self._introduced: set[str] = set()  # peers whose address the node has only from gossip
         self._departed: dict[str, str] = {}  # peer -> last address, the next to probe first
-        registry.add_gossip_callback(self._send)
-        node.on(TYPE, self._receive)
         for peer in bootstrap:
             if isinstance(peer, str) and "://" in peer:
                 shown = without_credentials(peer)
                 logger.warning("The bootstrap entry %r is not dialled: write BootstrapPeer(node_id, address)", shown)
             endpoint = getattr(peer, "endpoint", None)
-            if endpoint and peer.node_id != registry.node_id and not node.peers.get(peer.node_id):
+            if endpoint and peer.node_id != node_id and not node.peers.get(peer.node_id):
                 node.add_peer(peer.node_id, endpoint)
 
-    def note_peers(self) -> None:
+    def note_peers(self, get_entry: _GetEntry, get_all_entries: _GetAllEntries) -> None:
         """Tell the registry the node's peers, and the node their current addresses."""
-        table, peers = self._registry._table, set(self._node.peers)
-        for peer in peers.difference(table.nodes()):
-            table.note_node(peer, 0.0)  # it has not been heard yet: rounds go mostly to those that have
-        self._addresses = self._listed_addresses()
+        peers = set(self._node.peers)
+        for peer in peers.difference(self._table.nodes()):
+            self._table.note_node(peer, 0.0)  # it has not been heard yet: rounds go mostly to those that have
+        self._addresses = self._listed_addresses(get_entry, get_all_entries)
         for peer in peers & self._addresses.keys():
             self._follow(peer, self._addresses[peer])
         self._remove_departed()
@@ -85,15 +86,15 @@ class LinkGossip:
                 self._departed[peer] = address
         self._departed = dict(list(self._departed.items())[-_MAX_DEPARTED:])
 
-    def _listed_addresses(self) -> dict[str, str]:
+    def _listed_addresses(self, get_entry: _GetEntry, get_all_entries: _GetAllEntries) -> dict[str, str]:
         """Return where other nodes are: by the entry under their own id, else by a link address of an agent."""
-        addresses, nodes = {}, self._registry._table.nodes()
+        addresses, nodes = {}, self._table.nodes()
         for node_id in nodes:
-            entry = self._registry.get_entry(node_id)
+            entry = get_entry(node_id)
             if entry is not None and entry.node_id == node_id:
                 addresses[node_id] = entry.endpoint
         if len(addresses) < len(nodes) and self._lacks_links():  # scanning all entries is slow
-            agents = [each for each in self._registry.get_all_entries() if each.endpoint.startswith(moves.LINK_SCHEMES)]
+            agents = [each for each in get_all_entries() if each.endpoint.startswith(moves.LINK_SCHEMES)]
             for entry in sorted(agents, key=lambda each: each.hlc, reverse=True):
                 addresses.setdefault(entry.node_id, entry.endpoint)
         return addresses
@@ -110,8 +111,8 @@ class LinkGossip:
         """Stop waiting for unreachable nodes. Messages for open links are already queued."""
         self._sending.cancel()
 
-    async def _send(self, node_id: str, message: dict[str, Any]) -> None:
-        if self._waiting[node_id] >= _MAX_WAITING + self._registry._table.size() // _ENTRIES_PER_MESSAGE:
+    async def send(self, node_id: str, message: dict[str, Any]) -> None:
+        if self._waiting[node_id] >= _MAX_WAITING + self._table.size() // _ENTRIES_PER_MESSAGE:
             return
         task = asyncio.current_task()
         assert task is not None
@@ -132,6 +133,3 @@ class LinkGossip:
             self._waiting[node_id] -= 1
             if not self._waiting[node_id]:
                 del self._waiting[node_id]
-
-    def _receive(self, message: _core.Message) -> None:
-        self._registry.on_gossip(message.sender, message.payload)

@@ -5,19 +5,36 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import math
-from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING
+from collections.abc import Awaitable, Callable, Mapping
 
 from peercore.registry.callbacks import logger
-
-if TYPE_CHECKING:
-    from peercore.registry.distributed import DistributedRegistry
-
 
 _STEP_S = 60.0
 """A clock that gains this much between two cleanups has jumped."""
 _SILENT_S = 120.0
 """An agent without a heartbeat for this long has expired."""
+
+Interval = Callable[[], float]
+"""Returns the seconds until a task's next run. Callers may change a registry's intervals while it runs."""
+Work = Callable[[], Awaitable[None]]
+
+
+def unless_clock_jumped(cleanup: Callable[[], int], interval: Interval, clock: Callable[[], float]) -> Work:
+    """Return work that calls `cleanup`, except for a while after a step of the clock or a suspend.
+
+    Agents then look expired before they could send a heartbeat, and a removed agent of this node would not come back.
+    """
+    loop, last_run, jumped_at = asyncio.get_running_loop(), clock(), -math.inf
+
+    async def work() -> None:
+        nonlocal last_run, jumped_at
+        before, last_run = last_run, clock()
+        if last_run - before >= interval() + _STEP_S:
+            jumped_at = loop.time()
+        if loop.time() - jumped_at >= _SILENT_S:
+            cleanup()
+
+    return work
 
 
 class Upkeep:
@@ -36,34 +53,15 @@ class Upkeep:
     def task(self, name: str) -> asyncio.Task[None] | None:
         return self._tasks.get(name)
 
-    def start(self, registry: DistributedRegistry) -> None:
+    def start(self, node_id: str, schedule: Mapping[str, tuple[Interval, Work]]) -> None:
         if self.running:
             return
         self._end_later(list(self._tasks.values()))
 
         self._loop = loop = asyncio.get_running_loop()
-        looked, woke = registry._clock(), -math.inf
-
-        async def cleanup() -> None:
-            nonlocal looked, woke
-            before, looked = looked, registry._clock()
-            if looked - before >= registry.cleanup_interval + _STEP_S:
-                woke = loop.time()
-            # After a step of the clock, or a suspend, agents look expired before they could send a heartbeat.
-            # One of this node that is removed would not come back with its next heartbeat.
-            if loop.time() - woke >= _SILENT_S:
-                registry.cleanup_expired()
-
-        work: dict[str, tuple[str, Callable[[], Awaitable[None]]]] = {
-            "gossip": ("gossip_interval", registry._do_gossip_round),
-            "anti-entropy": ("anti_entropy_interval", registry._do_anti_entropy),
-            "cleanup": ("cleanup_interval", cleanup),
-        }
         self._tasks = {
-            name: loop.create_task(
-                self._repeat(registry, name, interval, do), name=f"registry {name} of {registry.node_id}"
-            )
-            for name, (interval, do) in work.items()
+            name: loop.create_task(self._repeat(node_id, name, interval, work), name=f"registry {name} of {node_id}")
+            for name, (interval, work) in schedule.items()
         }
         for task in self._tasks.values():
             # Nothing is lost if the loop or the interpreter ends while these run, so asyncio need not warn.
@@ -85,16 +83,12 @@ class Upkeep:
             with contextlib.suppress(RuntimeError):  # the loop is closed, so nothing runs
                 task.get_loop().call_soon_threadsafe(task.cancel)
 
-    async def _repeat(
-        self, registry: DistributedRegistry, name: str, interval: str, do: Callable[[], Awaitable[None]]
-    ) -> None:
+    async def _repeat(self, node_id: str, name: str, interval: Interval, work: Work) -> None:
         while True:
-            await asyncio.sleep(getattr(registry, interval))
+            await asyncio.sleep(interval())
             try:
-                await do()
+                await work()
             except Exception:
-                logger.exception(
-                    "Registry %s of %s failed", name, registry.node_id, extra={"node_id": registry.node_id}
-                )
+                logger.exception("Registry %s of %s failed", name, node_id, extra={"node_id": node_id})
             if asyncio.current_task() not in self._tasks.values():
                 return  # stopped from inside
