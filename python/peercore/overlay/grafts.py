@@ -1,7 +1,7 @@
-"""Replacing single names inside a v1.2 module, after it has been imported: how grafts enter their hosts.
+"""Applies and undoes grafts. A graft patches single names in a v1.2 module, its host, with peercore's objects.
 
-The module stays the stack's own. Its finder and loader run as ever; only when its code has run are the names in it set
-to the native objects. What that code has made of the old ones by then (subclasses, default arguments, instances) stays.
+The host is found and loaded as usual, and is patched after its code has run. Subclasses, default arguments and
+instances that this code has created therefore keep the original objects.
 """
 
 from __future__ import annotations
@@ -17,19 +17,18 @@ from peercore.overlay.catalog import Graft
 
 _ABSENT = object()
 
+_Target = tuple[Any, str]  # a module or class, and a name in it
 
-_Slot = tuple[Any, str]  # a module or class, and a name in it
 
-
-class _Done(NamedTuple):
-    """A replacement that was made."""
+class _Patch(NamedTuple):
+    """The value of a target before and after it was patched."""
 
     original: Any  # `_ABSENT` for a method that the class did not define itself
     native: Any
 
 
 class Grafts:
-    """The replacements that are wanted, and those that have been made.
+    """The grafts that are wanted, and the patches that were applied for them.
 
     Thread-safe. `wanted` is replaced as a whole and never changed in place; nothing is imported under the lock.
     """
@@ -37,81 +36,79 @@ class Grafts:
     def __init__(self) -> None:
         self.wanted: frozenset[tuple[str, Graft]] = frozenset()  # import name of a host, and what to replace in it
         self.lock = threading.Lock()
-        self._done: dict[tuple[str, Graft], dict[_Slot, _Done]] = {}
+        self._applied: dict[tuple[str, Graft], dict[_Target, _Patch]] = {}
 
     def wanted_in(self, name: str) -> list[Graft]:
-        """Return what is to be replaced in the module imported as `name`."""
+        """Return the grafts for the module imported as `name`."""
         return [graft for host, graft in self.wanted if host == name]
 
     def wrap(self, spec: ModuleSpec) -> ModuleSpec | None:
-        """Let the module of `spec` be changed once its code has run; None if its loader is of the old kind."""
+        """Have the module of `spec` patched once its code has run. Return None if its loader has no `exec_module`."""
         if not hasattr(spec.loader, "exec_module"):
             return None
-        loader: Any = _GraftingLoader(spec.loader, self)
+        loader: Any = _PatchingLoader(spec.loader, self)
         spec.loader = loader
         return spec
 
     def apply(self, name: str, graft: Graft, module: ModuleType) -> None:
         """Replace the names of `graft` in `module`, imported as `name`."""
-        natives = natives_for(module, graft)
+        replacements = _load_replacements(module, graft)
         with self.lock:
             if (name, graft) not in self.wanted:
                 return
-            present = _slots(module, graft)
+            targets = _targets(module, graft)
             # A reload makes new classes, and the old ones need not be kept alive.
-            done = {slot: each for slot, each in self._done.get((name, graft), {}).items() if slot in present}
-            self._done[name, graft] = done
-            for (owner, key), old in present.items():
-                if (native := natives.get((owner, key))) is not None and not _is_native(old, key, graft):
-                    done[owner, key] = _Done(old, native)
-                    setattr(owner, key, native)
+            earlier = self._applied.get((name, graft), {})
+            patches = self._applied[name, graft] = {each: patch for each, patch in earlier.items() if each in targets}
+            for (owner, attribute), old in targets.items():
+                native = replacements.get((owner, attribute))
+                if native is not None and not _is_native(old, attribute, graft):
+                    patches[owner, attribute] = _Patch(old, native)
+                    setattr(owner, attribute, native)
 
     def restore(self, name: str, graft: Graft) -> None:
-        """Give the module imported as `name` its own objects back, except where other code has set others since."""
+        """Undo `apply`, except for the targets that other code has patched since."""
         with self.lock:
-            for (owner, key), (original, native) in self._done.pop((name, graft), {}).items():
-                if vars(owner).get(key) is not native:
+            for (owner, attribute), (original, native) in self._applied.pop((name, graft), {}).items():
+                if vars(owner).get(attribute) is not native:
                     continue
                 if original is _ABSENT:
-                    delattr(owner, key)
+                    delattr(owner, attribute)
                 else:
-                    setattr(owner, key, original)
+                    setattr(owner, attribute, original)
 
 
 def are_native(module: ModuleType, graft: Graft) -> list[bool]:
-    """For each name of `graft` that has a place in `module`, whether it stands for the native object. Loads nothing."""
-    return [_is_native(value, key, graft) for (_, key), value in _slots(module, graft).items()]
+    """Return for each target of `graft` in `module` whether it holds peercore's object. Nothing is imported."""
+    return [_is_native(value, attribute, graft) for (_, attribute), value in _targets(module, graft).items()]
 
 
-def _is_native(value: Any, key: str, graft: Graft) -> bool:
+def _is_native(value: Any, attribute: str, graft: Graft) -> bool:
     native = vars(sys.modules[graft.module]) if graft.module in sys.modules else {}
-    return getattr(value, "__globals__", None) is native if graft.automatic else value is native.get(key)
+    return getattr(value, "__globals__", None) is native if graft.automatic else value is native.get(attribute)
 
 
-def _slots(module: ModuleType, graft: Graft) -> dict[_Slot, Any]:
-    """Return the places that the names go into, and what they stand for there.
-
-    A module gets no name that it does not have; a class gets every method.
-    """
+def _targets(module: ModuleType, graft: Graft) -> dict[_Target, Any]:
+    """Return the targets with their current values. A class may gain a method, but a module gains no name."""
     names = getattr(module, "__dict__", {})  # sys.modules may hold any object
     if not graft.owners:
-        return {(module, key): names[key] for key in graft.names if key in names}
+        return {(module, attribute): names[attribute] for attribute in graft.names if attribute in names}
     owners = [names[each] for each in graft.owners if isinstance(names.get(each), type)]
-    return {(owner, key): vars(owner).get(key, _ABSENT) for owner in owners for key in graft.names}
+    return {(owner, attribute): vars(owner).get(attribute, _ABSENT) for owner in owners for attribute in graft.names}
 
 
-def natives_for(module: ModuleType, graft: Graft) -> dict[_Slot, Any]:
-    """Import what goes into the places of `module` that are not native yet. None leaves a place as it is."""
+def _load_replacements(module: ModuleType, graft: Graft) -> dict[_Target, Any]:
+    """Import the replacement for each target that is not patched yet. None means that the target stays as it is."""
     source = importlib.import_module(graft.module)
     return {
-        (owner, key): source.replacement(owner) if graft.automatic else getattr(source, key)
-        for (owner, key), value in _slots(module, graft).items()
-        if not _is_native(value, key, graft)
+        (owner, attribute): source.replacement(owner) if graft.automatic else getattr(source, attribute)
+        for (owner, attribute), value in _targets(module, graft).items()
+        if not _is_native(value, attribute, graft)
     }
 
 
-class _GraftingLoader:
-    """Does what the module's own loader does, and is out of the way before the module's code runs."""
+class _PatchingLoader:
+    """Wraps a host's loader, to patch the host after its code has run. That code sees only the original loader."""
 
     def __init__(self, loader: Any, grafts: Grafts) -> None:
         self._loader = loader
@@ -121,12 +118,12 @@ class _GraftingLoader:
         return getattr(self._loader, name)
 
     def create_module(self, spec: ModuleSpec) -> ModuleType | None:
-        """As the module's own loader does."""
+        """Delegate to the original loader."""
         module: ModuleType | None = self._loader.create_module(spec)
         return module
 
     def exec_module(self, module: ModuleType) -> None:
-        """Run the module's code, with its own loader on it, and replace the names."""
+        """Restore the original loader, run the module's code, and apply the grafts."""
         spec = module.__spec__
         if spec is not None:
             spec.loader = self._loader

@@ -1,8 +1,8 @@
 """The graft ``replay_protection``: forgets old nonces in v1.2's module ``crypto`` without scanning all of them.
 
-v1.2's ``_cleanup_old_nonces`` is not told what was recorded, and callers may edit the dict of times themselves. So the
-replacement exchanges that dict for a subclass, which keeps every time that is written to it in a heap. The dict stays
-the truth: a nonce is forgotten only if its time in the dict is more than the window ago.
+v1.2's ``_cleanup_old_nonces`` does not know which nonces are new, and callers may edit the dict of times. So the
+replacement exchanges that dict for a subclass, which keeps every time that is written to it in a heap. The heap is only
+an index: a nonce is forgotten only if its time in the dict is more than the window ago.
 """
 
 from __future__ import annotations
@@ -66,19 +66,19 @@ def replacement(owner: type) -> Callable[[Any], None] | None:
         name = f"{owner.__module__}.{owner.__name__}"
         logger.warning("replay_protection leaves %s unchanged, because it differs from v1.2's: %s", name, error)
         return None
-    scan = vars(owner)[CLEANUP]
-    host, has_own_window = scan.__globals__, owner.__name__ == "ReplayProtector"
+    original_cleanup = vars(owner)[CLEANUP]
+    host_globals, has_own_window = original_cleanup.__globals__, owner.__name__ == "ReplayProtector"
 
-    @wraps(scan)
+    @wraps(original_cleanup)
     def cleanup(self: Any) -> None:
         if type(times := self._nonce_timestamps) is not _NonceTimes:
-            del times  # `_adopt` counts the references
-            if type(times := _adopt(self)) is not _NonceTimes:
-                scan(self)
+            del times  # or `_convert_times` would take this variable for a caller's reference
+            if type(times := _convert_times(self)) is not _NonceTimes:
+                original_cleanup(self)
                 return
         # The clock and the window are looked up each time, as v1.2 does, because tests patch them.
-        now = host["time"].time()
-        window = self.max_age_seconds if has_own_window else host["REPLAY_WINDOW_SECONDS"]
+        now = host_globals["time"].time()
+        window = self.max_age_seconds if has_own_window else host_globals["REPLAY_WINDOW_SECONDS"]
         with _lock:
             if (heap := times.heap) is None:
                 # The subtraction raises v1.2's TypeError for a time that is not a number.
@@ -95,17 +95,19 @@ def replacement(owner: type) -> Callable[[Any], None] | None:
     return cleanup
 
 
-def _adopt(instance: Any) -> Any:
+def _convert_times(instance: Any) -> Any:
     """Exchange the dict of times for a `_NonceTimes`, and return what the instance has afterwards.
 
-    A mapping of another type stays, and so does a dict that other code refers to: we would miss that code's writes.
+    A mapping of another type stays. So does a dict that other code holds, because the nonces that it writes there would
+    never expire. Only the reference count shows such a holder. In both cases the caller falls back to v1.2's scan.
     """
-    state = vars(instance)
+    attributes = vars(instance)
     with _lock:
-        if type(state.get(TIMES)) is dict and sys.getrefcount(state[TIMES]) == 2:  # `state` and the argument
-            plain = state[TIMES]
-            state[TIMES] = _NonceTimes(plain)
-            dict.update(state[TIMES], plain)  # what other threads have written since the copy
+        # An unshared dict has two references: the attribute, and the argument of `getrefcount`.
+        if type(attributes.get(TIMES)) is dict and sys.getrefcount(attributes[TIMES]) == 2:
+            original = attributes[TIMES]
+            attributes[TIMES] = _NonceTimes(original)
+            dict.update(attributes[TIMES], original)  # what other threads have written since the copy
         return instance._nonce_timestamps
 
 

@@ -13,24 +13,25 @@ _FIELDS = ("tokens", "last_update", "request_count", "window_start")
 
 
 class _LiveState(RateLimitState):
-    """The state of a bucket that is still in its limiter: reading and setting a field goes through to it.
+    """A proxy for a native bucket, because v1.2's callers change a bucket by assigning to its fields.
 
-    Once the bucket is gone (reset, evicted) it keeps the last values it knew, as v1.2's detached object did.
+    Once the bucket is reset or evicted, the proxy keeps its last values, as v1.2's detached object did.
     """
 
-    def __init__(self, buckets: BucketsView, key: Any, known: tuple[float, float, int, float]) -> None:
-        vars(self).update(_buckets=buckets, _key=key, _known=known)
+    def __init__(self, buckets: BucketsView, key: Any, values: tuple[float, float, int, float]) -> None:
+        vars(self).update(_buckets=buckets, _key=key, _last_values=values)
 
     @property  # type: ignore[misc]
-    def __class__(self) -> type:  # so that == and isinstance take it for the dataclass that it stands for
+    def __class__(self) -> type:
+        # A dataclass equals only objects of the same `__class__`, and `dataclasses.replace` calls it to make a copy.
         return RateLimitState
 
     def __getattribute__(self, name: str) -> Any:
         if name not in _FIELDS:
             return object.__getattribute__(self, name)
-        known = self._buckets.fields_of(self._key) or self._known
-        object.__setattr__(self, "_known", known)
-        return known[_FIELDS.index(name)]
+        values = self._buckets.fields_of(self._key) or self._last_values
+        object.__setattr__(self, "_last_values", values)
+        return values[_FIELDS.index(name)]
 
     def __setattr__(self, name: str, value: Any) -> None:
         if name not in _FIELDS:
@@ -38,7 +39,7 @@ class _LiveState(RateLimitState):
         values = {field: getattr(self, field) for field in _FIELDS} | {name: value}
         if self._key in self._buckets:
             self._buckets[self._key] = RateLimitState(**values)
-        object.__setattr__(self, "_known", tuple(values[field] for field in _FIELDS))
+        object.__setattr__(self, "_last_values", tuple(values[field] for field in _FIELDS))
 
     def __repr__(self) -> str:
         return f"RateLimitState({', '.join(f'{field}={getattr(self, field)!r}' for field in _FIELDS)})"
@@ -71,10 +72,10 @@ class BucketsView(MutableMapping[Any, RateLimitState]):
         return iter(self._limiter._bucket_keys())
 
     def __getitem__(self, key: Any) -> RateLimitState:
-        known = self.fields_of(key)  # in one call: other threads may drop the bucket in between
-        if known is None:
+        values = self.fields_of(key)  # in one call: other threads may drop the bucket in between
+        if values is None:
             raise KeyError(key)
-        return _LiveState(self, key, known)
+        return _LiveState(self, key, values)
 
     def __setitem__(self, key: Any, state: RateLimitState) -> None:
         self._limiter._bucket_put(
@@ -91,7 +92,7 @@ class BucketsView(MutableMapping[Any, RateLimitState]):
     def copy(self) -> dict[Any, RateLimitState]:
         """Return the buckets as they are now."""
         found = ((key, self.fields_of(key)) for key in self)
-        return {key: RateLimitState(*known) for key, known in found if known is not None}
+        return {key: RateLimitState(*values) for key, values in found if values is not None}
 
     def __reduce__(self) -> tuple[Any, ...]:
         return dict, (self.copy(),)
