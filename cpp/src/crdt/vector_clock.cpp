@@ -1,7 +1,5 @@
 #include "peercore/crdt/vector_clock.hpp"
 
-#include <algorithm>
-
 namespace peercore::crdt {
 namespace {
 
@@ -42,15 +40,6 @@ Causality compare(const ClockView& a, const ClockView& b) noexcept {
     return is_after ? Causality::concurrent : Causality::before;
   }
   return is_after ? Causality::after : Causality::equal;
-}
-
-std::string merged(const ClockView& a, const ClockView& b) {
-  std::string bytes;
-  bytes.reserve(a.bytes().size() + b.bytes().size());
-  walk(a, b, [&](std::string_view node, std::int64_t in_a, std::int64_t in_b) {
-    ClockView::append(bytes, node, std::max(in_a, in_b));
-  });
-  return bytes;
 }
 
 std::string with_count(const ClockView& clock, std::string_view node, std::int64_t count) {

@@ -41,14 +41,6 @@ TEST(VectorClock, ZeroIsAbsent) {
   EXPECT_EQ(clock.view().count_of("c"), 0);
 }
 
-TEST(VectorClock, MergesToTheLargerCountOfEachNode) {
-  const ClockBytes a({{"a", 5}, {"b", 1}});
-  const ClockBytes b({{"b", 7}, {"c", 2}});
-  EXPECT_EQ(read(merged(a.view(), b.view())), (Counts{{"a", 5}, {"b", 7}, {"c", 2}}));
-  EXPECT_EQ(merged(a.view(), a.view()), a.view().bytes());
-  EXPECT_EQ(merged({}, {}), "");
-}
-
 TEST(VectorClock, SetsOneNodesCount) {
   const ClockBytes clock({{"b", 2}});
   EXPECT_EQ(read(with_count(clock.view(), "b", 3)), (Counts{{"b", 3}}));
@@ -78,7 +70,6 @@ TEST_P(AgainstAMap, EveryOperationAgrees) {
     ASSERT_EQ(left.view().size(), a.size());
     ASSERT_EQ(left.view() == right.view(), a == b);
 
-    Counts larger = a;
     bool is_before = false;
     bool is_after = false;
     for (const char* node : {"", "a", "node-\xc3\xa9", "other"}) {
@@ -87,14 +78,10 @@ TEST_P(AgainstAMap, EveryOperationAgrees) {
       ASSERT_EQ(left.view().count_of(node), in_a);
       is_before = is_before || in_a < in_b;
       is_after = is_after || in_a > in_b;
-      if (in_b > in_a) {
-        larger[node] = in_b;
-      }
     }
     const Causality one_way = is_after ? Causality::after : Causality::equal;
     const Causality expected = is_before ? (is_after ? Causality::concurrent : Causality::before) : one_way;
     ASSERT_EQ(compare(left.view(), right.view()), expected);
-    ASSERT_EQ(merged(left.view(), right.view()), ClockBytes(larger).view().bytes());
 
     const std::string node = random.one_of({"", "a", "b", "zz"});
     Counts changed = a;

@@ -14,9 +14,6 @@ enum class Causality : std::uint8_t { before, equal, after, concurrent };
 /// `before`: everything that `a` has seen, `b` has seen too, and more.
 [[nodiscard]] Causality compare(const ClockView& a, const ClockView& b) noexcept;
 
-/// The bytes of a clock that has seen what both have: the larger count of each node.
-[[nodiscard]] std::string merged(const ClockView& a, const ClockView& b);
-
 /// The bytes of `clock` with `node`'s count at `count`. Zero takes the node out.
 [[nodiscard]] std::string with_count(const ClockView& clock, std::string_view node, std::int64_t count);
 
