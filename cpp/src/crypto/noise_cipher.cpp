@@ -4,9 +4,7 @@ namespace peercore::crypto {
 
 Result<NoiseCipher> NoiseCipher::create(const Secret& key, AesGcm::Use use, std::uint64_t count) {
   AesGcm cipher;
-  if (Result<void> set = cipher.set_key(key, use); !set) {
-    return set.error();
-  }
+  PEERCORE_RETURN_IF_ERROR(cipher.set_key(key, use));
   return NoiseCipher(std::move(cipher), use, count);
 }
 

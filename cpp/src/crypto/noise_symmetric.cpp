@@ -53,13 +53,9 @@ Result<void> NoiseSymmetric::encrypt_and_hash(std::string_view plaintext, std::s
   if (!has_key_) {
     out += plaintext;
   } else {
-    if (Result<void> set = cipher_.set_key(key_, AesGcm::Use::seal); !set) {
-      return set;
-    }
+    PEERCORE_RETURN_IF_ERROR(cipher_.set_key(key_, AesGcm::Use::seal));
     out.resize(before + plaintext.size() + AesGcm::kTagBytes);
-    if (Result<void> sealed = cipher_.seal(nonce_, view_of(hash_), plaintext, out.data() + before); !sealed) {
-      return sealed;
-    }
+    PEERCORE_RETURN_IF_ERROR(cipher_.seal(nonce_, view_of(hash_), plaintext, out.data() + before));
     ++nonce_;
   }
   mix_hash(std::string_view(out).substr(before));
@@ -70,9 +66,7 @@ Result<void> NoiseSymmetric::decrypt_and_hash(std::string_view text, std::string
   if (!has_key_) {
     out += text;
   } else {
-    if (Result<void> set = cipher_.set_key(key_, AesGcm::Use::open); !set) {
-      return set;
-    }
+    PEERCORE_RETURN_IF_ERROR(cipher_.set_key(key_, AesGcm::Use::open));
     const std::size_t before = out.size();
     out.resize(before + text.size());
     if (!cipher_.open(nonce_, view_of(hash_), text, out.data() + before)) {

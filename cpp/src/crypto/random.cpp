@@ -20,9 +20,7 @@ Result<void> draw_random(std::span<std::uint8_t> out) {
 Result<HashKey> random_hash_key() {
   HashKey key;
   std::array<std::uint8_t, sizeof key> bytes{};
-  if (Result<void> drawn = draw_random(bytes); !drawn) {
-    return drawn.error();
-  }
+  PEERCORE_RETURN_IF_ERROR(draw_random(bytes));
   std::copy_n(bytes.data(), sizeof key, reinterpret_cast<std::uint8_t*>(&key));
   return key;
 }

@@ -73,9 +73,7 @@ Result<void> RecordWriter::seal(std::size_t size, crypto::NoiseCipher& cipher) {
   const char* const after = before + borrowed.size();
   const std::array<std::string_view, 3> pieces{std::string_view(text, before), borrowed,
                                                std::string_view(after, text + size)};
-  if (Result<void> sealed = cipher.seal(pieces, start + kRecordSizeBytes); !sealed) {
-    return sealed;
-  }
+  PEERCORE_RETURN_IF_ERROR(cipher.seal(pieces, start + kRecordSizeBytes));
   const std::size_t record = size + crypto::NoiseCipher::kTagBytes;
   start[0] = static_cast<char>(record >> 8U);
   start[1] = static_cast<char>(record & 0xFFU);

@@ -14,9 +14,7 @@ Result<std::unique_ptr<Doorbell>> Doorbell::create(Poller& poller, SystemCalls& 
   }
   std::unique_ptr<Doorbell> made(new Doorbell(poller, std::move(event)));
   // Edge-triggered, so the counter need not be read.
-  if (auto added = poller.add(made->fd(), EPOLLIN | EPOLLET, *made); !added) {
-    return added.error();
-  }
+  PEERCORE_RETURN_IF_ERROR(poller.add(made->fd(), EPOLLIN | EPOLLET, *made));
   return made;
 }
 

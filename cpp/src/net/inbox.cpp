@@ -14,9 +14,7 @@ Result<std::shared_ptr<Inbox>> Inbox::create(Poller& poller, SystemCalls& calls)
   }
   const int fd = event.get();
   std::shared_ptr<Inbox> inbox(new Inbox(poller, std::move(event)));
-  if (auto added = poller.add(fd, EPOLLIN, *inbox); !added) {
-    return added.error();
-  }
+  PEERCORE_RETURN_IF_ERROR(poller.add(fd, EPOLLIN, *inbox));
   return inbox;
 }
 

@@ -37,9 +37,7 @@ Result<std::unique_ptr<Listener>> Listener::open(LoopDriver& loop, const Address
 Result<std::unique_ptr<Listener>> Listener::open(LoopDriver& loop, const Address& at, Accepted accepted,
                                                  std::shared_ptr<TlsContext> tls, bool is_shortcut) {
   std::unique_ptr<Listener> made(new Listener(loop, std::move(accepted), std::move(tls), is_shortcut));
-  if (auto begun = made->begin(at); !begun) {
-    return begun.error();
-  }
+  PEERCORE_RETURN_IF_ERROR(made->begin(at));
   return made;
 }
 

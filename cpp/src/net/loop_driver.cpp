@@ -37,9 +37,7 @@ Result<std::unique_ptr<LoopDriver>> LoopDriver::create(const Clock& clock, Syste
   if (!driver->timer_.is_open()) {
     return Error{Errc::connect_failed, "no timer: " + describe_errno(errno)};
   }
-  if (auto added = driver->poller_->add(driver->timer_.get(), EPOLLIN, *driver); !added) {
-    return added.error();
-  }
+  PEERCORE_RETURN_IF_ERROR(driver->poller_->add(driver->timer_.get(), EPOLLIN, *driver));
   auto inbox = Inbox::create(*driver->poller_, calls);
   if (!inbox) {
     return inbox.error();

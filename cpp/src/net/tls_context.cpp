@@ -164,14 +164,10 @@ Result<std::shared_ptr<TlsContext>> TlsContext::client(const TlsOptions& options
     return openssl_error(Errc::tls_failed, "ALPN");
   }
   if (options.verify) {
-    if (auto done = use_authorities(native, options.ca_file); !done) {
-      return done.error();
-    }
+    PEERCORE_RETURN_IF_ERROR(use_authorities(native, options.ca_file));
   }
   if (!options.client_cert.empty()) {
-    if (auto done = use_identity(native, options.client_cert, options.client_key); !done) {
-      return done.error();
-    }
+    PEERCORE_RETURN_IF_ERROR(use_identity(native, options.client_cert, options.client_key));
   }
   return made;
 }
@@ -187,16 +183,11 @@ Result<std::shared_ptr<TlsContext>> TlsContext::server(const TlsServerOptions& o
   SSL_CTX* const native = context.native();
   SSL_CTX_set_alpn_select_cb(native, on_alpn, &context.alpn_wire_);
   SSL_CTX_set_session_id_context(native, reinterpret_cast<const unsigned char*>("peercore"), 8);
-  if (auto done = options.certificate.empty() ? use_own_certificate(native)
-                                              : use_identity(native, options.certificate, options.key);
-      !done) {
-    return done.error();
-  }
+  PEERCORE_RETURN_IF_ERROR(options.certificate.empty() ? use_own_certificate(native)
+                                                       : use_identity(native, options.certificate, options.key));
   if (!options.client_ca.empty()) {
     SSL_CTX_set_verify(native, SSL_VERIFY_PEER | SSL_VERIFY_FAIL_IF_NO_PEER_CERT, nullptr);
-    if (auto done = use_authorities(native, options.client_ca); !done) {
-      return done.error();
-    }
+    PEERCORE_RETURN_IF_ERROR(use_authorities(native, options.client_ca));
     SSL_CTX_set_client_CA_list(native, SSL_load_client_CA_file(options.client_ca.c_str()));
     ERR_clear_error();
   }

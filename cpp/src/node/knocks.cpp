@@ -97,9 +97,7 @@ class Knocks::Knock final : private net::ByteStream::Watcher, private net::Timer
       if (io.kind != Io::Kind::done || has_message_) {
         return closed();
       }
-      if (Result<void> taken = take({buffer.data(), io.bytes}); !taken) {
-        return taken;
-      }
+      PEERCORE_RETURN_IF_ERROR(take({buffer.data(), io.bytes}));
     }
   }
 
@@ -136,9 +134,7 @@ class Knocks::Knock final : private net::ByteStream::Watcher, private net::Timer
     if (peer_ && outgoing) {
       unsent_.append(kLengthBytes, '\0');
       put_number<kLengthBytes>(&unsent_[unsent_.size() - kLengthBytes], outgoing->size() + kTagBytes);
-      if (Result<void> sealed = peer_->send.seal(*outgoing, unsent_); !sealed) {
-        return sealed;
-      }
+      PEERCORE_RETURN_IF_ERROR(peer_->send.seal(*outgoing, unsent_));
       outgoing.reset();
     }
     const Io io = unsent_.empty() ? stream_->flush() : stream_->write(unsent_);
@@ -173,9 +169,7 @@ Knocks::~Knocks() = default;
 
 Result<std::uint64_t> Knocks::knock(const Endpoint& to, const std::string& peer_id, std::string_view request,
                                     Done done) {
-  if (auto valid = check_peer_id(peer_id); !valid) {
-    return valid.error();
-  }
+  PEERCORE_RETURN_IF_ERROR(check_peer_id(peer_id));
   if (request.size() > kMaxBytes) {
     return too_large_for_a_knock(request.size());
   }

@@ -57,9 +57,7 @@ DialFailure failure_of(const Connection& connection) {
 
 Result<std::unique_ptr<Node>> Node::create(net::Scheduler& scheduler, std::unique_ptr<Transport> transport,
                                            const crypto::KeyPair& identity, const Config& config, Observer& observer) {
-  if (auto valid = config.validate(); !valid) {
-    return valid.error();
-  }
+  PEERCORE_RETURN_IF_ERROR(config.validate());
   auto shown = crypto::LinkIdentity::create(identity, link::kFeatures);
   if (!shown) {
     return shown.error();

@@ -24,9 +24,7 @@ constexpr Seconds kSilence{1.5};
 }  // namespace
 
 Result<Peer*> Node::add_peer(const std::string& peer_id, std::span<const Endpoint> endpoints) {
-  if (auto valid = check_peer_id(peer_id); !valid) {
-    return valid.error();
-  }
+  PEERCORE_RETURN_IF_ERROR(check_peer_id(peer_id));
   auto known = find_or_add(peer_id, true);
   if (!known) {
     return known;
@@ -51,9 +49,7 @@ Result<Peer*> Node::add_peer(const std::string& peer_id, std::span<const Endpoin
 }
 
 Result<Peer*> Node::seek(const std::string& peer_id) {
-  if (auto valid = check_peer_id(peer_id); !valid) {
-    return valid.error();
-  }
+  PEERCORE_RETURN_IF_ERROR(check_peer_id(peer_id));
   auto known = find_or_add(peer_id, true);
   if (known) {
     known.value()->sought = known.value()->addresses.size() == 0;

@@ -457,17 +457,13 @@ Result<Endpoint> Relay::listen(const Endpoint& at) {
 }
 
 Result<void> Relay::set_peer(const std::string& peer_id, const Endpoint& at) {
-  if (auto valid = check_peer_id(peer_id); !valid) {
-    return valid;
-  }
+  PEERCORE_RETURN_IF_ERROR(check_peer_id(peer_id));
   peers_[peer_id] = at;
   return {};
 }
 
 Result<void> Relay::allow(const std::string& peer_id) {
-  if (auto valid = check_peer_id(peer_id); !valid) {
-    return valid;
-  }
+  PEERCORE_RETURN_IF_ERROR(check_peer_id(peer_id));
   allowed_.insert(peer_id);
   return {};
 }

@@ -82,9 +82,7 @@ Result<bool> CircuitLine::flush() {
   while (!cell_.empty() || stream_.waiting() > 0) {
     if (cell_.empty()) {
       cell_.assign(kCellHead).resize(kCellHead.size() + kCellBytes);
-      if (const Result<void> cut = stream_.cut(id_, cell_.data() + kCellHead.size()); !cut) {
-        return cut.error();
-      }
+      PEERCORE_RETURN_IF_ERROR(stream_.cut(id_, cell_.data() + kCellHead.size()));
     }
     const Result<link::Place> sent = host.send(neighbour_, cell_);
     if (!sent) {

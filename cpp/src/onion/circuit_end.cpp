@@ -39,11 +39,8 @@ Result<CircuitEnd> CircuitEnd::open(LayerCipher& cipher, std::span<const Hop> pa
   }
   const auto& [bytes, layers] = header.value();
   const std::size_t relays = path.size() - 1;
-  if (Result<void> written = write_packet(cipher, {bytes.data(), bytes.size()}, {layers.data(), path.size()}, content,
-                                          kOpeningBytes, packet);
-      !written) {
-    return written.error();
-  }
+  PEERCORE_RETURN_IF_ERROR(
+      write_packet(cipher, {bytes.data(), bytes.size()}, {layers.data(), path.size()}, content, kOpeningBytes, packet));
   const CircuitKeys last = cipher.circuit_keys(layers[relays]);
   Result<CircuitEnd> end = create(last.there, last.back);
   for (std::size_t i = 0; end && i < relays; ++i) {

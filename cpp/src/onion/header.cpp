@@ -90,9 +90,7 @@ Result<Randomness> Randomness::draw() {
 }
 
 Result<Header> make_header(LayerCipher& cipher, std::span<const Hop> path, Instruction last, const Randomness& random) {
-  if (Result<void> sound = check_path(path); !sound) {
-    return sound.error();
-  }
+  PEERCORE_RETURN_IF_ERROR(check_path(path));
   const auto pairs = crypto::DhKeyPair::of_each(std::span(random.keys).first(path.size()));
   if (!pairs) {
     return pairs.error();
@@ -100,9 +98,7 @@ Result<Header> make_header(LayerCipher& cipher, std::span<const Hop> path, Instr
   Header header;
   Layers layers;
   for (std::size_t i = 0; i < path.size(); ++i) {
-    if (Result<void> agreed = agree(cipher, path[i], pairs.value()[i], layers[i], header.layers[i]); !agreed) {
-      return agreed.error();
-    }
+    PEERCORE_RETURN_IF_ERROR(agree(cipher, path[i], pairs.value()[i], layers[i], header.layers[i]));
   }
   const Instruction::Kind on_the_way =
       last.kind == Instruction::Kind::accept ? Instruction::Kind::extend : Instruction::Kind::pass_on;

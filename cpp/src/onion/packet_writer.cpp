@@ -20,9 +20,7 @@ Result<void> check(std::string_view content, std::size_t packet_size) {
 Result<void> write_packet(LayerCipher& cipher, std::span<const Hop> path, std::string_view content,
                           std::size_t packet_size, const Randomness& random, std::string& out) {
   // Before the header, which costs a thousand times as much.
-  if (Result<void> fits = check(content, packet_size); !fits) {
-    return fits;
-  }
+  PEERCORE_RETURN_IF_ERROR(check(content, packet_size));
   const Result<Header> header = make_header(cipher, path, {Instruction::Kind::deliver, {}, {}}, random);
   if (!header) {
     return header.error();
@@ -33,9 +31,7 @@ Result<void> write_packet(LayerCipher& cipher, std::span<const Hop> path, std::s
 
 Result<void> write_packet(LayerCipher& cipher, std::string_view header, std::span<const crypto::Secret> layers,
                           std::string_view content, std::size_t packet_size, std::string& out) {
-  if (Result<void> fits = check(content, packet_size); !fits) {
-    return fits;
-  }
+  PEERCORE_RETURN_IF_ERROR(check(content, packet_size));
   out = header;
   out.resize(packet_size);
   char* const payload = out.data() + header.size();

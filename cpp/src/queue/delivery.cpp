@@ -25,30 +25,22 @@ bool is_due(const Message& message, const std::string& now) noexcept {
 
 Result<void> Queue::lease_all(const std::vector<Message>& messages, const Lease& lease) {
   for (const Message& message : messages) {
-    if (auto set = store_.set_lease(message.row, message.recipient_id, lease); !set) {
-      return set;
-    }
+    PEERCORE_RETURN_IF_ERROR(store_.set_lease(message.row, message.recipient_id, lease));
   }
   return {};
 }
 
 Result<Claim> Queue::claim(const ClaimRequest& request, Instant now) {
   // Even for a queue that is empty: once it has filled the disk, only a worker can empty it.
-  if (auto ready = store_.need_leases(); !ready) {
-    return ready.error();
-  }
+  PEERCORE_RETURN_IF_ERROR(store_.need_leases());
   const std::string text = to_text(now);
   const Lease lease{request.owner, to_text(now + request.lease)};
   Claim claim;
   for (const auto& [recipient, at_once] : request.named) {
-    if (const auto served = claim_recipient(recipient, at_once, request, lease, now, claim); !served) {
-      return served.error();
-    }
+    PEERCORE_RETURN_IF_ERROR(claim_recipient(recipient, at_once, request, lease, now, claim));
   }
   if (request.named.empty()) {
-    if (auto looked = claim_next(request, lease, now, claim); !looked) {
-      return looked.error();
-    }
+    PEERCORE_RETURN_IF_ERROR(claim_next(request, lease, now, claim));
   }
   auto next_due = store_.next_due(text);
   if (!next_due) {
@@ -111,9 +103,7 @@ Result<bool> Queue::claim_recipient(const std::string& recipient, bool at_once, 
   for (Message& message : messages.value()) {
     if (!message.readable) {
       const MessageState broken{message.row, message.status, message.recipient_id, 0, {}, message.payload.size()};
-      if (auto failed = fail(broken, message.message_id, kUnreadable, now); !failed) {
-        return failed.error();
-      }
+      PEERCORE_RETURN_IF_ERROR(fail(broken, message.message_id, kUnreadable, now));
       claim.unreadable.push_back(message.message_id);
       continue;
     }
@@ -122,13 +112,9 @@ Result<bool> Queue::claim_recipient(const std::string& recipient, bool at_once, 
     }
     // In order, those behind a suspect are recorded one by one, so a fatal one comes first next time.
     if (!request.in_order || claim.suspects.size() == suspects) {
-      if (auto noted = note_suspect(message, now, claim); !noted) {
-        return noted.error();
-      }
+      PEERCORE_RETURN_IF_ERROR(note_suspect(message, now, claim));
     }
-    if (auto leased = store_.set_lease(message.row, recipient, lease); !leased) {
-      return leased.error();
-    }
+    PEERCORE_RETURN_IF_ERROR(store_.set_lease(message.row, recipient, lease));
     claim.messages.push_back(std::move(message));
     served = true;
   }
@@ -157,9 +143,7 @@ Result<void> Queue::note_suspect(Message& message, Instant now, Claim& claim) {
     return {};
   }
   message.next_retry_at = to_text(now);
-  if (auto set = store_.set_retry(message.row, ++message.retry_count, *message.next_retry_at); !set) {
-    return set;
-  }
+  PEERCORE_RETURN_IF_ERROR(store_.set_retry(message.row, ++message.retry_count, *message.next_retry_at));
   ++unsettled_.retried;
   return store_.add_attempt(message.message_id, to_text(now), kWorkerDied);
 }
@@ -178,9 +162,7 @@ Result<std::vector<std::string>> Queue::renew(const std::string& owner, const st
     }
     const auto& [message, lease] = *state.value();
     const Lease renewed{alone ? owner + std::string(Lease::kAlone) : lease.owner, until};
-    if (auto set = store_.set_lease(message.row, message.recipient_id, renewed); !set) {
-      return set.error();
-    }
+    PEERCORE_RETURN_IF_ERROR(store_.set_lease(message.row, message.recipient_id, renewed));
     held.push_back(id);
   }
   return held;
@@ -196,9 +178,7 @@ Result<std::int64_t> Queue::release(const std::string& owner, const std::vector<
     if (!state.value()) {
       continue;
     }
-    if (auto dropped = store_.drop_lease(state.value()->message.row); !dropped) {
-      return dropped.error();
-    }
+    PEERCORE_RETURN_IF_ERROR(store_.drop_lease(state.value()->message.row));
     ++released;
   }
   return released;

@@ -70,9 +70,7 @@ Result<void> Queue::enqueue(const NewMessage& message, Instant now, std::chrono:
     if (existing.value()) {
       return same_content(message);
     }
-    if (auto made = make_room(message, to_text(now + waited)); !made) {
-      return made;
-    }
+    PEERCORE_RETURN_IF_ERROR(make_room(message, to_text(now + waited)));
   }
   const auto created_at = creation_time(message.recipient_id, now);
   if (!created_at) {
@@ -131,9 +129,7 @@ Result<void> Queue::same_content(const NewMessage& message) {
 Result<void> Queue::make_room(const NewMessage& message, const std::string& now) {
   const bool drops_oldest = config_.quota.on_full == OnFull::drop_oldest;
   if (drops_oldest) {
-    if (const auto dropped = drop_expired_before(now); !dropped) {
-      return dropped.error();
-    }
+    PEERCORE_RETURN_IF_ERROR(drop_expired_before(now));
   }
   while (true) {
     const auto room = room_for(message);
@@ -250,12 +246,8 @@ Result<bool> Queue::mark_delivered(const std::string& message_id, Instant now) {
   if (state.status == Status::delivered && !config_.reopen_final) {
     return true;
   }
-  if (auto done = store_.set_delivered(state.row, to_text(now)); !done) {
-    return done.error();
-  }
-  if (auto dropped = store_.drop_lease(state.row); !dropped) {
-    return dropped.error();
-  }
+  PEERCORE_RETURN_IF_ERROR(store_.set_delivered(state.row, to_text(now)));
+  PEERCORE_RETURN_IF_ERROR(store_.drop_lease(state.row));
   if (state.status == Status::pending) {
     usage_.removed(state.recipient_id, state.payload_bytes);
   }
@@ -291,27 +283,17 @@ Result<Failure> Queue::mark_failed(const std::string& message_id, const std::str
     const auto failed = fail(state, message_id, error, now);
     return failed ? Result<Failure>(Failure::dead) : failed.error();
   }
-  if (auto set = store_.set_retry(state.row, state.retry_count + 1, to_text(*next)); !set) {
-    return set.error();
-  }
-  if (auto noted = store_.add_attempt(message_id, to_text(now), error); !noted) {
-    return noted.error();
-  }
-  if (auto dropped = store_.drop_lease(state.row); !dropped) {
-    return dropped.error();
-  }
+  PEERCORE_RETURN_IF_ERROR(store_.set_retry(state.row, state.retry_count + 1, to_text(*next)));
+  PEERCORE_RETURN_IF_ERROR(store_.add_attempt(message_id, to_text(now), error));
+  PEERCORE_RETURN_IF_ERROR(store_.drop_lease(state.row));
   ++unsettled_.retried;
   return Failure::retry;
 }
 
 Result<void> Queue::fail(const MessageState& state, const std::string& message_id, const std::string& error,
                          Instant now) {
-  if (auto set = store_.set_failed(state.row, error, to_text(now)); !set) {
-    return set;
-  }
-  if (auto noted = store_.add_attempt(message_id, to_text(now), error); !noted) {
-    return noted;
-  }
+  PEERCORE_RETURN_IF_ERROR(store_.set_failed(state.row, error, to_text(now)));
+  PEERCORE_RETURN_IF_ERROR(store_.add_attempt(message_id, to_text(now), error));
   if (state.status == Status::pending) {
     usage_.removed(state.recipient_id, state.payload_bytes);
   }
@@ -368,9 +350,7 @@ Result<std::vector<Message>> Queue::take_due(std::size_t limit, bool include_off
                                              Instant now) {
   auto messages = due(limit, include_offline, now);
   if (messages && lease) {
-    if (auto leased = lease_all(messages.value(), *lease); !leased) {
-      return leased.error();
-    }
+    PEERCORE_RETURN_IF_ERROR(lease_all(messages.value(), *lease));
   }
   return messages;
 }
@@ -381,9 +361,7 @@ Result<void> Queue::set_peer(const std::string& peer_id, bool online, Instant no
 
 Result<std::vector<Message>> Queue::peer_online(const std::string& peer_id, std::size_t limit,
                                                 const std::optional<Lease>& lease, Instant now) {
-  if (auto set = set_peer(peer_id, true, now); !set) {
-    return set.error();
-  }
+  PEERCORE_RETURN_IF_ERROR(set_peer(peer_id, true, now));
   const std::string text = to_text(now);
   Selection selected = selection(peer_id, limit, text);
   if (config_.respect_backoff) {
@@ -391,9 +369,7 @@ Result<std::vector<Message>> Queue::peer_online(const std::string& peer_id, std:
   }
   auto messages = store_.pending(selected);
   if (messages && lease) {
-    if (auto leased = lease_all(messages.value(), *lease); !leased) {
-      return leased.error();
-    }
+    PEERCORE_RETURN_IF_ERROR(lease_all(messages.value(), *lease));
   }
   return messages;
 }
@@ -463,9 +439,7 @@ Result<std::pair<std::int64_t, std::int64_t>> Queue::import(const std::vector<st
     if (inserted.value()) {
       if (const auto attempts = history.find(message_id); attempts != history.end()) {
         for (const auto& [at, error] : attempts->second) {
-          if (const auto added = store_.add_attempt(message_id, at, error); !added) {
-            return added.error();
-          }
+          PEERCORE_RETURN_IF_ERROR(store_.add_attempt(message_id, at, error));
         }
       }
       ++counts.first;

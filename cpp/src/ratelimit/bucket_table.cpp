@@ -72,9 +72,7 @@ bool BucketTable::admit_early(const KeyView& key, const BucketConfig& config, Se
 }
 
 Result<Seconds> BucketTable::take(const KeyView& key, const BucketConfig& config, Seconds now, double cost) {
-  if (const Result<void> possible = check_can_wait(config, rules_, cost); !possible) {
-    return possible.error();
-  }
+  PEERCORE_RETURN_IF_ERROR(check_can_wait(config, rules_, cost));
   const Result<Slot> slot = slot_for(key, config, now);
   if (!slot) {
     return slot.error();

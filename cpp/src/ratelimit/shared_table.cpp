@@ -125,9 +125,7 @@ Decision SharedTable::check(Digest key, const BucketConfig& config, Seconds now,
 }
 
 Result<Seconds> SharedTable::take(Digest key, const BucketConfig& config, Seconds now, double cost) {
-  if (const Result<void> possible = check_can_wait(config, rules_, cost); !possible) {
-    return possible.error();
-  }
+  PEERCORE_RETURN_IF_ERROR(check_can_wait(config, rules_, cost));
   const Decision decision = acquire(key, config, now, cost);
   return decision.admitted ? Seconds{0.0} : wait_after_refusal(decision.bucket, config, rules_, cost);
 }

@@ -58,12 +58,8 @@ Result<void> validate_blocks(const Limits& limits) {
 }  // namespace
 
 Result<void> Config::validate() const {
-  if (auto valid = validate_times(*this); !valid) {
-    return valid;
-  }
-  if (auto valid = validate_sizes(limits); !valid) {
-    return valid;
-  }
+  PEERCORE_RETURN_IF_ERROR(validate_times(*this));
+  PEERCORE_RETURN_IF_ERROR(validate_sizes(limits));
   return validate_blocks(limits);
 }
 

@@ -102,9 +102,7 @@ void GroupCommit::run_alone(Outcome& outcome) {
 }
 
 Result<Response> GroupCommit::run_one(Job& job) {
-  if (auto begun = connection_.begin(); !begun) {
-    return begun.error();
-  }
+  PEERCORE_RETURN_IF_ERROR(connection_.begin());
   bool dirty = false;
   Result<Response> response = connection_.perform(job.work(), dirty);
   if (!response) {

@@ -46,9 +46,7 @@ Result<void> QueueConnection::ensure_open() {
     return opened.error();
   }
   auto open = std::make_unique<Open>(std::move(opened).value(), options_.queue);
-  if (auto ready = set_up(*open); !ready) {
-    return ready;
-  }
+  PEERCORE_RETURN_IF_ERROR(set_up(*open));
   open_ = std::move(open);
   return {};
 }
@@ -59,18 +57,14 @@ Result<void> QueueConnection::set_up(Open& open) {
   const std::string pragmas = "PRAGMA synchronous = FULL; PRAGMA temp_store = MEMORY; PRAGMA cache_size = -" +
                               std::to_string(options_.cache_bytes / 1024) +
                               (role_ == Role::reader ? "; PRAGMA query_only = ON" : "");
-  if (auto set = database.execute(pragmas.c_str()); !set) {
-    return set;
-  }
+  PEERCORE_RETURN_IF_ERROR(database.execute(pragmas.c_str()));
   if (auto checked = check_schema(database); !checked) {
     return checked.error().code == Errc::store_schema
                ? Error{Errc::store_schema, checked.error().detail + ": " + options_.path}
                : checked.error();
   }
   if (role_ == Role::writer && !options_.read_only) {
-    if (auto set = set_journal(database); !set) {
-      return set;
-    }
+    PEERCORE_RETURN_IF_ERROR(set_journal(database));
   }
   const auto mode = database.query_text("PRAGMA journal_mode");
   if (!mode) {
@@ -79,9 +73,7 @@ Result<void> QueueConnection::set_up(Open& open) {
   open.wal = mode.value() == "wal";
   if (!open.wal && role_ == Role::writer && !options_.read_only) {
     for (const char* sql : {kDurableJournal, kSpillLate}) {
-      if (auto set = database.execute(sql); !set) {
-        return set;
-      }
+      PEERCORE_RETURN_IF_ERROR(database.execute(sql));
     }
   }
   const auto complete = schema_is_complete(database);
@@ -91,9 +83,7 @@ Result<void> QueueConnection::set_up(Open& open) {
   if (role_ == Role::reader || options_.read_only) {
     return Error{Errc::store_schema, "not the schema of an offline queue: tables are missing: " + options_.path};
   }
-  if (auto begun = database.execute("BEGIN IMMEDIATE"); !begun) {
-    return begun;
-  }
+  PEERCORE_RETURN_IF_ERROR(database.execute("BEGIN IMMEDIATE"));
   auto made = create_schema(database);
   return made ? database.execute("COMMIT") : made;
 }
@@ -137,9 +127,7 @@ Result<void> QueueConnection::begin() {
   if (open_ != nullptr && open_->database.moved()) {
     close();
   }
-  if (auto ready = ensure_open(); !ready) {
-    return ready;
-  }
+  PEERCORE_RETURN_IF_ERROR(ensure_open());
   if (disk_was_full_ && !open_->deletes_cheaply) {
     open_->deletes_cheaply = open_->database.execute(kDeleteCheaply).ok();
   }
@@ -254,9 +242,7 @@ void QueueConnection::let_go() noexcept {
 }
 
 Result<void> QueueConnection::compact() {
-  if (auto ready = ensure_open(); !ready) {
-    return ready;
-  }
+  PEERCORE_RETURN_IF_ERROR(ensure_open());
   // Has the file to itself, and goes through all of it. VACUUM's copy of the file must not be made in memory.
   auto done = open_->database.execute("PRAGMA temp_store = FILE; PRAGMA cache_spill = 1; VACUUM");
   auto set = open_->database.execute("PRAGMA temp_store = MEMORY");
@@ -267,9 +253,7 @@ Result<void> QueueConnection::compact() {
 }
 
 Result<void> QueueConnection::add_index() {
-  if (auto begun = begin(); !begun) {
-    return begun;
-  }
+  PEERCORE_RETURN_IF_ERROR(begin());
   if (auto added = open_->store.add_index(); !added) {
     roll_back(added.error());
     return added;

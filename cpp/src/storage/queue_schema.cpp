@@ -116,9 +116,7 @@ Result<void> check_schema(Database& database) {
     return foreign(*other.value());
   }
   for (const Table& table : tables()) {
-    if (auto checked = check_table(database, table); !checked) {
-      return checked;
-    }
+    PEERCORE_RETURN_IF_ERROR(check_table(database, table));
   }
   return check_unique_ids(database);
 }
@@ -132,9 +130,7 @@ Result<bool> schema_is_complete(Database& database) {
 
 Result<void> create_schema(Database& database) {
   for (const char* sql : {kMessages, kPeers, kAttempts, kIndices[0], kIndices[1], kIndices[2]}) {
-    if (auto made = database.execute(sql); !made) {
-      return made;
-    }
+    PEERCORE_RETURN_IF_ERROR(database.execute(sql));
   }
   return {};
 }

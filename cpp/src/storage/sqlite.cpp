@@ -227,9 +227,7 @@ Result<std::int64_t> Statement::finish() {
 }
 
 Result<std::int64_t> Statement::run_record(const queue::Record& values) {
-  if (auto ready = prepare(); !ready) {
-    return ready.error();
-  }
+  PEERCORE_RETURN_IF_ERROR(prepare());
   int index = 0;
   for (const queue::RawValue& value : values) {
     bind(++index, value);

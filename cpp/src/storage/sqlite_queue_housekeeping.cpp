@@ -60,9 +60,7 @@ Result<void> for_each_id(const Filter& filter, Run&& run) {
     return run(std::string());
   }
   for (const std::string& message_id : filter.message_ids) {
-    if (auto ran = run(message_id); !ran) {
-      return ran;
-    }
+    PEERCORE_RETURN_IF_ERROR(run(message_id));
   }
   return {};
 }
@@ -105,9 +103,7 @@ Result<void> SqliteQueueStore::delete_rows(Deleted& deleted, queue::RowSlice sli
   }
   Statement& remove = statement("DELETE FROM messages WHERE id = ?");
   for (const std::int64_t row : rows) {
-    if (const auto removed = remove.run(row); !removed) {
-      return removed.error();
-    }
+    PEERCORE_RETURN_IF_ERROR(remove.run(row));
   }
   return {};
 }
@@ -203,9 +199,7 @@ Result<bool> SqliteQueueStore::insert_record(std::span<const std::string> column
       continue;
     }
     if (columns[i] == "failed_at") {
-      if (auto ready = need_failed_at(); !ready) {
-        return ready.error();
-      }
+      PEERCORE_RETURN_IF_ERROR(need_failed_at());
     }
     names += (names.empty() ? "" : ", ") + columns[i];
     marks += marks.empty() ? "?" : ", ?";
@@ -337,9 +331,7 @@ Result<std::vector<MessageState>> SqliteQueueStore::drop_expired(std::string_vie
     return found.error();
   }
   for (const MessageState& each : expired) {
-    if (const auto deleted = statement("DELETE FROM messages WHERE id = ?").run(each.row); !deleted) {
-      return deleted.error();
-    }
+    PEERCORE_RETURN_IF_ERROR(statement("DELETE FROM messages WHERE id = ?").run(each.row));
   }
   return expired;
 }

@@ -171,9 +171,7 @@ Result<void> SqliteQueueStore::set_retry(std::int64_t row, std::int64_t retry_co
 }
 
 Result<void> SqliteQueueStore::set_failed(std::int64_t row, std::string_view error, std::string_view at) {
-  if (auto ready = need_failed_at(); !ready) {
-    return ready;
-  }
+  PEERCORE_RETURN_IF_ERROR(need_failed_at());
   return done(statement("UPDATE messages SET status = 'failed', error_message = ?2, failed_at = ?3 WHERE id = ?1")
                   .run(row, error, at));
 }
@@ -335,9 +333,7 @@ Result<queue::RecipientState> SqliteQueueStore::recipient_state(std::string_view
 }
 
 Result<void> SqliteQueueStore::set_lease(std::int64_t row, std::string_view recipient, const Lease& lease) {
-  if (auto ready = need_leases(); !ready) {
-    return ready;
-  }
+  PEERCORE_RETURN_IF_ERROR(need_leases());
   return done(statement("INSERT INTO peercore_leases (message, recipient_id, owner, until) VALUES (?, ?, ?, ?) "
                         "ON CONFLICT (message) DO UPDATE SET owner = excluded.owner, until = excluded.until")
                   .run(row, recipient, lease.owner, lease.until));

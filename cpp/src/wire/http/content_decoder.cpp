@@ -63,9 +63,7 @@ class Inflate final : public ContentCoding {
     }
     if (!held_.empty()) {
       const std::string held = std::exchange(held_, {});
-      if (Result<void> done = inflate_all(held, out); !done) {
-        return done;
-      }
+      PEERCORE_RETURN_IF_ERROR(inflate_all(held, out));
     }
     return inflate_all(in, out);
   }
@@ -111,9 +109,7 @@ class Inflate final : public ContentCoding {
     while (!in.empty()) {
       const std::string_view part = in.substr(0, kMaxInput);
       in.remove_prefix(part.size());
-      if (Result<void> done = inflate_part(part, out); !done) {
-        return done;
-      }
+      PEERCORE_RETURN_IF_ERROR(inflate_part(part, out));
     }
     return {};
   }
@@ -141,9 +137,7 @@ class Inflate final : public ContentCoding {
         return broken("the compressed body is broken");
       }
       const std::size_t made = piece_.size() - stream_.avail_out;
-      if (Result<void> allowed = budget_.made(made, out.size()); !allowed) {
-        return allowed;
-      }
+      PEERCORE_RETURN_IF_ERROR(budget_.made(made, out.size()));
       out.append(piece_.data(), made);
       ended_ = state == Z_STREAM_END;
       const auto position = static_cast<unsigned>(stream_.data_type);
@@ -187,9 +181,7 @@ class Zstd final : public ContentCoding {
       if (ZSTD_isError(expected_) != 0U) {
         return failed(expected_);
       }
-      if (Result<void> allowed = budget_.made(to.pos, out.size()); !allowed) {
-        return allowed;
-      }
+      PEERCORE_RETURN_IF_ERROR(budget_.made(to.pos, out.size()));
       out.append(piece_.data(), to.pos);
       filled = expected_ != 0 && to.pos == to.size;
     }
@@ -298,9 +290,7 @@ Result<void> ContentDecoder::feed(std::string_view in, std::string& out) {
     if (!last) {
       made.clear();
     }
-    if (Result<void> done = codings_[stage]->feed(in, made); !done) {
-      return done;
-    }
+    PEERCORE_RETURN_IF_ERROR(codings_[stage]->feed(in, made));
     in = made;
   }
   return {};
@@ -311,9 +301,7 @@ Result<void> ContentDecoder::finish() const {
     return {};
   }
   for (const auto& coding : codings_) {
-    if (Result<void> whole = coding->finish(); !whole) {
-      return whole;
-    }
+    PEERCORE_RETURN_IF_ERROR(coding->finish());
   }
   return {};
 }

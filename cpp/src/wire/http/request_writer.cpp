@@ -102,9 +102,7 @@ Result<Given> check(std::string_view method, std::string_view target, std::strin
   }
   Given given;
   for (const Header& header : headers) {
-    if (Result<void> checked = check_header(header, framing, length, given); !checked) {
-      return checked.error();
-    }
+    PEERCORE_RETURN_IF_ERROR(check_header(header, framing, length, given));
   }
   if (!given.host && !is_host(host)) {
     return refused("the host is not the name of a host");

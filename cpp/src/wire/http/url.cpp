@@ -200,9 +200,7 @@ Result<Url> parse_any_url(std::string_view text, std::string_view& rest) {
   if (authority.empty() && rest.starts_with('/') && default_port(url) == 0 && url.scheme != kUnixScheme) {
     return url;
   }
-  if (const Result<void> read = read_authority(authority, url); !read) {
-    return read.error();
-  }
+  PEERCORE_RETURN_IF_ERROR(read_authority(authority, url));
   if (url.port == 0 && default_port(url) != 0) {
     return invalid_url("the port of the URL is not a number from 1 to 65535");
   }
