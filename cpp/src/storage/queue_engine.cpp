@@ -6,7 +6,6 @@
 #include <utility>
 
 #include "peercore/base/signals_blocked.hpp"
-#include "storage/queue_engine_core.hpp"
 
 namespace peercore::storage {
 namespace {
@@ -23,62 +22,76 @@ constexpr std::chrono::microseconds kLinger{100};
 /// Arrivals after which an open transaction's thread is woken although the loop's turn is not over.
 constexpr std::size_t kWakeEvery = 32;
 
+void respond_and_flush(Job& job, Result<Response> response) {
+  job.respond(std::move(response));
+  job.sink().flush();
+}
+
 }  // namespace
+
+QueueEngine::QueueEngine(EngineOptions options)
+    : options_(std::move(options)), writer_(options_, QueueConnection::Role::writer) {}
 
 // ---- what callers do
 
-void QueueEngine::Core::start_writer() {
+void QueueEngine::start_writer() {
   if (!writer_thread_.joinable()) {
     const SignalsBlocked blocked;
     writer_thread_ = std::thread([this] { write_loop(); });
   }
 }
 
-void QueueEngine::Core::start_reader() {
+void QueueEngine::start_reader() {
   if (idle_readers_ < reads_.size() && reader_threads_.size() < options_.readers) {
     const SignalsBlocked blocked;
     reader_threads_.emplace_back([this] { read_loop(); });
   }
 }
 
-void QueueEngine::Core::write(JobPtr job) {
+JobPtr QueueEngine::write(Work work, std::shared_ptr<CompletionSink> sink, std::uint64_t ticket, bool block_when_full) {
+  auto job = std::make_shared<Job>(std::move(work), std::move(sink), ticket, block_when_full);
   {
     const MutexLock lock(mutex_);
     if (!closing_) {
       start_writer();
-      inbox_.push_back(std::move(job));
+      inbox_.push_back(job);
       nothing_arrived_ = false;
       if (writer_waits_ && (inbox_.size() == 1 || inbox_.size() % kWakeEvery == 0)) {
         for_writer_.notify_one();
       }
-      return;
+      return job;
     }
   }
-  job->respond(Errc::store_closed);
-  job->sink().flush();
+  respond_and_flush(*job, Errc::store_closed);
+  return job;
 }
 
-void QueueEngine::Core::read(JobPtr job) {
+JobPtr QueueEngine::read(Work work, std::shared_ptr<CompletionSink> sink, std::uint64_t ticket) {
+  auto job = std::make_shared<Job>(std::move(work), std::move(sink), ticket, false);
   {
     const MutexLock lock(mutex_);
     if (!closing_) {
-      reads_.push_back(std::move(job));
+      reads_.push_back(job);
       start_reader();
       for_readers_.notify_one();
-      return;
+      return job;
     }
   }
-  job->respond(Errc::store_closed);
-  job->sink().flush();
+  respond_and_flush(*job, Errc::store_closed);
+  return job;
 }
 
-void QueueEngine::Core::begin_turn() {
+JobPtr QueueEngine::compact(std::shared_ptr<CompletionSink> sink, std::uint64_t ticket) {
+  return write(Work(), std::move(sink), ticket);
+}
+
+void QueueEngine::begin_turn() {
   const MutexLock lock(mutex_);
   ++open_turns_;
   turn_is_open_ = true;
 }
 
-void QueueEngine::Core::end_turn() {
+void QueueEngine::end_turn() {
   const MutexLock lock(mutex_);
   if (--open_turns_ == 0) {
     turn_is_open_ = false;
@@ -88,7 +101,8 @@ void QueueEngine::Core::end_turn() {
   }
 }
 
-void QueueEngine::Core::close(JobPtr job) {
+void QueueEngine::close(std::shared_ptr<CompletionSink> sink, std::uint64_t ticket) {
+  auto job = std::make_shared<Job>(Work(), std::move(sink), ticket, false);
   {
     const MutexLock lock(mutex_);
     if (!closing_) {
@@ -101,12 +115,11 @@ void QueueEngine::Core::close(JobPtr job) {
       return;
     }
   }
-  job->respond(Response{});
-  job->sink().flush();
+  respond_and_flush(*job, Response{});
 }
 
 // What `close` does, and then waits.
-void QueueEngine::Core::finish() {
+void QueueEngine::finish() {
   std::thread writer;
   {
     const MutexLock lock(mutex_);
@@ -125,7 +138,7 @@ void QueueEngine::Core::finish() {
   }
 }
 
-void QueueEngine::Core::pause() {
+void QueueEngine::pause() {
   const MutexLock lock(mutex_);
   ++pauses_;
   for_writer_.notify_one();
@@ -136,7 +149,7 @@ void QueueEngine::Core::pause() {
 }
 
 // A thread that is about to wait has nothing open while the engine is paused: it is opened again when it is needed.
-void QueueEngine::Core::close_for_pause(QueueConnection& connection) {
+void QueueEngine::close_for_pause(QueueConnection& connection) {
   if (pauses_ > 0 && connection.is_open()) {
     connection.close();
     --open_connections_;
@@ -144,7 +157,7 @@ void QueueEngine::Core::close_for_pause(QueueConnection& connection) {
   }
 }
 
-void QueueEngine::Core::leave_work(bool was_open, const QueueConnection& connection) {
+void QueueEngine::leave_work(bool was_open, const QueueConnection& connection) {
   const MutexLock lock(mutex_);
   open_connections_ += connection.is_open() ? 1U : 0U;
   open_connections_ -= was_open ? 1U : 0U;
@@ -152,14 +165,14 @@ void QueueEngine::Core::leave_work(bool was_open, const QueueConnection& connect
   idle_.notify_all();
 }
 
-void QueueEngine::Core::resume() {
+void QueueEngine::resume() {
   const MutexLock lock(mutex_);
   pauses_ -= pauses_ > 0 ? 1U : 0U;
   for_writer_.notify_one();
   for_readers_.notify_all();
 }
 
-EngineCounters QueueEngine::Core::counters() {
+EngineCounters QueueEngine::counters() const {
   const MutexLock lock(mutex_);
   EngineCounters counters = counters_;
   counters.busy_waits = writer_.busy_waits();
@@ -167,12 +180,12 @@ EngineCounters QueueEngine::Core::counters() {
   return counters;
 }
 
-std::vector<std::string> QueueEngine::Core::take_unreadable() {
+std::vector<std::string> QueueEngine::take_unreadable() {
   const MutexLock lock(mutex_);
   return std::exchange(unreadable_ids_, {});
 }
 
-void QueueEngine::Core::note_unreadable(QueueConnection& connection) {
+void QueueEngine::note_unreadable(QueueConnection& connection) {
   for (auto& [row, message_id] : connection.take_unreadable()) {
     const MutexLock lock(mutex_);
     if (unreadable_rows_.size() < kMaxUnreadable && unreadable_rows_.insert(row).second) {
@@ -181,7 +194,7 @@ void QueueEngine::Core::note_unreadable(QueueConnection& connection) {
   }
 }
 
-queue::Counters QueueEngine::Core::queue_counters() {
+queue::Counters QueueEngine::queue_counters() const {
   const MutexLock lock(mutex_);
   return queue_counters_;
 }
@@ -189,13 +202,13 @@ queue::Counters QueueEngine::Core::queue_counters() {
 // ---- the writer
 
 // What arrives meanwhile goes into the next transaction together.
-void QueueEngine::Core::leave_file_to_others() {
+void QueueEngine::leave_file_to_others() {
   while (pauses_ == 0 && !closing_ && steady_clock::now() < writer_.free_until()) {
     for_writer_.wait_until(mutex_, writer_.free_until());
   }
 }
 
-bool QueueEngine::Core::next_batch(std::deque<JobPtr>& batch) {
+bool QueueEngine::next_batch(std::deque<JobPtr>& batch) {
   const MutexLock lock(mutex_);
   leave_file_to_others();
   const auto look_again = steady_clock::now() + kRoomPoll;
@@ -221,7 +234,7 @@ bool QueueEngine::Core::next_batch(std::deque<JobPtr>& batch) {
   return true;
 }
 
-void QueueEngine::Core::take_arrivals(std::deque<JobPtr>& batch, std::size_t most) {
+void QueueEngine::take_arrivals(std::deque<JobPtr>& batch, std::size_t most) {
   const auto end = inbox_.begin() + static_cast<std::ptrdiff_t>(std::min(most, inbox_.size()));
   batch.insert(batch.end(), std::make_move_iterator(inbox_.begin()), std::make_move_iterator(end));
   inbox_.erase(inbox_.begin(), end);
@@ -229,7 +242,7 @@ void QueueEngine::Core::take_arrivals(std::deque<JobPtr>& batch, std::size_t mos
 }
 
 // What has arrived since, waiting for it while a loop is in the middle of its turn.
-bool QueueEngine::Core::more_for_batch(std::deque<JobPtr>& batch, std::size_t done, steady_clock::time_point until) {
+bool QueueEngine::more_for_batch(std::deque<JobPtr>& batch, std::size_t done, steady_clock::time_point until) {
   if (done >= options_.max_batch) {
     return false;
   }
@@ -246,21 +259,21 @@ bool QueueEngine::Core::more_for_batch(std::deque<JobPtr>& batch, std::size_t do
 
 // A turn of a loop that handed over one message ends within microseconds: sooner than a thread falls asleep and is
 // woken again.
-void QueueEngine::Core::watch_turn() {
+void QueueEngine::watch_turn() {
   const auto until = steady_clock::now() + kWatchTurn;
   while (turn_is_open_ && nothing_arrived_ && steady_clock::now() < until) {
     std::this_thread::yield();
   }
 }
 
-void QueueEngine::Core::linger() {
+void QueueEngine::linger() {
   const auto until = steady_clock::now() + kLinger;
   while (nothing_arrived_ && steady_clock::now() < until) {
     std::this_thread::yield();
   }
 }
 
-void QueueEngine::Core::write_loop() {
+void QueueEngine::write_loop() {
   std::deque<JobPtr> batch;
   while (next_batch(batch)) {
     const bool was_open = writer_.is_open();
@@ -272,7 +285,7 @@ void QueueEngine::Core::write_loop() {
   close_all();
 }
 
-void QueueEngine::Core::run_batch(std::deque<JobPtr> batch) {
+void QueueEngine::run_batch(std::deque<JobPtr> batch) {
   const auto until = steady_clock::now() + options_.gather;
   GroupCommit::Outcome outcome = commit_.run(
       std::move(batch), [&](std::deque<JobPtr>& more, std::size_t done) { return more_for_batch(more, done, until); });
@@ -283,7 +296,7 @@ void QueueEngine::Core::run_batch(std::deque<JobPtr> batch) {
   compact_all(std::move(outcome.compactions));
 }
 
-void QueueEngine::Core::compact_all(std::vector<JobPtr> jobs) {
+void QueueEngine::compact_all(std::vector<JobPtr> jobs) {
   std::vector<Completion> completions;
   for (JobPtr& job : jobs) {
     gate_.enter_commit();
@@ -294,7 +307,7 @@ void QueueEngine::Core::compact_all(std::vector<JobPtr> jobs) {
   deliver_responses(std::move(completions));
 }
 
-void QueueEngine::Core::add_index_if_wanted() {
+void QueueEngine::add_index_if_wanted() {
   if ((index_wanted_.exchange(false) || writer_.wants_index()) && !options_.read_only) {
     gate_.enter_commit();
     // Without it lists are slower and nothing else: the next one asks again.
@@ -303,7 +316,7 @@ void QueueEngine::Core::add_index_if_wanted() {
   }
 }
 
-void QueueEngine::Core::note_outcome(const GroupCommit::Outcome& outcome) {
+void QueueEngine::note_outcome(const GroupCommit::Outcome& outcome) {
   const MutexLock lock(mutex_);
   if (outcome.committed && !outcome.completions.empty()) {
     ++counters_.commits;
@@ -314,7 +327,7 @@ void QueueEngine::Core::note_outcome(const GroupCommit::Outcome& outcome) {
   queue_counters_ = writer_.counters();
 }
 
-void QueueEngine::Core::close_all() {
+void QueueEngine::close_all() {
   std::vector<Completion> completions;
   for (JobPtr& job : std::exchange(parked_, {})) {
     if (job->take()) {
@@ -342,14 +355,13 @@ void QueueEngine::Core::close_all() {
     waiting = std::exchange(close_jobs_, {});
   }
   for (const JobPtr& job : waiting) {
-    job->respond(Response{});
-    job->sink().flush();
+    respond_and_flush(*job, Response{});
   }
 }
 
 // ---- readers
 
-void QueueEngine::Core::read_loop() {
+void QueueEngine::read_loop() {
   QueueConnection connection(options_, QueueConnection::Role::reader);
   while (true) {
     JobPtr job;
@@ -376,8 +388,7 @@ void QueueEngine::Core::read_loop() {
     if (job->take()) {
       Result<Response> response = read_one(connection, *job);
       note_unreadable(connection);
-      job->respond(std::move(response));
-      job->sink().flush();
+      respond_and_flush(*job, std::move(response));
     }
     if (connection.wants_index()) {
       index_wanted_ = true;
@@ -386,7 +397,7 @@ void QueueEngine::Core::read_loop() {
   }
 }
 
-Result<Response> QueueEngine::Core::read_one(QueueConnection& connection, Job& job) {
+Result<Response> QueueEngine::read_one(QueueConnection& connection, Job& job) {
   gate_.enter_reader();
   Result<Response> response = Errc::store_failed;
   if (auto begun = connection.begin(); !begun) {
@@ -399,43 +410,5 @@ Result<Response> QueueEngine::Core::read_one(QueueConnection& connection, Job& j
   gate_.leave_reader();
   return response;
 }
-
-// ---- QueueEngine
-
-QueueEngine::QueueEngine(EngineOptions options) : core_(std::make_unique<Core>(std::move(options))) {}
-
-QueueEngine::~QueueEngine() { core_->finish(); }
-
-std::shared_ptr<Job> QueueEngine::write(Work work, std::shared_ptr<CompletionSink> sink, std::uint64_t ticket,
-                                        bool block_when_full) {
-  auto job = std::make_shared<Job>(std::move(work), std::move(sink), ticket, block_when_full);
-  core_->write(job);
-  return job;
-}
-
-std::shared_ptr<Job> QueueEngine::read(Work work, std::shared_ptr<CompletionSink> sink, std::uint64_t ticket) {
-  auto job = std::make_shared<Job>(std::move(work), std::move(sink), ticket, false);
-  core_->read(job);
-  return job;
-}
-
-std::shared_ptr<Job> QueueEngine::compact(std::shared_ptr<CompletionSink> sink, std::uint64_t ticket) {
-  return write(Work(), std::move(sink), ticket);
-}
-
-void QueueEngine::begin_turn() { core_->begin_turn(); }
-void QueueEngine::end_turn() { core_->end_turn(); }
-
-void QueueEngine::close(std::shared_ptr<CompletionSink> sink, std::uint64_t ticket) {
-  core_->close(std::make_shared<Job>(Work(), std::move(sink), ticket, false));
-}
-
-void QueueEngine::finish() { core_->finish(); }
-void QueueEngine::pause() { core_->pause(); }
-void QueueEngine::resume() { core_->resume(); }
-EngineCounters QueueEngine::counters() const { return core_->counters(); }
-std::vector<std::string> QueueEngine::take_unreadable() { return core_->take_unreadable(); }
-queue::Counters QueueEngine::queue_counters() const { return core_->queue_counters(); }
-const EngineOptions& QueueEngine::options() const noexcept { return core_->options(); }
 
 }  // namespace peercore::storage

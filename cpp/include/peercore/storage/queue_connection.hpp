@@ -6,8 +6,9 @@
 #include <optional>
 
 #include "peercore/queue/queue.hpp"
+#include "peercore/storage/engine_options.hpp"
+#include "peercore/storage/job.hpp"
 #include "peercore/storage/lock_fairness.hpp"
-#include "peercore/storage/queue_engine.hpp"
 #include "peercore/storage/sqlite.hpp"
 #include "peercore/storage/sqlite_queue_store.hpp"
 

@@ -1,40 +1,22 @@
 #pragma once
 
+#include <atomic>
 #include <chrono>
 #include <cstdint>
+#include <deque>
 #include <memory>
 #include <string>
+#include <thread>
+#include <unordered_set>
 #include <vector>
 
-#include "peercore/queue/queue.hpp"
-#include "peercore/storage/job.hpp"
+#include "peercore/base/mutex.hpp"
+#include "peercore/storage/commit_gate.hpp"
+#include "peercore/storage/engine_options.hpp"
+#include "peercore/storage/group_commit.hpp"
+#include "peercore/storage/queue_connection.hpp"
 
 namespace peercore::storage {
-
-/// How SQLite keeps a transaction undoable. `as_found` leaves a file as it is and gives new ones a rollback journal.
-enum class JournalMode : std::uint8_t { as_found, rollback, wal };
-
-struct EngineOptions {
-  std::string path;
-  queue::Config queue;
-  JournalMode journal = JournalMode::as_found;
-  /// How long a change waits for other connections' locks before it fails with Errc::store_busy. v1.2's figure.
-  std::chrono::milliseconds busy_timeout{5000};
-  /// Nothing is created or changed; a change fails with Errc::store_read_only.
-  bool read_only = false;
-  /// A file that the engine creates has mode 0600. False: 0644, less the umask, as SQLite and v1.2 make it.
-  bool private_file = true;
-  /// Max rows in one transaction, so that it holds the lock for tens of milliseconds only.
-  std::size_t max_batch = 2048;
-  /// How long an open transaction waits for the rest of a loop's turn (see `begin_turn`).
-  std::chrono::microseconds gather{2000};
-  /// Bytes of page cache of the writer and of each reader.
-  std::size_t cache_bytes = std::size_t{16} << 20U;
-  /// Threads that read, each with a connection.
-  std::size_t readers = 2;
-  /// Name of an SQLite VFS; empty for the default one. Tests put a recording one here.
-  std::string vfs;
-};
 
 /// Numbers of the engine itself; the rules' own are in queue::Counters.
 struct EngineCounters {
@@ -64,15 +46,14 @@ class QueueEngine {
   explicit QueueEngine(EngineOptions options);
   QueueEngine(const QueueEngine&) = delete;
   QueueEngine& operator=(const QueueEngine&) = delete;
-  ~QueueEngine();
+  ~QueueEngine() { finish(); }
 
   /// Has the writer do `work` in its next transaction. `block_when_full`: see Job.
-  std::shared_ptr<Job> write(Work work, std::shared_ptr<CompletionSink> sink, std::uint64_t ticket,
-                             bool block_when_full = false);
+  JobPtr write(Work work, std::shared_ptr<CompletionSink> sink, std::uint64_t ticket, bool block_when_full = false);
   /// Has a reader do `work`, beside the writer, on a snapshot of what is committed.
-  std::shared_ptr<Job> read(Work work, std::shared_ptr<CompletionSink> sink, std::uint64_t ticket);
+  JobPtr read(Work work, std::shared_ptr<CompletionSink> sink, std::uint64_t ticket);
   /// VACUUM: gives the space of deleted rows back to the file system. Runs between transactions.
-  std::shared_ptr<Job> compact(std::shared_ptr<CompletionSink> sink, std::uint64_t ticket);
+  JobPtr compact(std::shared_ptr<CompletionSink> sink, std::uint64_t ticket);
 
   /// An event loop brackets a batch of calls with these. An open transaction waits for the batch to end, up to
   /// EngineOptions::gather.
@@ -96,11 +77,64 @@ class QueueEngine {
 
   [[nodiscard]] EngineCounters counters() const;
   [[nodiscard]] queue::Counters queue_counters() const;
-  [[nodiscard]] const EngineOptions& options() const noexcept;
+  [[nodiscard]] const EngineOptions& options() const noexcept { return options_; }
 
  private:
-  class Core;
-  std::unique_ptr<Core> core_;
+  void start_writer() PEERCORE_REQUIRES(mutex_);
+  void start_reader() PEERCORE_REQUIRES(mutex_);
+
+  void write_loop();
+  bool next_batch(std::deque<JobPtr>& batch);
+  void leave_file_to_others() PEERCORE_REQUIRES(mutex_);
+  void leave_work(bool was_open, const QueueConnection& connection);
+  void close_for_pause(QueueConnection& connection) PEERCORE_REQUIRES(mutex_);
+  bool more_for_batch(std::deque<JobPtr>& batch, std::size_t done, std::chrono::steady_clock::time_point until);
+  void watch_turn();
+  void linger();
+  void take_arrivals(std::deque<JobPtr>& batch, std::size_t most) PEERCORE_REQUIRES(mutex_);
+  void run_batch(std::deque<JobPtr> batch);
+  void compact_all(std::vector<JobPtr> jobs);
+  void add_index_if_wanted();
+  void note_outcome(const GroupCommit::Outcome& outcome);
+  void close_all();
+
+  void note_unreadable(QueueConnection& connection);
+  void read_loop();
+  Result<Response> read_one(QueueConnection& connection, Job& job);
+
+  const EngineOptions options_;
+  CommitGate gate_;
+
+  mutable Mutex mutex_;  ///< No other lock is acquired under it, not even the gate's.
+  Condition for_writer_;
+  Condition for_readers_;
+  Condition idle_;
+  std::deque<JobPtr> inbox_ PEERCORE_GUARDED_BY(mutex_);
+  std::deque<JobPtr> reads_ PEERCORE_GUARDED_BY(mutex_);
+  std::size_t open_turns_ PEERCORE_GUARDED_BY(mutex_) = 0;
+  std::size_t at_work_ PEERCORE_GUARDED_BY(mutex_) = 0;  ///< threads that are in a transaction
+  std::size_t open_connections_ PEERCORE_GUARDED_BY(mutex_) = 0;
+  std::size_t idle_readers_ PEERCORE_GUARDED_BY(mutex_) = 0;
+  std::size_t pauses_ PEERCORE_GUARDED_BY(mutex_) = 0;  ///< several threads may fork at once
+  bool closing_ PEERCORE_GUARDED_BY(mutex_) = false;
+  bool readers_stop_ PEERCORE_GUARDED_BY(mutex_) = false;
+  bool writer_waits_ PEERCORE_GUARDED_BY(mutex_) = false;
+  bool closed_ PEERCORE_GUARDED_BY(mutex_) = false;
+  std::vector<JobPtr> close_jobs_ PEERCORE_GUARDED_BY(mutex_);
+  EngineCounters counters_ PEERCORE_GUARDED_BY(mutex_);
+  queue::Counters queue_counters_ PEERCORE_GUARDED_BY(mutex_);
+  std::unordered_set<std::int64_t> unreadable_rows_ PEERCORE_GUARDED_BY(mutex_);
+  std::vector<std::string> unreadable_ids_ PEERCORE_GUARDED_BY(mutex_);
+  std::thread writer_thread_ PEERCORE_GUARDED_BY(mutex_);
+  std::vector<std::thread> reader_threads_ PEERCORE_GUARDED_BY(mutex_);
+  std::atomic<bool> index_wanted_{false};
+  std::atomic<bool> turn_is_open_{false};    ///< open_turns_ > 0, for reading without the lock
+  std::atomic<bool> nothing_arrived_{true};  ///< inbox_ is empty
+
+  // The writer thread's own.
+  QueueConnection writer_;
+  GroupCommit commit_{writer_, gate_};
+  std::deque<JobPtr> parked_;
 };
 
 }  // namespace peercore::storage
