@@ -4,6 +4,8 @@
 #include <string>
 #include <utility>
 
+#include "peercore/base/assert.hpp"
+
 namespace peercore::storage {
 namespace {
 
@@ -185,6 +187,7 @@ Result<Response> QueueConnection::perform(const Work& work, bool& dirty) {
 }
 
 Result<Response> QueueConnection::try_once(const Work& work, bool& dirty) {
+  PEERCORE_ASSERT(is_open() && held_since_.has_value());  // between `begin` and the end of the transaction
   const std::int64_t before = open_->database.total_changes();
   Result<Response> response = Errc::out_of_memory;
   try {

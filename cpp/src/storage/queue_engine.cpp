@@ -5,6 +5,7 @@
 #include <thread>
 #include <utility>
 
+#include "peercore/base/assert.hpp"
 #include "peercore/base/signals_blocked.hpp"
 
 namespace peercore::storage {
@@ -35,6 +36,7 @@ QueueEngine::QueueEngine(EngineOptions options)
 // ---- what callers do
 
 void QueueEngine::start_writer() {
+  PEERCORE_ASSERT(state_ == State::open);
   if (!writer_thread_.joinable()) {
     const SignalsBlocked blocked;
     writer_thread_ = std::thread([this] { write_loop(); });
@@ -52,7 +54,7 @@ JobPtr QueueEngine::write(Work work, std::shared_ptr<CompletionSink> sink, std::
   auto job = std::make_shared<Job>(std::move(work), std::move(sink), ticket, block_when_full);
   {
     const MutexLock lock(mutex_);
-    if (!closing_) {
+    if (state_ == State::open) {
       start_writer();
       inbox_.push_back(job);
       nothing_arrived_ = false;
@@ -70,7 +72,7 @@ JobPtr QueueEngine::read(Work work, std::shared_ptr<CompletionSink> sink, std::u
   auto job = std::make_shared<Job>(std::move(work), std::move(sink), ticket, false);
   {
     const MutexLock lock(mutex_);
-    if (!closing_) {
+    if (state_ == State::open) {
       reads_.push_back(job);
       start_reader();
       for_readers_.notify_one();
@@ -88,16 +90,13 @@ JobPtr QueueEngine::compact(std::shared_ptr<CompletionSink> sink, std::uint64_t 
 void QueueEngine::begin_turn() {
   const MutexLock lock(mutex_);
   ++open_turns_;
-  turn_is_open_ = true;
 }
 
 void QueueEngine::end_turn() {
   const MutexLock lock(mutex_);
-  if (--open_turns_ == 0) {
-    turn_is_open_ = false;
-    if (writer_waits_) {
-      for_writer_.notify_one();
-    }
+  PEERCORE_ASSERT(open_turns_ > 0);
+  if (--open_turns_ == 0 && writer_waits_) {
+    for_writer_.notify_one();
   }
 }
 
@@ -105,12 +104,12 @@ void QueueEngine::close(std::shared_ptr<CompletionSink> sink, std::uint64_t tick
   auto job = std::make_shared<Job>(Work(), std::move(sink), ticket, false);
   {
     const MutexLock lock(mutex_);
-    if (!closing_) {
-      closing_ = true;
+    if (state_ == State::open) {
       start_writer();
+      state_ = State::draining_writes;
       for_writer_.notify_one();
     }
-    if (!closed_) {
+    if (state_ != State::closed) {
       close_jobs_.push_back(std::move(job));
       return;
     }
@@ -124,12 +123,12 @@ void QueueEngine::finish() {
   {
     const MutexLock lock(mutex_);
     pauses_ = 0;
-    if (!closing_ && (writer_thread_.joinable() || !reader_threads_.empty())) {
+    if (state_ == State::open && !writer_thread_.joinable() && reader_threads_.empty()) {
+      state_ = State::closed;
+    } else if (state_ == State::open) {
       start_writer();
-    } else if (!closing_) {
-      closed_ = true;
+      state_ = State::draining_writes;
     }
-    closing_ = true;
     for_writer_.notify_one();
     writer = std::move(writer_thread_);
   }
@@ -152,6 +151,7 @@ void QueueEngine::pause() {
 void QueueEngine::close_for_pause(QueueConnection& connection) {
   if (pauses_ > 0 && connection.is_open()) {
     connection.close();
+    PEERCORE_ASSERT(open_connections_ > 0);
     --open_connections_;
     idle_.notify_all();
   }
@@ -159,6 +159,7 @@ void QueueEngine::close_for_pause(QueueConnection& connection) {
 
 void QueueEngine::leave_work(bool was_open, const QueueConnection& connection) {
   const MutexLock lock(mutex_);
+  PEERCORE_ASSERT(at_work_ > 0 && (!was_open || open_connections_ > 0));
   open_connections_ += connection.is_open() ? 1U : 0U;
   open_connections_ -= was_open ? 1U : 0U;
   --at_work_;
@@ -203,7 +204,7 @@ queue::Counters QueueEngine::queue_counters() const {
 
 // What arrives meanwhile goes into the next transaction together.
 void QueueEngine::leave_file_to_others() {
-  while (pauses_ == 0 && !closing_ && steady_clock::now() < writer_.free_until()) {
+  while (pauses_ == 0 && state_ == State::open && steady_clock::now() < writer_.free_until()) {
     for_writer_.wait_until(mutex_, writer_.free_until());
   }
 }
@@ -212,7 +213,7 @@ bool QueueEngine::next_batch(std::deque<JobPtr>& batch) {
   const MutexLock lock(mutex_);
   leave_file_to_others();
   const auto look_again = steady_clock::now() + kRoomPoll;
-  while (pauses_ > 0 || (inbox_.empty() && !closing_)) {
+  while (pauses_ > 0 || (inbox_.empty() && state_ == State::open)) {
     close_for_pause(writer_);
     writer_waits_ = true;
     if (parked_.empty() || pauses_ > 0) {
@@ -226,7 +227,7 @@ bool QueueEngine::next_batch(std::deque<JobPtr>& batch) {
   }
   writer_waits_ = false;
   ++at_work_;
-  if (inbox_.empty() && closing_) {
+  if (inbox_.empty() && state_ == State::draining_writes) {
     return false;
   }
   batch = std::exchange(parked_, {});
@@ -235,6 +236,7 @@ bool QueueEngine::next_batch(std::deque<JobPtr>& batch) {
 }
 
 void QueueEngine::take_arrivals(std::deque<JobPtr>& batch, std::size_t most) {
+  PEERCORE_ASSERT(state_ <= State::draining_writes && nothing_arrived_ == inbox_.empty());
   const auto end = inbox_.begin() + static_cast<std::ptrdiff_t>(std::min(most, inbox_.size()));
   batch.insert(batch.end(), std::make_move_iterator(inbox_.begin()), std::make_move_iterator(end));
   inbox_.erase(inbox_.begin(), end);
@@ -248,7 +250,7 @@ bool QueueEngine::more_for_batch(std::deque<JobPtr>& batch, std::size_t done, st
   }
   watch_turn();
   const MutexLock lock(mutex_);
-  while (inbox_.empty() && open_turns_ > 0 && !closing_ && steady_clock::now() < until) {
+  while (inbox_.empty() && open_turns_ > 0 && state_ == State::open && steady_clock::now() < until) {
     writer_waits_ = true;
     for_writer_.wait_until(mutex_, until);
   }
@@ -261,7 +263,7 @@ bool QueueEngine::more_for_batch(std::deque<JobPtr>& batch, std::size_t done, st
 // woken again.
 void QueueEngine::watch_turn() {
   const auto until = steady_clock::now() + kWatchTurn;
-  while (turn_is_open_ && nothing_arrived_ && steady_clock::now() < until) {
+  while (open_turns_ > 0 && nothing_arrived_ && steady_clock::now() < until) {
     std::this_thread::yield();
   }
 }
@@ -289,6 +291,7 @@ void QueueEngine::run_batch(std::deque<JobPtr> batch) {
   const auto until = steady_clock::now() + options_.gather;
   GroupCommit::Outcome outcome = commit_.run(
       std::move(batch), [&](std::deque<JobPtr>& more, std::size_t done) { return more_for_batch(more, done, until); });
+  PEERCORE_ASSERT(parked_.empty());  // they were part of the batch
   parked_ = std::move(outcome.parked);
   note_outcome(outcome);
   note_unreadable(writer_);
@@ -338,7 +341,8 @@ void QueueEngine::close_all() {
   std::vector<std::thread> readers;
   {
     const MutexLock lock(mutex_);
-    readers_stop_ = true;
+    PEERCORE_ASSERT(state_ == State::draining_writes && inbox_.empty());
+    state_ = State::draining_reads;
     for_readers_.notify_all();
     readers = std::move(reader_threads_);
   }
@@ -351,7 +355,8 @@ void QueueEngine::close_all() {
   std::vector<JobPtr> waiting;
   {
     const MutexLock lock(mutex_);
-    closed_ = true;
+    PEERCORE_ASSERT(at_work_ == 0 && idle_readers_ == 0 && open_connections_ == 0);
+    state_ = State::closed;
     waiting = std::exchange(close_jobs_, {});
   }
   for (const JobPtr& job : waiting) {
@@ -370,7 +375,7 @@ void QueueEngine::read_loop() {
       ++idle_readers_;
       // The thread that stops the readers waits for them, and a pause waits for that thread: so do not wait for the
       // pause here.
-      while (!readers_stop_ && (pauses_ > 0 || reads_.empty())) {
+      while (state_ != State::draining_reads && (pauses_ > 0 || reads_.empty())) {
         close_for_pause(connection);
         for_readers_.wait(mutex_);
       }

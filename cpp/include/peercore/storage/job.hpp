@@ -61,7 +61,12 @@ class Job {
   [[nodiscard]] CompletionSink& sink() const noexcept { return *sink_; }
 
  private:
-  enum class State : std::uint8_t { waiting, taken, unwanted, withdrawn };  ///< unwanted: taken, too late to withdraw
+  enum class State : std::uint8_t {
+    waiting,    ///< Queued. `take` leads to `taken`, and `withdraw` to `withdrawn`.
+    taken,      ///< Running or done. `put_back` leads to `waiting`, and `withdraw` to `unwanted`.
+    unwanted,   ///< Withdrawn too late. It gets a response, but cannot be put back.
+    withdrawn,  ///< It never runs, and gets no response.
+  };
 
   Work work_;  ///< empty: compaction
   std::shared_ptr<CompletionSink> sink_;

@@ -80,6 +80,15 @@ class QueueEngine {
   [[nodiscard]] const EngineOptions& options() const noexcept { return options_; }
 
  private:
+  /// The state only moves down this table. `finish` goes straight to `closed` if no thread was ever started.
+  /// A pause is not a state, because it can overlap each of them: it only keeps threads from beginning their next job.
+  enum class State : std::uint8_t {
+    open,             ///< Accepts jobs and starts threads on demand, until `close` or `finish`.
+    draining_writes,  ///< Rejects jobs. The writer runs those that it has, and fails those that find the queue full.
+    draining_reads,   ///< The readers run their remaining jobs and exit. The writer joins them and closes its file.
+    closed,           ///< No file is open, and `close` responds at once.
+  };
+
   void start_writer() PEERCORE_REQUIRES(mutex_);
   void start_reader() PEERCORE_REQUIRES(mutex_);
 
@@ -111,15 +120,12 @@ class QueueEngine {
   Condition idle_;
   std::deque<JobPtr> inbox_ PEERCORE_GUARDED_BY(mutex_);
   std::deque<JobPtr> reads_ PEERCORE_GUARDED_BY(mutex_);
-  std::size_t open_turns_ PEERCORE_GUARDED_BY(mutex_) = 0;
   std::size_t at_work_ PEERCORE_GUARDED_BY(mutex_) = 0;  ///< threads that are in a transaction
   std::size_t open_connections_ PEERCORE_GUARDED_BY(mutex_) = 0;
   std::size_t idle_readers_ PEERCORE_GUARDED_BY(mutex_) = 0;
   std::size_t pauses_ PEERCORE_GUARDED_BY(mutex_) = 0;  ///< several threads may fork at once
-  bool closing_ PEERCORE_GUARDED_BY(mutex_) = false;
-  bool readers_stop_ PEERCORE_GUARDED_BY(mutex_) = false;
+  State state_ PEERCORE_GUARDED_BY(mutex_) = State::open;
   bool writer_waits_ PEERCORE_GUARDED_BY(mutex_) = false;
-  bool closed_ PEERCORE_GUARDED_BY(mutex_) = false;
   std::vector<JobPtr> close_jobs_ PEERCORE_GUARDED_BY(mutex_);
   EngineCounters counters_ PEERCORE_GUARDED_BY(mutex_);
   queue::Counters queue_counters_ PEERCORE_GUARDED_BY(mutex_);
@@ -128,8 +134,9 @@ class QueueEngine {
   std::thread writer_thread_ PEERCORE_GUARDED_BY(mutex_);
   std::vector<std::thread> reader_threads_ PEERCORE_GUARDED_BY(mutex_);
   std::atomic<bool> index_wanted_{false};
-  std::atomic<bool> turn_is_open_{false};    ///< open_turns_ > 0, for reading without the lock
-  std::atomic<bool> nothing_arrived_{true};  ///< inbox_ is empty
+  // These two change only under the lock. They are atomic so that the writer can spin on them without it.
+  std::atomic<std::size_t> open_turns_{0};
+  std::atomic<bool> nothing_arrived_{true};
 
   // The writer thread's own.
   QueueConnection writer_;
