@@ -28,14 +28,14 @@ GroupCommit::Outcome GroupCommit::run(std::deque<JobPtr> batch,
     }
     return outcome;
   }
-  bool whole = true;
+  bool intact = true;
   do {
-    whole = perform_all(std::exchange(batch, {}), outcome, true);
-  } while (whole && more(batch, outcome.completions.size()));
-  if (whole && !outcome.parked.empty()) {  // the others may have made room
-    whole = perform_all(std::exchange(outcome.parked, {}), outcome, false);
+    intact = perform_all(std::exchange(batch, {}), outcome, true);
+  } while (intact && more(batch, outcome.completions.size()));
+  if (intact && !outcome.parked.empty()) {  // the others may have made room
+    intact = perform_all(std::exchange(outcome.parked, {}), outcome, false);
   }
-  if (whole) {
+  if (intact) {
     const auto committed = commit();
     outcome.committed = committed.ok();
     if (!committed && committed.error().code != Errc::store_full) {
@@ -46,18 +46,18 @@ GroupCommit::Outcome GroupCommit::run(std::deque<JobPtr> batch,
       }
       return outcome;
     }
-    whole = committed.ok();
+    intact = committed.ok();
   }
-  if (!whole) {
+  if (!intact) {
     run_alone(outcome);
   }
   return outcome;
 }
 
-// False when the transaction was undone because a job failed half-way. The rest is still taken. `behind_waiters`:
-// blocking jobs queue behind those already waiting, so that they do not take the room made for those.
+// Returns false if a job failed half-way and the transaction was rolled back. The remaining jobs are then only listed,
+// for `run_alone`. With `behind_waiters`, blocking jobs queue behind the parked ones instead of overtaking them.
 bool GroupCommit::perform_all(std::deque<JobPtr> batch, Outcome& outcome, bool behind_waiters) {
-  bool whole = true;
+  bool intact = true;
   for (JobPtr& job : batch) {
     if (behind_waiters && job->block_when_full() && !outcome.parked.empty()) {
       outcome.parked.push_back(std::move(job));
@@ -71,7 +71,7 @@ bool GroupCommit::perform_all(std::deque<JobPtr> batch, Outcome& outcome, bool b
       outcome.compactions.push_back(std::move(job));
       continue;
     }
-    if (!whole) {
+    if (!intact) {
       outcome.completions.push_back({std::move(job), Errc::store_failed});
       continue;
     }
@@ -79,13 +79,13 @@ bool GroupCommit::perform_all(std::deque<JobPtr> batch, Outcome& outcome, bool b
     Result<Response> response = connection_.perform(job->work(), dirty);
     if (dirty) {
       connection_.roll_back(response.error());
-      whole = false;
+      intact = false;
     } else if (park(job, response, outcome)) {
       continue;
     }
     outcome.completions.push_back({std::move(job), std::move(response)});
   }
-  return whole;
+  return intact;
 }
 
 void GroupCommit::run_alone(Outcome& outcome) {

@@ -13,14 +13,14 @@ namespace {
 
 using std::chrono::steady_clock;
 
-/// How often a writer with work that waits for room checks whether another process has made some.
-constexpr std::chrono::milliseconds kRoomPoll{50};
-/// How long the writer stays awake for the end of a turn.
-constexpr std::chrono::microseconds kWatchTurn{50};
-/// How long the writer stays awake after a transaction: a caller that enqueues one message after the other has its next
-/// one ready by then, and waking a thread takes half as long.
-constexpr std::chrono::microseconds kLinger{100};
-/// Arrivals after which an open transaction's thread is woken although the loop's turn is not over.
+/// How often the writer retries parked jobs, since another process may have removed messages from the full queue.
+constexpr std::chrono::milliseconds kBlockedRetryInterval{50};
+/// How long the writer spins before it sleeps until the end of a turn.
+constexpr std::chrono::microseconds kSpinDuringTurn{50};
+/// How long the writer spins after a transaction. A caller that enqueues one message after another has its next one
+/// ready by then, and waking a thread would take half as long.
+constexpr std::chrono::microseconds kSpinAfterCommit{100};
+/// During a turn, the writer is woken for the first queued job and then once for this many.
 constexpr std::size_t kWakeEvery = 32;
 
 void respond_and_flush(Job& job, Result<Response> response) {
@@ -33,7 +33,7 @@ void respond_and_flush(Job& job, Result<Response> response) {
 QueueEngine::QueueEngine(EngineOptions options)
     : options_(std::move(options)), writer_(options_, QueueConnection::Role::writer) {}
 
-// ---- what callers do
+// ---- the callers' threads
 
 void QueueEngine::start_writer() {
   PEERCORE_ASSERT(state_ == State::open);
@@ -56,10 +56,10 @@ JobPtr QueueEngine::write(Work work, std::shared_ptr<CompletionSink> sink, std::
     const MutexLock lock(mutex_);
     if (state_ == State::open) {
       start_writer();
-      inbox_.push_back(job);
-      nothing_arrived_ = false;
-      if (writer_waits_ && (inbox_.size() == 1 || inbox_.size() % kWakeEvery == 0)) {
-        for_writer_.notify_one();
+      writes_.push_back(job);
+      writes_empty_ = false;
+      if (writer_awaits_jobs_ && (writes_.size() == 1 || writes_.size() % kWakeEvery == 0)) {
+        wake_writer_.notify_one();
       }
       return job;
     }
@@ -75,7 +75,7 @@ JobPtr QueueEngine::read(Work work, std::shared_ptr<CompletionSink> sink, std::u
     if (state_ == State::open) {
       reads_.push_back(job);
       start_reader();
-      for_readers_.notify_one();
+      wake_readers_.notify_one();
       return job;
     }
   }
@@ -95,8 +95,8 @@ void QueueEngine::begin_turn() {
 void QueueEngine::end_turn() {
   const MutexLock lock(mutex_);
   PEERCORE_ASSERT(open_turns_ > 0);
-  if (--open_turns_ == 0 && writer_waits_) {
-    for_writer_.notify_one();
+  if (--open_turns_ == 0 && writer_awaits_jobs_) {
+    wake_writer_.notify_one();
   }
 }
 
@@ -107,7 +107,7 @@ void QueueEngine::close(std::shared_ptr<CompletionSink> sink, std::uint64_t tick
     if (state_ == State::open) {
       start_writer();
       state_ = State::draining_writes;
-      for_writer_.notify_one();
+      wake_writer_.notify_one();
     }
     if (state_ != State::closed) {
       close_jobs_.push_back(std::move(job));
@@ -117,7 +117,6 @@ void QueueEngine::close(std::shared_ptr<CompletionSink> sink, std::uint64_t tick
   respond_and_flush(*job, Response{});
 }
 
-// What `close` does, and then waits.
 void QueueEngine::finish() {
   std::thread writer;
   {
@@ -129,7 +128,7 @@ void QueueEngine::finish() {
       start_writer();
       state_ = State::draining_writes;
     }
-    for_writer_.notify_one();
+    wake_writer_.notify_one();
     writer = std::move(writer_thread_);
   }
   if (writer.joinable()) {
@@ -140,37 +139,37 @@ void QueueEngine::finish() {
 void QueueEngine::pause() {
   const MutexLock lock(mutex_);
   ++pauses_;
-  for_writer_.notify_one();
-  for_readers_.notify_all();
-  while (at_work_ > 0 || open_connections_ > 0) {
-    idle_.wait(mutex_);
+  wake_writer_.notify_one();
+  wake_readers_.notify_all();
+  while (busy_threads_ > 0 || open_connections_ > 0) {
+    wake_pausers_.wait(mutex_);
   }
 }
 
-// A thread that is about to wait has nothing open while the engine is paused: it is opened again when it is needed.
-void QueueEngine::close_for_pause(QueueConnection& connection) {
+// Each thread calls this before it sleeps. Its next job reopens the connection.
+void QueueEngine::close_if_paused(QueueConnection& connection) {
   if (pauses_ > 0 && connection.is_open()) {
     connection.close();
     PEERCORE_ASSERT(open_connections_ > 0);
     --open_connections_;
-    idle_.notify_all();
+    wake_pausers_.notify_all();
   }
 }
 
-void QueueEngine::leave_work(bool was_open, const QueueConnection& connection) {
+void QueueEngine::mark_thread_idle(bool was_open, const QueueConnection& connection) {
   const MutexLock lock(mutex_);
-  PEERCORE_ASSERT(at_work_ > 0 && (!was_open || open_connections_ > 0));
+  PEERCORE_ASSERT(busy_threads_ > 0 && (!was_open || open_connections_ > 0));
   open_connections_ += connection.is_open() ? 1U : 0U;
   open_connections_ -= was_open ? 1U : 0U;
-  --at_work_;
-  idle_.notify_all();
+  --busy_threads_;
+  wake_pausers_.notify_all();
 }
 
 void QueueEngine::resume() {
   const MutexLock lock(mutex_);
   pauses_ -= pauses_ > 0 ? 1U : 0U;
-  for_writer_.notify_one();
-  for_readers_.notify_all();
+  wake_writer_.notify_one();
+  wake_readers_.notify_all();
 }
 
 EngineCounters QueueEngine::counters() const {
@@ -186,7 +185,7 @@ std::vector<std::string> QueueEngine::take_unreadable() {
   return std::exchange(unreadable_ids_, {});
 }
 
-void QueueEngine::note_unreadable(QueueConnection& connection) {
+void QueueEngine::record_unreadable(QueueConnection& connection) {
   for (auto& [row, message_id] : connection.take_unreadable()) {
     const MutexLock lock(mutex_);
     if (unreadable_rows_.size() < kMaxUnreadable && unreadable_rows_.insert(row).second) {
@@ -202,75 +201,75 @@ queue::Counters QueueEngine::queue_counters() const {
 
 // ---- the writer
 
-// What arrives meanwhile goes into the next transaction together.
-void QueueEngine::leave_file_to_others() {
+// Lets writers in other processes lock the file (see LockFairness). Jobs that arrive meanwhile join the next batch.
+void QueueEngine::yield_file_lock() {
   while (pauses_ == 0 && state_ == State::open && steady_clock::now() < writer_.free_until()) {
-    for_writer_.wait_until(mutex_, writer_.free_until());
+    wake_writer_.wait_until(mutex_, writer_.free_until());
   }
 }
 
+// Waits for jobs, and marks the writer as busy. Returns false when the engine is closing and no new job is left.
 bool QueueEngine::next_batch(std::deque<JobPtr>& batch) {
   const MutexLock lock(mutex_);
-  leave_file_to_others();
-  const auto look_again = steady_clock::now() + kRoomPoll;
-  while (pauses_ > 0 || (inbox_.empty() && state_ == State::open)) {
-    close_for_pause(writer_);
-    writer_waits_ = true;
+  yield_file_lock();
+  const auto retry_at = steady_clock::now() + kBlockedRetryInterval;
+  while (pauses_ > 0 || (writes_.empty() && state_ == State::open)) {
+    close_if_paused(writer_);
+    writer_awaits_jobs_ = true;
     if (parked_.empty() || pauses_ > 0) {
-      for_writer_.wait(mutex_);
+      wake_writer_.wait(mutex_);
     } else {
-      for_writer_.wait_until(mutex_, look_again);
-      if (pauses_ == 0 && steady_clock::now() >= look_again) {
+      wake_writer_.wait_until(mutex_, retry_at);
+      if (pauses_ == 0 && steady_clock::now() >= retry_at) {
         break;
       }
     }
   }
-  writer_waits_ = false;
-  ++at_work_;
-  if (inbox_.empty() && state_ == State::draining_writes) {
+  writer_awaits_jobs_ = false;
+  ++busy_threads_;
+  if (writes_.empty() && state_ == State::draining_writes) {
     return false;
   }
   batch = std::exchange(parked_, {});
-  take_arrivals(batch, options_.max_batch);
+  pop_writes(batch, options_.max_batch);
   return true;
 }
 
-void QueueEngine::take_arrivals(std::deque<JobPtr>& batch, std::size_t most) {
-  PEERCORE_ASSERT(state_ <= State::draining_writes && nothing_arrived_ == inbox_.empty());
-  const auto end = inbox_.begin() + static_cast<std::ptrdiff_t>(std::min(most, inbox_.size()));
-  batch.insert(batch.end(), std::make_move_iterator(inbox_.begin()), std::make_move_iterator(end));
-  inbox_.erase(inbox_.begin(), end);
-  nothing_arrived_ = inbox_.empty();
+void QueueEngine::pop_writes(std::deque<JobPtr>& batch, std::size_t max_jobs) {
+  PEERCORE_ASSERT(state_ <= State::draining_writes && writes_empty_ == writes_.empty());
+  const auto end = writes_.begin() + static_cast<std::ptrdiff_t>(std::min(max_jobs, writes_.size()));
+  batch.insert(batch.end(), std::make_move_iterator(writes_.begin()), std::make_move_iterator(end));
+  writes_.erase(writes_.begin(), end);
+  writes_empty_ = writes_.empty();
 }
 
-// What has arrived since, waiting for it while a loop is in the middle of its turn.
-bool QueueEngine::more_for_batch(std::deque<JobPtr>& batch, std::size_t done, steady_clock::time_point until) {
+// Adds newly queued jobs to the open transaction, and waits for them during a turn. Returns false if it should commit.
+bool QueueEngine::extend_batch(std::deque<JobPtr>& batch, std::size_t done, steady_clock::time_point until) {
   if (done >= options_.max_batch) {
     return false;
   }
-  watch_turn();
+  spin_during_turn();
   const MutexLock lock(mutex_);
-  while (inbox_.empty() && open_turns_ > 0 && state_ == State::open && steady_clock::now() < until) {
-    writer_waits_ = true;
-    for_writer_.wait_until(mutex_, until);
+  while (writes_.empty() && open_turns_ > 0 && state_ == State::open && steady_clock::now() < until) {
+    writer_awaits_jobs_ = true;
+    wake_writer_.wait_until(mutex_, until);
   }
-  writer_waits_ = false;
-  take_arrivals(batch, options_.max_batch - done);
+  writer_awaits_jobs_ = false;
+  pop_writes(batch, options_.max_batch - done);
   return !batch.empty();
 }
 
-// A turn of a loop that handed over one message ends within microseconds: sooner than a thread falls asleep and is
-// woken again.
-void QueueEngine::watch_turn() {
-  const auto until = steady_clock::now() + kWatchTurn;
-  while (open_turns_ > 0 && nothing_arrived_ && steady_clock::now() < until) {
+// A turn with a single job ends within microseconds, which is sooner than a thread can sleep and be woken.
+void QueueEngine::spin_during_turn() {
+  const auto until = steady_clock::now() + kSpinDuringTurn;
+  while (open_turns_ > 0 && writes_empty_ && steady_clock::now() < until) {
     std::this_thread::yield();
   }
 }
 
-void QueueEngine::linger() {
-  const auto until = steady_clock::now() + kLinger;
-  while (nothing_arrived_ && steady_clock::now() < until) {
+void QueueEngine::spin_after_commit() {
+  const auto until = steady_clock::now() + kSpinAfterCommit;
+  while (writes_empty_ && steady_clock::now() < until) {
     std::this_thread::yield();
   }
 }
@@ -281,20 +280,20 @@ void QueueEngine::write_loop() {
     const bool was_open = writer_.is_open();
     run_batch(std::exchange(batch, {}));
     add_index_if_wanted();
-    leave_work(was_open, writer_);
-    linger();
+    mark_thread_idle(was_open, writer_);
+    spin_after_commit();
   }
-  close_all();
+  shut_down();
 }
 
 void QueueEngine::run_batch(std::deque<JobPtr> batch) {
   const auto until = steady_clock::now() + options_.gather;
   GroupCommit::Outcome outcome = commit_.run(
-      std::move(batch), [&](std::deque<JobPtr>& more, std::size_t done) { return more_for_batch(more, done, until); });
+      std::move(batch), [&](std::deque<JobPtr>& more, std::size_t done) { return extend_batch(more, done, until); });
   PEERCORE_ASSERT(parked_.empty());  // they were part of the batch
   parked_ = std::move(outcome.parked);
-  note_outcome(outcome);
-  note_unreadable(writer_);
+  record_outcome(outcome);
+  record_unreadable(writer_);
   deliver_responses(std::move(outcome.completions));
   compact_all(std::move(outcome.compactions));
 }
@@ -313,13 +312,13 @@ void QueueEngine::compact_all(std::vector<JobPtr> jobs) {
 void QueueEngine::add_index_if_wanted() {
   if ((index_wanted_.exchange(false) || writer_.wants_index()) && !options_.read_only) {
     gate_.enter_commit();
-    // Without it lists are slower and nothing else: the next one asks again.
+    // A missing index only slows listings down, and the next listing asks for it again.
     static_cast<void>(writer_.add_index());
     gate_.leave_commit();
   }
 }
 
-void QueueEngine::note_outcome(const GroupCommit::Outcome& outcome) {
+void QueueEngine::record_outcome(const GroupCommit::Outcome& outcome) {
   const MutexLock lock(mutex_);
   if (outcome.committed && !outcome.completions.empty()) {
     ++counters_.commits;
@@ -330,7 +329,7 @@ void QueueEngine::note_outcome(const GroupCommit::Outcome& outcome) {
   queue_counters_ = writer_.counters();
 }
 
-void QueueEngine::close_all() {
+void QueueEngine::shut_down() {
   std::vector<Completion> completions;
   for (JobPtr& job : std::exchange(parked_, {})) {
     if (job->take()) {
@@ -341,9 +340,9 @@ void QueueEngine::close_all() {
   std::vector<std::thread> readers;
   {
     const MutexLock lock(mutex_);
-    PEERCORE_ASSERT(state_ == State::draining_writes && inbox_.empty());
+    PEERCORE_ASSERT(state_ == State::draining_writes && writes_.empty());
     state_ = State::draining_reads;
-    for_readers_.notify_all();
+    wake_readers_.notify_all();
     readers = std::move(reader_threads_);
   }
   for (std::thread& reader : readers) {
@@ -351,11 +350,11 @@ void QueueEngine::close_all() {
   }
   const bool was_open = writer_.is_open();
   writer_.close();
-  leave_work(was_open, writer_);
+  mark_thread_idle(was_open, writer_);
   std::vector<JobPtr> waiting;
   {
     const MutexLock lock(mutex_);
-    PEERCORE_ASSERT(at_work_ == 0 && idle_readers_ == 0 && open_connections_ == 0);
+    PEERCORE_ASSERT(busy_threads_ == 0 && idle_readers_ == 0 && open_connections_ == 0);
     state_ = State::closed;
     waiting = std::exchange(close_jobs_, {});
   }
@@ -373,11 +372,10 @@ void QueueEngine::read_loop() {
     {
       const MutexLock lock(mutex_);
       ++idle_readers_;
-      // The thread that stops the readers waits for them, and a pause waits for that thread: so do not wait for the
-      // pause here.
+      // A draining reader ignores a pause. The pause waits for the writer, which waits for the readers to exit.
       while (state_ != State::draining_reads && (pauses_ > 0 || reads_.empty())) {
-        close_for_pause(connection);
-        for_readers_.wait(mutex_);
+        close_if_paused(connection);
+        wake_readers_.wait(mutex_);
       }
       --idle_readers_;
       if (reads_.empty()) {
@@ -387,18 +385,18 @@ void QueueEngine::read_loop() {
       }
       job = std::move(reads_.front());
       reads_.pop_front();
-      ++at_work_;
+      ++busy_threads_;
     }
     const bool was_open = connection.is_open();
     if (job->take()) {
       Result<Response> response = read_one(connection, *job);
-      note_unreadable(connection);
+      record_unreadable(connection);
       respond_and_flush(*job, std::move(response));
     }
     if (connection.wants_index()) {
       index_wanted_ = true;
     }
-    leave_work(was_open, connection);
+    mark_thread_idle(was_open, connection);
   }
 }
 

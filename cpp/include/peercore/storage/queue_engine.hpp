@@ -18,12 +18,12 @@
 
 namespace peercore::storage {
 
-/// Numbers of the engine itself; the rules' own are in queue::Counters.
+/// Counters of transactions and jobs. Those of messages are in queue::Counters.
 struct EngineCounters {
   std::uint64_t commits = 0;
   std::uint64_t largest_batch = 0;
   std::uint64_t busy_waits = 0;
-  std::uint64_t blocked = 0;  ///< jobs that had to wait for room
+  std::uint64_t blocked = 0;  ///< jobs that had to wait because the queue was full
   std::uint64_t withdrawn = 0;
   std::uint64_t corrupt = 0;  ///< unreadable rows that were met, each counted once (the first kMaxUnreadable of them)
 };
@@ -55,15 +55,15 @@ class QueueEngine {
   /// VACUUM: gives the space of deleted rows back to the file system. Runs between transactions.
   JobPtr compact(std::shared_ptr<CompletionSink> sink, std::uint64_t ticket);
 
-  /// An event loop brackets a batch of calls with these. An open transaction waits for the batch to end, up to
-  /// EngineOptions::gather.
+  /// A turn is the calls that an event loop makes in one iteration. An open transaction waits for all turns to end, up
+  /// to EngineOptions::gather, so that their jobs share one fsync.
   void begin_turn();
   void end_turn();
 
   /// Accepts nothing more, finishes what was accepted, closes the files, then completes `ticket`; also when it was
   /// called before.
   void close(std::shared_ptr<CompletionSink> sink, std::uint64_t ticket);
-  /// The same, blocking.
+  /// Closes the engine as `close` does, ends any pause, and blocks until the threads have exited.
   void finish();
 
   /// Waits until no file is open and keeps any from being opened until `resume`: what fork needs. A child would inherit
@@ -94,20 +94,20 @@ class QueueEngine {
 
   void write_loop();
   bool next_batch(std::deque<JobPtr>& batch);
-  void leave_file_to_others() PEERCORE_REQUIRES(mutex_);
-  void leave_work(bool was_open, const QueueConnection& connection);
-  void close_for_pause(QueueConnection& connection) PEERCORE_REQUIRES(mutex_);
-  bool more_for_batch(std::deque<JobPtr>& batch, std::size_t done, std::chrono::steady_clock::time_point until);
-  void watch_turn();
-  void linger();
-  void take_arrivals(std::deque<JobPtr>& batch, std::size_t most) PEERCORE_REQUIRES(mutex_);
+  void yield_file_lock() PEERCORE_REQUIRES(mutex_);
+  void mark_thread_idle(bool was_open, const QueueConnection& connection);
+  void close_if_paused(QueueConnection& connection) PEERCORE_REQUIRES(mutex_);
+  bool extend_batch(std::deque<JobPtr>& batch, std::size_t done, std::chrono::steady_clock::time_point until);
+  void spin_during_turn();
+  void spin_after_commit();
+  void pop_writes(std::deque<JobPtr>& batch, std::size_t max_jobs) PEERCORE_REQUIRES(mutex_);
   void run_batch(std::deque<JobPtr> batch);
   void compact_all(std::vector<JobPtr> jobs);
   void add_index_if_wanted();
-  void note_outcome(const GroupCommit::Outcome& outcome);
-  void close_all();
+  void record_outcome(const GroupCommit::Outcome& outcome);
+  void shut_down();
 
-  void note_unreadable(QueueConnection& connection);
+  void record_unreadable(QueueConnection& connection);
   void read_loop();
   Result<Response> read_one(QueueConnection& connection, Job& job);
 
@@ -115,17 +115,17 @@ class QueueEngine {
   CommitGate gate_;
 
   mutable Mutex mutex_;  ///< No other lock is acquired under it, not even the gate's.
-  Condition for_writer_;
-  Condition for_readers_;
-  Condition idle_;
-  std::deque<JobPtr> inbox_ PEERCORE_GUARDED_BY(mutex_);
+  Condition wake_writer_;
+  Condition wake_readers_;
+  Condition wake_pausers_;
+  std::deque<JobPtr> writes_ PEERCORE_GUARDED_BY(mutex_);
   std::deque<JobPtr> reads_ PEERCORE_GUARDED_BY(mutex_);
-  std::size_t at_work_ PEERCORE_GUARDED_BY(mutex_) = 0;  ///< threads that are in a transaction
+  std::size_t busy_threads_ PEERCORE_GUARDED_BY(mutex_) = 0;  ///< threads that are in a transaction
   std::size_t open_connections_ PEERCORE_GUARDED_BY(mutex_) = 0;
   std::size_t idle_readers_ PEERCORE_GUARDED_BY(mutex_) = 0;
   std::size_t pauses_ PEERCORE_GUARDED_BY(mutex_) = 0;  ///< several threads may fork at once
   State state_ PEERCORE_GUARDED_BY(mutex_) = State::open;
-  bool writer_waits_ PEERCORE_GUARDED_BY(mutex_) = false;
+  bool writer_awaits_jobs_ PEERCORE_GUARDED_BY(mutex_) = false;
   std::vector<JobPtr> close_jobs_ PEERCORE_GUARDED_BY(mutex_);
   EngineCounters counters_ PEERCORE_GUARDED_BY(mutex_);
   queue::Counters queue_counters_ PEERCORE_GUARDED_BY(mutex_);
@@ -133,15 +133,15 @@ class QueueEngine {
   std::vector<std::string> unreadable_ids_ PEERCORE_GUARDED_BY(mutex_);
   std::thread writer_thread_ PEERCORE_GUARDED_BY(mutex_);
   std::vector<std::thread> reader_threads_ PEERCORE_GUARDED_BY(mutex_);
-  std::atomic<bool> index_wanted_{false};
+  std::atomic<bool> index_wanted_{false};  ///< a reader asks the writer to create the index for listings
   // These two change only under the lock. They are atomic so that the writer can spin on them without it.
   std::atomic<std::size_t> open_turns_{0};
-  std::atomic<bool> nothing_arrived_{true};
+  std::atomic<bool> writes_empty_{true};
 
-  // The writer thread's own.
+  // Only the writer's thread uses these.
   QueueConnection writer_;
   GroupCommit commit_{writer_, gate_};
-  std::deque<JobPtr> parked_;
+  std::deque<JobPtr> parked_;  ///< blocking jobs that found the queue full; each batch retries them first
 };
 
 }  // namespace peercore::storage
