@@ -73,7 +73,6 @@ void HttpOrigin::submit(HttpExchange& exchange, Seconds now) {
       return;
     }
   }
-  // No tag is needed: `waiting_` is indexed by the waiter's number.
   const PeerSlots::Acquired acquired =
       exchange.request.placeholder ? slots_.acquire_placeholder(now) : slots_.acquire(now);
   switch (acquired.kind) {

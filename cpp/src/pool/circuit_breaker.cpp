@@ -2,6 +2,8 @@
 
 #include <algorithm>
 
+#include "peercore/base/assert.hpp"
+
 namespace peercore::pool {
 
 std::int64_t CircuitBreaker::calls() const noexcept {
@@ -20,6 +22,7 @@ void CircuitBreaker::enter(State state) noexcept {
 }
 
 void CircuitBreaker::trip(Seconds now) {
+  PEERCORE_ASSERT(state_ != State::open);  // a late failure must not prolong the open period
   enter(State::open);
   opened_at_ = now;
   ++trips_;
@@ -28,6 +31,7 @@ void CircuitBreaker::trip(Seconds now) {
 // ---- admission
 
 std::uint64_t CircuitBreaker::add_slot(Seconds now) {
+  PEERCORE_ASSERT(state_ == State::half_open && has_room());
   slots_.push_back({++last_slot_, now});
   return last_slot_;
 }
@@ -117,6 +121,7 @@ void CircuitBreaker::record_failure(Seconds now) {
 }
 
 void CircuitBreaker::record_completion() {
+  PEERCORE_ASSERT(completions_due_ == 0 || (completions_due_ > 0 && state_ == State::half_open));
   if (state_ != State::half_open) {
     return;
   }

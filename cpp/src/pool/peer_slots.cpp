@@ -2,6 +2,8 @@
 
 #include <algorithm>
 
+#include "peercore/base/assert.hpp"
+
 namespace peercore::pool {
 
 PeerSlots::Counters& PeerSlots::Counters::operator+=(const Counters& other) noexcept {
@@ -12,6 +14,10 @@ PeerSlots::Counters& PeerSlots::Counters::operator+=(const Counters& other) noex
     evicted.at(i) += other.evicted.at(i);
   }
   return *this;
+}
+
+bool PeerSlots::is_consistent() const noexcept {
+  return idle() + closing_ <= connections() && waiting() == waiters_.size() && (waiting() == 0 || !room());
 }
 
 bool PeerSlots::room() const noexcept {
@@ -36,17 +42,18 @@ PeerSlots::ConnectionId PeerSlots::open() {
   return connections_.insert({});
 }
 
-// Precondition: there is a waiter.
 PeerSlots::Grant PeerSlots::grant(ConnectionId id, bool open) {
+  PEERCORE_ASSERT(waiting() > 0 && connections_.find(id)->state == State::in_use);
   const WaiterId first = waiters_.front();
-  const std::uint64_t tag = waiters_.find(first)->tag;
   waiters_.erase(first);
-  return {first, tag, id, open};
+  return {first, id, open};
 }
 
-void PeerSlots::evict(ConnectionId id, Connection& connection, Eviction why) noexcept {
+void PeerSlots::evict(ConnectionId id, Eviction why) noexcept {
+  Connection& connection = *connections_.find(id);
+  PEERCORE_ASSERT(connection.state != State::closing);
   connections_.unlink(id);
-  connection.use = Use::closing;
+  connection.state = State::closing;
   ++closing_;
   counters_.evicted[static_cast<std::size_t>(why)] += connection.placeholder ? 0U : 1U;
 }
@@ -60,13 +67,15 @@ void PeerSlots::update_next_expiry() noexcept {
 
 // ---- one request
 
-PeerSlots::Acquired PeerSlots::acquire(Seconds now, std::uint64_t tag) {
+PeerSlots::Acquired PeerSlots::acquire(Seconds now) {
+  PEERCORE_ASSERT(is_consistent());
   if (waiters_.linked() == 0) {
     for (ConnectionId id = connections_.back(); id != 0; id = connections_.before(id)) {
       Connection& connection = *connections_.find(id);
+      PEERCORE_ASSERT(connection.state == State::idle);
       if (expiry(connection) > now) {
         connections_.unlink(id);
-        connection.use = Use::in_use;
+        connection.state = State::in_use;
         ++counters_.reused;
         return {Acquired::Kind::reuse, id, 0};
       }
@@ -75,7 +84,7 @@ PeerSlots::Acquired PeerSlots::acquire(Seconds now, std::uint64_t tag) {
       return {Acquired::Kind::open, open(), 0};
     }
   }
-  const WaiterId waiter = waiters_.insert({tag});
+  const WaiterId waiter = waiters_.insert({});
   waiters_.link(waiter);
   ++counters_.waited;
   return {Acquired::Kind::wait, 0, waiter};
@@ -86,15 +95,16 @@ PeerSlots::Acquired PeerSlots::acquire_placeholder(Seconds now) {
 }
 
 PeerSlots::Released PeerSlots::released(ConnectionId id, bool reusable, Seconds now, Seconds keep_for) {
+  PEERCORE_ASSERT(is_consistent());
   Connection* connection = connections_.find(id);
-  if (connection == nullptr || connection->use != Use::in_use) {
+  if (connection == nullptr || connection->state == State::idle || connection->state == State::closing) {
     return {Released::Kind::close, {}};
   }
   const Seconds until = now + std::min(keep_for, limits_.keepalive_timeout);
   std::optional<Eviction> why;
   if (!reusable) {
     why = Eviction::not_reusable;
-  } else if (connection->retired || over_limit()) {
+  } else if (connection->state == State::retiring || over_limit()) {
     why = Eviction::retired;
   } else if (waiters_.linked() == 0 && limits_.max_keepalive == 0) {
     why = Eviction::idle_limit;
@@ -102,14 +112,14 @@ PeerSlots::Released PeerSlots::released(ConnectionId id, bool reusable, Seconds 
     why = Eviction::expired;
   }
   if (why) {
-    evict(id, *connection, *why);
+    evict(id, *why);
     return {Released::Kind::close, {}};
   }
   if (waiters_.linked() != 0) {
     ++counters_.reused;
     return {Released::Kind::handed, grant(id, false)};
   }
-  connection->use = Use::idle;
+  connection->state = State::idle;
   connection->idle_since = now;
   connection->keep_for = keep_for;
   connections_.link(id);
@@ -118,12 +128,13 @@ PeerSlots::Released PeerSlots::released(ConnectionId id, bool reusable, Seconds 
 }
 
 std::optional<PeerSlots::Grant> PeerSlots::closed(ConnectionId id) {
+  PEERCORE_ASSERT(is_consistent());
   Connection* connection = connections_.find(id);
   if (connection == nullptr) {
     return std::nullopt;
   }
-  if (connection->use != Use::closing) {
-    evict(id, *connection, connection->use == Use::idle ? Eviction::stale : Eviction::failed);
+  if (connection->state != State::closing) {
+    evict(id, connection->state == State::idle ? Eviction::stale : Eviction::failed);
   }
   connections_.erase(id);
   --closing_;
@@ -137,10 +148,9 @@ std::optional<PeerSlots::Grant> PeerSlots::closed(ConnectionId id) {
 }
 
 PeerSlots::ConnectionId PeerSlots::replace(ConnectionId id) {
-  if (connections_.find(id) != nullptr) {
-    connections_.erase(id);
-    ++counters_.evicted[static_cast<std::size_t>(Eviction::stale)];
-  }
+  PEERCORE_ASSERT(connections_.find(id) != nullptr && connections_.find(id)->state <= State::retiring);
+  connections_.erase(id);
+  ++counters_.evicted[static_cast<std::size_t>(Eviction::stale)];
   return open();
 }
 
@@ -163,16 +173,15 @@ std::vector<PeerSlots::ConnectionId> PeerSlots::expire(Seconds now) {
   std::vector<ConnectionId> old;
   for (ConnectionId id = connections_.front(); id != 0;) {
     const ConnectionId next = connections_.after(id);
-    Connection& connection = *connections_.find(id);
-    if (!(expiry(connection) > now)) {
-      evict(id, connection, Eviction::expired);
+    if (!(expiry(*connections_.find(id)) > now)) {
+      evict(id, Eviction::expired);
       old.push_back(id);
     }
     id = next;
   }
   while (surplus_expiry() <= now) {
     old.push_back(connections_.front());
-    evict(old.back(), *connections_.find(old.back()), Eviction::idle_limit);
+    evict(old.back(), Eviction::idle_limit);
   }
   update_next_expiry();
   return old;
@@ -185,13 +194,14 @@ PeerSlots::Changes PeerSlots::reconfigure(const SlotLimits& limits, Seconds now)
   while (connections_.linked() > limits_.max_keepalive || (connections_.linked() != 0 && over_limit())) {
     const ConnectionId oldest = connections_.front();
     const bool idle_limit = connections_.linked() > limits_.max_keepalive;
-    evict(oldest, *connections_.find(oldest), idle_limit ? Eviction::idle_limit : Eviction::retired);
+    evict(oldest, idle_limit ? Eviction::idle_limit : Eviction::retired);
     changes.close.push_back(oldest);
   }
   update_next_expiry();
   while (waiters_.linked() != 0 && room()) {
     changes.grants.push_back(grant(open(), true));
   }
+  PEERCORE_ASSERT(is_consistent());
   return changes;
 }
 
@@ -199,13 +209,15 @@ std::vector<PeerSlots::ConnectionId> PeerSlots::retire() {
   std::vector<ConnectionId> idle;
   idle.reserve(connections_.linked());
   connections_.for_each([&](ConnectionId id, Connection& connection) {
-    connection.retired = true;
-    if (connection.use == Use::idle) {
-      evict(id, connection, Eviction::retired);
+    if (connection.state == State::in_use) {
+      connection.state = State::retiring;
+    } else if (connection.state == State::idle) {
+      evict(id, Eviction::retired);
       idle.push_back(id);
     }
   });
   next_expiry_ = kForever;
+  PEERCORE_ASSERT(connections_.linked() == 0);
   return idle;
 }
 

@@ -33,7 +33,7 @@ struct Account {
   std::vector<Id> retired;  // of those used
   std::vector<Idle> idle;   // by time
   std::vector<Id> closing;
-  std::deque<std::pair<PeerSlots::WaiterId, std::uint64_t>> waiting;
+  std::deque<PeerSlots::WaiterId> waiting;
 
   [[nodiscard]] std::size_t connections() const { return used.size() + idle.size() + closing.size(); }
 };
@@ -62,8 +62,7 @@ class SlotsModel : public ::testing::Test {
 
   void granted(const PeerSlots::Grant& grant) {
     ASSERT_FALSE(account_.waiting.empty());
-    EXPECT_EQ(grant.waiter, account_.waiting.front().first);
-    EXPECT_EQ(grant.tag, account_.waiting.front().second);
+    EXPECT_EQ(grant.waiter, account_.waiting.front());
     account_.waiting.pop_front();
     if (grant.open) {
       take_new(grant.connection);
@@ -74,7 +73,7 @@ class SlotsModel : public ::testing::Test {
     const auto newest = std::find_if(account_.idle.rbegin(), account_.idle.rend(),
                                      [this](const Idle& idle) { return expiry(idle) > now_; });
     const bool first = account_.waiting.empty();
-    const auto acquired = slots_.acquire(Seconds{now_}, ++tag_);
+    const auto acquired = slots_.acquire(Seconds{now_});
     ++answers_[acquired.kind];
     if (first && newest != account_.idle.rend()) {
       ASSERT_EQ(acquired.kind, Acquire::reuse);
@@ -86,7 +85,7 @@ class SlotsModel : public ::testing::Test {
       take_new(acquired.connection);
     } else {
       ASSERT_EQ(acquired.kind, Acquire::wait);
-      account_.waiting.emplace_back(acquired.waiter, tag_);
+      account_.waiting.push_back(acquired.waiter);
     }
   }
 
@@ -157,8 +156,8 @@ class SlotsModel : public ::testing::Test {
   void cancel() {
     if (!account_.waiting.empty()) {
       const auto who = account_.waiting.begin() + static_cast<std::ptrdiff_t>(any_of(account_.waiting));
-      EXPECT_TRUE(slots_.cancel(who->first));
-      EXPECT_FALSE(slots_.cancel(who->first));
+      EXPECT_TRUE(slots_.cancel(*who));
+      EXPECT_FALSE(slots_.cancel(*who));
       account_.waiting.erase(who);
     }
   }
@@ -267,7 +266,6 @@ class SlotsModel : public ::testing::Test {
   std::map<Id, bool> seen_;
   std::map<Acquire, int> answers_;
   double now_ = 100.0;
-  std::uint64_t tag_ = 0;
 };
 
 TEST_F(SlotsModel, AgreesAtEveryStep) {

@@ -27,8 +27,8 @@ PeerSlots::ConnectionId open_one(PeerSlots& slots) {
   return acquired.connection;
 }
 
-PeerSlots::WaiterId wait(PeerSlots& slots, std::uint64_t tag = 0) {
-  const auto acquired = slots.acquire(kNow, tag);
+PeerSlots::WaiterId wait(PeerSlots& slots) {
+  const auto acquired = slots.acquire(kNow);
   EXPECT_EQ(acquired.kind, Acquire::wait);
   return acquired.waiter;
 }
@@ -69,15 +69,14 @@ TEST(PeerSlots, TheOneReleasedLastIsUsedFirst) {
 TEST(PeerSlots, WaitersAreServedInOrder) {
   PeerSlots slots({.max_connections = 1});
   const auto connection = open_one(slots);
-  const auto first = wait(slots, 11);
-  const auto second = wait(slots, 12);
-  const auto third = wait(slots, 13);
+  const auto first = wait(slots);
+  const auto second = wait(slots);
+  const auto third = wait(slots);
   EXPECT_TRUE(slots.cancel(second));
   EXPECT_FALSE(slots.cancel(second));
   const auto released = slots.released(connection, true, kNow);
   EXPECT_EQ(released.kind, Release::handed);
   EXPECT_EQ(released.grant.waiter, first);
-  EXPECT_EQ(released.grant.tag, 11U);
   EXPECT_EQ(released.grant.connection, connection);
   EXPECT_FALSE(released.grant.open);
   EXPECT_FALSE(slots.cancel(first));
@@ -85,7 +84,6 @@ TEST(PeerSlots, WaitersAreServedInOrder) {
   const auto grant = slots.closed(connection);
   ASSERT_TRUE(grant);
   EXPECT_EQ(grant->waiter, third);
-  EXPECT_EQ(grant->tag, 13U);
   EXPECT_TRUE(grant->open);
   EXPECT_NE(grant->connection, connection);
   EXPECT_EQ(slots.in_use(), 1U);
@@ -224,13 +222,13 @@ TEST(PeerSlots, AnIdThatIsGoneDoesNoHarm) {
 TEST(PeerSlots, HigherLimitsServeThoseWhoWait) {
   PeerSlots slots({.max_connections = 1});
   open_one(slots);
-  wait(slots, 1);
-  wait(slots, 2);
-  wait(slots, 3);
+  const auto first = wait(slots);
+  const auto second = wait(slots);
+  wait(slots);
   const auto changes = slots.reconfigure({.max_connections = 3}, kNow);
   ASSERT_EQ(changes.grants.size(), 2U);
-  EXPECT_EQ(changes.grants[0].tag, 1U);
-  EXPECT_EQ(changes.grants[1].tag, 2U);
+  EXPECT_EQ(changes.grants[0].waiter, first);
+  EXPECT_EQ(changes.grants[1].waiter, second);
   EXPECT_TRUE(changes.grants[1].open);
   EXPECT_THAT(changes.close, IsEmpty());
   EXPECT_EQ(slots.waiting(), 1U);

@@ -67,7 +67,11 @@ class Permit {
 /// after `recovery_timeout`; the open period counts from the moment of opening.
 class CircuitBreaker {
  public:
-  enum class State { closed, open, half_open };
+  enum class State {
+    closed,     ///< Admits every call. Opens after `failure_threshold` failures in a row.
+    open,       ///< Rejects calls. The first call after `recovery_timeout` makes it half open.
+    half_open,  ///< Admits `half_open_max_calls` probes. That many successes close it, and one failure opens it.
+  };
 
   CircuitBreaker() = default;
   explicit CircuitBreaker(const BreakerConfig& config) : config_(config) {}

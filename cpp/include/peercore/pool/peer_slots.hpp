@@ -45,7 +45,7 @@ inline constexpr std::size_t kEvictions = 6;
 /// First come, first served: no request overtakes a waiter. The one released last is used first,
 /// so that the others can expire. Everything is O(1) but `expire`, `reconfigure` and `retire`, which look at all.
 ///
-/// Invariant: there is no waiter while a connection is idle or one more may be opened.
+/// Invariant: there is no waiter while an unexpired connection is idle or one more may be opened.
 class PeerSlots {
  public:
   /// Never 0, never given twice. `index_of` is a small number for arrays of the caller's own.
@@ -72,8 +72,6 @@ class PeerSlots {
   /// A waiter leaves the queue with a connection, as if it had acquired it.
   struct Grant {
     WaiterId waiter = 0;
-    /// What the waiter passed to `acquire`.
-    std::uint64_t tag = 0;
     ConnectionId connection = 0;
     /// The connection is to be opened.
     bool open = false;
@@ -107,9 +105,8 @@ class PeerSlots {
 
   explicit PeerSlots(const SlotLimits& limits = {}) noexcept : limits_(limits) {}
 
-  /// A connection for one request. `tag`: anything, given back with the `Grant`. Precondition: `expire` has been called
-  /// if `next_expiry() <= now`; what is too old is not handed out in any case.
-  [[nodiscard]] Acquired acquire(Seconds now, std::uint64_t tag = 0);
+  /// A connection for one request. An expired one is never handed out, but occupies its slot until `expire`.
+  [[nodiscard]] Acquired acquire(Seconds now);
 
   /// As `acquire`, but it takes an idle connection only when no more may be opened: a placeholder would close it.
   [[nodiscard]] Acquired acquire_placeholder(Seconds now);
@@ -151,20 +148,24 @@ class PeerSlots {
   [[nodiscard]] const Counters& counters() const noexcept { return counters_; }
 
  private:
-  enum class Use { in_use, idle, closing };
+  /// A connection begins `in_use`. `closed` removes it in any state.
+  enum class State : std::uint8_t {
+    in_use,    ///< A caller has it. `released` hands it to a waiter, or makes it `idle` or `closing`.
+    retiring,  ///< A caller has it, and had it at `retire`. `released` makes it `closing`.
+    idle,      ///< It is in the idle list. `acquire` makes it `in_use`, and an eviction `closing`.
+    closing,   ///< The caller was told to close it. It still counts toward `max_connections`.
+  };
 
   struct Connection {
-    Use use = Use::in_use;
-    bool retired = false;
-    bool placeholder = false;
+    State state = State::in_use;
+    bool placeholder = false;  ///< affects only the counters
     Seconds idle_since{0.0};
     Seconds keep_for{0.0};
   };
 
-  struct Waiter {
-    std::uint64_t tag = 0;
-  };
+  struct Waiter {};
 
+  [[nodiscard]] bool is_consistent() const noexcept;
   [[nodiscard]] bool room() const noexcept;
   [[nodiscard]] bool over_limit() const noexcept;
   [[nodiscard]] ConnectionId open();
@@ -172,7 +173,7 @@ class PeerSlots {
   [[nodiscard]] Seconds expiry(const Connection& connection) const noexcept;
   /// When the oldest idle connection is closed for being beyond `max_keepalive`; `kForever` when none is.
   [[nodiscard]] Seconds surplus_expiry() noexcept;
-  void evict(ConnectionId id, Connection& connection, Eviction why) noexcept;
+  void evict(ConnectionId id, Eviction why) noexcept;
   void update_next_expiry() noexcept;
 
   SlotLimits limits_;
