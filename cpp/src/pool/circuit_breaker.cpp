@@ -6,13 +6,13 @@
 
 namespace peercore::pool {
 
-std::int64_t CircuitBreaker::calls() const noexcept {
-  // With none, v1.2 admits its one uncounted probe and no other: the same rule with the number as given.
+std::int64_t CircuitBreaker::max_probes() const noexcept {
+  // v1.2 needs no lower bound, because it always admits one probe that it does not count.
   return config_.v1_2 ? config_.half_open_max_calls : std::max<std::int64_t>(config_.half_open_max_calls, 1);
 }
 
-bool CircuitBreaker::has_room() const noexcept {
-  return success_count_ + failure_count_ + static_cast<std::int64_t>(slots_.size()) < calls();
+bool CircuitBreaker::has_free_slot() const noexcept {
+  return success_count_ + failure_count_ + static_cast<std::int64_t>(slots_.size()) < max_probes();
 }
 
 void CircuitBreaker::enter(State state) noexcept {
@@ -31,7 +31,7 @@ void CircuitBreaker::trip(Seconds now) {
 // ---- admission
 
 std::uint64_t CircuitBreaker::add_slot(Seconds now) {
-  PEERCORE_ASSERT(state_ == State::half_open && has_room());
+  PEERCORE_ASSERT(state_ == State::half_open && has_free_slot());
   slots_.push_back({++last_slot_, now});
   return last_slot_;
 }
@@ -43,8 +43,8 @@ void CircuitBreaker::reclaim_slots(Seconds now) {
   slots_.erase(slots_.begin(), held);
 }
 
-// The slot taken, 0 where none is needed, nothing when refused.
-std::optional<std::uint64_t> CircuitBreaker::take(Seconds now) {
+// Returns the slot's id, 0 if the call needs no slot, or nothing if the call is rejected.
+std::optional<std::uint64_t> CircuitBreaker::try_acquire_slot(Seconds now) {
   if (state_ == State::closed) {
     return 0;
   }
@@ -58,17 +58,17 @@ std::optional<std::uint64_t> CircuitBreaker::take(Seconds now) {
     slots_.clear();
     return config_.v1_2 ? 0 : add_slot(now);
   }
-  if (!has_room() && !config_.v1_2) {
+  if (!has_free_slot() && !config_.v1_2) {
     reclaim_slots(now);
   }
-  if (!has_room()) {
+  if (!has_free_slot()) {
     return std::nullopt;
   }
   return add_slot(now);
 }
 
 std::optional<Permit> CircuitBreaker::admit(Seconds now) {
-  const std::optional<std::uint64_t> slot = take(now);
+  const std::optional<std::uint64_t> slot = try_acquire_slot(now);
   if (!slot) {
     return std::nullopt;
   }
@@ -90,7 +90,7 @@ void CircuitBreaker::count_success() {
     failure_count_ = 0;
     return;
   }
-  if (++success_count_ >= calls()) {
+  if (++success_count_ >= max_probes()) {
     enter(State::closed);
     failure_count_ = 0;
     success_count_ = 0;

@@ -17,10 +17,10 @@ PeerSlots::Counters& PeerSlots::Counters::operator+=(const Counters& other) noex
 }
 
 bool PeerSlots::is_consistent() const noexcept {
-  return idle() + closing_ <= connections() && waiting() == waiters_.size() && (waiting() == 0 || !room());
+  return idle() + closing_ <= connections() && waiting() == waiters_.size() && (waiting() == 0 || !may_open());
 }
 
-bool PeerSlots::room() const noexcept {
+bool PeerSlots::may_open() const noexcept {
   return limits_.max_connections == 0 || connections_.size() < limits_.max_connections;
 }
 
@@ -69,7 +69,7 @@ void PeerSlots::update_next_expiry() noexcept {
 
 PeerSlots::Acquired PeerSlots::acquire(Seconds now) {
   PEERCORE_ASSERT(is_consistent());
-  if (waiters_.linked() == 0) {
+  if (waiting() == 0) {
     for (ConnectionId id = connections_.back(); id != 0; id = connections_.before(id)) {
       Connection& connection = *connections_.find(id);
       PEERCORE_ASSERT(connection.state == State::idle);
@@ -80,7 +80,7 @@ PeerSlots::Acquired PeerSlots::acquire(Seconds now) {
         return {Acquired::Kind::reuse, id, 0};
       }
     }
-    if (room()) {
+    if (may_open()) {
       return {Acquired::Kind::open, open(), 0};
     }
   }
@@ -91,7 +91,7 @@ PeerSlots::Acquired PeerSlots::acquire(Seconds now) {
 }
 
 PeerSlots::Acquired PeerSlots::acquire_placeholder(Seconds now) {
-  return waiters_.linked() == 0 && room() ? Acquired{Acquired::Kind::open, open(), 0} : acquire(now);
+  return waiting() == 0 && may_open() ? Acquired{Acquired::Kind::open, open(), 0} : acquire(now);
 }
 
 PeerSlots::Released PeerSlots::released(ConnectionId id, bool reusable, Seconds now, Seconds keep_for) {
@@ -106,16 +106,16 @@ PeerSlots::Released PeerSlots::released(ConnectionId id, bool reusable, Seconds 
     why = Eviction::not_reusable;
   } else if (connection->state == State::retiring || over_limit()) {
     why = Eviction::retired;
-  } else if (waiters_.linked() == 0 && limits_.max_keepalive == 0) {
+  } else if (waiting() == 0 && limits_.max_keepalive == 0) {
     why = Eviction::idle_limit;
-  } else if (waiters_.linked() == 0 && !(until > now)) {
+  } else if (waiting() == 0 && !(until > now)) {
     why = Eviction::expired;
   }
   if (why) {
     evict(id, *why);
     return {Released::Kind::close, {}};
   }
-  if (waiters_.linked() != 0) {
+  if (waiting() != 0) {
     ++counters_.reused;
     return {Released::Kind::handed, grant(id, false)};
   }
@@ -141,7 +141,7 @@ std::optional<PeerSlots::Grant> PeerSlots::closed(ConnectionId id) {
   if (connections_.linked() == 0) {
     next_expiry_ = kForever;
   }
-  if (waiters_.linked() == 0 || !room()) {
+  if (waiting() == 0 || !may_open()) {
     return std::nullopt;
   }
   return grant(open(), true);
@@ -167,7 +167,7 @@ bool PeerSlots::cancel(WaiterId id) noexcept {
   return true;
 }
 
-// ---- all of them
+// ---- all connections
 
 std::vector<PeerSlots::ConnectionId> PeerSlots::expire(Seconds now) {
   std::vector<ConnectionId> old;
@@ -198,7 +198,7 @@ PeerSlots::Changes PeerSlots::reconfigure(const SlotLimits& limits, Seconds now)
     changes.close.push_back(oldest);
   }
   update_next_expiry();
-  while (waiters_.linked() != 0 && room()) {
+  while (waiting() != 0 && may_open()) {
     changes.grants.push_back(grant(open(), true));
   }
   PEERCORE_ASSERT(is_consistent());

@@ -80,7 +80,7 @@ class CircuitBreaker {
   [[nodiscard]] bool needs_time() const noexcept { return state_ != State::closed; }
 
   /// May a call be made? Takes a slot while half open. Becomes half open once `recovery_timeout` has passed.
-  [[nodiscard]] bool can_execute(Seconds now) { return state_ == State::closed || take(now).has_value(); }
+  [[nodiscard]] bool can_execute(Seconds now) { return state_ == State::closed || try_acquire_slot(now).has_value(); }
   void record_success();
   void record_failure(Seconds now);
   /// A call has ended, in any way. Needed only for one that recorded neither success nor failure.
@@ -128,10 +128,10 @@ class CircuitBreaker {
     Seconds since;
   };
 
-  [[nodiscard]] std::optional<std::uint64_t> take(Seconds now);
+  [[nodiscard]] std::optional<std::uint64_t> try_acquire_slot(Seconds now);
   [[nodiscard]] std::uint64_t add_slot(Seconds now);
-  [[nodiscard]] bool has_room() const noexcept;
-  [[nodiscard]] std::int64_t calls() const noexcept;
+  [[nodiscard]] bool has_free_slot() const noexcept;
+  [[nodiscard]] std::int64_t max_probes() const noexcept;
   void reclaim_slots(Seconds now);
   void free_slot(std::uint64_t id);
   void count_success();

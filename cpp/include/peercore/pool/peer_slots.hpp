@@ -18,7 +18,7 @@ struct SlotLimits {
   std::size_t max_connections = 10;
   /// Connections that may stay idle for longer than `PeerSlots::kSurplusGrace`; 0 keeps none at all.
   std::size_t max_keepalive = 5;
-  /// How long one is kept.
+  /// How long an idle connection is kept.
   Seconds keepalive_timeout{30.0};
 };
 
@@ -126,7 +126,7 @@ class PeerSlots {
   /// `id`, just opened, only holds a slot under `max_connections`: it counts neither as opened nor as evicted.
   void mark_placeholder(ConnectionId id) noexcept;
 
-  /// A waiter no longer wants one. False when it has been given one already (that is to be released then).
+  /// Removes a waiter. Returns false if it was already granted a connection, which the caller must then release.
   bool cancel(WaiterId id) noexcept;
 
   /// Connections that were idle for too long; close them and call `closed` for each.
@@ -142,7 +142,7 @@ class PeerSlots {
   [[nodiscard]] std::size_t idle() const noexcept { return connections_.linked(); }
   [[nodiscard]] std::size_t in_use() const noexcept { return connections_.size() - connections_.linked() - closing_; }
   [[nodiscard]] std::size_t waiting() const noexcept { return waiters_.linked(); }
-  /// All of them, those being closed as well.
+  /// The number of connections, including those being closed.
   [[nodiscard]] std::size_t connections() const noexcept { return connections_.size(); }
   [[nodiscard]] const SlotLimits& limits() const noexcept { return limits_; }
   [[nodiscard]] const Counters& counters() const noexcept { return counters_; }
@@ -166,7 +166,7 @@ class PeerSlots {
   struct Waiter {};
 
   [[nodiscard]] bool is_consistent() const noexcept;
-  [[nodiscard]] bool room() const noexcept;
+  [[nodiscard]] bool may_open() const noexcept;
   [[nodiscard]] bool over_limit() const noexcept;
   [[nodiscard]] ConnectionId open();
   [[nodiscard]] Grant grant(ConnectionId id, bool open);
@@ -177,7 +177,7 @@ class PeerSlots {
   void update_next_expiry() noexcept;
 
   SlotLimits limits_;
-  LinkedArena<Connection> connections_;  // its list: the idle ones, by how long they are idle
+  LinkedArena<Connection> connections_;  // its list holds the idle connections, oldest first
   LinkedArena<Waiter> waiters_;
   std::size_t closing_ = 0;
   Seconds next_expiry_ = kForever;
