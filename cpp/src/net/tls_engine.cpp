@@ -249,7 +249,7 @@ TlsEngine::Outcome TlsEngine::handshake() {
     return {Step::failed, 0};
   }
   ERR_clear_error();
-  const Outcome outcome = outcome_of(SSL_do_handshake(connection_.get()), 0);
+  const Outcome outcome = outcome_of(SSL_do_handshake(connection_.get()));
   if (outcome.step == Step::done) {
     established_ = true;
   }
@@ -266,7 +266,7 @@ TlsEngine::Outcome TlsEngine::read(char* into, std::size_t size) {
     }
     ERR_clear_error();
     std::size_t got = 0;
-    outcome = outcome_of(SSL_read_ex(connection_.get(), into + total, size - total, &got), got);
+    outcome = outcome_of(SSL_read_ex(connection_.get(), into + total, size - total, &got));
     if (outcome.step != Step::done) {
       break;
     }
@@ -282,7 +282,8 @@ TlsEngine::Outcome TlsEngine::peek() {
   ERR_clear_error();
   char byte = 0;
   std::size_t got = 0;
-  return outcome_of(SSL_peek_ex(connection_.get(), &byte, 1, &got), got);
+  const int result = SSL_peek_ex(connection_.get(), &byte, 1, &got);
+  return outcome_of(result, got);
 }
 
 TlsEngine::Outcome TlsEngine::write(std::string_view plaintext) {

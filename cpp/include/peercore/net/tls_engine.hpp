@@ -56,7 +56,7 @@ class TlsEngine final : public TlsCodec {
                                                                std::string server_name, std::string peer);
   [[nodiscard]] bool attach_memory();
   [[nodiscard]] bool expect_name();
-  [[nodiscard]] Outcome outcome_of(int result, std::size_t bytes);
+  [[nodiscard]] Outcome outcome_of(int result, std::size_t bytes = 0);
   [[nodiscard]] Outcome fail(Error error);
   [[nodiscard]] Error tls_error() const;
   [[nodiscard]] std::string_view unread() const noexcept;
