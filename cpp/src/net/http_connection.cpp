@@ -11,6 +11,8 @@
 #include <utility>
 #include <vector>
 
+#include "peercore/base/assert.hpp"
+
 namespace peercore::net {
 namespace {
 
@@ -77,6 +79,7 @@ HttpConnection::~HttpConnection() {
 // ---- connecting
 
 void HttpConnection::dial(Seconds deadline) {
+  PEERCORE_ASSERT(stream_ == nullptr && exchange_ != nullptr);
   DialTarget target = origin_.settings_of(*exchange_).target;
   target.rotation = origin_.dials_++;
   dialing_ = origin_.loop_.dialer.dial(
@@ -101,6 +104,8 @@ void HttpConnection::on_dialed(Result<std::unique_ptr<Stream>> dialed) {
 }
 
 void HttpConnection::start(HttpExchange& exchange) {
+  PEERCORE_ASSERT(stream_ != nullptr && exchange_ == nullptr);
+  PEERCORE_ASSERT(leftover_.empty() && !write_error_);  // nothing of the last exchange may reach this one
   take(exchange);
   begin();
 }
@@ -114,6 +119,7 @@ void HttpConnection::take(HttpExchange& exchange) noexcept {
 }
 
 void HttpConnection::end_lease() {
+  PEERCORE_ASSERT(lease_ != nullptr && lease_->connection_ == this);
   std::exchange(lease_, nullptr)->connection_ = nullptr;
   if (exchange_ == nullptr) {
     const Seconds now = origin_.loop_.driver.now();
@@ -263,6 +269,7 @@ std::span<char> HttpConnection::room_for_read() const noexcept {
 }
 
 void HttpConnection::read() {
+  PEERCORE_ASSERT(stream_ != nullptr && exchange_ != nullptr);
   // The poller would say nothing of what TLS holds already.
   bool more = true;
   for (int reads = 0; more && !reading_paused_ && (reads < kMaxReads || stream_->has_buffered()); ++reads) {
@@ -382,6 +389,7 @@ bool HttpConnection::take_data(std::string_view data) {
   HttpResponse& response = exchange_->response;
   std::string& body = response.body;
   if (!response.room.empty()) {
+    PEERCORE_ASSERT(data.size() <= response.room.size() - response.in_room);  // the parser stops at the length
     char* const end = response.room.data() + response.in_room;
     if (data.data() != end) {  // the part that came with the head
       std::copy(data.begin(), data.end(), end);

@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <utility>
 
+#include "peercore/base/assert.hpp"
 #include "peercore/net/http_connection.hpp"
 
 namespace peercore::net {
@@ -61,6 +62,7 @@ void HttpTotals::add(const HttpOrigin& origin) noexcept {
 // ---- acquire
 
 void HttpOrigin::submit(HttpExchange& exchange, Seconds now) {
+  PEERCORE_ASSERT(!exchange.pending());
   exchange.origin_ = this;
   exchange.submitted_at_ = exchange.resent_ ? exchange.submitted_at_ : now;
   counters_.requests += exchange.request.only_connect || exchange.request.placeholder || exchange.resent_ ? 0U : 1U;
@@ -91,6 +93,7 @@ void HttpOrigin::submit(HttpExchange& exchange, Seconds now) {
   if (index >= waiting_.size()) {
     waiting_.resize(index + 1, nullptr);
   }
+  PEERCORE_ASSERT(waiting_[index] == nullptr);
   waiting_[index] = &exchange;
   start_timer(exchange, exchange.deadlines.connect_by);
 }
@@ -117,6 +120,7 @@ void HttpOrigin::open(HttpExchange& exchange, ConnectionId id) {
     connections_.resize(index + 1);
   }
   exchange.state_ = HttpExchange::State::connected;
+  PEERCORE_ASSERT(connections_[index] == nullptr);
   connections_[index] = std::make_unique<HttpConnection>(*this, id, exchange);
   exchange.connection_ = connections_[index].get();
   const Seconds now = loop_.driver.now();
@@ -148,6 +152,7 @@ void HttpOrigin::reuse(HttpExchange& exchange, ConnectionId id, Seconds now) {
 
 void HttpOrigin::grant(const PeerSlots::Grant& granted, Seconds now) {
   HttpExchange& exchange = *std::exchange(waiting_[PeerSlots::index_of(granted.waiter)], nullptr);
+  PEERCORE_ASSERT(exchange.state_ == HttpExchange::State::waiting && exchange.waiter_ == granted.waiter);
   if (granted.open) {
     open(exchange, granted.connection);
   } else {
@@ -159,6 +164,7 @@ void HttpOrigin::grant(const PeerSlots::Grant& granted, Seconds now) {
 
 void HttpOrigin::on_response(HttpConnection& from, bool reusable, Seconds keep_for) {
   HttpExchange& exchange = *from.exchange();
+  PEERCORE_ASSERT(exchange.state_ == HttpExchange::State::connected && exchange.connection_ == &from);
   from.detach();
   exchange.connection_ = nullptr;
   const Seconds now = loop_.driver.now();
@@ -238,6 +244,7 @@ void HttpOrigin::complete(HttpExchange& exchange, std::optional<Error> error, Se
 // ---- time
 
 void HttpOrigin::timed_out(HttpExchange& exchange) {
+  PEERCORE_ASSERT(exchange.pending());
   const Seconds now = loop_.driver.now();
   const bool whole = exchange.deadlines.done_by && *exchange.deadlines.done_by <= now;
   const bool waiting = exchange.state_ == HttpExchange::State::waiting;
@@ -292,6 +299,7 @@ void HttpOrigin::cancel(HttpExchange& exchange) {
     return;
   }
   HttpConnection& at = *std::exchange(exchange.connection_, nullptr);
+  PEERCORE_ASSERT(at.exchange() == &exchange);
   at.detach();
   drop(at.id());
 }

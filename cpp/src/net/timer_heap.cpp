@@ -2,6 +2,8 @@
 
 #include <algorithm>
 
+#include "peercore/base/assert.hpp"
+
 namespace peercore::net {
 
 std::uint32_t TimerHeap::take_slot() {
@@ -10,6 +12,7 @@ std::uint32_t TimerHeap::take_slot() {
     return static_cast<std::uint32_t>(slots_.size() - 1);
   }
   const std::uint32_t slot = free_;
+  PEERCORE_ASSERT(slots_[slot].handler == nullptr);
   free_ = slots_[slot].position;
   return slot;
 }
@@ -62,6 +65,7 @@ void TimerHeap::sift_down(std::size_t position, const Item& item) noexcept {
 
 // Moves the last item into the gap and restores the heap order.
 void TimerHeap::remove_at(std::size_t position) noexcept {
+  PEERCORE_ASSERT(position < heap_.size() && slots_[heap_[position].slot].position == position);
   const Item last = heap_.back();
   heap_.pop_back();
   if (position == heap_.size()) {
@@ -93,6 +97,7 @@ bool TimerHeap::cancel(Timer timer) noexcept {
   if (!is_scheduled(timer)) {
     return false;
   }
+  PEERCORE_ASSERT(heap_[slots_[timer.slot].position].slot == timer.slot);
   remove_at(slots_[timer.slot].position);
   free_slot(timer.slot);
   return true;

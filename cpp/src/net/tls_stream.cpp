@@ -3,6 +3,8 @@
 #include <algorithm>
 #include <utility>
 
+#include "peercore/base/assert.hpp"
+
 namespace peercore::net {
 namespace {
 
@@ -35,6 +37,7 @@ Stream::Io TlsStream::send_from(std::string_view& bytes) {
     } else if (io.kind != Io::Kind::done) {
       return io;
     }
+    PEERCORE_ASSERT(io.bytes <= bytes.size());
     bytes.remove_prefix(io.bytes);
   }
   return send_error_ ? fail(*send_error_) : Io{Io::Kind::done, 0};
@@ -132,6 +135,7 @@ Stream::Io TlsStream::write(std::string_view head, std::string_view body) {
       return io;
     }
   }
+  PEERCORE_ASSERT(!has_unsent());  // so `unsent_` never holds more than one write
   head = head.substr(0, kMaxPerWrite);
   body = body.substr(0, kMaxPerWrite - head.size());
   begin();

@@ -21,6 +21,11 @@ namespace peercore::net {
 /// One connection to a peer: connects, carries a request and its response, waits for the next. HttpOrigin owns it and
 /// decides what it is used for.
 ///
+///   State     `stream_`  `exchange_`  Next
+///   dialling  null       set          busy once connected; a placeholder stays here
+///   busy      set        set          idle after the response, if the connection is reusable
+///   idle      set        null         busy at `start`
+///
 /// What ends a use (`on_response`, `on_broken`, `on_ended_idle` of the origin) may destroy the connection or start its
 /// next use: nothing of it is touched after such a report.
 class HttpConnection final : private Poller::Handler {

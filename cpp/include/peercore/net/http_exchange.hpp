@@ -121,7 +121,12 @@ class HttpExchange final : private TimerHeap::Handler {
  private:
   friend class HttpConnection;
   friend class HttpOrigin;
-  enum class State : std::uint8_t { fresh, waiting, connected, done };
+  enum class State : std::uint8_t {
+    fresh,      ///< Not submitted yet, or about to be resent because a reused connection broke.
+    waiting,    ///< In the origin's wait queue as `waiter_`, until it is granted a connection.
+    connected,  ///< It has `connection_`, which may still be dialling.
+    done,       ///< Completed, failed or cancelled. It has no connection and no timer.
+  };
 
   void on_timer(Timer timer, std::uint64_t tag) override;
   /// Resets it to be sent again.

@@ -54,9 +54,10 @@ class TlsCodec {
  protected:
   std::string* output_ = nullptr;
   bool input_ended_ = false;
-  bool established_ = false;
-  bool closed_ = false;
-  bool failed_ = false;
+  // The handshake runs while none of these is set. A later one takes precedence, and leaves the earlier ones set.
+  bool established_ = false;  ///< The handshake has succeeded, so plaintext can be read and written.
+  bool closed_ = false;       ///< The peer has ended its side. Reads give `closed`, but writes are still allowed.
+  bool failed_ = false;       ///< Reads and writes give `failed`, and `error_` says why.
   Error error_{};
 };
 

@@ -1,6 +1,7 @@
 // The bodies of responses: the part of ResponseParser that comes after the head.
 #include <algorithm>
 
+#include "peercore/base/assert.hpp"
 #include "peercore/wire/http/chunk_line.hpp"
 #include "peercore/wire/http/response_parser.hpp"
 
@@ -21,6 +22,7 @@ bool is_trailer(std::string_view line, bool first) noexcept {
 }  // namespace
 
 bool ResponseParser::read_length(std::string_view input, Step& done) {
+  PEERCORE_ASSERT(remaining_ > 0);
   const auto size = static_cast<std::size_t>(std::min<std::uint64_t>(remaining_, input.size()));
   if (size == 0) {
     return true;
@@ -88,6 +90,7 @@ ResponseParser::Line ResponseParser::read_chunk_line(std::string_view input, std
 }
 
 bool ResponseParser::read_chunk_size(std::string_view line) {
+  PEERCORE_ASSERT(remaining_ == 0 && body_received_ <= limits_.body_bytes);
   const std::optional<ChunkLine> read = parse_chunk_line(line);
   if (!read) {
     return fail(Errc::http_malformed, "the line before a chunk is not a size");
@@ -119,6 +122,7 @@ ResponseParser::Line ResponseParser::read_chunk_end(std::string_view input, std:
 }
 
 ResponseParser::Line ResponseParser::read_trailer(std::string_view input, std::size_t& at) {
+  PEERCORE_ASSERT(state_ == State::trailers && trailer_bytes_ <= limits_.head_bytes);
   std::string_view line;
   const std::size_t start = at;
   const Line outcome = take_line(input, at, limits_.head_bytes - trailer_bytes_, line, "the trailers are too long");

@@ -8,6 +8,8 @@
 
 #include "wire/http/characters.hpp"
 
+#include "peercore/base/assert.hpp"
+
 namespace peercore::wire::http {
 namespace {
 
@@ -45,7 +47,6 @@ ResponseParser::ResponseParser(const ParserLimits& limits) : limits_(limits) {
 }
 
 void ResponseParser::expect(bool head_request) noexcept {
-  state_ = State::head;
   head_request_ = head_request;
   doubtful_end_ = false;
   started_ = false;
@@ -62,7 +63,7 @@ void ResponseParser::expect(bool head_request) noexcept {
 void ResponseParser::reset_head() noexcept {
   line_at_ = 0;
   scanned_ = 0;
-  has_status_ = false;
+  state_ = State::status_line;
   irregular_ = false;
   fields_.clear();
   headers_.clear();
@@ -78,7 +79,8 @@ Result<ResponseParser::Step> ResponseParser::next(std::string_view input) {
   bool good = !failure_.has_value();
   if (good) {
     switch (state_) {
-      case State::head:
+      case State::status_line:
+      case State::fields:
         good = read_head(input, done);
         break;
       case State::length:
@@ -94,9 +96,11 @@ Result<ResponseParser::Step> ResponseParser::next(std::string_view input) {
         good = read_chunked(input, done);
     }
   }
+  PEERCORE_ASSERT(good != failure_.has_value());
   if (!good) {
     return *failure_;
   }
+  PEERCORE_ASSERT(done.consumed <= input.size() && (done.event == Event::data) != done.data.empty());
   return done;
 }
 
@@ -188,7 +192,7 @@ bool ResponseParser::informational() const noexcept {
 
 ResponseParser::Line ResponseParser::read_head_lines(std::string_view input) {
   while (true) {
-    if (!has_status_) {
+    if (state_ == State::status_line) {
       line_at_ = std::min({input.find_first_not_of(kLineEnd, line_at_), input.size(), limits_.head_bytes});
       // Reported before the line is complete: a server of another protocol may wait after an unterminated greeting.
       if (!kProtocol.starts_with(input.substr(line_at_, std::min(kProtocol.size(), limits_.head_bytes - line_at_)))) {
@@ -196,6 +200,7 @@ ResponseParser::Line ResponseParser::read_head_lines(std::string_view input) {
         return Line::failed;
       }
     }
+    PEERCORE_ASSERT(line_at_ <= limits_.head_bytes);
     const std::size_t at = line_at_;
     std::string_view line;
     const Line outcome = take_line(input, line_at_, limits_.head_bytes - at, line, "the response head is too long");
@@ -203,7 +208,7 @@ ResponseParser::Line ResponseParser::read_head_lines(std::string_view input) {
       return outcome;
     }
     irregular_ = irregular_ || line_at_ - at - line.size() != kLineEnd.size();
-    if (!(has_status_ ? read_field(line, at) : read_status_line(line, at))) {
+    if (!(state_ == State::fields ? read_field(line, at) : read_status_line(line, at))) {
       return Line::failed;
     }
   }
@@ -227,7 +232,7 @@ bool ResponseParser::read_status_line(std::string_view line, std::size_t at) {
   head_.status = (digits[0] - '0') * 100 + (digits[1] - '0') * 10 + (digits[2] - '0');
   reason_at_ = at + line.size() - reason.size();
   reason_size_ = reason.size();
-  has_status_ = true;
+  state_ = State::fields;
   return true;
 }
 
@@ -370,6 +375,7 @@ void ResponseParser::note_content_encoding(std::string_view value) {
 
 // RFC 9112 §6.3, in its order.
 bool ResponseParser::decide_framing() {
+  PEERCORE_ASSERT(state_ == State::fields && !informational());
   const bool stray_body = head_.status == kNoContent && (has_transfer_encoding_ || head_.content_length > 0U);
   head_.keep_alive = !close_ && !doubtful_end_ && !stray_body && (head_.minor_version == 1 || says_keep_alive_) &&
                      head_.status != kSwitchingProtocols;

@@ -8,6 +8,8 @@
 #include <new>
 #include <utility>
 
+#include "peercore/base/assert.hpp"
+
 namespace peercore::wire::websocket {
 namespace {
 
@@ -85,7 +87,7 @@ WebSocketCodec::Event WebSocketCodec::next(std::string_view& input) {
   Event event = Event::need_more;
   Frames& frames = *frames_;
   frames.in = input;
-  while (event == Event::need_more && state_ != State::ended) {
+  while (event == Event::need_more && !has_ended()) {
     wslay_frame_iocb frame{};
     const ssize_t size = wslay_frame_recv(frames.context, &frame);
     if (size == WSLAY_ERR_WANT_READ) {
@@ -96,6 +98,7 @@ WebSocketCodec::Event WebSocketCodec::next(std::string_view& input) {
       break;
     }
     frames.begun += frame.data_length;
+    PEERCORE_ASSERT(frames.begun <= frame.payload_length);
     Chunk chunk{frame.opcode, frame.fin != 0, frame.rsv, frame.mask != 0, frame.payload_length, {}, false};
     chunk.bytes = {reinterpret_cast<const char*>(frame.data), frame.data_length};
     chunk.last = frames.begun == frame.payload_length;
@@ -103,7 +106,7 @@ WebSocketCodec::Event WebSocketCodec::next(std::string_view& input) {
     frame_begun_ = !chunk.last;
     frames.begun = chunk.last ? 0 : frames.begun;
   }
-  input = state_ == State::ended ? std::string_view{} : frames.in;
+  input = has_ended() ? std::string_view{} : frames.in;
   return event;
 }
 
@@ -127,8 +130,8 @@ const char* WebSocketCodec::check_frame(const Chunk& chunk) const noexcept {
   if (chunk.masked != (role_ == Role::server)) {
     return role_ == Role::server ? "a client's frame is not masked" : "a server's frame is masked";
   }
-  if (!is_control(chunk.opcode) && (chunk.opcode == kContinuation) != (state_ == State::fragmented)) {
-    return state_ == State::fragmented ? "a message begins before the last one ended" : "a continuation of no message";
+  if (!is_control(chunk.opcode) && (chunk.opcode == kContinuation) != (state_ != State::idle)) {
+    return state_ != State::idle ? "a message begins before the last one ended" : "a continuation of no message";
   }
   return nullptr;
 }
@@ -174,23 +177,23 @@ WebSocketCodec::Event WebSocketCodec::take_close() {
       return fail(Errc::websocket_protocol, kInvalidPayload, "the reason of a close frame is not UTF-8");
     }
   }
-  close_received_ = true;
-  state_ = State::ended;
+  state_ = State::closed;
   return Event::close;
 }
 
 WebSocketCodec::Event WebSocketCodec::take_data(const Chunk& chunk) {
   if (!frame_begun_ && chunk.opcode != kContinuation) {
-    text_ = static_cast<Opcode>(chunk.opcode) == Opcode::text;
+    state_ = static_cast<Opcode>(chunk.opcode) == Opcode::text ? State::text : State::binary;
     utf8_.reset();
     message_.clear();
-    state_ = State::fragmented;
   }
+  const bool is_text = state_ == State::text;
+  PEERCORE_ASSERT((is_text || state_ == State::binary) && message_.size() <= limits_.message_bytes);
   // What the header announces counts: a message that is going to be too large is refused before it has come.
   if (!frame_begun_ && chunk.frame_bytes > limits_.message_bytes - message_.size()) {
     return fail(Errc::websocket_too_large, kMessageTooBig, "a message is larger than the limit");
   }
-  if (text_ && !utf8_.feed(chunk.bytes)) {
+  if (is_text && !utf8_.feed(chunk.bytes)) {
     return fail(Errc::websocket_protocol, kInvalidPayload, "a text message is not UTF-8");
   }
   const bool done = chunk.fin && chunk.last;
@@ -204,14 +207,14 @@ WebSocketCodec::Event WebSocketCodec::take_data(const Chunk& chunk) {
     return Event::need_more;
   }
   state_ = State::idle;
-  if (text_ && !utf8_.complete()) {
+  if (is_text && !utf8_.complete()) {
     return fail(Errc::websocket_protocol, kInvalidPayload, "a text message ends inside a character");
   }
-  return text_ ? Event::text : Event::binary;
+  return is_text ? Event::text : Event::binary;
 }
 
 WebSocketCodec::Event WebSocketCodec::fail(Errc code, std::uint16_t close_code, const char* what) {
-  state_ = State::ended;
+  state_ = State::failed;
   payload_ = {};
   close_code_ = close_code;
   error_ = Error{code, what};
@@ -251,6 +254,7 @@ Result<void> WebSocketCodec::append_close(std::string& out, std::uint16_t code, 
 }
 
 void WebSocketCodec::append_frame(std::string& out, Opcode opcode, std::string_view payload) {
+  PEERCORE_ASSERT(!close_sent_);
   wslay_frame_iocb frame{};
   frame.fin = 1;
   frame.opcode = static_cast<std::uint8_t>(opcode);

@@ -114,7 +114,18 @@ class ResponseParser {
   [[nodiscard]] std::uint64_t body_received() const noexcept { return body_received_; }
 
  private:
-  enum class State : std::uint8_t { head, length, chunk_line, chunk_data, chunk_end, trailers, until_close, complete };
+  /// What the parser expects next. `expect` returns to the first state, and `failure_` stops the parser in any.
+  enum class State : std::uint8_t {
+    status_line,  ///< Then `fields`.
+    fields,       ///< Then `status_line` after an interim response, or the state that `decide_framing` chooses.
+    length,       ///< The `remaining_` bytes of a body with a Content-Length. Then `complete`.
+    chunk_line,   ///< A chunk's size. Then `chunk_data`, or `trailers` if the size is 0.
+    chunk_data,   ///< The `remaining_` bytes of a chunk. Then `chunk_end`.
+    chunk_end,    ///< The line end after a chunk. Then `chunk_line`.
+    trailers,     ///< Lines up to an empty one. Then `complete`.
+    until_close,  ///< Any bytes. `end_of_stream` leads to `complete`.
+    complete,
+  };
   enum class Line : std::uint8_t { whole, partial, failed };
   struct Field {
     std::uint32_t name_at, name_size, value_at, value_size;
@@ -147,7 +158,7 @@ class ResponseParser {
   Line read_trailer(std::string_view input, std::size_t& at);
 
   ParserLimits limits_;
-  State state_ = State::head;
+  State state_ = State::status_line;
   bool head_request_ = false;
   bool doubtful_end_ = false;  // the server may mean this response to end elsewhere
   bool started_ = false;
@@ -156,7 +167,6 @@ class ResponseParser {
   std::size_t line_at_ = 0;
   std::size_t scanned_ = 0;
   std::size_t informational_ = 0;
-  bool has_status_ = false;
   std::size_t reason_at_ = 0;
   std::size_t reason_size_ = 0;
   bool irregular_ = false;  // the fields are not one to a line that ends with CRLF

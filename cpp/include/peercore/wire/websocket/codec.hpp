@@ -82,13 +82,21 @@ class WebSocketCodec {
   [[nodiscard]] Result<void> append_close(std::string& out, std::uint16_t code, std::string_view reason = {});
 
   [[nodiscard]] bool close_sent() const noexcept { return close_sent_; }
-  [[nodiscard]] bool close_received() const noexcept { return close_received_; }
+  [[nodiscard]] bool close_received() const noexcept { return state_ == State::closed; }
 
  private:
   struct Frames;  // wslay's side
   struct Chunk;   // a part of a frame's payload
-  enum class State : std::uint8_t { idle, fragmented, ended };
+  /// The receiving side. Control frames may arrive in each of the first three states, and the last two are final.
+  enum class State : std::uint8_t {
+    idle,    ///< Between messages. The next data frame leads to `text` or `binary`.
+    text,    ///< Inside a text message, until the end of its last frame.
+    binary,  ///< Inside a binary message, likewise.
+    closed,  ///< A valid close frame has arrived.
+    failed,  ///< The peer has broken the protocol or a limit.
+  };
 
+  [[nodiscard]] bool has_ended() const noexcept { return state_ == State::closed || state_ == State::failed; }
   [[nodiscard]] Event take(const Chunk& chunk);
   [[nodiscard]] const char* check_frame(const Chunk& chunk) const noexcept;
   [[nodiscard]] Event take_control(const Chunk& chunk);
@@ -103,9 +111,7 @@ class WebSocketCodec {
   std::unique_ptr<Frames> frames_;
   State state_ = State::idle;
   bool frame_begun_ = false;  // a frame's payload has come in part
-  bool text_ = false;         // what the message being read is
   bool close_sent_ = false;
-  bool close_received_ = false;
   std::uint16_t close_code_ = kNoStatus;
   Utf8Check utf8_;
   std::string message_;  // fragments so far
