@@ -61,7 +61,7 @@ Seconds keep_for(const ResponseHead& head) {
 
 HttpConnection::HttpConnection(HttpOrigin& origin, pool::PeerSlots::ConnectionId id, HttpExchange& exchange)
     : origin_(origin), id_(id), version_(origin.settings_of(exchange).version), parser_(origin.settings_.parser) {
-  take(exchange);
+  attach(exchange);
 }
 
 HttpConnection::~HttpConnection() {
@@ -89,7 +89,7 @@ void HttpConnection::dial(Seconds deadline) {
 void HttpConnection::on_dialed(Result<std::unique_ptr<Stream>> dialed) {
   if (!dialed) {
     exchange_->os_error = dialed.error().code == Errc::connect_failed ? dialing_->os_error() : 0;
-    broke(dialed.error());
+    fail(dialed.error());
     return;
   }
   stream_ = std::move(dialed).value();
@@ -97,7 +97,7 @@ void HttpConnection::on_dialed(Result<std::unique_ptr<Stream>> dialed) {
   idle_since_ = origin_.loop_.driver.now();
   if (auto added = origin_.loop_.driver.poller().add(stream_->fd(), stream_->wanted_events(true, false), *this);
       !added) {
-    broke(added.error());
+    fail(added.error());
     return;
   }
   begin();
@@ -106,11 +106,11 @@ void HttpConnection::on_dialed(Result<std::unique_ptr<Stream>> dialed) {
 void HttpConnection::start(HttpExchange& exchange) {
   PEERCORE_ASSERT(stream_ != nullptr && exchange_ == nullptr);
   PEERCORE_ASSERT(leftover_.empty() && !write_error_);  // nothing of the last exchange may reach this one
-  take(exchange);
+  attach(exchange);
   begin();
 }
 
-void HttpConnection::take(HttpExchange& exchange) noexcept {
+void HttpConnection::attach(HttpExchange& exchange) noexcept {
   exchange_ = &exchange;
   if (exchange.lease != nullptr && exchange.lease->connection_ == nullptr) {
     lease_ = exchange.lease;
@@ -159,7 +159,7 @@ bool HttpConnection::flush() {
       !exchange.sent_ && done_by && *done_by <= origin_.loop_.driver.now()) {
     return true;  // its timer is due: a request that has timed out must not run
   }
-  note_activity();
+  record_activity();
   const std::size_t before = exchange.unsent();
   while (exchange.unsent() > 0) {
     exchange.sent_ = true;
@@ -254,14 +254,14 @@ bool HttpConnection::undelivered() const noexcept {
                                       static_cast<std::size_t>(unacknowledged) >= exchange_->written_);
 }
 
-void HttpConnection::note_activity() noexcept {
+void HttpConnection::record_activity() noexcept {
   if (exchange_->deadlines.read_timeout) {
     exchange_->active_at_ = origin_.loop_.driver.now();
   }
 }
 
 // The rest of a body that has its own room goes there; everything else into the buffer that all share.
-std::span<char> HttpConnection::room_for_read() const noexcept {
+std::span<char> HttpConnection::read_buffer() const noexcept {
   const HttpResponse& response = exchange_->response;
   return leftover_.empty() && response.in_room < response.room.size()
              ? response.room.subspan(response.in_room)
@@ -273,11 +273,11 @@ void HttpConnection::read() {
   // The poller would say nothing of what TLS holds already.
   bool more = true;
   for (int reads = 0; more && !reading_paused_ && (reads < kMaxReads || stream_->has_buffered()); ++reads) {
-    const std::span<char> into = room_for_read();
+    const std::span<char> into = read_buffer();
     const Stream::Io io = stream_->read(into.data(), into.size());
     switch (io.kind) {
       case Kind::done:
-        note_activity();
+        record_activity();
         if (!feed({into.data(), io.bytes})) {
           return;
         }
@@ -285,7 +285,7 @@ void HttpConnection::read() {
         break;
       case Kind::would_block:
         if (write_error_) {
-          broke(*write_error_);
+          fail(*write_error_);
           return;
         }
         more = false;
@@ -295,7 +295,7 @@ void HttpConnection::read() {
         return;
       case Kind::failed:
         exchange_->os_error = errno;
-        broke(stream_->error());
+        fail(stream_->error());
         return;
     }
   }
@@ -313,23 +313,23 @@ bool HttpConnection::feed(std::string_view bytes) {
   while (true) {
     const auto step = parser_.next(bytes);
     if (!step) {
-      broke(step.error());
+      fail(step.error());
       return false;
     }
     switch (step.value().event) {
       case Event::head:
-        if (!take_head()) {
+        if (!on_head()) {
           return false;
         }
         break;
       case Event::data:
-        if (!take_data(step.value().data)) {
+        if (!on_data(step.value().data)) {
           return false;
         }
         break;
       case Event::complete:
         bytes.remove_prefix(step.value().consumed);
-        take_end(bytes.empty());
+        on_complete(bytes.empty());
         return false;
       case Event::need_more:
         bytes.remove_prefix(step.value().consumed);
@@ -341,7 +341,7 @@ bool HttpConnection::feed(std::string_view bytes) {
   }
 }
 
-bool HttpConnection::take_head() {
+bool HttpConnection::on_head() {
   const ResponseHead& head = parser_.head();
   keep_for_ = keep_for(head);  // now: its fields are views of what has just been read
   HttpResponse& response = exchange_->response;
@@ -369,7 +369,7 @@ bool HttpConnection::take_head() {
     }
     auto decoder = ContentDecoder::create(head.content_encoding, limits);
     if (!decoder) {
-      broke(decoder.error());
+      fail(decoder.error());
       return false;
     }
     decoder_ = std::move(decoder).value();
@@ -385,7 +385,7 @@ bool HttpConnection::take_head() {
   return true;
 }
 
-bool HttpConnection::take_data(std::string_view data) {
+bool HttpConnection::on_data(std::string_view data) {
   HttpResponse& response = exchange_->response;
   std::string& body = response.body;
   if (!response.room.empty()) {
@@ -402,7 +402,7 @@ bool HttpConnection::take_data(std::string_view data) {
     }
     body.append(data);
   } else if (auto decoded = decoder_->feed(data, body); !decoded) {
-    broke(decoded.error());
+    fail(decoded.error());
     return false;
   }
   reading_paused_ = exchange_->request.streaming && body.size() >= kMaxUnread;
@@ -418,7 +418,7 @@ void HttpConnection::notify() noexcept {
 
 void HttpConnection::resume() {
   if (std::exchange(reading_paused_, false)) {
-    note_activity();
+    record_activity();
     watch();
     if (stream_->has_buffered()) {
       read();
@@ -426,13 +426,13 @@ void HttpConnection::resume() {
   }
 }
 
-void HttpConnection::take_end(bool clean) {
+void HttpConnection::on_complete(bool clean) {
   // Into its own room no more was read than belongs there: what follows would be taken for the next response.
   const Kind rest = exchange_->response.room.empty() ? Kind::would_block : stream_->peek().kind;
   clean = clean && rest != Kind::done;
   if (decoder_ != nullptr) {
     if (auto finished = decoder_->finish(); !finished) {
-      broke(finished.error());
+      fail(finished.error());
       return;
     }
     decoder_.reset();
@@ -456,13 +456,13 @@ void HttpConnection::peer_closed() {
   peer_closed_ = true;
   const auto ended = parser_.end_of_stream();
   if (!ended) {
-    broke(ended.error());
+    fail(ended.error());
   } else {
-    take_end(true);
+    on_complete(true);
   }
 }
 
 // By value: it may be the stream's own, which goes with the connection.
-void HttpConnection::broke(Error error) { origin_.on_broken(*this, std::move(error), parser_.started()); }
+void HttpConnection::fail(Error error) { origin_.on_broken(*this, std::move(error), parser_.started()); }
 
 }  // namespace peercore::net

@@ -70,19 +70,19 @@ class HttpConnection final : private Poller::Handler {
   void on_ready(std::uint32_t events) override;
   void on_dialed(Result<std::unique_ptr<Stream>> dialed);
 
-  void take(HttpExchange& exchange) noexcept;
+  void attach(HttpExchange& exchange) noexcept;
   void begin();
   void idle_event();
   void read();
-  [[nodiscard]] std::span<char> room_for_read() const noexcept;
+  [[nodiscard]] std::span<char> read_buffer() const noexcept;
   [[nodiscard]] bool feed(std::string_view bytes);
-  [[nodiscard]] bool take_head();
-  [[nodiscard]] bool take_data(std::string_view data);
-  void take_end(bool clean);
+  [[nodiscard]] bool on_head();
+  [[nodiscard]] bool on_data(std::string_view data);
+  void on_complete(bool clean);
   void peer_closed();
-  void broke(Error error);
+  void fail(Error error);
   void notify() noexcept;
-  void note_activity() noexcept;
+  void record_activity() noexcept;
   void watch();
 
   HttpOrigin& origin_;

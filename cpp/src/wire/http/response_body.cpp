@@ -76,7 +76,7 @@ bool ResponseParser::read_chunked(std::string_view input, Step& done) {
 
 ResponseParser::Line ResponseParser::read_chunk_line(std::string_view input, std::size_t& at) {
   std::string_view line;
-  const Line outcome = take_line(input, at, limits_.chunk_line_bytes, line, "the line before a chunk is too long");
+  const Line outcome = read_line(input, at, limits_.chunk_line_bytes, line, "the line before a chunk is too long");
   if (outcome != Line::whole) {
     return outcome;
   }
@@ -125,7 +125,7 @@ ResponseParser::Line ResponseParser::read_trailer(std::string_view input, std::s
   PEERCORE_ASSERT(state_ == State::trailers && trailer_bytes_ <= limits_.head_bytes);
   std::string_view line;
   const std::size_t start = at;
-  const Line outcome = take_line(input, at, limits_.head_bytes - trailer_bytes_, line, "the trailers are too long");
+  const Line outcome = read_line(input, at, limits_.head_bytes - trailer_bytes_, line, "the trailers are too long");
   if (outcome != Line::whole) {
     return outcome;
   }

@@ -125,7 +125,7 @@ bool ResponseParser::fail(Errc code, std::string_view what) {
 
 // The line that begins at `at`, without its CRLF or LF; `at` moves behind it. A partial one is remembered, so that no
 // byte is looked at twice.
-ResponseParser::Line ResponseParser::take_line(std::string_view input, std::size_t& at, std::size_t limit,
+ResponseParser::Line ResponseParser::read_line(std::string_view input, std::size_t& at, std::size_t limit,
                                                std::string_view& line, const char* too_long) {
   const std::string_view rest = input.substr(at, limit);
   const void* found =
@@ -157,7 +157,7 @@ bool ResponseParser::read_head(std::string_view input, Step& done) {
       done.consumed = start;
       return outcome == Line::partial;
     }
-    if (!understand(rest)) {
+    if (!interpret_head(rest)) {
       return false;
     }
     start += line_at_;
@@ -166,14 +166,14 @@ bool ResponseParser::read_head(std::string_view input, Step& done) {
       done.consumed = start;
       return decide_framing();
     }
-    if (!note_informational()) {
+    if (!skip_informational()) {
       return false;
     }
     reset_head();
   }
 }
 
-bool ResponseParser::note_informational() {
+bool ResponseParser::skip_informational() {
   // No interim response has a body (RFC 9112 §6.3), but aiohttp reads one after a status that it does not know.
   const bool announces_body = has_transfer_encoding_ || head_.content_length.value_or(0) > 0;
   if (announces_body && head_.status > kEarlyHints) {
@@ -203,7 +203,7 @@ ResponseParser::Line ResponseParser::read_head_lines(std::string_view input) {
     PEERCORE_ASSERT(line_at_ <= limits_.head_bytes);
     const std::size_t at = line_at_;
     std::string_view line;
-    const Line outcome = take_line(input, line_at_, limits_.head_bytes - at, line, "the response head is too long");
+    const Line outcome = read_line(input, line_at_, limits_.head_bytes - at, line, "the response head is too long");
     if (outcome != Line::whole || line.empty()) {
       return outcome;
     }
@@ -281,13 +281,13 @@ std::string_view ResponseParser::rewrite_fields(std::string_view input) {
 }
 
 // The bytes do not move from here on: offsets become views, and the fields that matter are read.
-bool ResponseParser::understand(std::string_view input) {
+bool ResponseParser::interpret_head(std::string_view input) {
   head_.reason = input.substr(reason_at_, reason_size_);
   const std::string_view text = irregular_ ? rewrite_fields(input) : input;
   headers_.reserve(fields_.size());
   for (const Field& field : fields_) {
     headers_.push_back({text.substr(field.name_at, field.name_size), text.substr(field.value_at, field.value_size)});
-    if (!understand_field(headers_.back())) {
+    if (!interpret_field(headers_.back())) {
       return false;
     }
   }
@@ -296,7 +296,7 @@ bool ResponseParser::understand(std::string_view input) {
          fail(Errc::http_malformed, "Content-Length beside Transfer-Encoding");
 }
 
-bool ResponseParser::understand_field(const Header& header) {
+bool ResponseParser::interpret_field(const Header& header) {
   const auto keep_first = [&](std::string_view& place, std::string_view name) {
     if (place.data() == nullptr && equals_ignoring_case(header.name, name)) {
       place = header.value;
@@ -323,12 +323,12 @@ bool ResponseParser::understand_field(const Header& header) {
       return !named("content-length") || read_content_length(header.value);
     case std::string_view("content-encoding").size():
       if (named("content-encoding")) {
-        note_content_encoding(header.value);
+        read_content_encoding(header.value);
       }
       return true;
     case std::string_view("transfer-encoding").size():
       if (named("transfer-encoding")) {
-        note_transfer_encoding(header.value);
+        read_transfer_encoding(header.value);
       }
       return true;
     default:
@@ -351,7 +351,7 @@ bool ResponseParser::read_content_length(std::string_view value) {
 }
 
 // The last coding decides (RFC 9112 §6.3). Others are not undone, as in aiohttp.
-void ResponseParser::note_transfer_encoding(std::string_view value) {
+void ResponseParser::read_transfer_encoding(std::string_view value) {
   doubtful_end_ =
       doubtful_end_ || has_transfer_encoding_ || head_.minor_version == 0 || !equals_ignoring_case(value, "chunked");
   for (std::string_view coding = take_list_element(value); !coding.empty(); coding = take_list_element(value)) {
@@ -361,7 +361,7 @@ void ResponseParser::note_transfer_encoding(std::string_view value) {
 }
 
 // Several fields are one list (RFC 9110 §5.3), but the same field twice comes from a proxy that repeats it.
-void ResponseParser::note_content_encoding(std::string_view value) {
+void ResponseParser::read_content_encoding(std::string_view value) {
   if (head_.content_encoding.data() == nullptr || equals_ignoring_case(head_.content_encoding, value)) {
     head_.content_encoding = value;
     return;

@@ -102,7 +102,7 @@ WebSocketCodec::Event WebSocketCodec::next(std::string_view& input) {
     Chunk chunk{frame.opcode, frame.fin != 0, frame.rsv, frame.mask != 0, frame.payload_length, {}, false};
     chunk.bytes = {reinterpret_cast<const char*>(frame.data), frame.data_length};
     chunk.last = frames.begun == frame.payload_length;
-    event = take(chunk);
+    event = on_chunk(chunk);
     frame_begun_ = !chunk.last;
     frames.begun = chunk.last ? 0 : frames.begun;
   }
@@ -110,13 +110,13 @@ WebSocketCodec::Event WebSocketCodec::next(std::string_view& input) {
   return event;
 }
 
-WebSocketCodec::Event WebSocketCodec::take(const Chunk& chunk) {
+WebSocketCodec::Event WebSocketCodec::on_chunk(const Chunk& chunk) {
   if (!frame_begun_) {
     if (const char* wrong = check_frame(chunk); wrong != nullptr) {
       return fail(Errc::websocket_protocol, kProtocolError, wrong);
     }
   }
-  return is_control(chunk.opcode) ? take_control(chunk) : take_data(chunk);
+  return is_control(chunk.opcode) ? on_control(chunk) : on_data(chunk);
 }
 
 // What a frame's header does wrong; null for nothing. wslay has seen to the lengths and to the form of control frames.
@@ -136,7 +136,7 @@ const char* WebSocketCodec::check_frame(const Chunk& chunk) const noexcept {
   return nullptr;
 }
 
-WebSocketCodec::Event WebSocketCodec::take_control(const Chunk& chunk) {
+WebSocketCodec::Event WebSocketCodec::on_control(const Chunk& chunk) {
   if (!frame_begun_) {
     control_.clear();
     if (state_ == State::idle && message_.capacity() > kKeptBytes) {
@@ -155,11 +155,11 @@ WebSocketCodec::Event WebSocketCodec::take_control(const Chunk& chunk) {
     case Opcode::pong:
       return Event::pong;
     default:
-      return take_close();
+      return on_close();
   }
 }
 
-WebSocketCodec::Event WebSocketCodec::take_close() {
+WebSocketCodec::Event WebSocketCodec::on_close() {
   if (control_.empty()) {
     close_code_ = kNoStatus;
   } else if (control_.size() == 1) {
@@ -181,7 +181,7 @@ WebSocketCodec::Event WebSocketCodec::take_close() {
   return Event::close;
 }
 
-WebSocketCodec::Event WebSocketCodec::take_data(const Chunk& chunk) {
+WebSocketCodec::Event WebSocketCodec::on_data(const Chunk& chunk) {
   if (!frame_begun_ && chunk.opcode != kContinuation) {
     state_ = static_cast<Opcode>(chunk.opcode) == Opcode::text ? State::text : State::binary;
     utf8_.reset();

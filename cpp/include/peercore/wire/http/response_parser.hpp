@@ -133,7 +133,7 @@ class ResponseParser {
 
   void reset_head() noexcept;
   bool fail(Errc code, std::string_view what);
-  [[nodiscard]] Line take_line(std::string_view input, std::size_t& at, std::size_t limit, std::string_view& line,
+  [[nodiscard]] Line read_line(std::string_view input, std::size_t& at, std::size_t limit, std::string_view& line,
                                const char* too_long);
 
   bool read_head(std::string_view input, Step& done);
@@ -141,13 +141,13 @@ class ResponseParser {
   bool read_status_line(std::string_view line, std::size_t at);
   bool read_field(std::string_view line, std::size_t at);
   std::string_view rewrite_fields(std::string_view input);
-  bool understand(std::string_view input);
-  bool understand_field(const Header& header);
+  bool interpret_head(std::string_view input);
+  bool interpret_field(const Header& header);
   bool read_content_length(std::string_view value);
-  void note_transfer_encoding(std::string_view value);
-  void note_content_encoding(std::string_view value);
+  void read_transfer_encoding(std::string_view value);
+  void read_content_encoding(std::string_view value);
   [[nodiscard]] bool informational() const noexcept;
-  bool note_informational();
+  bool skip_informational();
   bool decide_framing();
   bool read_length(std::string_view input, Step& done);
   bool read_until_close(std::string_view input, Step& done);

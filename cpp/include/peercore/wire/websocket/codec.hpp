@@ -97,11 +97,11 @@ class WebSocketCodec {
   };
 
   [[nodiscard]] bool has_ended() const noexcept { return state_ == State::closed || state_ == State::failed; }
-  [[nodiscard]] Event take(const Chunk& chunk);
+  [[nodiscard]] Event on_chunk(const Chunk& chunk);
   [[nodiscard]] const char* check_frame(const Chunk& chunk) const noexcept;
-  [[nodiscard]] Event take_control(const Chunk& chunk);
-  [[nodiscard]] Event take_data(const Chunk& chunk);
-  [[nodiscard]] Event take_close();
+  [[nodiscard]] Event on_control(const Chunk& chunk);
+  [[nodiscard]] Event on_data(const Chunk& chunk);
+  [[nodiscard]] Event on_close();
   [[nodiscard]] Event fail(Errc code, std::uint16_t close_code, const char* what);
   void append_frame(std::string& out, Opcode opcode, std::string_view payload);
 
