@@ -3,6 +3,8 @@
 #include <algorithm>
 #include <limits>
 
+#include "peercore/base/assert.hpp"
+
 namespace peercore::dht {
 namespace {
 
@@ -39,6 +41,7 @@ const Call* Calls::find(const Token& token) const {
 
 Call Calls::take(const Call& call) {
   Call taken = std::move(sent_.extract(index_of(call.token)).mapped());
+  PEERCORE_ASSERT(taken.stage != Call::Stage::failed && (taken.burst != burst_ || unanswered_ > 0));
   unanswered_ -= taken.burst == burst_ ? 1 : 0;
   auto& stage = stages_[static_cast<std::size_t>(taken.stage)];
   while (!stage.empty() && !sent_.contains(stage.front().second)) {

@@ -2,6 +2,7 @@
 
 #include <algorithm>
 
+#include "peercore/base/assert.hpp"
 #include "peercore/dht/message.hpp"
 
 namespace peercore::dht {
@@ -9,6 +10,7 @@ namespace peercore::dht {
 void ValueStore::Usage::change(const Endpoint& account, std::size_t added, std::size_t removed) {
   std::size_t& size = sizes_[account];
   by_size_.erase({size, account});
+  PEERCORE_ASSERT(size + added >= removed);
   size = size + added - removed;
   if (size == 0) {
     sizes_.erase(account);
@@ -126,6 +128,7 @@ bool ValueStore::insert(const Slot& slot, Item item) {
   charge(item.source, item.cost(), 0);
   const auto added = items_.emplace(slot, std::move(item)).first;
   by_age_.emplace(std::pair(added->second.source, serial_), added);
+  PEERCORE_ASSERT(by_age_.size() == items_.size() && bytes_ <= limits_.total);
   return true;
 }
 

@@ -4,6 +4,7 @@
 #include <cstring>
 #include <utility>
 
+#include "peercore/base/assert.hpp"
 #include "peercore/crypto/secret.hpp"
 
 namespace peercore::link {
@@ -124,6 +125,7 @@ void ByteQueue::overwrite(std::size_t skip, std::string_view bytes) noexcept {
     for (; at >= piece->filled; piece = piece->next) {
       at -= piece->filled;
     }
+    PEERCORE_ASSERT(piece->pooled);
     static_cast<Block*>(piece)->room[at++] = byte;
   }
 }
@@ -140,6 +142,7 @@ std::size_t ByteQueue::peek(char* out, std::size_t max) const noexcept {
 }
 
 void ByteQueue::drop(std::size_t size) noexcept {
+  PEERCORE_ASSERT(size <= size_ - unread_);
   size_ -= size;
   if (size_ == 0) {
     drop_all();
@@ -180,6 +183,7 @@ void ByteQueue::drop_all() noexcept {
 }
 
 void ByteQueue::skip(std::size_t size) noexcept {
+  PEERCORE_ASSERT(size <= unread_);
   unread_ -= size;
   while (size > 0) {
     const std::size_t part = std::min(size, contiguous());

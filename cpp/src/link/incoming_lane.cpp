@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <cstring>
 
+#include "peercore/base/assert.hpp"
 #include "peercore/link/outgoing_lane.hpp"
 
 namespace peercore::link {
@@ -68,6 +69,7 @@ Violation IncomingLane::keep(std::string_view& bytes) {
     capacity_ = static_cast<std::uint32_t>(std::min<std::uint64_t>(size_, kAhead - size_bytes_));
     unfinished_ = allocate_memory(capacity_);
   }
+  PEERCORE_ASSERT(size_known_ && have_ <= capacity_ && capacity_ <= size_);
   const std::string_view part = bytes.substr(0, size_ - have_);
   if (part.size() > capacity_ - have_) {
     return Violation::beyond_credit;
@@ -154,6 +156,7 @@ std::uint64_t IncomingLane::allowance() {
 }
 
 IncomingLane::Report IncomingLane::report() {
+  PEERCORE_ASSERT(reported_ <= taken_ && taken_ <= received_);
   const std::uint64_t allowed = std::max(allowed_, allowance());
   const Report report{taken_ - reported_, allowed - allowed_};
   reported_ = taken_;

@@ -5,6 +5,8 @@
 #include <span>
 #include <utility>
 
+#include "peercore/base/assert.hpp"
+
 namespace peercore::link {
 namespace {
 
@@ -122,7 +124,7 @@ void Link::leave(Reason reason, Seconds now) {
   const bool unknown = state_ == State::handshake && !handshake_->awaits_last();
   if (state_ == State::ended || unknown || !drains(reason)) {
     end(reason);
-  } else if (!leaving_) {
+  } else if (leaving_ == Leaving::no) {
     due_.leaving = state_ == State::open;
     begin_leaving(reason, now);
     settle();
@@ -132,7 +134,8 @@ void Link::leave(Reason reason, Seconds now) {
 }
 
 void Link::begin_leaving(Reason reason, Seconds now) noexcept {
-  leaving_ = true;
+  PEERCORE_ASSERT(state_ != State::ended && leaving_ == Leaving::no);
+  leaving_ = Leaving::draining;
   reason_ = reason;
   leave_by_ = now + context_.settings().leave_within;
   open_by_ = std::min(open_by_, leave_by_);
@@ -150,16 +153,17 @@ void Link::close_lanes() noexcept {
 
 // Each side sends `drained` when all of its data is acknowledged. The link ends when both have.
 void Link::settle() noexcept {
-  if (state_ != State::open || !leaving_) {
+  if (state_ != State::open || leaving_ == Leaving::no) {
     return;
   }
   report_now_ = true;
   const auto drained = [](const OutgoingLane& lane) { return lane.drained(); };
-  if (!sent_drained_ && std::all_of(session_->outgoing_.begin(), session_->outgoing_.end(), drained)) {
-    sent_drained_ = due_.drained = true;
+  if (leaving_ == Leaving::draining && std::all_of(session_->outgoing_.begin(), session_->outgoing_.end(), drained)) {
+    leaving_ = Leaving::drained;
+    due_.drained = true;
   }
   // Pending control frames go first.
-  if (sent_drained_ && peer_drained_ && !due_.drained && !due_.leaving) {
+  if (leaving_ == Leaving::drained && peer_drained_ && !due_.drained && !due_.leaving) {
     end(reason_);
   }
 }
@@ -175,7 +179,7 @@ Seconds Link::next_time() const noexcept {
       break;
   }
   Seconds next = liveness_.next_time();
-  if (leaving_) {
+  if (leaving_ != Leaving::no) {
     next = std::min(next, leave_by_);
   }
   // While output is blocked, producing more is pointless.
@@ -194,7 +198,7 @@ Result<void> Link::on_time(Seconds now) {
       ++context_.counters_.handshakes_failed;
       fail(Reason::silent, Errc::link_handshake, "the peer did not finish the handshake in time");
     }
-  } else if (leaving_ && now >= leave_by_) {
+  } else if (leaving_ != Leaving::no && now >= leave_by_) {
     end(reason_);
   } else {
     liveness_.on_time(now);
@@ -274,6 +278,7 @@ void Link::continue_handshake(std::string_view& bytes, Seconds now) {
 // Simultaneous dials give two links. The node with the smaller key leads: it sends its hello first, and the link of its
 // latest hello carries the session.
 void Link::on_peer_known() {
+  PEERCORE_ASSERT(state_ == State::handshake && session_ == nullptr);
   state_ = State::hello;
   lanes_ = (peer_->features & kBandwidthFeature) != 0 ? kLanes : kBasicLanes;
   leads_ = context_.identity_.public_key() < peer_->public_key;
@@ -377,7 +382,7 @@ Violation Link::on_frame(std::uint8_t kind, Reader& reader, Seconds now) {
       return reader.empty() && peer_->receive.rekey() ? Violation::none : Violation::rekey_misplaced;
     case FrameKind::leaving: {
       const Reason reason = reason_of(reader.byte());
-      if (!leaving_) {
+      if (leaving_ == Leaving::no) {
         begin_leaving(reason, now);
         observer_.on_leaving(*this, reason);
       }
@@ -468,7 +473,7 @@ Violation Link::on_hello(std::string_view bytes, Seconds now) {
   }
   state_ = State::open;
   due_.hello = !leads_;
-  if (leaving_) {
+  if (leaving_ != Leaving::no) {
     due_.leaving = true;
     close_lanes();
   }
@@ -487,6 +492,7 @@ Violation Link::on_hello(std::string_view bytes, Seconds now) {
 }
 
 Violation Link::on_data(std::size_t lane, std::string_view bytes, Seconds now) {
+  PEERCORE_ASSERT(state_ == State::open && session_->link_ == this && lane < lanes_);
   session_->uses_all_lanes_ = session_->uses_all_lanes_ || lane >= kBasicLanes;
   std::string& later = deferred_[lane];
   if (const Violation violation = session_->incoming_[lane].check_credit(later.size() + bytes.size());
@@ -554,6 +560,7 @@ Violation Link::take_messages(std::size_t lane, std::string_view bytes, Seconds 
 }
 
 Violation Link::on_report(std::size_t lane, Reader& reader) {
+  PEERCORE_ASSERT(state_ == State::open && lane < lanes_);
   OutgoingLane& outgoing = session_->outgoing_[lane];
   const std::uint64_t taken = reader.varint();
   const std::uint64_t allowed = reader.varint();
@@ -595,6 +602,7 @@ void Link::on_end(Reason reason) {
 // ---- Output
 
 std::string_view Link::output(Seconds now) {
+  PEERCORE_ASSERT(unpacked_ <= context_.unpacked_ && (state_ != State::ended || session_ == nullptr));
   context_.unpacked_ -= std::exchange(unpacked_, 0);
   if (peer_ && writer_.unsent().empty()) {
     settle();  // the last waiting message may have been cancelled
@@ -659,6 +667,7 @@ bool Link::write_record(Seconds now) {
     at = put_kind(at, FrameKind::rekey);
   }
   const auto size = static_cast<std::size_t>(at - begin);
+  PEERCORE_ASSERT(size <= kMaxPlaintext);
   Result<void> done = writer_.seal(size, peer_->send);
   if (done && rekey) {
     done = peer_->send.rekey();

@@ -5,6 +5,7 @@
 #include <cstring>
 #include <utility>
 
+#include "peercore/base/assert.hpp"
 #include "peercore/base/large_memory.hpp"
 
 namespace peercore::link {
@@ -124,6 +125,7 @@ void OutgoingLane::pass_holes() noexcept {
     allowed_ += size;
   }
   furthest_ = std::max(furthest_, sent());
+  PEERCORE_ASSERT(furthest_ <= end_ && !holes_.contains(sent()));
 }
 
 OutgoingLane::Run OutgoingLane::run() const noexcept {
@@ -148,6 +150,7 @@ std::size_t OutgoingLane::portion(std::size_t max) noexcept {
 }
 
 OutgoingLane::Taken OutgoingLane::take(char* out, std::size_t size) noexcept {
+  PEERCORE_ASSERT(size <= ready());
   const std::uint64_t before = sent();
   for (auto next = withdrawn_.lower_bound(before); next != withdrawn_.end() && next->first < before + size;
        next = withdrawn_.erase(next)) {

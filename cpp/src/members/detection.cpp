@@ -4,6 +4,7 @@
 #include <bit>
 #include <cmath>
 
+#include "peercore/base/assert.hpp"
 #include "peercore/members/membership.hpp"
 
 namespace peercore::members {
@@ -113,6 +114,7 @@ void Membership::start_probes() {
 }
 
 void Membership::follow_probe(const Id& peer, Contact& contact) {
+  PEERCORE_ASSERT(contact.phase == Phase::neighbour && contact.probe != Probe::none);
   const Seconds timeout =
       kProbeTimeout * (1 + std::min(ill_health_, kMaxIllHealth)) + 2 * contact.round_trip.value_or(Seconds{});
   if (contact.probe == Probe::direct && now_ >= contact.probed_at + timeout) {

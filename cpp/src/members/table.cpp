@@ -4,6 +4,8 @@
 #include <functional>
 #include <numeric>
 
+#include "peercore/base/assert.hpp"
+
 namespace peercore::members {
 namespace {
 
@@ -41,6 +43,7 @@ void Table::put(const Member& member) {
   }
   place = member;
   count(place, true);
+  PEERCORE_ASSERT(living_ <= members_.size());
 }
 
 void Table::erase(const Id& id) {
@@ -53,6 +56,7 @@ void Table::erase(const Id& id) {
   if (state.status >= Status::dead && tombstones_.insert_or_assign(id, state).second) {
     tombstone_order_.push_back(id);
   }
+  PEERCORE_ASSERT(tombstones_.size() == tombstone_order_.size());
   if (tombstones_.size() > kMaxTombstones) {
     tombstones_.erase(tombstone_order_.front());
     tombstone_order_.pop_front();
@@ -75,6 +79,7 @@ std::optional<Id> Table::excess(const Id& own) const {
 }
 
 void Table::count(const Member& member, bool is_added) {
+  PEERCORE_ASSERT(is_added || cost_ >= cost_of(member));
   cost_ = is_added ? cost_ + cost_of(member) : cost_ - cost_of(member);
   if (is_living(member.state.status)) {
     living_ = is_added ? living_ + 1 : living_ - 1;

@@ -4,6 +4,7 @@
 #include <span>
 #include <utility>
 
+#include "peercore/base/assert.hpp"
 #include "peercore/node/peer.hpp"
 
 namespace peercore::node {
@@ -79,7 +80,7 @@ void Connection::on_timer(net::Timer /*timer*/, std::uint64_t /*tag*/) {
     assess_congestion(now);
   }
   if (now >= close_at_) {
-    stream_ended_ = true;
+    stream_state_ = StreamState::ended;
   } else if (idles() && now >= link_.used_at() + shared_.config.max_idle) {
     ++shared_.counters.evicted;
     leave(link::Reason::leaving);
@@ -95,13 +96,13 @@ void Connection::read() {
   if (link_.is_behind()) {
     static_cast<void>(link_.receive({}, shared_.scheduler.now()));
   }
-  for (int reads = 0; reads < kMaxReads && !stream_ended_ && !link_.is_behind(); ++reads) {
+  for (int reads = 0; reads < kMaxReads && stream_state_ != StreamState::ended && !link_.is_behind(); ++reads) {
     const auto [io, bytes] = stream_->lend(shared_.received.data(), shared_.received.size());
     if (io.kind == Kind::would_block) {
       return;
     }
     if (io.kind != Kind::done) {
-      stream_ended_ = true;
+      stream_state_ = StreamState::ended;
       reason_ = io.kind == Kind::failed ? stream_->error().message() : "the peer closed the connection";
       return;
     }
@@ -116,7 +117,7 @@ void Connection::read() {
 
 void Connection::write() {
   blocked_ = false;
-  for (int writes = 0; !stream_ended_ && !blocked_; ++writes) {
+  for (int writes = 0; stream_state_ != StreamState::ended && !blocked_; ++writes) {
     if (const std::optional<std::size_t> bytes = writes < kMaxWrites ? write_in_place() : std::nullopt) {
       if (*bytes == 0) {
         return;
@@ -134,7 +135,7 @@ void Connection::write() {
     }
     const net::ByteStream::Io io = stream_->write(output);
     if (io.kind == Kind::failed) {
-      stream_ended_ = true;
+      stream_state_ = StreamState::ended;
       reason_ = stream_->error().message();
       return;
     }
@@ -157,20 +158,22 @@ std::optional<std::size_t> Connection::write_in_place() {
 
 // Updates the watch and the timer. Must be the last step of any entry point, since the owner may destroy this.
 void Connection::settle() {
+  PEERCORE_ASSERT(!link_.open() || (peer != nullptr && link_.session() == peer->session.get()));
   count_use(has_work());
   if (link_.ended() && close_at_ == Seconds::max()) {
     close_at_ = shared_.scheduler.now() + kCloseTimeout;
   }
-  if (link_.ended() && !blocked_ && !awaits_handlers() && !stream_ended_ && !std::exchange(shut_down_, true)) {
+  if (link_.ended() && !blocked_ && !awaits_handlers() && stream_state_ == StreamState::open) {
+    stream_state_ = StreamState::half_closed;
     stream_->shutdown();
   }
-  if (!stream_ended_) {
+  if (stream_state_ != StreamState::ended) {
     if (const auto watched = stream_->watch(*this, true, blocked_); !watched) {
-      stream_ended_ = true;
+      stream_state_ = StreamState::ended;
       reason_ = watched.error().message();
     }
   }
-  if (stream_ended_) {
+  if (stream_state_ == StreamState::ended) {
     if (!awaits_handlers()) {
       end_congestion();
       shared_.owner.on_closed(*this);

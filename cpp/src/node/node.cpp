@@ -4,6 +4,7 @@
 #include <cerrno>
 #include <utility>
 
+#include "peercore/base/assert.hpp"
 #include "peercore/base/backoff.hpp"
 #include "peercore/crypto/random.hpp"
 #include "peercore/net/system_calls.hpp"
@@ -280,6 +281,7 @@ Ticket Node::forget(std::uint64_t request) {
   }
   const Request gone = found->second;
   requests_.erase(found);
+  PEERCORE_ASSERT(gone.peer->requests > 0);
   --gone.peer->requests;
   gone.peer->session->withdraw(gone.place);
   if (hold_ != Hold::none) {
@@ -406,6 +408,7 @@ void Node::connected(std::uint64_t number, Result<std::unique_ptr<net::ByteStrea
 
 Connection& Node::begin(std::uint64_t number, std::unique_ptr<net::ByteStream> stream, link::Link::Options options,
                         Route route) {
+  PEERCORE_ASSERT(!connections_.contains(number));
   routes_[number] = std::move(route);
   return *(connections_[number] = std::make_unique<Connection>(shared_, number, std::move(stream), std::move(options)));
 }
@@ -472,6 +475,7 @@ void Node::abandon_attempt(Peer& peer) {
 }
 
 link::Session* Node::on_peer(Connection& connection, const crypto::LinkPeer& remote) {
+  PEERCORE_ASSERT(connection.peer == nullptr);
   const auto others = links_from_.find(connection.source);
   if (!observer_.allows(remote.peer_id)) {
     connection.refusal = not_allowed(remote.peer_id).message();
@@ -500,6 +504,7 @@ link::Session* Node::on_peer(Connection& connection, const crypto::LinkPeer& rem
 
 void Node::on_open(Connection& connection, bool restarted) {
   Peer& peer = *connection.peer;
+  PEERCORE_ASSERT(peer.connections > 0 && peer.session->link() == &connection.link());
   ++counters_.opened;
   handshakes_.end(connection.number());
   peer.connection = &connection;
@@ -628,6 +633,7 @@ void Node::on_closed(Connection& connection) {
     peer->addresses.on_failed(*peer->route.endpoint, scheduler_.now());
   }
   if (peer != nullptr) {
+    PEERCORE_ASSERT(peer->connections > 0);
     --peer->connections;
     peer->connection = was_current ? nullptr : peer->connection;
     if (peer->connections == 0) {
@@ -701,6 +707,7 @@ bool Node::evict_peer() {
   if (oldest == peers_.end()) {
     return false;
   }
+  PEERCORE_ASSERT(oldest->second->connection == nullptr && oldest->second->leaving == nullptr);
   stop_timers(*oldest->second);
   peers_.erase(oldest);
   return true;

@@ -7,6 +7,7 @@
 #include <optional>
 #include <utility>
 
+#include "peercore/base/assert.hpp"
 #include "peercore/base/hex.hpp"
 #include "peercore/crypto/bytes.hpp"
 #include "peercore/crypto/ed25519.hpp"
@@ -323,7 +324,12 @@ class Relay::Client final : private net::ByteStream::Watcher, private net::Timer
   [[nodiscard]] bool is_unserved() const noexcept { return state_ == State::request || state_ == State::proof; }
 
  private:
-  enum class State : std::uint8_t { request, proof, reserved, served };
+  enum class State : std::uint8_t {
+    request,   ///< Its first line is being read. A lease leads to `proof`, and any other request to `served`.
+    proof,     ///< It must sign the challenge to become `reserved`.
+    reserved,  ///< It holds a reservation for as long as it keeps pinging.
+    served,    ///< It was told its address, or its stream was handed over. More input ends it.
+  };
 
   void on_ready(bool /*hung_up*/) override {
     if (!read()) {
@@ -340,6 +346,7 @@ class Relay::Client final : private net::ByteStream::Watcher, private net::Timer
   // Never reads beyond a request: what follows may be for a peer.
   [[nodiscard]] bool read() {
     const std::size_t size = state_ == State::request ? kRequestBytes : kProofBytes;
+    PEERCORE_ASSERT(stream_ != nullptr && input_.size() <= size);
     const net::ByteStream::Io io = stream_->read(relay_.buffer_.data(), size - input_.size());
     if (state_ == State::reserved && !may_be_proxied_ && (io.kind == Kind::closed || io.kind == Kind::failed)) {
       relay_.note_gone(peer_id_);
@@ -398,6 +405,7 @@ class Relay::Client final : private net::ByteStream::Watcher, private net::Timer
   }
 
   [[nodiscard]] bool on_proof(std::string_view proof) {
+    PEERCORE_ASSERT(state_ == State::proof && proof.size() == kProofBytes);
     crypto::PublicKey key{};
     std::copy_n(crypto::data_of(proof), key.size(), key.begin());
     name_ = proof.substr(kNameAt);

@@ -3,6 +3,7 @@
 #include <iterator>
 #include <utility>
 
+#include "peercore/base/assert.hpp"
 #include "peercore/base/big_endian.hpp"
 
 namespace peercore::onion {
@@ -61,6 +62,7 @@ void CircuitTable::remove_idle(Seconds before) {
 }
 
 void CircuitTable::erase(Circuits::iterator circuit) {
+  PEERCORE_ASSERT(legs_.size() == 2 * circuits_.size());
   for (const Leg& leg : circuit->legs) {
     legs_.erase(leg.id);
   }

@@ -15,6 +15,7 @@ namespace peercore::dht {
 
 /// A request of this node.
 struct Call {
+  /// An unanswered call passes these in order, by `Calls::kStageTimes`. `Lookup::State` says what each means.
   enum class Stage : std::uint8_t { sent, slow, late, failed };
 
   Contact to;  ///< a seed's id is unknown

@@ -136,10 +136,16 @@ class Link {
 
  private:
   enum class State : std::uint8_t {
-    handshake,
-    hello,  ///< the peer is authenticated; hellos are being exchanged
-    open,
-    ended,
+    handshake,  ///< `handshake_` is authenticating the peer. Then `hello`.
+    hello,      ///< `peer_` and `session_` are set. The peer's hello leads to `open`.
+    open,       ///< This link carries the session's messages.
+    ended,      ///< Follows any state. `session_` is null, and only an `end` frame may still be added to the output.
+  };
+  /// The progress of a graceful end, which may begin before the link is open.
+  enum class Leaving : std::uint8_t {
+    no,
+    draining,  ///< One side has asked to leave. This side waits for the acknowledgement of its data.
+    drained,   ///< This side's data is acknowledged. The link ends at `peer_drained_`, or at `leave_by_`.
   };
   /// Control frames waiting to be written.
   struct Due {
@@ -201,8 +207,7 @@ class Link {
   Reason reason_ = Reason::lost;
   Due due_;
   bool leads_ = false;  ///< this side chooses the session's link
-  bool leaving_ = false;
-  bool sent_drained_ = false;
+  Leaving leaving_ = Leaving::no;
   bool peer_drained_ = false;
   bool report_now_ = false;
   bool behind_ = false;       ///< something is deferred

@@ -93,8 +93,20 @@ class Membership {
   [[nodiscard]] const Counters& counters() const noexcept { return counters_; }
 
  private:
-  enum class Phase : std::uint8_t { dialling, greeted, exchanging, neighbour };
-  enum class Probe : std::uint8_t { none, direct, indirect, failed };
+  /// A contact moves down this table until it is dropped. A hello from the peer restarts it at `exchanging`.
+  enum class Phase : std::uint8_t {
+    dialling,    ///< Waits for a link.
+    greeted,     ///< Has been sent a hello, and owes a welcome.
+    exchanging,  ///< The tables are being compared, until the ack of the first ping. A broken link now accuses it.
+    neighbour,   ///< Is probed regularly.
+  };
+  /// Each timeout moves a probe down this table. Hearing of the peer ends it.
+  enum class Probe : std::uint8_t {
+    none,
+    direct,    ///< The peer has been pinged.
+    indirect,  ///< Other neighbours have been asked to ping it.
+    failed,    ///< It has been accused as a suspect.
+  };
 
   /// A neighbour, or a peer that is becoming one.
   struct Contact {

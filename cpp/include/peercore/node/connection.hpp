@@ -106,6 +106,12 @@ class Connection final : private net::ByteStream::Watcher,
   bool peer_is_gone = false;      ///< according to `relay`
 
  private:
+  enum class StreamState : std::uint8_t {
+    open,
+    half_closed,  ///< The link has ended and its output is written. Input is discarded until the peer closes.
+    ended,        ///< Closed, failed or past `close_at_`. `Owner::on_closed` follows once the handlers have run.
+  };
+
   /// Per loop iteration, for fairness.
   static constexpr int kMaxReads = 8;
   static constexpr int kMaxWrites = 16;
@@ -148,12 +154,11 @@ class Connection final : private net::ByteStream::Watcher,
   Seconds assess_at_ = Seconds::max();
   Seconds close_at_ = Seconds::max();  ///< once the link has ended
   bool blocked_ = false;               ///< the stream is not writable
-  bool stream_ended_ = false;
+  StreamState stream_state_ = StreamState::open;
   bool leaving_ = false;
   bool pinged_ = false;
   bool in_use_ = false;  ///< as last counted
   bool was_used_ = false;
-  bool shut_down_ = false;
   std::string reason_;  ///< the stream's
 };
 

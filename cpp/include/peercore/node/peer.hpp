@@ -27,6 +27,15 @@ class Peer;
 using Linked = std::function<void(Result<Peer*>)>;
 
 /// A node's record of a peer. Only the node modifies it. Not thread-safe.
+///
+///   State       Shown by                               Next
+///   unlinked    none of the below                      dialling when a link is needed; opening if the peer dials
+///   dialling    `dial`, or `redial_at` between dials   opening once authenticated; unlinked at `give_up_at`
+///   opening     `connections`, but no `connection`     linked after the hellos
+///   linked      `connection`                           draining if either side leaves; dialling or unlinked if lost
+///   draining    `leaving`                              dialling or unlinked once that connection has closed
+///
+/// These are not one variable, because they overlap: a new link may be dialled while the old one works or drains.
 class Peer {
  public:
   explicit Peer(std::string peer_id) : id(std::move(peer_id)) {}
