@@ -127,7 +127,7 @@ void Link::leave(Reason reason, Seconds now) {
   } else if (leaving_ == Leaving::no) {
     due_.leaving = state_ == State::open;
     begin_leaving(reason, now);
-    settle();
+    advance_leaving();
   } else {
     close_lanes();
   }
@@ -152,7 +152,7 @@ void Link::close_lanes() noexcept {
 }
 
 // Each side sends `drained` when all of its data is acknowledged. The link ends when both have.
-void Link::settle() noexcept {
+void Link::advance_leaving() noexcept {
   if (state_ != State::open || leaving_ == Leaving::no) {
     return;
   }
@@ -248,7 +248,7 @@ Result<void> Link::receive(std::string_view bytes, Seconds now) {
       fail(violation);
     }
   }
-  settle();
+  advance_leaving();
   return error_ ? Result<void>(*error_) : Result<void>();
 }
 
@@ -487,7 +487,7 @@ Violation Link::on_hello(std::string_view bytes, Seconds now) {
       observer_.on_acknowledged(*this, session_->acknowledged(static_cast<Lane>(lane)));
     }
   }
-  tell_moved();
+  acknowledge_moved();
   return Violation::none;
 }
 
@@ -503,7 +503,7 @@ Violation Link::on_data(std::size_t lane, std::string_view bytes, Seconds now) {
     later += bytes;
     return Violation::none;
   }
-  return take_messages(lane, bytes, now);
+  return deliver_messages(lane, bytes, now);
 }
 
 // Processes the input that the decompression limit deferred.
@@ -511,7 +511,7 @@ Violation Link::catch_up(Seconds now) {
   behind_ = false;
   for (std::size_t lane = 0; lane < kLanes && session_ != nullptr; ++lane) {
     if (const std::string bytes = std::exchange(deferred_[lane], {}); !bytes.empty()) {
-      if (const Violation violation = take_messages(lane, bytes, now); violation != Violation::none) {
+      if (const Violation violation = deliver_messages(lane, bytes, now); violation != Violation::none) {
         return violation;
       }
     }
@@ -519,7 +519,7 @@ Violation Link::catch_up(Seconds now) {
   return on_record(std::exchange(deferred_frames_, {}), now);
 }
 
-Violation Link::take_messages(std::size_t lane, std::string_view bytes, Seconds now) {
+Violation Link::deliver_messages(std::size_t lane, std::string_view bytes, Seconds now) {
   IncomingLane& incoming = session_->incoming_[lane];
   if (!report_by_) {
     report_by_ = now + context_.settings().acknowledge_within;
@@ -572,13 +572,13 @@ Violation Link::on_report(std::size_t lane, Reader& reader) {
   }
   if (taken > 0) {
     observer_.on_acknowledged(*this, session_->acknowledged(static_cast<Lane>(lane)));
-    tell_moved();
+    acknowledge_moved();
   }
   return Violation::none;
 }
 
 // The owner knows moved messages by their first lanes.
-void Link::tell_moved() {
+void Link::acknowledge_moved() {
   for (std::size_t index = 0; session_ != nullptr && index < session_->moved_.size(); ++index) {
     observer_.on_acknowledged(*this, session_->acknowledged(session_->moved_[index].lane));
   }
@@ -605,7 +605,7 @@ std::string_view Link::output(Seconds now) {
   PEERCORE_ASSERT(unpacked_ <= context_.unpacked_ && (state_ != State::ended || session_ == nullptr));
   context_.unpacked_ -= std::exchange(unpacked_, 0);
   if (peer_ && writer_.unsent().empty()) {
-    settle();  // the last waiting message may have been cancelled
+    advance_leaving();  // the last waiting message may have been cancelled
     while (write_record(now)) {
     }
   }
@@ -687,7 +687,7 @@ bool Link::write_record(Seconds now) {
   ++keyed_records_;
   keyed_bytes_ += size;
   ++context_.counters_.records_sent;
-  settle();
+  advance_leaving();
   return true;
 }
 

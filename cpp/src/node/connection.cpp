@@ -37,7 +37,7 @@ void Connection::flush() {
     write();
     shared_.shaping.wake();
   }
-  settle();
+  rearm_or_close();
 }
 
 bool Connection::defer_flush() {
@@ -157,7 +157,7 @@ std::optional<std::size_t> Connection::write_in_place() {
 }
 
 // Updates the watch and the timer. Must be the last step of any entry point, since the owner may destroy this.
-void Connection::settle() {
+void Connection::rearm_or_close() {
   PEERCORE_ASSERT(!link_.open() || (peer != nullptr && link_.session() == peer->session.get()));
   count_use(has_work());
   if (link_.ended() && close_at_ == Seconds::max()) {

@@ -161,7 +161,7 @@ class Link {
   void fail(Violation violation);
   void begin_leaving(Reason reason, Seconds now) noexcept;
   void close_lanes() noexcept;
-  void settle() noexcept;
+  void advance_leaving() noexcept;
 
   // Input
   void continue_handshake(std::string_view& bytes, Seconds now);
@@ -176,10 +176,10 @@ class Link {
   void on_pong(std::uint64_t number, std::optional<Seconds> arrived_at, Seconds now) noexcept;
   [[nodiscard]] Violation on_hello(std::string_view bytes, Seconds now);
   [[nodiscard]] Violation on_data(std::size_t lane, std::string_view bytes, Seconds now);
-  [[nodiscard]] Violation take_messages(std::size_t lane, std::string_view bytes, Seconds now);
+  [[nodiscard]] Violation deliver_messages(std::size_t lane, std::string_view bytes, Seconds now);
   [[nodiscard]] Violation catch_up(Seconds now);
   [[nodiscard]] Violation on_report(std::size_t lane, Reader& reader);
-  void tell_moved();
+  void acknowledge_moved();
   void on_end(Reason reason);
 
   // Output

@@ -135,7 +135,7 @@ class Connection final : private net::ByteStream::Watcher,
   void read();
   void write();
   [[nodiscard]] std::optional<std::size_t> write_in_place();
-  void settle();
+  void rearm_or_close();
   void assess_congestion(Seconds now);
   void end_congestion();
   void count_use(bool in_use) noexcept;
