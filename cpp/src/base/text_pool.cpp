@@ -2,6 +2,8 @@
 
 #include <cstring>
 
+#include "peercore/base/assert.hpp"
+
 namespace peercore {
 namespace {
 
@@ -16,6 +18,7 @@ void write_word(std::byte* at, std::uint32_t word) noexcept { std::memcpy(at, &w
 }  // namespace
 
 TextPool::Handle TextPool::store(std::string_view text, std::uint8_t tag) {
+  PEERCORE_ASSERT(text.size() <= kMaxText && tag < 8);  // both share the header
   const std::size_t need = kHeader + text.size();
   std::uint32_t page = 0;
   std::uint16_t unit = 0;
@@ -36,6 +39,7 @@ TextPool::Handle TextPool::store(std::string_view text, std::uint8_t tag) {
 
 void TextPool::release(Handle handle) noexcept {
   const std::uint32_t index = handle / kUnitsPerPage;
+  PEERCORE_ASSERT(pages_[index].live > 0 && text_bytes_ >= text(handle).size());
   text_bytes_ -= text(handle).size();
   Page& page = pages_[index];
   if (page.block_class == 0) {
@@ -81,6 +85,7 @@ std::uint32_t TextPool::page_with_room(std::uint32_t block_class) {
 
 std::uint16_t TextPool::take_block(std::uint32_t index) noexcept {
   Page& page = pages_[index];
+  PEERCORE_ASSERT(has_room(page));
   std::uint16_t unit = page.free_block;
   if (unit != kNoBlock) {
     page.free_block = static_cast<std::uint16_t>(read_word(page.bytes.get() + std::size_t{unit} * kUnit));

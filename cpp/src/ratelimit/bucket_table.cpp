@@ -4,6 +4,8 @@
 #include <cmath>
 #include <string>
 
+#include "peercore/base/assert.hpp"
+
 namespace peercore::ratelimit {
 namespace {
 
@@ -168,6 +170,7 @@ Result<BucketTable::Slot> BucketTable::add(const KeyView& key, const BucketConfi
     erase_slot(eviction_victim(table_, hand_, now));
     ++counters_.evicted;
   }
+  PEERCORE_ASSERT(table_.text_bytes() + key.text.size() <= limits_.max_key_bytes);
   return table_.insert(key, config.burst, now);
 }
 
@@ -179,6 +182,7 @@ bool BucketTable::acquire(Slot slot, const BucketConfig& config, Seconds now, do
 }
 
 void BucketTable::erase_slot(Slot slot) {
+  PEERCORE_ASSERT(slot < table_.slot_end() && table_.occupied(slot));
   if (on_erase_ != nullptr) {
     on_erase_(on_erase_context_, table_.key(slot));
   }

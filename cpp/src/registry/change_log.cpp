@@ -10,6 +10,8 @@
 #include <unordered_map>
 #include <utility>
 
+#include "peercore/base/assert.hpp"
+
 namespace peercore::registry {
 namespace {
 
@@ -206,6 +208,7 @@ std::span<std::byte> ChangeLog::area(std::uint64_t state) const noexcept {
 }
 
 std::string_view ChangeLog::used() const noexcept {
+  PEERCORE_ASSERT(!lock_is_stuck_);
   const std::span<std::byte> bytes = area(header_->state);
   return {reinterpret_cast<const char*>(bytes.data()),
           std::min<std::size_t>(byte_count_in(header_->state), bytes.size())};
@@ -286,6 +289,7 @@ void ChangeLog::compact() {
   for (const Record& record : kept) {
     at = write(record, at);
   }
+  PEERCORE_ASSERT(size <= area(next).size() && at == area(next).data() + size);
   header_->dropped = saved;
   header_->compacted = size;
   header_->state.store(next + size, std::memory_order_release);

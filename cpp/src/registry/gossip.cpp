@@ -5,6 +5,8 @@
 #include <unordered_set>
 #include <utility>
 
+#include "peercore/base/assert.hpp"
+
 namespace peercore::registry {
 namespace {
 
@@ -163,6 +165,7 @@ void Gossip::forget_silent(const Registry& registry, std::int64_t now_us) {
 
 // One in four is of the silent ones, as long as there are others.
 std::vector<const std::string*> Gossip::choose(std::size_t number, std::int64_t now_us, const Random& random) const {
+  PEERCORE_ASSERT(known_.size() == peers_.size());
   constexpr std::uint64_t kSilent = 4;
   std::vector<const std::string*> silent, heard, chosen;
   for (const std::string& node : known_) {

@@ -2,6 +2,8 @@
 
 #include <algorithm>
 
+#include "peercore/base/assert.hpp"
+
 namespace peercore::registry {
 namespace {
 
@@ -55,6 +57,7 @@ void OrderedSlots::clear() noexcept {
 void OrderedSlots::compact() noexcept {
   items_.erase(std::remove_if(items_.begin(), items_.end(), [](const Item& item) { return item.slot == kErased; }),
                items_.end());
+  PEERCORE_ASSERT(items_.size() == live_);
   if (items_.capacity() > kSmall && items_.capacity() > items_.size() * kSlack) {
     items_.shrink_to_fit();  // does nothing when there is no memory for it
   }

@@ -1,5 +1,7 @@
 #include "peercore/registry/registry.hpp"
 
+#include "peercore/base/assert.hpp"
+
 namespace peercore::registry {
 namespace {
 
@@ -94,9 +96,11 @@ crdt::Entry Registry::erase(Slot slot) {
     lapsed_.erase(record.lapse);
   }
   leave_sketch(record);
+  PEERCORE_ASSERT(entry_bytes_ >= record.entry.text_bytes());
   entry_bytes_ -= record.entry.text_bytes();
   crdt::Entry gone = std::move(record.entry);
   table_.erase(slot);
+  PEERCORE_ASSERT(order_.size() == table_.size() && lapsed_.size() <= table_.size());
   ++revision_;
   return gone;
 }
@@ -201,6 +205,7 @@ void Registry::rearm(Slot slot) {
 
 void Registry::arm(Slot slot) {
   Record& record = table_.value(slot);
+  PEERCORE_ASSERT(record.lapse == 0);
   record.alarm_us = due_us(record.entry);
   expiry_.push({record.alarm_us, slot});
   if (expiry_.size() <= 2 * table_.size() + kSpareItems) {

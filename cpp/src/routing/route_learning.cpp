@@ -3,6 +3,8 @@
 #include <algorithm>
 #include <cmath>
 
+#include "peercore/base/assert.hpp"
+
 namespace peercore::routing {
 namespace {
 
@@ -198,6 +200,7 @@ void RouteLearning::choose(const std::string& name, Destination& destination, Se
 }
 
 void RouteLearning::follow(const std::string& name, Destination& destination, std::string_view hop, double metric) {
+  PEERCORE_ASSERT(hop.empty() == std::isinf(metric));
   // Metrics follow what is measured with each advertisement: if their changes were urgent, one would bring the next.
   urgent_ = urgent_ || std::isinf(destination.metric) != std::isinf(metric);
   if (hop != destination.next_hop) {
@@ -231,6 +234,7 @@ Advertisement RouteLearning::advertise(std::string_view to, Seconds now) {
       continue;
     }
     const std::uint64_t sequence = chosen->second.sequence;
+    PEERCORE_ASSERT(sequence >= destination.told_sequence);  // an older route could form a loop
     said.routes.push_back({name, sequence, destination.metric});
     if (sequence > destination.told_sequence) {
       destination.told_sequence = sequence;
