@@ -148,6 +148,7 @@ TEST_F(TlsEngineTest, WhatIsNotTakenIsKept) {
   }
   EXPECT_TRUE(there.engine->has_buffered());
   EXPECT_EQ(there.engine->peek().step, Step::done);
+  EXPECT_EQ(there.engine->peek().bytes, 1U);
   EXPECT_EQ(there.read(), "netwo");
   EXPECT_FALSE(there.engine->has_buffered());
   EXPECT_EQ(there.engine->peek().step, Step::want_input);
