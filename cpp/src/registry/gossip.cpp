@@ -15,9 +15,9 @@ using Slot = Registry::Slot;
 // With v1.2's intervals: a round every 30 s, and expiry after 120 s.
 constexpr std::int64_t kRoundsPerLifetime = 4;
 
-// All that is in messages, in the order of insertion: what has expired is in none, nor is a tombstone that is over.
+// Returns the wanted entries in the order of insertion, without expired entries and expired tombstones.
 template <class Wanted>
-std::vector<Slot> collect(const Registry& registry, std::int64_t now_us, Wanted&& wanted) {
+std::vector<Slot> entries_to_gossip(const Registry& registry, std::int64_t now_us, Wanted&& wanted) {
   std::vector<Slot> found;
   for (const OrderedSlots::Item& item : registry.slots().items()) {
     if (item.slot != OrderedSlots::kErased && registry.is_shared(item.slot, now_us) && wanted(item.slot)) {
@@ -27,8 +27,8 @@ std::vector<Slot> collect(const Registry& registry, std::int64_t now_us, Wanted&
   return found;
 }
 
-std::vector<Slot> everything(const Registry& registry, std::int64_t now_us) {
-  return collect(registry, now_us, [](Slot /*slot*/) { return true; });
+std::vector<Slot> all_entries(const Registry& registry, std::int64_t now_us) {
+  return entries_to_gossip(registry, now_us, [](Slot /*slot*/) { return true; });
 }
 
 std::vector<Slot> with_fingerprints(Registry& registry, std::int64_t now_us, std::vector<std::uint64_t> fingerprints) {
@@ -36,14 +36,14 @@ std::vector<Slot> with_fingerprints(Registry& registry, std::int64_t now_us, std
     return {};
   }
   std::sort(fingerprints.begin(), fingerprints.end());
-  return collect(registry, now_us, [&](Slot slot) {
+  return entries_to_gossip(registry, now_us, [&](Slot slot) {
     return registry.take_restamped(slot) ||
            std::binary_search(fingerprints.begin(), fingerprints.end(), registry.fingerprint(slot));
   });
 }
 
-// The smallest larger sketch that probably holds the difference; kLevels: none does. Sizes that cannot do are left out,
-// each would be a message for nothing.
+// Returns the level of the smallest larger sketch that can probably decode the difference, or kLevels if none can.
+// Each level that is skipped saves a message.
 std::size_t level_after(const Sketch& ours, const Sketch& theirs) {
   const std::size_t differences = ours.estimate(theirs);
   std::size_t level = theirs.level() + 1;
@@ -97,15 +97,15 @@ Gossip::Gossip(Options options) : options_(std::move(options)), peers_(0, TextHa
 // ---- known nodes
 
 void Gossip::note_node(std::string_view node, std::int64_t now_us) {
-  if (Peer* const peer = learn(node, options_.max_known_nodes)) {
-    peer->heard_us = now_us;
+  if (Peer* const peer = find_or_add(node, options_.max_known_nodes)) {
+    peer->last_seen_us = now_us;
   }
 }
 
-void Gossip::note_owner(std::string_view node) { static_cast<void>(learn(node, options_.max_known_nodes / 2)); }
+void Gossip::note_owner(std::string_view node) { static_cast<void>(find_or_add(node, options_.max_known_nodes / 2)); }
 
-// The node, which is known from now on unless `limit` are already. Null: it is not.
-Gossip::Peer* Gossip::learn(std::string_view node, std::size_t limit) {
+// Returns null for an empty id, for this node's id, and for a new node when `limit` nodes are already known.
+Gossip::Peer* Gossip::find_or_add(std::string_view node, std::size_t limit) {
   if (Peers::value_type* const peer = recent_.find(node)) {
     return &peer->second;
   }
@@ -134,7 +134,7 @@ void Gossip::forget_node(std::string_view node) {
 
 bool Gossip::is_silent(const std::string& node, const Peer& peer, std::int64_t now_us) const {
   const auto& bootstrap = options_.bootstrap;
-  return now_us - peer.heard_us > options_.forget_after_us &&
+  return now_us - peer.last_seen_us > options_.forget_after_us &&
          std::find(bootstrap.begin(), bootstrap.end(), node) == bootstrap.end();
 }
 
@@ -142,7 +142,7 @@ void Gossip::forget_silent(const Registry& registry, std::int64_t now_us) {
   std::vector<std::pair<std::int64_t, std::string>> silent;
   for (const auto& [node, peer] : peers_) {
     if (is_silent(node, peer, now_us)) {
-      silent.emplace_back(peer.heard_us, node);
+      silent.emplace_back(peer.last_seen_us, node);
     }
   }
   if (silent.empty()) {
@@ -156,25 +156,26 @@ void Gossip::forget_silent(const Registry& registry, std::int64_t now_us) {
   }
   std::sort(silent.begin(), silent.end(), std::greater<>());
   std::size_t remembered = 0;
-  for (const auto& [heard_us, node] : silent) {
-    if (!owners.contains(node) && (heard_us == 0 || ++remembered > options_.remembered_nodes)) {
+  for (const auto& [last_seen_us, node] : silent) {
+    if (!owners.contains(node) && (last_seen_us == 0 || ++remembered > options_.remembered_nodes)) {
       forget_node(node);
     }
   }
 }
 
-// One in four is of the silent ones, as long as there are others.
-std::vector<const std::string*> Gossip::choose(std::size_t number, std::int64_t now_us, const Random& random) const {
+// Draws distinct peers at random. While there are both silent and active peers, one draw in four picks a silent one.
+std::vector<const std::string*> Gossip::choose_peers(std::size_t number, std::int64_t now_us,
+                                                     const Random& random) const {
   PEERCORE_ASSERT(known_.size() == peers_.size());
-  constexpr std::uint64_t kSilent = 4;
-  std::vector<const std::string*> silent, heard, chosen;
+  constexpr std::uint64_t kSilentOneIn = 4;
+  std::vector<const std::string*> silent, active, chosen;
   for (const std::string& node : known_) {
-    (is_silent(node, peers_.find(node)->second, now_us) ? silent : heard).push_back(&node);
+    (is_silent(node, peers_.find(node)->second, now_us) ? silent : active).push_back(&node);
   }
   for (number = std::min(number, known_.size()); chosen.size() < number;) {
     const std::uint64_t drawn = random();
-    auto& from = heard.empty() || (!silent.empty() && drawn % kSilent == 0) ? silent : heard;
-    std::swap(from[drawn / kSilent % from.size()], from.back());
+    auto& from = active.empty() || (!silent.empty() && drawn % kSilentOneIn == 0) ? silent : active;
+    std::swap(from[drawn / kSilentOneIn % from.size()], from.back());
     chosen.push_back(from.back());
     from.pop_back();
   }
@@ -183,7 +184,7 @@ std::vector<const std::string*> Gossip::choose(std::size_t number, std::int64_t 
 
 // ---- rounds
 
-std::optional<std::string> Gossip::first_sketch(Registry& registry, std::int64_t now_us) const {
+std::optional<std::string> Gossip::smallest_sketch(Registry& registry, std::int64_t now_us) const {
   return options_.extended_digest ? std::optional(registry.sketch(0, now_us).encode()) : std::nullopt;
 }
 
@@ -199,9 +200,9 @@ Gossip::Effect Gossip::digest_to(std::string_view node, bool versions, const std
 std::vector<Gossip::Effect> Gossip::round(Registry& registry, std::int64_t now_us, const Random& random) {
   ++rounds_;
   const std::size_t limit = options_.max_gossip_peers == 0 ? known_.size() : options_.max_gossip_peers;
-  const std::optional<std::string> sketch = first_sketch(registry, now_us);
+  const std::optional<std::string> sketch = smallest_sketch(registry, now_us);
   Effects effects;
-  for (const std::string* node : choose(limit, now_us, random)) {
+  for (const std::string* node : choose_peers(limit, now_us, random)) {
     const bool understands = options_.extended_digest && peers_.find(*node)->second.understands_stamps;
     effects.push_back(digest_to(*node, !understands, sketch));
   }
@@ -212,14 +213,14 @@ std::vector<Gossip::Effect> Gossip::round(Registry& registry, std::int64_t now_u
 }
 
 std::vector<Gossip::Effect> Gossip::anti_entropy(Registry& registry, std::int64_t now_us, const Random& random) {
-  const std::vector<const std::string*> nodes = choose(1, now_us, random);
+  const std::vector<const std::string*> nodes = choose_peers(1, now_us, random);
   const std::string_view node = nodes.empty() ? std::string_view() : std::string_view(*nodes.front());
-  return {digest_to(node, true, first_sketch(registry, now_us))};
+  return {digest_to(node, true, smallest_sketch(registry, now_us))};
 }
 
 // ---- responses
 
-void Gossip::send(std::string_view to, const Slots& slots, Effects& out) const {
+void Gossip::send_entries(std::string_view to, const Slots& slots, Effects& out) const {
   const std::size_t batch = std::max<std::size_t>(options_.batch, 1);
   for (std::size_t at = 0; at < slots.size(); at += batch) {
     Effect effect;
@@ -240,13 +241,13 @@ std::vector<Gossip::Effect> Gossip::on_digest(Registry& registry, std::string_vi
   }
   Effects effects;
   if (stamps && digest.all) {
-    send(from, everything(registry, now_us), effects);
+    send_entries(from, all_entries(registry, now_us), effects);
     return effects;
   }
   if (stamps && !digest.want.empty()) {
     const auto limit = std::min(digest.want.size(), Sketch::kSizes[Sketch::kLevels - 1]);
     const auto end = digest.want.begin() + static_cast<std::ptrdiff_t>(limit);
-    send(from, with_fingerprints(registry, now_us, {digest.want.begin(), end}), effects);
+    send_entries(from, with_fingerprints(registry, now_us, {digest.want.begin(), end}), effects);
     return effects;
   }
   if (stamps && digest.sketch) {
@@ -256,8 +257,7 @@ std::vector<Gossip::Effect> Gossip::on_digest(Registry& registry, std::string_vi
     }
     registry.count_refusal(Refusal::invalid_sketch);
   }
-  // Without a list and with stamps that ask for nothing there is nothing to send. Without stamps an empty list is
-  // that of an empty registry.
+  // An empty list of versions means an empty registry only in v1.2's digest. Beside `stamps`, the list was omitted.
   if (!stamps || !digest.versions.empty()) {
     on_versions(registry, from, digest, now_us, effects);
   }
@@ -270,7 +270,7 @@ void Gossip::on_sketch(Registry& registry, std::string_view from, const Sketch& 
   Effect response = digest_to(from, false, std::nullopt);
   response.reply = true;
   if (auto differences = ours.differences(theirs)) {
-    send(from, with_fingerprints(registry, now_us, std::move(differences->mine)), out);
+    send_entries(from, with_fingerprints(registry, now_us, std::move(differences->mine)), out);
     if (!differences->theirs.empty()) {
       response.want = std::move(differences->theirs);
       out.push_back(std::move(response));
@@ -283,15 +283,15 @@ void Gossip::on_sketch(Registry& registry, std::string_view from, const Sketch& 
     out.push_back(std::move(response));
     return;
   }
-  // Asked for first: the other would send back what it has just got.
+  // The request goes before our entries, or the peer would include them in its response.
   response.all = true;
   out.push_back(std::move(response));
-  send(from, everything(registry, now_us), out);
+  send_entries(from, all_entries(registry, now_us), out);
 }
 
 void Gossip::on_versions(Registry& registry, std::string_view from, const Digest& digest, std::int64_t now_us,
                          Effects& out) const {
-  // An honest list can be as long as ours and grow; looking at a longer one is work for nothing.
+  // This bounds the work for one digest, and still covers all of our entries and a full message of new ones.
   const std::size_t limit = registry.size() + registry.config().limits.max_message_entries;
   const std::size_t examined = std::min(digest.versions.size(), limit);
   if (examined < digest.versions.size()) {
@@ -315,7 +315,7 @@ void Gossip::on_versions(Registry& registry, std::string_view from, const Digest
       unlisted.push_back(slot);
     }
   }
-  send(from, collect(registry, now_us, [&](Slot slot) { return !withheld.contains(slot); }), out);
+  send_entries(from, entries_to_gossip(registry, now_us, [&](Slot slot) { return !withheld.contains(slot); }), out);
   if ((lacking || !unlisted.empty()) && !digest.reply) {
     Effect response = digest_to(from, true, std::nullopt);
     response.unlisted = std::move(unlisted);

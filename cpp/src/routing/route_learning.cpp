@@ -8,13 +8,13 @@
 namespace peercore::routing {
 namespace {
 
-/// What every hop costs beside its time, so that of equally quick ways the shorter one is taken.
+/// A fixed cost for each hop, so that the shorter of two equally fast routes wins.
 constexpr double kHopMs = 1.0;
 /// Share by which a metric has to change to be noticed, or for another route to replace one that works.
 constexpr double kNoticeable = 0.25;
 /// Weight of the newest exchange in the averages of time and loss. A single one hardly ever makes a noticeable change.
-constexpr double kNewest = 0.1;
-constexpr int kFailuresToGiveUp = 3;
+constexpr double kSampleWeight = 0.1;
+constexpr int kMaxFailures = 3;
 /// Ids of destinations that cannot be reached are remembered this many times `hold`, longer than any advertisement of
 /// them is valid.
 constexpr double kForgetAfter = 5.0;
@@ -25,34 +25,34 @@ constexpr double kForgetAfter = 5.0;
 
 }  // namespace
 
-RouteLearning::Neighbour* RouteLearning::neighbour(std::string_view id, Seconds now) {
+RouteLearning::Neighbour* RouteLearning::find_or_add(std::string_view id, Seconds now) {
   auto found = neighbours_.find(id);
   if (found == neighbours_.end()) {
     if (id.empty() || id.size() > kMaxIdBytes || id == own_id_ || neighbours_.size() >= config_.max_neighbours) {
       return nullptr;
     }
     found = neighbours_.emplace(id, Neighbour{}).first;
-    found->second.heard = now;
+    found->second.last_seen = now;
   }
   return &found->second;
 }
 
 void RouteLearning::exchanged(std::string_view id, std::optional<Seconds> round_trip, Seconds now) {
-  // One that cannot be reached is no neighbour: it would be added and dropped in a cycle.
-  Neighbour* const known = round_trip || neighbours_.contains(id) ? neighbour(id, now) : nullptr;
+  // A failure adds no neighbour, or an unreachable node would be added and removed again and again.
+  Neighbour* const known = round_trip || neighbours_.contains(id) ? find_or_add(id, now) : nullptr;
   if (known == nullptr) {
     return;
   }
-  known->loss += kNewest * ((round_trip ? 0.0 : 1.0) - known->loss);
+  known->loss += kSampleWeight * ((round_trip ? 0.0 : 1.0) - known->loss);
   if (round_trip) {
     const double ms = std::max(round_trip->count(), 0.0) * 1000;
-    // A slow one may have waited for the link, or for the neighbour to start: a quicker one counts alone.
+    // A slow sample may include the time to connect, so a faster sample replaces the average.
     const bool is_best = !known->measured || ms < known->round_trip_ms;
-    known->round_trip_ms += (is_best ? 1 : kNewest) * (ms - known->round_trip_ms);
+    known->round_trip_ms += (is_best ? 1 : kSampleWeight) * (ms - known->round_trip_ms);
     known->measured = true;
     known->failures = 0;
-  } else if (++known->failures >= kFailuresToGiveUp) {
-    give_up(id, now);
+  } else if (++known->failures >= kMaxFailures) {
+    remove_neighbour(id, now);
     return;
   }
   update_cost(id, *known, now);
@@ -66,16 +66,16 @@ void RouteLearning::update_cost(std::string_view id, Neighbour& known, Seconds n
   known.cost = cost;
   for (auto& [name, destination] : destinations_) {
     if (destination.offers.contains(id)) {
-      choose(name, destination, now);
+      select_route(name, destination, now);
     }
   }
 }
 
-void RouteLearning::give_up(std::string_view id, Seconds now) {
+void RouteLearning::remove_neighbour(std::string_view id, Seconds now) {
   for (auto& [name, destination] : destinations_) {
     if (const auto offer = destination.offers.find(id); offer != destination.offers.end()) {
       destination.offers.erase(offer);
-      choose(name, destination, now);
+      select_route(name, destination, now);
     }
   }
   if (const auto found = neighbours_.find(id); found != neighbours_.end()) {
@@ -83,24 +83,24 @@ void RouteLearning::give_up(std::string_view id, Seconds now) {
   }
 }
 
-bool RouteLearning::receive(std::string_view id, const Advertisement& said, Seconds now) {
+bool RouteLearning::receive(std::string_view id, const Advertisement& advertisement, Seconds now) {
   const bool is_new = !neighbours_.contains(id);
-  Neighbour* const known = neighbour(id, now);
+  Neighbour* const known = find_or_add(id, now);
   if (known == nullptr) {
     return false;
   }
-  urgent_ = urgent_ || is_new;  // it may not have heard of this node's routes
-  known->heard = now;
-  for (const AdvertisedRoute& route : said.routes) {
-    take(id, route, now);
+  urgent_ = urgent_ || is_new;  // a new neighbour may not know this node's routes
+  known->last_seen = now;
+  for (const AdvertisedRoute& route : advertisement.routes) {
+    on_route(id, route, now);
   }
-  for (const auto& [destination, sequence] : said.wanted) {
-    ask(destination, sequence, now);
+  for (const auto& [destination, sequence] : advertisement.wanted) {
+    on_sequence_request(destination, sequence, now);
   }
   return true;
 }
 
-void RouteLearning::take(std::string_view id, const AdvertisedRoute& route, Seconds now) {
+void RouteLearning::on_route(std::string_view id, const AdvertisedRoute& route, Seconds now) {
   if (route.destination == own_id_) {
     return;
   }
@@ -121,7 +121,7 @@ void RouteLearning::take(std::string_view id, const AdvertisedRoute& route, Seco
     found = destinations_.emplace(route.destination, Destination{}).first;
   }
   Destination& destination = found->second;
-  destination.heard = now;
+  destination.last_seen = now;
   if (std::isinf(route.metric)) {
     if (const auto offer = destination.offers.find(id); offer != destination.offers.end()) {
       destination.offers.erase(offer);
@@ -129,10 +129,10 @@ void RouteLearning::take(std::string_view id, const AdvertisedRoute& route, Seco
   } else {
     destination.offers.insert_or_assign(std::string(id), Offer{route.sequence, route.metric, now});
   }
-  choose(found->first, destination, now);
+  select_route(found->first, destination, now);
 }
 
-void RouteLearning::ask(std::string_view name, std::uint64_t sequence, Seconds now) {
+void RouteLearning::on_sequence_request(std::string_view name, std::uint64_t sequence, Seconds now) {
   if (sequence > kLastSequence) {
     ++refused_;
     return;
@@ -151,24 +151,24 @@ void RouteLearning::ask(std::string_view name, std::uint64_t sequence, Seconds n
   Destination& destination = found->second;
   const auto offer = destination.offers.find(destination.next_hop);
   if (offer != destination.offers.end() && offer->second.sequence >= sequence) {
-    urgent_ = true;  // this node has it already
-  } else if (sequence > destination.wanted || destination.wanted_until <= now) {
-    destination.wanted = sequence;
-    destination.wanted_until = now + config_.hold / 3;
+    urgent_ = true;  // the selected route already satisfies the request
+  } else if (sequence > destination.requested_sequence || destination.request_expires <= now) {
+    destination.requested_sequence = sequence;
+    destination.request_expires = now + config_.hold / 3;
     urgent_ = true;
   }
 }
 
-void RouteLearning::choose(const std::string& name, Destination& destination, Seconds now) {
+void RouteLearning::select_route(const std::string& name, Destination& destination, Seconds now) {
   std::string_view best;
   double metric = kUnreachable;
   double current = kUnreachable;
-  double doubtful = kUnreachable;  // the nearest of those that may lead back here
+  double unfeasible = kUnreachable;  // the best metric of the offers that could form a loop
   for (const auto& [hop, offer] : destination.offers) {
     const auto known = neighbours_.find(hop);
     const double offered = known != neighbours_.end() ? offer.metric + known->second.cost : kUnreachable;
     if (!destination.is_feasible(offer)) {
-      doubtful = std::min(doubtful, offered);
+      unfeasible = std::min(unfeasible, offered);
       continue;
     }
     if (offered < metric) {
@@ -183,23 +183,25 @@ void RouteLearning::choose(const std::string& name, Destination& destination, Se
     best = destination.next_hop;
     metric = current;
   }
-  follow(name, destination, best, metric);
+  install_route(name, destination, best, metric);
 
   const auto chosen = destination.offers.find(destination.next_hop);
-  if (destination.wanted != 0 && chosen != destination.offers.end() && chosen->second.sequence >= destination.wanted) {
-    destination.wanted = 0;
+  if (destination.requested_sequence != 0 && chosen != destination.offers.end() &&
+      chosen->second.sequence >= destination.requested_sequence) {
+    destination.requested_sequence = 0;
     urgent_ = true;  // the requester is waiting for it
   }
-  if (doubtful < metric && is_noticeable(doubtful, metric) &&
-      (destination.wanted <= destination.told_sequence || destination.wanted_until <= now)) {
+  if (unfeasible < metric && is_noticeable(unfeasible, metric) &&
+      (destination.requested_sequence <= destination.advertised_sequence || destination.request_expires <= now)) {
     // Only the destination can issue a newer sequence number.
-    destination.wanted = destination.told_sequence + 1;
-    destination.wanted_until = now + config_.hold / 3;
+    destination.requested_sequence = destination.advertised_sequence + 1;
+    destination.request_expires = now + config_.hold / 3;
     urgent_ = true;
   }
 }
 
-void RouteLearning::follow(const std::string& name, Destination& destination, std::string_view hop, double metric) {
+void RouteLearning::install_route(const std::string& name, Destination& destination, std::string_view hop,
+                                  double metric) {
   PEERCORE_ASSERT(hop.empty() == std::isinf(metric));
   // Metrics follow what is measured with each advertisement: if their changes were urgent, one would bring the next.
   urgent_ = urgent_ || std::isinf(destination.metric) != std::isinf(metric);
@@ -218,51 +220,51 @@ void RouteLearning::follow(const std::string& name, Destination& destination, st
 }
 
 Advertisement RouteLearning::advertise(std::string_view to, Seconds now) {
-  Advertisement said;
-  said.routes.reserve(destinations_.size() + 1);
-  said.routes.push_back({own_id_, own_sequence_, 0});
+  Advertisement advertisement;
+  advertisement.routes.reserve(destinations_.size() + 1);
+  advertisement.routes.push_back({own_id_, own_sequence_, 0});
   for (auto& [name, destination] : destinations_) {
-    if (destination.wanted != 0 && destination.wanted_until > now) {
-      said.wanted.emplace_back(name, destination.wanted);
+    if (destination.requested_sequence != 0 && destination.request_expires > now) {
+      advertisement.wanted.emplace_back(name, destination.requested_sequence);
     }
     if (name == to) {
       continue;
     }
     const auto chosen = destination.offers.find(destination.next_hop);
     if (chosen == destination.offers.end() || destination.next_hop == to) {
-      said.routes.push_back({name, destination.told_sequence, kUnreachable});
+      advertisement.routes.push_back({name, destination.advertised_sequence, kUnreachable});
       continue;
     }
     const std::uint64_t sequence = chosen->second.sequence;
-    PEERCORE_ASSERT(sequence >= destination.told_sequence);  // an older route could form a loop
-    said.routes.push_back({name, sequence, destination.metric});
-    if (sequence > destination.told_sequence) {
-      destination.told_sequence = sequence;
-      destination.told_metric = destination.metric;
+    PEERCORE_ASSERT(sequence >= destination.advertised_sequence);  // an older route could form a loop
+    advertisement.routes.push_back({name, sequence, destination.metric});
+    if (sequence > destination.advertised_sequence) {
+      destination.advertised_sequence = sequence;
+      destination.advertised_metric = destination.metric;
     } else {
-      destination.told_metric = std::min(destination.told_metric, destination.metric);
+      destination.advertised_metric = std::min(destination.advertised_metric, destination.metric);
     }
   }
-  return said;
+  return advertisement;
 }
 
 void RouteLearning::tick(Seconds now) {
   for (auto known = neighbours_.begin(); known != neighbours_.end();) {
     const std::string id = known->first;
-    const bool silent = now - known->second.heard > config_.hold;
+    const bool silent = now - known->second.last_seen > config_.hold;
     ++known;
     if (silent) {
-      give_up(id, now);
+      remove_neighbour(id, now);
     }
   }
-  for (auto place = destinations_.begin(); place != destinations_.end();) {
-    Destination& destination = place->second;
-    if (std::erase_if(destination.offers, [&](const auto& offer) { return now - offer.second.heard > config_.hold; }) >
-        0) {
-      choose(place->first, destination, now);
+  for (auto entry = destinations_.begin(); entry != destinations_.end();) {
+    Destination& destination = entry->second;
+    if (std::erase_if(destination.offers,
+                      [&](const auto& offer) { return now - offer.second.last_seen > config_.hold; }) > 0) {
+      select_route(entry->first, destination, now);
     }
-    const bool forgotten = destination.offers.empty() && now - destination.heard > kForgetAfter * config_.hold;
-    place = forgotten ? destinations_.erase(place) : std::next(place);
+    const bool forgotten = destination.offers.empty() && now - destination.last_seen > kForgetAfter * config_.hold;
+    entry = forgotten ? destinations_.erase(entry) : std::next(entry);
   }
 }
 

@@ -14,16 +14,16 @@
 
 namespace peercore::registry {
 
-/// Decides whom to send what, and responds to what arrives. Messages are v1.2's; a `gossip_digest` of ours
-/// has the key `stamps` besides, which v1.2 ignores:
+/// The registry's gossip protocol: it chooses the peers of each round, and responds to their digests. The messages are
+/// v1.2's, but our `gossip_digest` has the extra key `stamps`, which v1.2 ignores:
 ///
 ///   sketch   text of a Sketch of the sender's state
 ///   want     fingerprints whose entries the sender asks for
 ///   all      true: the sender asks for everything (their difference does not fit the largest sketch)
 ///
-/// A peer that has sent `stamps` gets digests without the list of versions: then a round costs what one sketch does,
-/// and an exchange what differs. Every other peer gets v1.2's digest. Push-pull: the receiver of a digest
-/// also asks for what it lacks. See docs/internals/formats/registry_gossip.md.
+/// A peer that has sent `stamps` gets digests without the list of versions. A round then costs one sketch, and only the
+/// entries that differ are exchanged. Other peers get v1.2's digest. The protocol is push-pull: the receiver of a
+/// digest also requests the entries that it lacks. See docs/formats/registry_gossip.md.
 ///
 /// Not thread-safe. Randomness and time are passed in. Effects are returned, in the order in which they are to be sent.
 class Gossip {
@@ -33,13 +33,13 @@ class Gossip {
     std::size_t max_gossip_peers = 3;
     /// Send and understand `stamps`.
     bool extended_digest = true;
-    /// Known from the start, and not forgotten for being silent.
+    /// Peers that are known from the start, and never count as silent.
     std::vector<std::string> bootstrap;
     /// A peer that has sent nothing for this long is silent: a round seldom goes to it, and if it owns no entry it is
     /// forgotten.
     std::int64_t forget_after_us = 600'000'000;
-    /// Silent ones that are not forgotten, those that have sent something last: the halves of a cluster that was cut in
-    /// two would else never meet again.
+    /// How many of the most recently seen silent peers are kept anyway. Without them, the halves of a partitioned
+    /// cluster would never meet again.
     std::size_t remembered_nodes = 8;
     std::size_t max_known_nodes = 10'000;
     std::string node_id;
@@ -49,7 +49,7 @@ class Gossip {
     std::size_t batch = 1000;
   };
 
-  /// A message to send. One of the two kinds.
+  /// A digest or a batch of entries to send.
   struct Effect {
     std::string to;  ///< empty: no node is known, so the callback decides
     enum class Kind : std::uint8_t { digest, entries } kind = Kind::digest;
@@ -60,12 +60,12 @@ class Gossip {
     std::vector<std::uint64_t> want;
     bool all = false;
     bool reply = false;   ///< responds to a digest, and gets another one only if needed
-    bool stamps = false;  ///< has the key at all
+    bool stamps = false;  ///< the digest has the key `stamps`
     // entries
     std::vector<Registry::Slot> slots;
   };
 
-  /// What arrived as a `gossip_digest`.
+  /// A received `gossip_digest`.
   struct Digest {
     struct Version {
       KeyView id;
@@ -85,9 +85,9 @@ class Gossip {
 
   using Random = std::function<std::uint64_t()>;
 
-  /// A round: `random` gives uniform 64-bit numbers.
+  /// Returns the digests of one gossip round. `random` gives uniform 64-bit numbers.
   [[nodiscard]] std::vector<Effect> round(Registry& registry, std::int64_t now_us, const Random& random);
-  /// Now and then, with one peer: also v1.2's list, so that nothing depends on what is believed of it.
+  /// Returns a digest for one peer that always has v1.2's list, in case the peer no longer understands `stamps`.
   [[nodiscard]] std::vector<Effect> anti_entropy(Registry& registry, std::int64_t now_us, const Random& random);
 
   /// The responses to a digest. Every exchange ends: a digest gets at most one digest back, a `reply` only while the
@@ -95,10 +95,10 @@ class Gossip {
   [[nodiscard]] std::vector<Effect> on_digest(Registry& registry, std::string_view from, const Digest& digest,
                                               std::int64_t now_us);
 
-  /// Something arrived from this node. The own id and the empty one are ignored.
+  /// Records that a message arrived from `node`. This node's id and the empty id are ignored.
   void note_node(std::string_view node, std::int64_t now_us);
-  /// An entry of this node arrived through any node. It can be forged, so these are at most half of the known, and
-  /// until they have sent something themselves a round seldom goes to them.
+  /// Records that a received entry names `node` as its owner. Owners can be forged, so they fill at most half of
+  /// `max_known_nodes`, and count as silent until they send a message themselves.
   void note_owner(std::string_view node);
   void forget_node(std::string_view node);
   void forget_silent(const Registry& registry, std::int64_t now_us);
@@ -108,27 +108,27 @@ class Gossip {
  private:
   struct Peer {
     bool understands_stamps = false;
-    std::int64_t heard_us = 0;  ///< when it last sent something; 0: it has not
+    std::int64_t last_seen_us = 0;  ///< when it last sent something; 0: it has not
   };
   using Slots = std::vector<Registry::Slot>;
   using Effects = std::vector<Effect>;
 
-  [[nodiscard]] Peer* learn(std::string_view node, std::size_t limit);
+  [[nodiscard]] Peer* find_or_add(std::string_view node, std::size_t limit);
   [[nodiscard]] bool is_silent(const std::string& node, const Peer& peer, std::int64_t now_us) const;
-  [[nodiscard]] std::vector<const std::string*> choose(std::size_t number, std::int64_t now_us,
-                                                       const Random& random) const;
+  [[nodiscard]] std::vector<const std::string*> choose_peers(std::size_t number, std::int64_t now_us,
+                                                             const Random& random) const;
   [[nodiscard]] Effect digest_to(std::string_view node, bool versions, const std::optional<std::string>& sketch) const;
-  [[nodiscard]] std::optional<std::string> first_sketch(Registry& registry, std::int64_t now_us) const;
+  [[nodiscard]] std::optional<std::string> smallest_sketch(Registry& registry, std::int64_t now_us) const;
   void on_sketch(Registry& registry, std::string_view from, const Sketch& theirs, std::int64_t now_us,
                  Effects& out) const;
   void on_versions(Registry& registry, std::string_view from, const Digest& digest, std::int64_t now_us,
                    Effects& out) const;
-  void send(std::string_view to, const Slots& slots, Effects& out) const;
+  void send_entries(std::string_view to, const Slots& slots, Effects& out) const;
 
   Options options_;
   std::set<std::string, std::less<>> known_;
   using Peers = std::unordered_map<std::string, Peer, TextHash, std::equal_to<>>;
-  Peers peers_;  ///< of those known
+  Peers peers_;  ///< has the same keys as `known_`
   RecentTexts<Peers::value_type> recent_;
   std::uint64_t rounds_ = 0;
 };
