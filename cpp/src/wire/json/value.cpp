@@ -11,12 +11,15 @@ namespace {
 // Python's default limit for converting text to int: sys.int_info.default_max_str_digits.
 constexpr std::size_t kMaxIntegerDigits = 4300;
 
+bool is_at(char expected, const char* at, const char* end) noexcept { return at != end && *at == expected; }
+
+// Each `_end` function returns the position after the element that begins at `at`, or null if that is not valid.
 const char* string_end(const char* at, const char* end) noexcept {
-  if (at == end || *at != '"') {
+  if (!is_at('"', at, end)) {
     return nullptr;
   }
   const char* quote = plain_end(at + 1, end);
-  if (quote == end || *quote != '"') {
+  if (!is_at('"', quote, end)) {
     quote = measure_text(quote, end).end;
   }
   return quote != nullptr ? quote + 1 : nullptr;
@@ -25,7 +28,8 @@ const char* string_end(const char* at, const char* end) noexcept {
 const char* scalar_end(const char* at, const char* end) noexcept {
   if (const char* const stop = scan_number(at, end).end) {
     const std::string_view digits(*at == '-' ? at + 1 : at, stop);
-    return digits.size() <= kMaxIntegerDigits || digits.find_first_of(".eE") != std::string_view::npos ? stop : nullptr;
+    const bool too_long = digits.size() > kMaxIntegerDigits && digits.find_first_of(".eE") == std::string_view::npos;
+    return too_long ? nullptr : stop;
   }
   for (const std::string_view word : {"true", "false", "null", "NaN", "Infinity", "-Infinity"}) {
     if (std::string_view(at, end).starts_with(word)) {
@@ -35,32 +39,38 @@ const char* scalar_end(const char* at, const char* end) noexcept {
   return nullptr;
 }
 
-// Skips a key, its colon and the white space around that.
-const char* key_end(const char* at, const char* end) noexcept {
-  at = string_end(at, end);
-  at = at != nullptr ? skip_space(at, end) : end;
-  return at != end && *at == ':' ? skip_space(at + 1, end) : nullptr;
+// A member of an object is a key, a colon and a value.
+const char* member_end(const char* at, const char* end, std::size_t max_depth) noexcept {
+  const char* const after_key = string_end(at, end);
+  if (after_key == nullptr) {
+    return nullptr;
+  }
+  const char* const colon = skip_space(after_key, end);
+  return is_at(':', colon, end) ? value_end(skip_space(colon + 1, end), end, max_depth) : nullptr;
 }
 
-// `max_depth` is what remains for the members.
+// `max_depth` is the nesting allowed inside this object or array.
 const char* container_end(const char* at, const char* end, std::size_t max_depth) noexcept {
-  const char closing = *at == '{' ? '}' : ']';
+  const bool is_object = *at == '{';
+  const char closing = is_object ? '}' : ']';
   at = skip_space(at + 1, end);
-  if (at != end && *at == closing) {
+  if (is_at(closing, at, end)) {
     return at + 1;
   }
   while (true) {
-    at = closing == '}' ? key_end(at, end) : at;
-    at = at != nullptr ? value_end(at, end, max_depth) : nullptr;
-    at = at != nullptr ? skip_space(at, end) : end;
-    if (at == end || *at != ',') {
-      return at != end && *at == closing ? at + 1 : nullptr;
+    at = is_object ? member_end(at, end, max_depth) : value_end(at, end, max_depth);
+    if (at == nullptr) {
+      return nullptr;
+    }
+    at = skip_space(at, end);
+    if (!is_at(',', at, end)) {
+      return is_at(closing, at, end) ? at + 1 : nullptr;
     }
     at = skip_space(at + 1, end);
   }
 }
 
-// `text` is JSON.
+// Removes the white space outside strings. `text` must be valid JSON.
 std::string without_space(std::string_view text) {
   const char* const end = text.data() + text.size();
   std::string compact;
