@@ -144,11 +144,9 @@ Result<void> NoiseXX::read_static(std::string_view& message) {
     return too_short();
   }
   std::string key;
-  Result<void> read = symmetric_.decrypt_and_hash(sealed, key);
-  if (read) {
-    remote_static_ = key_of(key);
-  }
-  return read;
+  PEERCORE_RETURN_IF_ERROR(symmetric_.decrypt_and_hash(sealed, key));
+  remote_static_ = key_of(key);
+  return {};
 }
 
 Result<void> NoiseXX::mix_ephemerals() { return mix_agreed(*ephemeral_, *remote_ephemeral_); }

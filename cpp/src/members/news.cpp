@@ -1,6 +1,5 @@
 // How records and states are merged, passed on, repaired and forgotten.
 
-#include <algorithm>
 #include <bit>
 #include <limits>
 

@@ -5,9 +5,7 @@
 #include <openssl/x509v3.h>
 
 #include <algorithm>
-#include <array>
 #include <cstring>
-#include <limits>
 #include <new>
 #include <utility>
 

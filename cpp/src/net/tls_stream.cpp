@@ -1,8 +1,5 @@
 #include "peercore/net/tls_stream.hpp"
 
-#include <algorithm>
-#include <utility>
-
 #include "peercore/base/assert.hpp"
 
 namespace peercore::net {

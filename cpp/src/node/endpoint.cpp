@@ -1,7 +1,5 @@
 #include "peercore/node/endpoint.hpp"
 
-#include <utility>
-
 #include "peercore/wire/http/url.hpp"
 
 namespace peercore::node {

@@ -57,11 +57,9 @@ Result<void> CircuitEnd::write(CircuitId id, std::string_view text, char* cell) 
   char* const body = put_number<kCellIdBytes>(cell, id);
   char* const at = put_number<kCellSizeBytes>(body, text.size());
   std::fill(std::copy(text.begin(), text.end(), at), body + kPlainBytes, '\0');
-  Result<void> sealed = sender_.seal({body, kPlainBytes}, body);
-  if (sealed) {
-    apply_layers(there_, body);
-  }
-  return sealed;
+  PEERCORE_RETURN_IF_ERROR(sender_.seal({body, kPlainBytes}, body));
+  apply_layers(there_, body);
+  return {};
 }
 
 Result<std::string_view> CircuitEnd::read(char* cell) {

@@ -1,6 +1,5 @@
 #include "peercore/onion/circuit_stream.hpp"
 
-#include <algorithm>
 #include <array>
 
 #include "peercore/base/big_endian.hpp"

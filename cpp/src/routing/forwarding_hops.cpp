@@ -1,7 +1,6 @@
 // Choosing the next hop, sending, and handling the response.
 #include <algorithm>
 #include <cmath>
-#include <utility>
 
 #include "peercore/base/backoff.hpp"
 #include "peercore/base/short_text.hpp"

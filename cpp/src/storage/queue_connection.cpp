@@ -74,9 +74,8 @@ Result<void> QueueConnection::set_up(Open& open) {
   }
   open.wal = mode.value() == "wal";
   if (!open.wal && role_ == Role::writer && !options_.read_only) {
-    for (const char* sql : {kDurableJournal, kSpillLate}) {
-      PEERCORE_RETURN_IF_ERROR(database.execute(sql));
-    }
+    PEERCORE_RETURN_IF_ERROR(database.execute(kDurableJournal));
+    PEERCORE_RETURN_IF_ERROR(database.execute(kSpillLate));
   }
   const auto complete = schema_is_complete(database);
   if (!complete || complete.value()) {
@@ -153,10 +152,7 @@ Result<void> QueueConnection::begin() {
 
 Result<void> QueueConnection::notice_others() {
   std::int64_t version = 0;
-  const auto read = open_->data_version.for_each([&](Statement& row) { version = row.integer(0); });
-  if (!read) {
-    return read.error();
-  }
+  PEERCORE_RETURN_IF_ERROR(open_->data_version.for_each([&](Statement& row) { version = row.integer(0); }));
   const auto now = std::chrono::steady_clock::now();
   const std::int64_t seen = std::exchange(open_->seen_version, version);
   if (version != seen) {

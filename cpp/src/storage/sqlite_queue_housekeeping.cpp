@@ -97,10 +97,8 @@ Result<void> SqliteQueueStore::delete_rows(Deleted& deleted, queue::RowSlice sli
   const char* select =
       "SELECT id, status = 'pending', status <> 'pending' AND delivered_at IS NOT NULL, "
       "length(CAST(payload AS BLOB)) FROM messages m";
-  const auto found = statement(select + clauses).for_each(note, values..., slice.after_row, sql_limit(slice.limit));
-  if (!found) {
-    return found.error();
-  }
+  PEERCORE_RETURN_IF_ERROR(
+      statement(select + clauses).for_each(note, values..., slice.after_row, sql_limit(slice.limit)));
   Statement& remove = statement("DELETE FROM messages WHERE id = ?");
   for (const std::int64_t row : rows) {
     PEERCORE_RETURN_IF_ERROR(remove.run(row));
@@ -124,22 +122,14 @@ Result<Deleted> SqliteQueueStore::delete_outdated(const queue::Cutoffs& cutoffs,
 
 Result<std::int64_t> SqliteQueueStore::delete_orphans(std::int64_t after, std::size_t limit) {
   if (after == 0 && extras_.leases) {  // there are no more of them than there are deliveries in flight
-    const auto leases = statement(
-                            "DELETE FROM peercore_leases WHERE NOT EXISTS (SELECT 1 FROM messages m WHERE "
-                            "m.id = peercore_leases.message)")
-                            .run();
-    if (!leases) {
-      return leases.error();
-    }
+    PEERCORE_RETURN_IF_ERROR(statement("DELETE FROM peercore_leases WHERE NOT EXISTS (SELECT 1 FROM messages m WHERE "
+                                       "m.id = peercore_leases.message)")
+                                 .run());
   }
   std::int64_t last = 0;
-  const auto found = statement(
-                         "SELECT coalesce(max(id), 0) FROM (SELECT id FROM delivery_attempts WHERE id > ?1 "
-                         "ORDER BY id LIMIT ?2)")
-                         .for_each([&](Statement& row) { last = row.integer(0); }, after, sql_limit(limit));
-  if (!found) {
-    return found.error();
-  }
+  PEERCORE_RETURN_IF_ERROR(statement("SELECT coalesce(max(id), 0) FROM (SELECT id FROM delivery_attempts WHERE id > ?1 "
+                                     "ORDER BY id LIMIT ?2)")
+                               .for_each([&](Statement& row) { last = row.integer(0); }, after, sql_limit(limit)));
   const auto attempts = statement(
                             "DELETE FROM delivery_attempts WHERE id > ?1 AND id <= ?2 AND NOT EXISTS (SELECT 1 FROM "
                             "messages m WHERE m.message_id = delivery_attempts.message_id)")
@@ -296,11 +286,9 @@ Result<Usage> SqliteQueueStore::total_usage(bool with_bytes) {
 Result<std::optional<MessageState>> SqliteQueueStore::drop_oldest(std::string_view recipient, std::string_view now) {
   if (recipient.empty()) {
     const std::int64_t from = std::exchange(first_pending_, std::nullopt).value_or(kFirstRow);
-    const auto ran = statement("SELECT id FROM messages WHERE id >= ? AND status = 'pending' ORDER BY id LIMIT 1")
-                         .for_each([&](Statement& row) { first_pending_ = row.integer(0); }, from);
-    if (!ran) {
-      return ran.error();
-    }
+    PEERCORE_RETURN_IF_ERROR(
+        statement("SELECT id FROM messages WHERE id >= ? AND status = 'pending' ORDER BY id LIMIT 1")
+            .for_each([&](Statement& row) { first_pending_ = row.integer(0); }, from));
   }
   std::string sql =
       "SELECT id, recipient_id, length(CAST(payload AS BLOB)) FROM messages m WHERE status = 'pending' AND ?2 <> ''";
@@ -322,14 +310,10 @@ Result<std::optional<MessageState>> SqliteQueueStore::drop_oldest(std::string_vi
 Result<std::vector<MessageState>> SqliteQueueStore::drop_expired(std::string_view since, std::string_view now,
                                                                  std::size_t limit) {
   std::vector<MessageState> expired;
-  const auto found =
-      statement(
-          "SELECT id, recipient_id, length(CAST(payload AS BLOB)) FROM messages WHERE expires_at >= ?1 "
-          "AND expires_at < ?2 AND status = 'pending' ORDER BY expires_at LIMIT ?3")
-          .for_each([&](Statement& row) { expired.push_back(dropped_state(row)); }, since, now, sql_limit(limit));
-  if (!found) {
-    return found.error();
-  }
+  PEERCORE_RETURN_IF_ERROR(
+      statement("SELECT id, recipient_id, length(CAST(payload AS BLOB)) FROM messages WHERE expires_at >= ?1 "
+                "AND expires_at < ?2 AND status = 'pending' ORDER BY expires_at LIMIT ?3")
+          .for_each([&](Statement& row) { expired.push_back(dropped_state(row)); }, since, now, sql_limit(limit)));
   for (const MessageState& each : expired) {
     PEERCORE_RETURN_IF_ERROR(statement("DELETE FROM messages WHERE id = ?").run(each.row));
   }

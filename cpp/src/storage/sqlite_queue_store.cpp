@@ -61,10 +61,8 @@ Message message_of(const Statement& row) {
 
 Result<void> SqliteQueueStore::begin() {
   std::int64_t version = 0;
-  const auto read = statement("PRAGMA schema_version").for_each([&](Statement& row) { version = row.integer(0); });
-  if (!read) {
-    return read.error();
-  }
+  PEERCORE_RETURN_IF_ERROR(
+      statement("PRAGMA schema_version").for_each([&](Statement& row) { version = row.integer(0); }));
   if (version != schema_version_) {
     const auto extras = find_extras(*database_);
     if (!extras) {
