@@ -21,7 +21,7 @@ from peercore.ratelimit.config import RateLimitConfig
 from peercore.ratelimit.remote_queue import wait_for_remote_tokens
 from peercore.ratelimit.settings import flag, seconds
 from peercore.ratelimit.stores import Kind, check_name, default_name, store_url, use_shared_memory
-from peercore.ratelimit.token_queue import Waiting, wait_for_tokens
+from peercore.ratelimit.token_queue import Waiting, take_or_join
 from peercore.ratelimit.views import BucketsView, StatsView, attributes_of
 
 if TYPE_CHECKING:
@@ -259,8 +259,8 @@ class TokenBucketRateLimiter(_core.RateLimiter):
         """
         if self._remote is not None:
             await wait_for_remote_tokens(self, self._waiting, key, cost, self.max_waiters, self._remote)
-        else:
-            await wait_for_tokens(self, self._waiting, key, cost, self.max_waiters, self.get_config)
+        elif wait := take_or_join(self, self._waiting, key, cost, self.max_waiters, self.get_config):
+            await wait
 
     # -- housekeeping
 

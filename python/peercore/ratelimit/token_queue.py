@@ -14,7 +14,7 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections import OrderedDict
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import Any
 
 from peercore import _core
@@ -216,10 +216,10 @@ class TokenQueue:
             del self._waiting.queues[self._key]
 
 
-async def wait_for_tokens(
+def take_or_join(
     limiter: _core.RateLimiter, waiting: Waiting, key: Any, cost: int, max_waiters: int, config_of: Callable[[Any], Any]
-) -> None:
-    """Returns once `cost` tokens of `key` have been taken, in FIFO order. See `TokenBucketRateLimiter.acquire`."""
+) -> Awaitable[None] | None:
+    """Take `cost` tokens of `key` and return None, or join the key's queue and return the wait for them."""
     with waiting.lock:
         queue = waiting.queues.get(key)
         delay = 0.0
@@ -227,13 +227,16 @@ async def wait_for_tokens(
             queue = None
             delay = limiter._take(key, cost)
             if delay <= 0.0:
-                return
+                return None
         else:
             _check_cost(cost, config_of(key).burst_size)
         waiting.check_capacity(max_waiters)
         if queue is None:
             queue = waiting.queues[key] = TokenQueue(limiter, waiting, key)
-        waiter = queue.join(cost, delay)
+        return _wait(queue, queue.join(cost, delay))
+
+
+async def _wait(queue: TokenQueue, waiter: _Waiter) -> None:
     try:
         await waiter.future
     except (asyncio.CancelledError, GeneratorExit):
