@@ -23,7 +23,7 @@ namespace peercore::registry {
 ///
 /// A peer that has sent `stamps` gets digests without the list of versions. A round then costs one sketch, and only the
 /// entries that differ are exchanged. Other peers get v1.2's digest. The protocol is push-pull: the receiver of a
-/// digest also requests the entries that it lacks. See docs/formats/registry_gossip.md.
+/// digest also requests the entries that it lacks. See docs/internals/formats/registry_gossip.md.
 ///
 /// Not thread-safe. Randomness and time are passed in. Effects are returned, in the order in which they are to be sent.
 class Gossip {
