@@ -197,7 +197,7 @@ async def _counts(file: Location) -> dict[str, Any]:
     async with opened(file, read_only=True) as source:
         found = await source.get_stats()
         oldest = [record async for record in stream(source, Filter("pending", limit=1))]
-        size = file.stat().st_size if isinstance(file, Path) else await source._read("size")
+        size = file.stat().st_size if isinstance(file, Path) else await source._server_bytes()
     known = found.pending + found.delivered + found.failed
     return {
         "file": str(file),

@@ -4,7 +4,12 @@ from __future__ import annotations
 
 import threading
 import time
-from typing import Any
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from peercore.queue.engine import BlockingCall, Engine
+    from peercore.queue.messages import QueueStats
+    from peercore.queue.postgres.engine import PostgresEngine
 
 _TIMEOUT_S = 0.5
 """For a large file to be counted, and as long for other processes to release their locks."""
@@ -22,26 +27,26 @@ class FileCounts:
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._call: Any = None
+        self._call: BlockingCall[QueueStats] | None = None
         self._started_at = self._next_count_at = 0.0
         self._last: dict[str, int] = {}
 
-    def of(self, queue: Any) -> dict[str, int]:
+    def of(self, engine: Engine) -> dict[str, int]:
         """Return them by status; {} while the first count goes on. Raises sqlite3's errors."""
         if not self._lock.acquire(blocking=False):
             return self._last
         try:
-            return self._count(queue)
+            return self._count(engine)
         finally:
             self._lock.release()
 
-    def _count(self, queue: Any) -> dict[str, int]:
+    def _count(self, engine: Engine) -> dict[str, int]:
         is_from_before = self._call is not None
         if self._call is None:
             if time.monotonic() < self._next_count_at:
                 return self._last
             self._started_at = time.monotonic()
-            self._call = queue._start_blocking("stats", queue._factory)
+            self._call = engine.blocking_stats()
         try:
             found = self._call.result(_TIMEOUT_S)
         except TimeoutError:
@@ -49,7 +54,7 @@ class FileCounts:
         except BaseException as error:
             self._call = None
             if is_from_before and isinstance(error, Exception):  # that outage may be over
-                return self._count(queue)
+                return self._count(engine)
             raise
         self._call = None
         took = time.monotonic() - self._started_at
@@ -58,23 +63,23 @@ class FileCounts:
         return self._last
 
 
-def server_bytes(queue: Any) -> int:
+def server_bytes(engine: PostgresEngine | None) -> int:
     """Return the size of an open queue's tables on its server; 0 while that is slow to respond."""
-    if queue._engine is None:
+    if engine is None:
         return 0
-    call = queue._start_blocking("size")
+    call = engine.blocking_size()
     try:
-        return int(call.result(_TIMEOUT_S))
+        return call.result(_TIMEOUT_S)
     except TimeoutError:
         call.cancel()
         return 0
 
 
-def write_error(queue: Any) -> str:
+def write_error(engine: Engine | None) -> str:
     """Say why an open queue cannot store anything now, "" if it can: its writer is given an empty transaction."""
-    if queue._engine is None or queue._options.read_only:
+    if engine is None:
         return ""
-    call = queue._start_blocking("open")
+    call = engine.blocking_open()
     try:
         call.result(_TIMEOUT_S)
     except Exception as error:  # sqlite3's, or a timeout

@@ -51,21 +51,21 @@ def rate_limiter(limiter: Any) -> Figures:
 
 def offline_queue(queue: Any) -> Figures:
     """Of a PersistentOfflineQueue. `messages`: those in the file by status, while it is open."""
-    if queue._engine is None and queue._closed:
+    if (engine := queue._engine) is None and queue._closed:
         raise Closed(f"the queue was closed: {queue._name}")
     if queue._initialized and not (queue._url or queue.db_path.exists()):  # the next message would begin a new one
         raise FileNotFoundError(f"the file is gone: {queue.db_path}")
     return {
         **queue.counters,
-        "messages": _file_counts.setdefault(queue, FileCounts()).of(queue) if queue._engine is not None else {},
-        "file_bytes": server_bytes(queue) if queue._url else _bytes_of(queue.db_path),
+        "messages": _file_counts.setdefault(queue, FileCounts()).of(engine) if engine is not None else {},
+        "file_bytes": server_bytes(engine) if queue._url else _bytes_of(queue.db_path),
         "max_messages": queue._options.max_messages,
     }
 
 
 def offline_queue_writer(queue: Any) -> Figures:
     """Why an open queue can store nothing, `write_error` (str), "" if it can."""
-    return {"write_error": write_error(queue)}
+    return {"write_error": "" if queue._options.read_only else write_error(queue._engine)}
 
 
 def message_queue(queue: Any) -> Figures:

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from typing import Any, Generic, TypeVar
 
 from peercore.base.fork import reset_after_fork
-from peercore.outbox.store import Claim, SendResult, Verdict, Watcher
+from peercore.outbox.store import Claim, ClaimRequest, SendResult, Verdict, Watcher
 
 
 class Entry:
@@ -239,9 +239,9 @@ class MemoryStore(Generic[_Entry]):
         for watcher in self._watchers:
             watcher(key, False)
 
-    async def claim(self, owner: str, *, recipients: int, **_: Any) -> Claim:
+    async def claim(self, owner: str, request: ClaimRequest) -> Claim:
         with self.lock:
-            entries = [self.take(lane, owner) for lane in self.lease_due(owner, recipients)]
+            entries = [self.take(lane, owner) for lane in self.lease_due(owner, request.recipients)]
             retry = self.next_retry()
             return Claim(entries, "more" if self._ready else "", None if retry is None else retry.due)
 

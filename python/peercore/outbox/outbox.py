@@ -20,7 +20,7 @@ from peercore.base import randomness
 from peercore.base.backoff import backoff_delay
 from peercore.outbox.schedule import Lease, Outcome, Phase, Schedule, by_owner
 from peercore.outbox.sender import GuardedTask, Sender, ends_task
-from peercore.outbox.store import Message, SendResult, Store, Verdict
+from peercore.outbox.store import ClaimRequest, Message, SendResult, Store, Verdict
 
 _T = TypeVar("_T")
 
@@ -260,26 +260,21 @@ class Outbox:
 
     async def _claim(self) -> bool:
         """Claim what the schedule asks for, if anything. Returns False if the store failed."""
-        request = self.schedule.begin_claim()
-        if request is None:
+        plan = self.schedule.begin_claim()
+        if plan is None:
             return True
         self._claims += 1
         owner, settings = f"{self._owner_prefix}{self._claims}", self._settings
         began, now = self.loop.time(), self._store.now()
-        claiming = self._store.claim(
-            owner,
-            lease_s=settings.lease_s,
-            recipients=request.recipients,
-            per_recipient=settings.per_recipient,
-            after=request.after,
-            named={recipient_id: mark > 0 for recipient_id, mark in request.named.items()},
-            in_order=settings.in_order,
+        named = {recipient_id: mark > 0 for recipient_id, mark in plan.named.items()}
+        request = ClaimRequest(
+            settings.lease_s, plan.recipients, settings.per_recipient, plan.after, named, settings.in_order
         )
-        if (claim := await self._try("claim messages", claiming)) is None:
+        if (claim := await self._try("claim messages", self._store.claim(owner, request))) is None:
             self.schedule.claim_failed()
             return False
-        if not request.named:
-            self._scan_s = self.loop.time() - began + (self._scan_s if request.after else 0.0)
+        if not plan.named:
+            self._scan_s = self.loop.time() - began + (self._scan_s if plan.after else 0.0)
         self._counters["claimed"] += self.schedule.claimed(claim, owner=owner, until=now + settings.lease_s, now=now)
         self._counters["corrupt"] += len(claim.corrupt)
         return True

@@ -60,7 +60,7 @@ class Lease:
         return self.phase in (Phase.WAITING, Phase.SENDING, Phase.RECORDING) and not self.lost
 
 
-class ClaimRequest(NamedTuple):
+class ClaimPlan(NamedTuple):
     """Claim for the `named` recipients, or else scan for up to `recipients` after the cursor `after`."""
 
     named: dict[str, int]  # recipient -> the mark of its coming online; 0 if its back-off applies
@@ -108,10 +108,10 @@ class Schedule:
         self._recipients: defaultdict[str, _Recipient] = defaultdict(_Recipient)
         self._ready: OrderedDict[str, None] = OrderedDict()  # round robin
         self._latest: dict[str, Lease] = {}  # by message id
-        self._changed: dict[str, int] = {}  # as `ClaimRequest.named`: they may have unclaimed messages
+        self._changed: dict[str, int] = {}  # as `ClaimPlan.named`: they may have unclaimed messages
         self._online_mark = 0
         self._last_was_named = False
-        self._request: ClaimRequest | None = None
+        self._plan: ClaimPlan | None = None
         self._done_during_claim: set[str] = set()
         self._cursor = ""
         self._scans_left = 1  # including the one in progress
@@ -133,7 +133,7 @@ class Schedule:
 
     def rescan(self) -> None:
         """Anything may have changed: scan all recipients, also those that a running scan has passed."""
-        is_scanning = self._cursor != "" or (self._request is not None and not self._request.named)
+        is_scanning = self._cursor != "" or (self._plan is not None and not self._plan.named)
         self._scans_left = 2 if is_scanning else 1
 
     def poll(self) -> None:
@@ -152,23 +152,23 @@ class Schedule:
     # -- claiming
 
     def wants_claim(self) -> bool:
-        """Whether `begin_claim` would return a request."""
-        return self._request is None and self._next_request() is not None
+        """Whether `begin_claim` would return a plan."""
+        return self._plan is None and self._next_plan() is not None
 
     def is_blocked(self, recipient_id: str) -> bool:
         """Whether no change of a recipient can lead to a claim now, because order is kept and it has a lease."""
         return self.in_order and recipient_id in self._recipients
 
-    def begin_claim(self) -> ClaimRequest | None:
+    def begin_claim(self) -> ClaimPlan | None:
         """Return what to claim now; None if there is no need or no room. One claim at a time."""
-        request = self._request = self._next_request()
+        plan = self._plan = self._next_plan()
         self._done_during_claim.clear()
-        if request is not None:
-            for recipient_id in request.named:
+        if plan is not None:
+            for recipient_id in plan.named:
                 del self._changed[recipient_id]
-            if not request.named and request.after == "":
+            if not plan.named and plan.after == "":
                 self._next_due = None
-        return request
+        return plan
 
     def claim_failed(self) -> None:
         """The claim has failed and has to be repeated."""
@@ -177,11 +177,11 @@ class Schedule:
 
     def claimed(self, claim: Claim, *, owner: str, until: float, now: float) -> int:
         """Take in a claim whose leases end at `until`, and return the number of new messages."""
-        request = self._end_claim()
+        plan = self._end_claim()
         counts = Counter(each.recipient_id for each in claim.messages if self._add(each, owner, until, now))
         for recipient_id, count in counts.items():
             if count >= self.per_recipient or claim.corrupt:  # corrupt messages took up room in the batch
-                self.changed(recipient_id, request.named.get(recipient_id, 0))
+                self.changed(recipient_id, plan.named.get(recipient_id, 0))
             self._update(recipient_id)
         for message_id, give_up in claim.suspects:
             lease = self._latest.get(message_id)
@@ -190,8 +190,8 @@ class Schedule:
                 self._recipients[lease.message.recipient_id].had_suspect = True
         if claim.next_due is not None and (self._next_due is None or claim.next_due < self._next_due):
             self._next_due = claim.next_due
-        self._last_was_named = bool(request.named)
-        if not request.named:
+        self._last_was_named = bool(plan.named)
+        if not plan.named:
             self._cursor = claim.cursor
             if claim.cursor == "":
                 self._scans_left = max(0, self._scans_left - 1)
@@ -204,15 +204,15 @@ class Schedule:
         is_due = self._next_due is not None and self._next_due <= now
         if is_due:
             self.rescan()
-        if self._next_request() is not None:
+        if self._next_plan() is not None:
             return 0.0
         return None if self._next_due is None or is_due else self._next_due - now
 
     def is_idle(self) -> bool:
         """Whether nothing is claimed and, as far as is known, nothing is due."""
-        return not (self._recipients or self._scans_left or self._changed or self._request)
+        return not (self._recipients or self._scans_left or self._changed or self._plan)
 
-    def _next_request(self) -> ClaimRequest | None:
+    def _next_plan(self) -> ClaimPlan | None:
         if not (self._changed or self._scans_left):
             return None
         if self.in_order:
@@ -225,8 +225,8 @@ class Schedule:
         if self._changed and not (self._last_was_named and self._scans_left > 0):
             claimable = (each for each in self._changed.items() if self._is_claimable(*each))
             if named := dict(itertools.islice(claimable, min(room, _MAX_NAMED))):
-                return ClaimRequest(named, "", room)
-        return ClaimRequest({}, self._cursor, room) if self._scans_left > 0 else None
+                return ClaimPlan(named, "", room)
+        return ClaimPlan({}, self._cursor, room) if self._scans_left > 0 else None
 
     def _is_claimable(self, recipient_id: str, online_mark: int) -> bool:
         # Where order is kept, the store skips a recipient that has any lease, also one of this outbox.
@@ -235,11 +235,11 @@ class Schedule:
             return True
         return not (self.in_order or online_mark or recipient.waiting) and recipient.in_flight < self.per_recipient
 
-    def _end_claim(self) -> ClaimRequest:
-        request, self._request = self._request, None
-        if request is None:
+    def _end_claim(self) -> ClaimPlan:
+        plan, self._plan = self._plan, None
+        if plan is None:
             raise RuntimeError("no claim was begun")
-        return request
+        return plan
 
     def _add(self, message: Message, owner: str, until: float, now: float) -> bool:
         if message.message_id in self._done_during_claim:
@@ -334,7 +334,7 @@ class Schedule:
         else:
             self._forget(lease)
         if outcome is Outcome.DONE:  # it must not be sent again for having been claimed twice
-            if self._request is not None:
+            if self._plan is not None:
                 self._done_during_claim.add(message_id)
             if (twin := self._latest.get(message_id)) is not None and twin.phase is Phase.WAITING:
                 recipient.waiting.remove(twin)

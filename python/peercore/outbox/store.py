@@ -24,6 +24,17 @@ class SendResult(NamedTuple):
     cancelled: bool = False  # the caller was cancelled, but the send finished in its thread
 
 
+class ClaimRequest(NamedTuple):
+    """What `Store.claim` is to lease."""
+
+    lease_s: float
+    recipients: int  # at most
+    per_recipient: int
+    after: str  # the cursor of the previous claim
+    named: dict[str, bool]  # if any, no other recipient needs to be served; True overrides back-off and offline mark
+    in_order: bool  # stop at a recipient's first message that is not due, and skip recipients with a leased message
+
+
 class Claim(NamedTuple):
     """What `Store.claim` found."""
 
@@ -47,29 +58,14 @@ class Store(Protocol):
     def now(self) -> float:
         """Return the time, in seconds, by which leases, retries and expiry are judged."""
 
-    def watch(self, watcher: Watcher) -> None:
+    def watch(self, watcher: Watcher, /) -> None:
         """Call `watcher`, on any thread, after the changes that the store learns of. Polling finds the others."""
 
-    def unwatch(self, watcher: Watcher) -> None:
+    def unwatch(self, watcher: Watcher, /) -> None:
         """Undo `watch`."""
 
-    async def claim(
-        self,
-        owner: str,
-        *,
-        lease_s: float,
-        recipients: int,
-        per_recipient: int,
-        after: str,
-        named: dict[str, bool],
-        in_order: bool,
-    ) -> Claim:
-        """Lease the first due messages of up to `recipients` recipients that are not marked offline.
-
-        after: the cursor of the previous claim. named: if not empty, no other recipient needs to be considered; those
-        with True are served despite their back-off and offline mark. in_order: stop at a recipient's first message that
-        is not due, and skip recipients that have a leased message.
-        """
+    async def claim(self, owner: str, request: ClaimRequest) -> Claim:
+        """Lease the first due messages of recipients that are not marked offline."""
 
     async def renew(self, owner: str, messages: list[Message], lease_s: float, alone: bool = False) -> Collection[str]:
         """Extend the leases that `owner` still has, and return the ids of those messages.

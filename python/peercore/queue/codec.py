@@ -12,7 +12,6 @@ from datetime import timedelta
 from typing import Any
 
 from peercore import _core
-from peercore.queue.options import QueueOptions
 
 _encode_json = json.JSONEncoder(allow_nan=False).encode
 _encode_compact_json = json.JSONEncoder(allow_nan=False, separators=(",", ":")).encode
@@ -41,30 +40,6 @@ _MAX_US = 2**62
 _MAX_ID_LENGTH = 255
 # What sqlite3 raises for a value that it cannot bind depends on the version of Python.
 _CannotBind = sqlite3.InterfaceError if sys.version_info < (3, 11) else sqlite3.ProgrammingError
-
-
-def new_message(
-    options: QueueOptions,
-    id_: Any,
-    sender: Any,
-    recipient: Any,
-    message_type: Any,
-    payload: Any,
-    priority_: Any,
-    ttl_hours: Any,
-    retries: Any,
-) -> tuple[Any, ...]:
-    """Check the arguments of `enqueue`, and return them in the form and order that the engine takes."""
-    return (
-        ttl_us(ttl_hours, options.v1_2),
-        None if id_ is None else text(message_id(id_), "messages.message_id"),
-        text(sender, "messages.sender_id"),
-        text(recipient, "messages.recipient_id"),
-        text(message_type, "messages.message_type"),
-        payload_text(payload, options.compact_json),
-        priority(priority_),
-        max_retries(retries),
-    )
 
 
 def text(value: Any, column: str) -> str:

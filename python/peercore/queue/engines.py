@@ -6,21 +6,18 @@ import atexit
 import os
 import threading
 import weakref
-from typing import TYPE_CHECKING
 
-from peercore import _core
-
-if TYPE_CHECKING:
-    from peercore.queue.postgres.engine import PostgresEngine
+from peercore.queue.engine import Engine
+from peercore.queue.file_engine import FileEngine
 
 lock = threading.RLock()
 """Held while an engine is opened, and while the process forks: so no child finds a queue that is half open."""
-_live: weakref.WeakSet[_core.QueueEngine | PostgresEngine] = weakref.WeakSet()
-_paused: list[_core.QueueEngine] = []
+_live: weakref.WeakSet[Engine] = weakref.WeakSet()
+_paused: list[FileEngine] = []
 _prepared = False
 
 
-def register(engine: _core.QueueEngine | PostgresEngine) -> None:
+def register(engine: Engine) -> None:
     """Have `engine` finish its work at the interpreter's exit, and pause while the process forks.
 
     The caller holds `lock`.
@@ -41,14 +38,14 @@ def _pause() -> None:
     """No file may be open while the process forks: the child would inherit SQLite's lock state, but not the locks."""
     lock.acquire()
     for engine in list(_live):
-        if isinstance(engine, _core.QueueEngine):
-            engine.pause()
+        if isinstance(engine, FileEngine):
+            engine.native.pause()
             _paused.append(engine)
 
 
 def _resume() -> None:
     for engine in _paused:
-        engine.resume()
+        engine.native.resume()
     _paused.clear()
     lock.release()
 

@@ -9,17 +9,14 @@ import sqlite3
 import time
 from collections import Counter, deque
 from collections.abc import Awaitable, Callable, Collection
-from typing import TYPE_CHECKING, Any
 
 from peercore.base.backoff import backoff_delay
 from peercore.base.log_throttle import LogThrottle
 from peercore.outbox.schedule import to_epoch
-from peercore.outbox.store import Claim, Message, SendResult, Verdict
+from peercore.outbox.store import Claim, ClaimRequest, Message, SendResult, Verdict
 from peercore.queue.errors import is_disk_full, is_write_failure
 from peercore.queue.handle import logger
-
-if TYPE_CHECKING:
-    from peercore.queue.offline_queue import PersistentOfflineQueue
+from peercore.queue.offline_queue import PersistentOfflineQueue
 
 _MAX_BATCH = 1024
 _MAX_RETRY_S = 300.0  # as in the file
@@ -49,10 +46,10 @@ class FullDiskStore:
         self._rows: dict[str, deque[int]] = {}  # by recipient, in the order of delivery
         self._ids: dict[int, str] = {}  # of the rows that were read
 
-    async def claim(self, owner: str, **request: Any) -> Claim:
+    async def claim(self, owner: str, request: ClaimRequest) -> Claim:
         if not (self._postponed and await self.flush()) and self._backoff_end <= time.monotonic():
             try:
-                claim = await self._store.claim(owner, **request)
+                claim = await self._store.claim(owner, request)
             except sqlite3.Error as error:
                 self._postpone_or_raise(error)
             else:
@@ -61,7 +58,7 @@ class FullDiskStore:
                 if self._unleased:
                     self._unleased.difference_update(each.message_id for each in claim.messages)
                 return claim
-        return await self._claim_in_memory(**request)
+        return await self._claim_in_memory(request)
 
     async def renew(self, owner: str, messages: list[Message], lease_s: float, alone: bool = False) -> Collection[str]:
         unleased = [each.message_id for each in messages if each.message_id in self._unleased]
@@ -128,7 +125,7 @@ class FullDiskStore:
 
     def _postpone_release(self, owner: str, message: Message) -> None:
         if message.message_id not in self._unleased:
-            release = functools.partial(self._queue._write, "release", owner, [message.message_id])
+            release = functools.partial(self._store.release_ids, owner, [message.message_id])
             self._postponed.setdefault(message.message_id, release)
 
     def _recover(self) -> None:
@@ -141,21 +138,19 @@ class FullDiskStore:
         if self._throttle.admit() is not None:
             logger.warning("%s: %s", self._name, text, extra={"worker": self._name})
 
-    async def _claim_in_memory(
-        self, *, recipients: int, per_recipient: int, after: str, named: dict[str, bool], in_order: bool, **_: object
-    ) -> Claim:
+    async def _claim_in_memory(self, request: ClaimRequest) -> Claim:
         """Claim as the file would, but without regard to its leases: none can be ended or renewed."""
+        named, after, recipients = request.named, request.after, request.recipients
         peers, cursor = await self._queue._peers(), ""
         waiting = named or sorted(each for each in (await self._queue.get_stats()).by_recipient if f">{each}" > after)
         claimed = {each.message_id: each.recipient_id for each in self._claimed()}
-        busy = set(claimed.values()) if in_order else set()
+        busy = set(claimed.values()) if request.in_order else set()
         messages: list[Message] = []
         due_times: list[float] = []
         for recipient in waiting:
-            at_once = named.get(recipient, False)
-            if recipient in busy or (peers.get(recipient) == "offline" and not at_once):
+            if recipient in busy or (peers.get(recipient) == "offline" and not named.get(recipient)):
                 continue
-            found = await self._take(recipient, per_recipient, at_once, in_order, claimed, due_times)
+            found = await self._take(recipient, request, claimed, due_times)
             messages += found
             recipients -= bool(found)
             if recipients <= 0 and not named:
@@ -165,27 +160,22 @@ class FullDiskStore:
         return Claim(messages, cursor, min(due_times, default=None))
 
     async def _take(
-        self,
-        recipient: str,
-        limit: int,
-        at_once: bool,
-        in_order: bool,
-        claimed: Collection[str],
-        due_times: list[float],
+        self, recipient: str, request: ClaimRequest, claimed: Collection[str], due_times: list[float]
     ) -> list[Message]:
         """Return a recipient's first due messages. Adds the times of those that are not due to `due_times`."""
-        queue, rows = self._queue, self._rows.setdefault(recipient, deque())
+        limit, at_once = request.per_recipient, request.named.get(recipient, False)
+        rows = self._rows.setdefault(recipient, deque())
         while rows and self._ids.get(rows[0]) in self._ended:
             rows.popleft()
         if len(rows) < limit:  # listing them for each claim would take quadratic time
-            listed = await queue._read("all_pending_rows", recipient, queue._now())
+            listed = await self._store.all_pending_rows(recipient)
             rows = self._rows[recipient] = deque(row for row in listed if self._ids.get(row) not in self._ended)
         found: list[Message] = []
         gone: list[int] = []
         for row in rows:
             if (known := self._ids.get(row)) in self._ended or known in claimed:
                 continue
-            if not (fetched := await queue._read("fetch_any", queue._factory, row, queue._now())):
+            if not (fetched := await self._store.fetch_any(row)):
                 gone.append(row)
                 continue
             message_id = self._ids[row] = fetched[0].message_id
@@ -197,7 +187,7 @@ class FullDiskStore:
                 found += fetched
             else:
                 due_times.append(due)
-                if in_order:
+                if request.in_order:
                     break
             if len(found) == limit:
                 break

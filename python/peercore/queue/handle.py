@@ -10,26 +10,22 @@ import os
 import sqlite3
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
 from peercore import _core
 from peercore.base import loop_io
 from peercore.base.logs import get_logger
 from peercore.base.owners import make_file_for_owner, make_folder
 from peercore.base.paths import user_path
+from peercore.outbox.store import Watcher
 from peercore.queue import codec, engines
-from peercore.queue.blocking_call import BlockingCall
+from peercore.queue.engine import Call, Deleted, Engine
 from peercore.queue.errors import is_write_failure
+from peercore.queue.file_engine import FileEngine
 from peercore.queue.location import DEFAULT_PATH, server_url
-from peercore.queue.messages import MessageStatus, QueuedMessage, QueueStats
 from peercore.queue.options import QueueOptions, keyword_parameters
-
-if TYPE_CHECKING:
-    from peercore.queue.postgres.engine import Call, PostgresEngine
-
-    _Engine = _core.QueueEngine | PostgresEngine
 
 logger = get_logger("services.persistent_offline_queue")
 
@@ -42,9 +38,7 @@ _QUICK_SLICE_S = 0.5
 _LOCK_POLL_S = 0.105
 """The pause after a slice of this length or more. Others poll the lock every 100 ms, and v1.2 gives up after 5 s."""
 _Self = TypeVar("_Self", bound="QueueHandle")
-_Call = tuple[Any, Any]
-"""The future of a call to the engine, and the ticket with which the call is withdrawn."""
-Watcher = Callable[[str | None, bool], None]
+_T = TypeVar("_T")
 
 
 class QueueHandle:
@@ -58,27 +52,21 @@ class QueueHandle:
         if unknown:
             raise TypeError(f"{type(self).__name__}() got an unexpected keyword argument {unknown[0]!r}")
         self._options = QueueOptions(**options)
-        self._engine_options = self._options.for_engine()
         self._url = server_url(db_path)
         self.db_path = Path(user_path("db_path", db_path) if self._url is None else str(self._url))
         self._initialized = False
-        self._engine: _Engine | None = None
-        _core.QueueEngine(str(self.db_path), self._engine_options)  # checks the options; opens nothing
-        self._factory: Any = _core.MessageFactory(
-            QueuedMessage, MessageStatus, QueueStats, codec.scan, self._options.text_timestamps
-        )
+        self._engine: Engine | None = None
+        FileEngine(str(self.db_path), self._options)  # checks the options; opens nothing
         self._undecided: object | None = None  # identifies the last cancelled write that may still be committed
         self._closed = False
         self._owner_pid = 0
         self._opening = threading.Lock()
         self._lock = asyncio.Lock()  # v1.2's one lock for everything: kept for callers that take it, unused here
-        self._closing: list[_Engine] = []  # those that are not known to be closed yet
+        self._closing: list[Engine] = []  # those that are not known to be closed yet
         self._past_counters = dict.fromkeys(_core.QUEUE_COUNTERS, 0)
         self._watchers: dict[Watcher, asyncio.AbstractEventLoop] = {}
         if self._url is not None:
-            from peercore.queue.postgres.engine import message_factory
-
-            self._factory = message_factory(self._options)
+            import peercore.queue.postgres.engine  # noqa: F401  # raises now if the extra is missing
         elif not self._options.read_only:
             make_folder(self.db_path.parent)
 
@@ -100,56 +88,62 @@ class QueueHandle:
             unreachable or refuses the login.
         """
         if not self._initialized:
-            await self._wait(self._start("open"))
+            await self._call(lambda engine: engine.open())
             self._initialized = True
 
-    async def _write(self, name: str, *args: Any) -> Any:
-        """Run the engine's write operation `name` and return its result. Writes run in the order of their calls."""
+    async def _write(self, operation: Callable[[Engine], Call[_T]]) -> _T:
+        """Run a write operation of the engine and return its result. Writes run in the order of their calls."""
         if self._initialize_is_overridden():
             await self.initialize()
-        response = await self._wait(self._start(name, *args))
+        response = await self._call(operation)
         self._initialized = True
         return response
 
-    async def _delete_in_slices(self, name: str, *what: Any, on_pending: Callable[[int], None] | None = None) -> int:
+    async def _delete_in_slices(
+        self, delete: Callable[[Engine, int, int], Call[Deleted]], on_pending: Callable[[int], None] | None = None
+    ) -> int:
         """Repeat a delete in small transactions, so that other writers get the lock. Return the rows deleted.
 
-        `on_pending` is told how many messages of each slice were pending.
+        `delete(engine, after_row, limit)` starts one slice. `on_pending` gets the number of its pending messages.
         """
         size, max_size = _SLICE, _MAX_SLICE
 
-        async def write_slice(*call: Any) -> Any:
+        async def write_slice(operation: Callable[[Engine], Call[_T]]) -> _T:
             nonlocal size, max_size
             while True:
                 try:
-                    return await self._write(*call, size)
+                    return await self._write(operation)
                 except sqlite3.Error as error:
                     if size == 1 or not is_write_failure(error):
                         raise
                     size = max_size = size // 2  # on a full disk the journal has only its reserve
 
-        deleted, cursor = 0, BEFORE_ALL_ROWS
+        def delete_slice(engine: Engine) -> Call[Deleted]:
+            return delete(engine, after_row, size)
+
+        deleted, after_row = 0, BEFORE_ALL_ROWS
         while True:
             began = time.monotonic()
-            count, pending, cursor = await write_slice(name, *what, cursor)
-            deleted += int(count)
+            count, pending, cursor = await write_slice(delete_slice)
+            deleted += count
             if on_pending is not None:
                 on_pending(pending)
             if cursor is None or not count:
                 break
+            after_row = cursor
             if (taken := time.monotonic() - began) < _QUICK_SLICE_S:
                 size = min(4 * size, max_size)
             if taken >= _LOCK_POLL_S and self._url is None:
                 await asyncio.sleep(_LOCK_POLL_S)
-        while self._url is None and await write_slice("sweep_orphans"):  # a server has foreign keys
+        while await write_slice(lambda engine: engine.sweep_orphans(size)):
             pass
         return deleted
 
-    async def _read(self, name: str, *args: Any) -> Any:
-        """Run the engine's read operation `name` and return its result."""
+    async def _read(self, operation: Callable[[Engine], Call[_T]]) -> _T:
+        """Run a read operation of the engine and return its result."""
         if not self._initialized or self._initialize_is_overridden():
             await self.initialize()
-        return await self._wait(self._start(name, *args))
+        return await self._call(operation)
 
     def _initialize_is_overridden(self) -> bool:
         """Whether `initialize` was overridden or patched. Every call then goes through it, as in v1.2.
@@ -159,42 +153,27 @@ class QueueHandle:
         """
         return type(self).initialize is not QueueHandle.initialize or "initialize" in vars(self)
 
-    def _start(self, name: str, *args: Any) -> _Call:
+    def _call(self, operation: Callable[[Engine], Call[_T]]) -> Awaitable[_T]:
         engine = self._opened()
-        if not isinstance(engine, _core.QueueEngine):
-            return engine.start(name, *args)
-        call: _Call = getattr(engine, name)(_running_io(), *args)
-        return call
+        return self._wait(engine, operation(engine))
 
-    def _start_blocking(self, name: str, *args: Any) -> BlockingCall | Call:
-        """Start an operation from a thread without an event loop. Raises sqlite3.ProgrammingError unless it is open."""
-        if (engine := self._engine) is None:
-            raise sqlite3.ProgrammingError(f"the queue was closed: {self._name}")
-        if isinstance(engine, _core.QueueEngine):
-            return BlockingCall(engine, name, *args)
-        return engine.start_blocking(name, *args)
-
-    def _start_enqueue(self, *fields: Any) -> _Call:
-        """Give a message to the engine. `fields` are the arguments of `codec.new_message` after the options."""
-        return self._start("enqueue", self._now(), *codec.new_message(self._options, *fields))
-
-    async def _wait(self, call: _Call) -> Any:
+    async def _wait(self, engine: Engine, call: Call[_T]) -> _T:
         """Wait for a response. Work that has not begun when the wait is cancelled never will."""
         future, ticket = call
         try:
             return await future
         except asyncio.CancelledError:
-            self._try_cancel(ticket)
+            self._withdraw(engine, ticket)
             raise
 
-    def _try_cancel(self, ticket: int | Call) -> bool:
+    def _withdraw(self, engine: Engine, ticket: object) -> bool:
         """Withdraw a cancelled call; False if it is too late."""
-        withdrawn = _core.withdraw_queue_call(_running_io(), ticket) if isinstance(ticket, int) else ticket.cancel()
+        withdrawn = engine.withdraw(ticket)
         if not withdrawn:
             self._undecided = object()
         return withdrawn
 
-    def _opened(self) -> _Engine:
+    def _opened(self) -> Engine:
         engine = self._engine
         if engine is not None:
             return engine
@@ -209,11 +188,11 @@ class QueueHandle:
                 engines.register(self._engine)
             return self._engine
 
-    def _new_engine(self) -> _Engine:
+    def _new_engine(self) -> Engine:
         if self._url is None:
             if not self._options.read_only and str(self.db_path) != ":memory:":
                 make_file_for_owner(self.db_path, 0o644 if self._options.v1_2 else 0o600)
-            return _core.QueueEngine(str(self.db_path), self._engine_options)
+            return FileEngine(str(self.db_path), self._options)
         from peercore.queue.postgres.engine import PostgresEngine
 
         try:
@@ -234,7 +213,7 @@ class QueueHandle:
         if (now_us := self._now()) is not None:
             return now_us / 1e6
         engine = self._engine
-        return time.time() if engine is None or isinstance(engine, _core.QueueEngine) else engine.now()
+        return time.time() if engine is None else engine.now()
 
     def _now(self) -> int | None:
         """The clock's time in microseconds since the epoch; None lets the engine read its own."""
@@ -262,14 +241,14 @@ class QueueHandle:
             return
         loop = asyncio.get_running_loop()
         try:
-            for engine, call in [(engine, _start_closing(engine)) for engine in closing]:
-                await self._wait(call)
+            for engine, call in [(engine, engine.close()) for engine in closing]:
+                await self._wait(engine, call)
                 engine.finish()
                 self._forget(engine)
         finally:
             loop_io.release(loop)
 
-    def _forget(self, engine: _Engine) -> None:
+    def _forget(self, engine: Engine) -> None:
         """Keep only the counters of a closed engine. Concurrent calls of `close` may each get here."""
         with self._opening:
             if engine in self._closing:
@@ -319,7 +298,7 @@ class QueueHandle:
         recipient_id: None after messages for any number of recipients.
         """
         self._watchers[callback] = asyncio.get_running_loop()
-        if self._engine is not None and not isinstance(self._engine, _core.QueueEngine):
+        if self._engine is not None:
             self._engine.listen()
 
     def _unwatch(self, callback: Watcher) -> None:
@@ -342,18 +321,6 @@ def _call_watchers(watchers: dict[Watcher, asyncio.AbstractEventLoop], name: str
         else:
             with contextlib.suppress(RuntimeError):  # that loop was closed
                 loop.call_soon_threadsafe(callback, name, online)
-
-
-def _start_closing(engine: _Engine) -> _Call:
-    return engine.close(_running_io()) if isinstance(engine, _core.QueueEngine) else engine.close()
-
-
-def _running_io() -> _core.LoopIo:
-    loop = asyncio.get_running_loop()
-    try:
-        return loop_io.borrow(loop)
-    except (OSError, RuntimeError) as error:  # out of file descriptors: callers of a queue catch sqlite3's errors
-        raise sqlite3.OperationalError(f"unable to open database file: {error}") from error
 
 
 def _sum(before: dict[str, int], more: dict[str, int]) -> dict[str, int]:

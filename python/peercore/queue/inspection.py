@@ -6,16 +6,18 @@ import asyncio
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from contextlib import suppress
 from datetime import datetime, timezone
-from typing import Any
+from typing import TYPE_CHECKING, Any, cast
 
-from peercore import _core
 from peercore.queue.codec import US_PER_HOUR, known_id, reason, text
+from peercore.queue.engine import Filter
 from peercore.queue.handle import BEFORE_ALL_ROWS, QueueHandle, logger
 from peercore.queue.messages import QueuedMessage
 from peercore.queue.records import ATTEMPTS, IMPORTED, OFFLINE, Record, attempt, normalized
 
+if TYPE_CHECKING:
+    from peercore.queue.postgres.engine import PostgresEngine
+
 _REPLAY_US = 72 * US_PER_HOUR
-_ATTEMPT_COLUMNS = ("id", "message_id", "attempted_at", "error_message")
 _ATTEMPTS_PAGE = 20_000
 
 
@@ -30,9 +32,9 @@ class QueueInspection(QueueHandle):
         """
         if batch < 1:
             raise ValueError(f"batch must be at least 1, got {batch}")
-        rows = await self._read("pending_rows", recipient_id, self._now())
+        rows = await self._read(lambda engine: engine.pending_rows(recipient_id, self._now()))
         for start in range(0, len(rows), batch):
-            messages = await self._read("fetch", self._factory, rows[start : start + batch], self._now())
+            messages = await self._read(lambda engine: engine.fetch(rows[start : start + batch], self._now()))  # noqa: B023
             self._log_unreadable()
             for message in messages:
                 yield message
@@ -45,15 +47,14 @@ class QueueInspection(QueueHandle):
         """
         undecided = self._undecided
         if undecided is not None:
-            await self._write("open")  # done once everything before it is on disk
+            await self._write(lambda engine: engine.open())  # done once everything before it is on disk
             if self._undecided is undecided:  # else another call was cancelled meanwhile
                 self._undecided = None
-        found: QueuedMessage | None = await self._read("find", self._factory, message_id)
-        return found
+        return await self._read(lambda engine: engine.find(message_id))
 
     async def dead_letters(self, *, recipient_id: str | None = None, limit: int = 100) -> list[QueuedMessage]:
         """Return up to `limit` messages that were given up, oldest first. `replay` makes them pending again."""
-        found: list[QueuedMessage] = await self._read("dead", self._factory, recipient_id, limit)
+        found = await self._read(lambda engine: engine.dead(recipient_id, limit))
         self._log_unreadable()
         return found
 
@@ -62,8 +63,7 @@ class QueueInspection(QueueHandle):
 
         Each attempt is a dict with the keys ``attempted_at``, ``error_message`` and ``success``.
         """
-        found: list[dict[str, Any]] = await self._read("attempts", message_id)
-        return found
+        return await self._read(lambda engine: engine.attempts(message_id))
 
     async def records(
         self,
@@ -91,8 +91,7 @@ class QueueInspection(QueueHandle):
         filter_ = _filter(status, recipient_id, message_ids=message_ids)
         if message_ids is not None and not filter_["message_ids"]:
             return []
-        found: list[dict[str, Any]] = await self._read("records", _core.RECORD_COLUMNS, filter_, after_id, limit)
-        return found
+        return await self._read(lambda engine: engine.records(filter_, after_id, limit))
 
     async def replay(
         self, *, message_ids: Iterable[str] | None = None, recipient_id: str | None = None, dry_run: bool = False
@@ -112,12 +111,12 @@ class QueueInspection(QueueHandle):
         if message_ids is not None and not filter_["message_ids"]:
             return 0
         if dry_run:
-            counts: dict[str, int] = await self._read("count", filter_)
+            counts = await self._read(lambda engine: engine.count(filter_))
             return sum(counts.values())
         if not self._initialized:
             await self.initialize()  # to know the server's time
         expires = round(self._time() * 1e6) + _REPLAY_US
-        replayed: int = await self._write("replay", filter_, expires, self._now())
+        replayed = await self._write(lambda engine: engine.replay(filter_, expires, self._now()))
         if replayed:
             self._notify(recipient_id, False)
         return replayed
@@ -144,18 +143,23 @@ class QueueInspection(QueueHandle):
             Only count the messages, and change nothing.
         """
         filter_ = _filter(status, recipient_id, older_than)
-        counts: dict[str, int] = await self._read("count", filter_)
+        counts = await self._read(lambda engine: engine.count(filter_))
         if dry_run:
             return counts
-        return {each: await self._delete_in_slices("purge", {**filter_, "status": each}) for each in counts}
+        return {each: await self._purge({**filter_, "status": each}) for each in counts}
+
+    async def _purge(self, filter_: Filter) -> int:
+        return await self._delete_in_slices(lambda engine, after_row, limit: engine.purge(filter_, after_row, limit))
 
     async def _delete(self, message_id: str) -> None:
         """Delete one message."""
-        await self._write("purge", _filter(message_ids=[message_id]), BEFORE_ALL_ROWS, 1)
+        await self._write(lambda engine: engine.purge(_filter(message_ids=[message_id]), BEFORE_ALL_ROWS, 1))
 
     async def _give_up(self, message_id: str, error: str) -> None:
         """Make a pending message a dead letter, however many attempts it has left."""
-        await self._write("mark_failed", known_id(message_id), reason(error), "", self._now(), 0.0, True, True)
+        await self._write(
+            lambda engine: engine.mark_failed(known_id(message_id), reason(error), self._now(), final=True)
+        )
 
     async def import_records(self, records: Iterable[Mapping[str, Any]]) -> tuple[int, int]:
         """Store rows in the form that `records` returns. The call stores either all of them or none.
@@ -191,21 +195,24 @@ class QueueInspection(QueueHandle):
         if offline := {row["recipient_id"] for row in rows if row.get(OFFLINE)}:
             # First, so that no worker sends to them. A mark that this queue has is taken to be the later one.
             unknown = offline - (await self._peers()).keys()
-            await asyncio.gather(*(self._write("set_peer", peer, False, self._now()) for peer in unknown))
+            await asyncio.gather(*map(self._set_offline, unknown))
         attempts = {
             row["message_id"]: [(each["attempted_at"], each["error_message"]) for each in row[ATTEMPTS]]
             for row in rows
             if ATTEMPTS in row
         }
         values = [[row[name] for name in IMPORTED] for row in rows]
-        added, there = await self._write("import_records", list(IMPORTED), values, attempts)
+        added, there = await self._write(lambda engine: engine.import_records(list(IMPORTED), values, attempts))
         if added:
             self._notify(None, False)
         return added, there
 
+    async def _set_offline(self, peer: str) -> None:
+        await self._write(lambda engine: engine.set_peer(peer, False, self._now()))
+
     async def _peers(self) -> dict[str, str]:
         """Return the status of every peer that has one."""
-        return {peer["id"]: peer["status"] for peer in await self._read("peer_records", ("id", "status"))}
+        return {peer["id"]: peer["status"] for peer in await self._read(lambda engine: engine.peer_records())}
 
     async def _history(self) -> Callable[[Record], Record]:
         """Return a function that adds to a record its failed attempts and its recipient's offline mark.
@@ -214,7 +221,7 @@ class QueueInspection(QueueHandle):
         """
         peers, after_id = await self._peers(), 0
         attempts: dict[str, list[Record]] = {}
-        while page := await self._read("attempt_records", _ATTEMPT_COLUMNS, after_id, _ATTEMPTS_PAGE):
+        while page := await self._read(lambda engine: engine.attempt_records(after_id, _ATTEMPTS_PAGE)):  # noqa: B023
             after_id = page[-1]["id"]
             for row in page:
                 with suppress(TypeError, ValueError, OverflowError):  # another program's row
@@ -229,13 +236,17 @@ class QueueInspection(QueueHandle):
 
         return with_history
 
+    async def _server_bytes(self) -> int:
+        """Return the size of the tables of a queue that is on PostgreSQL."""
+        return await self._read(lambda engine: cast("PostgresEngine", engine).size())
+
     async def compact(self) -> None:
         """Give the space of deleted rows back to the file system, by running ``VACUUM``.
 
         The call needs as much free space as the file takes, both beside the file and in SQLite's temporary folder
         (``SQLITE_TMPDIR``). On PostgreSQL it runs ``VACUUM FULL``, which locks the tables until it ends.
         """
-        await self._write("compact")
+        await self._write(lambda engine: engine.compact())
 
 
 def _filter(
@@ -243,7 +254,7 @@ def _filter(
     recipient_id: str | None = None,
     older_than: datetime | None = None,
     message_ids: Iterable[str] | None = None,
-) -> dict[str, Any]:
+) -> Filter:
     """Return the engine's filter. None matches everything."""
     before = None
     if older_than is not None:

@@ -1,4 +1,4 @@
-"""PersistentOfflineQueue: v1.2's queue, in a file or on PostgreSQL."""
+"""PersistentOfflineQueue: v1.2's queue, in a file or on PostgreSQL, and its view as the store of an outbox."""
 
 from __future__ import annotations
 
@@ -7,13 +7,14 @@ import random
 from typing import Any
 
 from peercore.base.monitored import monitored
+from peercore.outbox.store import Claim, ClaimRequest, Message, SendResult, Verdict
 from peercore.queue import codec
+from peercore.queue.engine import NewMessage
 from peercore.queue.handle import logger
 from peercore.queue.inspection import QueueInspection
 from peercore.queue.location import DEFAULT_PATH
 from peercore.queue.messages import QueuedMessage, QueueStats
 from peercore.queue.options import RETRY_LIMIT, new_owner
-from peercore.queue.store import QueueStore
 
 
 @monitored
@@ -131,13 +132,22 @@ class PersistentOfflineQueue(QueueInspection):
         """
         if self._initialize_is_overridden():
             await self.initialize()
-        future, ticket = self._start_enqueue(
-            message_id, sender_id, recipient_id, message_type, payload, priority, ttl_hours, max_retries
+        message = NewMessage(
+            codec.ttl_us(ttl_hours, self._options.v1_2),
+            None if message_id is None else codec.text(codec.message_id(message_id), "messages.message_id"),
+            codec.text(sender_id, "messages.sender_id"),
+            codec.text(recipient_id, "messages.recipient_id"),
+            codec.text(message_type, "messages.message_type"),
+            codec.payload_text(payload, self._options.compact_json),
+            codec.priority(priority),
+            codec.max_retries(max_retries),
         )
+        now, engine = self._now(), self._opened()
+        future, ticket = engine.enqueue(message, now)
         try:
-            stored: str = await future
+            stored = await future
         except asyncio.CancelledError:
-            if not self._try_cancel(ticket):
+            if not self._withdraw(engine, ticket):
                 self._notify(recipient_id, False)  # it may be stored
             raise
         self._initialized = True
@@ -153,8 +163,8 @@ class PersistentOfflineQueue(QueueInspection):
         """
         peer = codec.text(peer_id, "peers.peer_id")
         batch = self._options.online_batch
-        messages: list[QueuedMessage] = await self._write(
-            "peer_online", self._factory, peer, batch, self._lease_owner, self._lease_s, self._now()
+        messages = await self._write(
+            lambda engine: engine.peer_online(peer, batch, self._lease_owner, self._lease_s, self._now())
         )
         self._log_unreadable()
         if self._watchers:
@@ -166,11 +176,12 @@ class PersistentOfflineQueue(QueueInspection):
 
         Only the status and ``last_seen`` change in the peer's row.
         """
-        await self._write("set_peer", codec.text(peer_id, "peers.peer_id"), False, self._now())
+        await self._set_offline(codec.text(peer_id, "peers.peer_id"))
 
     async def mark_delivered(self, message_id: str) -> None:
         """Mark a message as delivered, even if it is a dead letter. An unknown id is ignored."""
-        await self._write("mark_delivered", codec.known_id(message_id), self._now())
+        message_id = codec.known_id(message_id)
+        await self._write(lambda engine: engine.mark_delivered(message_id, self._now()))
 
     async def mark_failed(self, message_id: str, error: str) -> bool:
         """Record a failed attempt to deliver a message, and schedule the retry.
@@ -183,9 +194,11 @@ class PersistentOfflineQueue(QueueInspection):
         bool
             True if the message will be retried. False if this was its last attempt, or if it is not pending.
         """
-        name, reason, chance = codec.known_id(message_id), codec.reason(error), random.random()
-        retried: bool = await self._write("mark_failed", name, reason, "", self._now(), chance, False, False)
-        return retried
+        message_id, error, jitter = codec.known_id(message_id), codec.reason(error), random.random()
+        return (
+            await self._write(lambda engine: engine.mark_failed(message_id, error, self._now(), jitter=jitter))
+            == "retry"
+        )
 
     async def get_messages_for_retry(
         self, *, limit: int | None = RETRY_LIMIT, include_offline: bool = False
@@ -207,12 +220,11 @@ class PersistentOfflineQueue(QueueInspection):
             limit, include_offline = None, True
         if self._lease_owner:
             leasing = (self._lease_owner, self._lease_s)
-            messages = await self._write("take_due", self._factory, limit, include_offline, *leasing, self._now())
+            messages = await self._write(lambda engine: engine.take_due(limit, include_offline, *leasing, self._now()))
         else:
-            messages = await self._read("due", self._factory, limit, include_offline, self._now())
+            messages = await self._read(lambda engine: engine.due(limit, include_offline, self._now()))
         self._log_unreadable()
-        found: list[QueuedMessage] = messages
-        return found
+        return messages
 
     async def cleanup_expired(self, max_age_days: int = 7) -> int:
         """Delete the expired messages, and the delivered and failed messages that are older than `max_age_days`.
@@ -222,18 +234,20 @@ class PersistentOfflineQueue(QueueInspection):
         The call deletes in batches, so the file is never locked for long. It logs a warning with the number of
         messages that expired undelivered.
         """
-        max_age = codec.days_us(max_age_days)
+        max_age, now = codec.days_us(max_age_days), self._now()
         expired: list[int] = []
         try:
-            return await self._delete_in_slices("cleanup", max_age, self._now(), on_pending=expired.append)
+            return await self._delete_in_slices(
+                lambda engine, after_row, limit: engine.cleanup(max_age, now, after_row, limit),
+                on_pending=expired.append,
+            )
         finally:  # the slices before an error are gone too
             if count := sum(expired):
                 logger.warning("%s: %d undelivered messages have expired and were deleted", self._name, count)
 
     async def get_stats(self) -> QueueStats:
         """Return the numbers of messages by status and by recipient. All numbers describe the same moment."""
-        stats: QueueStats = await self._read("stats", self._factory)
-        return stats
+        return await self._read(lambda engine: engine.stats())
 
     def _outbox_store(self) -> QueueStore:
         """Return what a DeliveryWorker delivers from."""
@@ -243,7 +257,7 @@ class PersistentOfflineQueue(QueueInspection):
         """Return what `mark_peer_online` would, without marking the peer."""
         recipient = codec.text(recipient_id, "messages.recipient_id")
         count = limit if limit >= 0 else 2**62  # a negative limit is none, as in SQLite
-        messages: list[QueuedMessage] = await self._read("pending", self._factory, recipient, count, self._now())
+        messages = await self._read(lambda engine: engine.pending(recipient, count, self._now()))
         self._log_unreadable()
         return messages
 
@@ -253,3 +267,52 @@ async def create_offline_queue(db_path: str = DEFAULT_PATH) -> PersistentOffline
     queue = PersistentOfflineQueue(db_path)
     await queue.initialize()
     return queue
+
+
+class QueueStore:
+    """Implements `peercore.outbox.store.Store` on the queue's engine."""
+
+    def __init__(self, queue: PersistentOfflineQueue) -> None:
+        self._queue = queue
+        self._write, self._read, self._now_us = queue._write, queue._read, queue._now
+        self.now, self.watch, self.unwatch = queue._time, queue._watch, queue._unwatch
+
+    async def claim(self, owner: str, request: ClaimRequest) -> Claim:
+        claim = Claim(*await self._write(lambda engine: engine.claim(owner, request, self._now_us())))
+        if claim.corrupt:
+            self._queue._log_unreadable()
+        return claim
+
+    async def renew(self, owner: str, messages: list[Message], lease_s: float, alone: bool = False) -> list[str]:
+        return await self._write(lambda engine: engine.renew(owner, _ids(messages), lease_s, self._now_us(), alone))
+
+    async def release(self, owner: str, messages: list[Message]) -> int:
+        return await self.release_ids(owner, _ids(messages))
+
+    async def record(self, owner: str, message: Message, result: SendResult) -> Verdict:
+        message_id, now = message.message_id, self._now_us()
+        if result.error is None:
+            await self._write(lambda engine: engine.mark_delivered(message_id, now))
+            return "delivered"
+        error, jitter = codec.reason(result.error), random.random()
+        return await self._write(
+            lambda engine: engine.mark_failed(message_id, error, now, owner=owner, jitter=jitter, final=result.final)
+        )
+
+    async def cleanup(self) -> int:
+        return await self._queue.cleanup_expired()
+
+    # -- for FullDiskStore
+
+    async def release_ids(self, owner: str, ids: list[str]) -> int:
+        return await self._write(lambda engine: engine.release(owner, ids))
+
+    async def all_pending_rows(self, recipient: str) -> list[int]:
+        return await self._read(lambda engine: engine.all_pending_rows(recipient, self._now_us()))
+
+    async def fetch_any(self, row: int) -> list[QueuedMessage]:
+        return await self._read(lambda engine: engine.fetch_any(row, self._now_us()))
+
+
+def _ids(messages: list[Message]) -> list[str]:
+    return [message.message_id for message in messages]

@@ -91,27 +91,8 @@ class QueueOptions:
         return self.compat == V1_2
 
     def for_engine(self) -> dict[str, Any]:
-        """Return what peercore._core.QueueEngine takes."""
-        names = (
-            "precise_created_at",
-            "return_expired",
-            "respect_backoff",
-            "keep_failed",
-            "journal_mode",
-            "retry_jitter",
-            "raise_on_corrupt",
-            "max_payload_bytes",
-            "max_messages_per_recipient",
-            "max_bytes_per_recipient",
-            "max_messages",
-            "max_bytes",
-            "on_full",
-            "compact_json",
-            "read_only",
-        )
-        given = {name: getattr(self, name) for name in names}
-        as_v1_2 = dict.fromkeys(("reopen_final", "shared_file"), self.v1_2)
-        return {**given, **as_v1_2, "busy_timeout": float(self.busy_timeout), "vfs": ""}
+        """Return the dict from which `_core.QueueEngine` picks its options."""
+        return {**vars(self), "reopen_final": self.v1_2, "shared_file": self.v1_2, "vfs": ""}
 
 
 def keyword_parameters() -> list[inspect.Parameter]:

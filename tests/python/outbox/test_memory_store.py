@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
 from peercore.outbox.memory import Entry, MemoryStore
-from peercore.outbox.store import SendResult
+from peercore.outbox.store import ClaimRequest, SendResult
 
 pytestmark = pytest.mark.integration
 
@@ -101,7 +101,7 @@ def test_a_late_result_counts_only_as_a_delivery_of_a_waiting_message(result, ta
 async def test_only_the_owner_renews_and_releases():
     store = make()
     entries = [put(store, name, 0) for name in "abc"]
-    claim = await store.claim("one", recipients=2)
+    claim = await store.claim("one", ClaimRequest(30, recipients=2, per_recipient=1, after="", named={}, in_order=True))
     assert (claim.messages, bool(claim.cursor)) == (entries[:2], True)
     assert await store.renew("one", entries, 30) == [entry.message_id for entry in entries[:2]]
     assert (await store.release("two", entries), await store.release("one", entries)) == (0, 2)

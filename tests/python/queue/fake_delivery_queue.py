@@ -106,11 +106,11 @@ class FakeDeliveryQueue:
         self.cleaned += 1
         return 1
 
-    async def claim(self, owner, *, lease_s, recipients, per_recipient, after="", named=None, in_order=True):
+    async def claim(self, owner, request):
+        lease_s, recipients, per_recipient, after, named, in_order = request
         await self._turn("claim")
         claim = Claim([], "", None, [])
         served = 0
-        named = named or {}
         self.claimed_for.append(named)
         names = list(named) or self._pending_recipients(after)
         for position, name in enumerate(names):

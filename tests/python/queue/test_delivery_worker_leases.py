@@ -12,6 +12,7 @@ from delivery_waiting import TIMEOUT_S, Gate
 from fake_delivery_queue import FakeDeliveryQueue, locked
 from waiting import until
 
+from peercore.outbox.store import ClaimRequest
 from peercore.queue.delivery import DeliveryWorker
 
 LOGGER = "services.persistent_offline_queue"
@@ -235,7 +236,9 @@ async def test_workers_share_a_queue_and_never_a_message(queue):
 
 async def test_what_a_dead_worker_held_is_delivered_when_its_leases_run_out(queue):
     keys = [queue.put("a") for _ in range(3)]
-    await queue.claim("dead", lease_s=30, recipients=10, per_recipient=10)
+    await queue.claim(
+        "dead", ClaimRequest(lease_s=30, recipients=10, per_recipient=10, after="", named={}, in_order=True)
+    )
     async with DeliveryWorker(queue, accept, poll_interval=0.005) as worker:
         await worker.idle()
         assert queue.statuses() == dict.fromkeys(keys, "pending")

@@ -125,9 +125,9 @@ async def test_a_failure_costs_no_look_at_others_either():
 
 async def test_retries_that_fall_due_one_after_the_other_are_looked_for_together():
     class SlowQueue(FakeDeliveryQueue):
-        async def claim(self, owner, *, named=None, **options):
-            await asyncio.sleep(0 if named else 0.02)
-            return await super().claim(owner, named=named, **options)
+        async def claim(self, owner, request):
+            await asyncio.sleep(0 if request.named else 0.02)
+            return await super().claim(owner, request)
 
     queue = SlowQueue(clock=time.time)
     for number in range(40):

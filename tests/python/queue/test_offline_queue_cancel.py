@@ -6,6 +6,7 @@ import random
 import shutil
 import time
 import warnings
+from unittest import mock
 
 import pytest
 from queue_files import TIMEOUT_S, open_files, open_handle_count, put, row_of, rows_of, thread_count, write_lock
@@ -143,9 +144,9 @@ async def cancel_too_late(queue, path, message_id):
 async def test_find_waits_again_for_a_call_that_was_cancelled_while_it_waited(queue, queue_path, monkeypatch):
     change, waits = queue._write, []
 
-    async def meanwhile(name):
-        waits.append(name)
-        await change(name)
+    async def meanwhile(operation):
+        waits.append(operation(mock.call))
+        await change(operation)
         if len(waits) == 1:
             await cancel_too_late(queue, queue_path, "second")
 
@@ -154,7 +155,7 @@ async def test_find_waits_again_for_a_call_that_was_cancelled_while_it_waited(qu
     await cancel_too_late(queue, queue_path, "first")
     for _ in range(3):
         assert await queue.find("first")
-    assert waits == ["open", "open"]
+    assert waits == [mock.call.open()] * 2
 
 
 async def test_a_message_whose_call_was_cancelled_too_late_is_sent_at_once(queue, queue_path):

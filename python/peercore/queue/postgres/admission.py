@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Any
 
+from peercore.queue.engine import NewMessage
 from peercore.queue.errors import MessageIdConflict, PayloadTooLarge, QueueFull
 from peercore.queue.options import QueueOptions
 from peercore.queue.postgres import rows
@@ -44,17 +45,18 @@ _DELETE = """DELETE FROM peercore_messages WHERE id = ANY(ARRAY(
     RETURNING recipient_id, octet_length(payload)"""
 
 
-def new_message(options: QueueOptions, now_s: float, ttl_us: int, message_id: str | None, *fields: Any) -> Message:
-    """Return the message of what `codec.new_message` gives. Raises OverflowError and PayloadTooLarge."""
-    sender, recipient, kind, payload, priority, retries = fields
+def to_stored(options: QueueOptions, now_s: float, message_id: str, new: NewMessage) -> Message:
+    """Return the values that are stored for a new message. Raises OverflowError and PayloadTooLarge."""
+    ttl_us, _, sender, recipient, kind, payload, priority, retries = new
     if not -62135510400 < now_s + ttl_us / 1e6 < 253402300799:  # the years 1 to 9999
         raise OverflowError("date value out of range")
     if len(payload) > (options.max_payload_bytes or math.inf):
         limit = options.max_payload_bytes
         raise PayloadTooLarge(f"payload of {len(payload)} bytes is larger than the {limit} that the queue accepts")
-    values = (message_id, *fields)
+    values = (message_id, sender, recipient, kind, payload, priority, retries)
     if (
-        type(priority) is type(retries) is int
+        type(priority) is int
+        and type(retries) is int
         and abs(priority) + abs(retries) < MAX_EXACT
         and 0 < len(recipient) <= MAX_KEY
         and "\0" not in f"{message_id}{sender}{recipient}{kind}"

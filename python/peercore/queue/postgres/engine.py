@@ -12,18 +12,23 @@ import threading
 import time
 import weakref
 from collections import Counter, deque
-from collections.abc import Callable, Iterable
-from typing import Any
+from collections.abc import Callable, Coroutine, Iterable
+from dataclasses import dataclass
+from enum import Enum, auto
+from typing import Any, Concatenate, ParamSpec, TypeVar
 
 import asyncpg
 
 from peercore import _core
 from peercore.base.fork import reset_after_fork
 from peercore.base.logs import get_logger
+from peercore.outbox.store import Verdict
 from peercore.postgres.libpq import ServerUrl
 from peercore.postgres.server import LoginRefused, Loop, Server, ServerReplaced, Unavailable, check_real_threads
+from peercore.queue.engine import BlockingCall, Call, NewMessage
+from peercore.queue.messages import QueueStats
 from peercore.queue.options import QueueOptions
-from peercore.queue.postgres import admission, leases, reads, rows, writes
+from peercore.queue.postgres import admission, leases, reads, writes
 from peercore.queue.postgres.session import QueueSession
 
 logger = get_logger("services.persistent_offline_queue")
@@ -34,37 +39,33 @@ _RECONNECT_S, _PING_S = 0.5, 5.0  # of the connection that listens
 _SHARED_POLL_S = 0.5  # in its place, where the pool's other clients would get the notifications
 _MAX_DEADLOCKS = 3
 
-
-def _by_name(*operations: Callable[..., Any]) -> dict[str, Callable[..., Any]]:
-    return {operation.__name__: operation for operation in operations}
-
-
-_BATCHED = _by_name(admission.enqueue, writes.mark_delivered, writes.mark_failed)
-"""These take the arguments of many calls, and return a result or an exception for each."""
-_READS = _by_name(
-    *(reads.pending, reads.pending_rows, reads.fetch, reads.due, reads.find, reads.dead),
-    *(reads.all_pending_rows, reads.fetch_any),
-    *(reads.attempts, reads.records, reads.attempt_records, reads.peer_records, reads.count, reads.stats, reads.size),
-)
-_OPERATIONS = {
-    **_READS,
-    **_by_name(leases.peer_online, leases.take_due, leases.claim, leases.renew, leases.release),
-    **_by_name(writes.set_peer, writes.cleanup, writes.purge, writes.replay, writes.import_records, writes.compact),
-    "open": writes.check,
-}
+_P = ParamSpec("_P")
+_T = TypeVar("_T")
+_Args = TypeVar("_Args", bound=tuple[Any, ...])
 _inherited: list[PostgresEngine] = []
 """In a forked child. Collecting one would take the parent's sockets out of the epoll that the two share."""
 
 
-class Call:
-    """An operation with its arguments, and the future of its result."""
+class _Kind(Enum):
+    READ = auto()  # on the reader's connection; the others are on the writer's
+    CHECK = auto()  # changes nothing
+    WRITE = auto()
+    BATCH = auto()  # a write that takes the arguments of many calls, and returns a result or an exception for each
 
-    __slots__ = ("name", "args", "future", "message_id", "size", "started", "cancelled", "blocked_at")
 
-    def __init__(self, name: str, args: tuple[Any, ...], future: Any, message_id: str = "", size: int = 0) -> None:
-        self.name, self.args, self.future, self.message_id, self.size = name, args, future, message_id, size
-        self.started = self.cancelled = False
-        self.blocked_at: float | None = None
+@dataclass(eq=False, slots=True)
+class _PendingCall:
+    """One call: an operation with its arguments, and the future of its result."""
+
+    kind: _Kind
+    operation: Callable[..., Coroutine[Any, Any, Any]]
+    args: tuple[Any, ...] = ()
+    message_id: str = ""  # a batch has at most one call for each message
+    size: int = 0
+    future: Any = None
+    started: bool = False
+    cancelled: bool = False
+    blocked_at: float | None = None
 
     def cancel(self) -> bool:
         """Withdraw it, and return True if it will never run. The engine sets `started` before it reads `cancelled`."""
@@ -72,7 +73,7 @@ class Call:
         return not self.started
 
     def result(self, timeout: float) -> Any:
-        """Wait for a call that `start_blocking` made. Raises TimeoutError, and may be retried."""
+        """Wait for a call that `_start_blocking` made. Raises TimeoutError, and may be retried."""
         if not concurrent.futures.wait([self.future], timeout).done:
             raise TimeoutError(f"no response within {timeout:g} s")
         return self.future.result()
@@ -83,13 +84,22 @@ class _Lane:
 
     def __init__(self, session: QueueSession) -> None:
         self.session = session
-        self.calls: deque[Call] = deque()
-        self.blocked: list[Call] = []  # enqueues that wait for room
+        self.calls: deque[_PendingCall] = deque()
+        self.blocked: list[_PendingCall] = []  # enqueues that wait for room
         self.wakeup = asyncio.Event()
 
 
+def _method(
+    kind: _Kind, operation: Callable[Concatenate[QueueSession, _P], Coroutine[Any, Any, _T]]
+) -> Callable[Concatenate[PostgresEngine, _P], Call[_T]]:
+    """Return a method that starts `operation`, and has its parameters and its result."""
+    return lambda self, /, *args, **kwargs: self._start(
+        _PendingCall(kind, functools.partial(operation, **kwargs), args)
+    )
+
+
 class PostgresEngine:
-    """One connection writes, in the order of the calls; one reads; one listens once there is a worker. Thread-safe.
+    """An `Engine` with three connections: one writes, one reads, and one listens once there is a worker.
 
     on_change: called on the engine's thread with the recipient for which another queue has stored something, or None.
     owner: the engine closes when this is collected.
@@ -119,35 +129,87 @@ class PostgresEngine:
 
     # -- on the callers' threads
 
-    def start(self, name: str, *args: Any) -> tuple[asyncio.Future[Any], Call]:
-        """Start an operation of the native engine; return its future on the running loop, and its ticket."""
+    open = _method(_Kind.CHECK, writes.check)
+    sweep_orphans = _method(_Kind.CHECK, writes.sweep_orphans)
+    set_peer = _method(_Kind.WRITE, writes.set_peer)
+    cleanup = _method(_Kind.WRITE, writes.cleanup)
+    purge = _method(_Kind.WRITE, writes.purge)
+    replay = _method(_Kind.WRITE, writes.replay)
+    import_records = _method(_Kind.WRITE, writes.import_records)
+    compact = _method(_Kind.WRITE, writes.compact)
+    peer_online = _method(_Kind.WRITE, leases.peer_online)
+    take_due = _method(_Kind.WRITE, leases.take_due)
+    claim = _method(_Kind.WRITE, leases.claim)
+    renew = _method(_Kind.WRITE, leases.renew)
+    release = _method(_Kind.WRITE, leases.release)
+    pending = _method(_Kind.READ, reads.pending)
+    pending_rows = _method(_Kind.READ, reads.pending_rows)
+    all_pending_rows = _method(_Kind.READ, reads.all_pending_rows)
+    fetch = _method(_Kind.READ, reads.fetch)
+    fetch_any = _method(_Kind.READ, reads.fetch_any)
+    due = _method(_Kind.READ, reads.due)
+    find = _method(_Kind.READ, reads.find)
+    dead = _method(_Kind.READ, reads.dead)
+    attempts = _method(_Kind.READ, reads.attempts)
+    records = _method(_Kind.READ, reads.records)
+    attempt_records = _method(_Kind.READ, reads.attempt_records)
+    peer_records = _method(_Kind.READ, reads.peer_records)
+    count = _method(_Kind.READ, reads.count)
+    stats = _method(_Kind.READ, reads.stats)
+    size = _method(_Kind.READ, reads.size)
+
+    def enqueue(self, message: NewMessage, at: int | None) -> Call[str]:
+        message_id = message.message_id or _core.new_message_id()
+        stored = admission.to_stored(self._options, time.time() if at is None else at / 1e6, message_id, message)
+        return self._start(_PendingCall(_Kind.BATCH, admission.enqueue, (stored, at), message_id, len(message.payload)))
+
+    def mark_delivered(self, message_id: str, at: int | None) -> Call[None]:
+        return self._start_batched(writes.mark_delivered, (message_id, at))
+
+    def mark_failed(
+        self, message_id: str, error: str, at: int | None, *, owner: str = "", jitter: float = 0.0, final: bool = False
+    ) -> Call[Verdict]:
+        return self._start_batched(writes.mark_failed, (message_id, error, owner, at, jitter, final))
+
+    def blocking_open(self) -> BlockingCall[None]:
+        return self._start_blocking(_Kind.CHECK, writes.check)
+
+    def blocking_stats(self) -> BlockingCall[QueueStats]:
+        return self._start_blocking(_Kind.READ, reads.stats)
+
+    def blocking_size(self) -> BlockingCall[int]:
+        return self._start_blocking(_Kind.READ, reads.size)
+
+    def withdraw(self, ticket: _PendingCall | None) -> bool:
+        return ticket is not None and ticket.cancel()
+
+    def _start_batched(
+        self, operation: Callable[[QueueSession, list[_Args]], Coroutine[Any, Any, list[_T]]], args: _Args
+    ) -> Call[_T]:
+        return self._start(_PendingCall(_Kind.BATCH, operation, args, args[0]))
+
+    def _start(self, call: _PendingCall) -> Call[Any]:
         loop = asyncio.get_running_loop()
-        if name == "enqueue":
-            at, ttl_us, message_id, *fields = args
-            message_id = message_id or _core.new_message_id()
-            now_s = time.time() if at is None else at / 1e6
-            message = admission.new_message(self._options, now_s, ttl_us, message_id, *fields)
-            call = Call(name, (message, at), loop.create_future(), message_id, len(fields[3]))
-        else:
-            call = Call(name, args, loop.create_future(), args[0] if name in _BATCHED else "")
+        call.future = loop.create_future()
         self._submit(call)
         if self._waking is not loop:  # after this iteration of the loop, so that all its calls share a commit
             self._waking = loop
             loop.call_soon(self._wake)
         return call.future, call
 
-    def start_blocking(self, name: str, *args: Any) -> Call:
-        """Start an operation from a thread that runs no event loop."""
-        self._submit(call := Call(name, args, concurrent.futures.Future()))
+    def _start_blocking(
+        self, kind: _Kind, operation: Callable[[QueueSession], Coroutine[Any, Any, _T]]
+    ) -> BlockingCall[_T]:
+        self._submit(call := _PendingCall(kind, operation, future=concurrent.futures.Future()))
         self._wake()
         return call
 
-    def _submit(self, call: Call) -> None:
+    def _submit(self, call: _PendingCall) -> None:
         if self._is_forked:
             raise RuntimeError("this queue was opened before the process was forked; make a new one in the child")
-        if self._options.read_only and call.name not in _READS and call.name != "open":
+        if self._options.read_only and call.kind in (_Kind.WRITE, _Kind.BATCH):
             raise sqlite3.OperationalError(f"attempt to write a readonly database: {self._url}")
-        (self._reader if call.name in _READS else self._writer).calls.append(call)
+        (self._reader if call.kind is _Kind.READ else self._writer).calls.append(call)
         if self._is_closing and call.cancel():
             raise self._closed_error()
 
@@ -163,31 +225,24 @@ class PostgresEngine:
                 self._loop.call_soon_threadsafe(function)
 
     def listen(self) -> None:
-        """Call `on_change` from now on."""
         self._on_loop(self._listens.set)
 
     def now(self) -> float:
-        """Return the server's time, in seconds since the epoch."""
         return time.monotonic() + self._writer.session.clock_offset
 
     def counters(self) -> dict[str, int]:
-        """Return the event counters."""
         return dict(self._counters)
 
     def take_unreadable(self) -> Iterable[str]:
-        """Yield the ids of unreadable messages that were not yielded before."""
         with contextlib.suppress(IndexError):
             while True:
                 yield self._unreported.popleft()
 
-    def close(self) -> tuple[asyncio.Future[None], Call]:
-        """Have it finish the calls that were made, and disconnect. Returns what `start` does."""
+    def close(self) -> Call[None]:
         self._stop()
-        future = asyncio.wrap_future(self._closed)
-        return future, Call("close", (), future)
+        return asyncio.wrap_future(self._closed), None
 
     def finish(self) -> None:
-        """Close, and wait for that."""
         self._stop()
         self._thread.join()
 
@@ -250,21 +305,21 @@ class PostgresEngine:
             raise
         self._is_refused = False
 
-    async def _run_next(self, lane: _Lane, waiting: deque[Call]) -> None:
+    async def _run_next(self, lane: _Lane, waiting: deque[_PendingCall]) -> None:
         """Run the first call, with those behind it that concern other messages and can share a statement."""
-        groups: dict[str, list[Call]] = {}
+        groups: dict[object, list[_PendingCall]] = {}
         ids: set[str] = set()
         size = 0
         while waiting and len(ids) < _MAX_BATCH_CALLS and size < _MAX_BATCH_BYTES:
             call = waiting[0]
-            if groups and (call.name not in _BATCHED or call.message_id in ids):
+            if groups and (call.kind is not _Kind.BATCH or call.message_id in ids):
                 break
             waiting.popleft().started = True
             if call.cancelled:
                 self._counters["withdrawn"] += 1
                 continue
-            groups.setdefault(call.name, []).append(call)
-            if call.name not in _BATCHED:
+            groups.setdefault(call.operation, []).append(call)
+            if call.kind is not _Kind.BATCH:
                 break
             ids.add(call.message_id)
             size += call.size
@@ -276,16 +331,18 @@ class PostgresEngine:
         finally:
             waiting.extendleft(call for batch in reversed(batches) for call in reversed(batch))
 
-    async def _run_batch(self, lane: _Lane, calls: list[Call], deadlocks: int = 0) -> list[tuple[Call, Any]]:
+    async def _run_batch(
+        self, lane: _Lane, calls: list[_PendingCall], deadlocks: int = 0
+    ) -> list[tuple[_PendingCall, Any]]:
         """Return the calls that have ended, each with its result or exception. Raises Unavailable."""
-        name, session = calls[0].name, lane.session
+        kind, operation, session = calls[0].kind, calls[0].operation, lane.session
         session.counted.clear()
         try:
-            if name in _BATCHED:
-                batch = _BATCHED[name](session, [_arguments(call) for call in calls])
+            if kind is _Kind.BATCH:
+                batch = operation(session, [_arguments(call) for call in calls])
                 results = await session.run(batch, sum(call.size for call in calls))
             else:
-                results = [await session.run(_OPERATIONS[name](session, *calls[0].args))]
+                results = [await session.run(operation(session, *calls[0].args))]
         except Unavailable:
             raise
         except Exception as error:
@@ -297,8 +354,8 @@ class PostgresEngine:
                 return [(call, error) for call in calls]
             half = len(calls) // 2  # so that a message which the server refuses fails alone
             return await self._run_batch(lane, calls[:half]) + await self._run_batch(lane, calls[half:])
-        self._count(session, len(calls) if name not in _READS and name != "open" else 0)
-        if name != "enqueue":
+        self._count(session, len(calls) if kind in (_Kind.WRITE, _Kind.BATCH) else 0)
+        if operation is not admission.enqueue:
             if lane.blocked:
                 lane.wakeup.set()  # it may have made room
             return list(zip(calls, results, strict=True))
@@ -361,22 +418,17 @@ class PostgresEngine:
                 self._on_change(recipient)
 
 
-def message_factory(options: QueueOptions) -> reads.Factory:
-    """Return what the operations take in place of `_core.MessageFactory`."""
-    return functools.partial(rows.to_message, text_timestamps=options.text_timestamps)
-
-
-def _arguments(call: Call) -> tuple[Any, ...]:
+def _arguments(call: _PendingCall) -> tuple[Any, ...]:
     if call.blocked_at is None or call.args[1] is None:
         return call.args
     return call.args[0], call.args[1] + round((time.monotonic() - call.blocked_at) * 1e6)  # the clock has gone on
 
 
-def _drain(calls: deque[Call]) -> list[Call]:
+def _drain(calls: deque[_PendingCall]) -> list[_PendingCall]:
     return [calls.popleft() for _ in range(len(calls))]
 
 
-def _resolve(outcomes: Iterable[tuple[Call, Any]]) -> None:
+def _resolve(outcomes: Iterable[tuple[_PendingCall, Any]]) -> None:
     """Give calls their results or exceptions, waking each loop once."""
     by_loop: dict[asyncio.AbstractEventLoop, list[tuple[Any, Any]]] = {}
     for call, outcome in outcomes:

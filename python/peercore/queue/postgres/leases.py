@@ -1,4 +1,4 @@
-"""Operations that lease messages. Their arguments and results are those of the native engine."""
+"""Operations that lease messages. Their arguments and results are those of `Engine`."""
 
 from __future__ import annotations
 
@@ -7,10 +7,10 @@ from datetime import datetime
 from typing import Any
 
 from peercore import _core
-from peercore.outbox.store import Claim
-from peercore.queue.messages import QueuedMessage
+from peercore.outbox.store import Claim, ClaimRequest
+from peercore.queue.engine import Messages
 from peercore.queue.postgres import reads, rows, writes
-from peercore.queue.postgres.reads import AVAILABLE, Factory
+from peercore.queue.postgres.reads import AVAILABLE
 from peercore.queue.postgres.schema import ORDER, STILL_PENDING
 from peercore.queue.postgres.session import QueueSession
 
@@ -59,40 +59,28 @@ async def _lease(db: QueueSession, found: list[Any], owner: str, lease_s: float,
         await db.connection.execute(sql, [row["id"] for row in found], owner, rows.shifted(now, lease_s))
 
 
-async def peer_online(
-    db: QueueSession, factory: Factory, peer: str, limit: int, owner: str, lease_s: float, at: int | None
-) -> list[QueuedMessage]:
+async def peer_online(db: QueueSession, peer: str, limit: int, owner: str, lease_s: float, at: int | None) -> Messages:
     async with db.transaction():
         await writes.set_peer(db, peer, True, at)
         now = await db.now(at)
         found = await reads.select_pending(db, peer, limit, now, only_due=db.options.respect_backoff, lock=bool(owner))
         await _lease(db, found, owner, lease_s, now)
         await db.announce([rows.key(peer)])
-    return [*map(factory, found)]
+    return db.messages(found)
 
 
 async def take_due(
-    db: QueueSession, factory: Factory, limit: Any, include_offline: bool, owner: str, lease_s: float, at: int | None
-) -> list[QueuedMessage]:
+    db: QueueSession, limit: int | None, include_offline: bool, owner: str, lease_s: float, at: int | None
+) -> Messages:
     async with db.transaction():
         now = await db.now(at)
         found = await reads.select_due(db, limit, include_offline, now, lock=True)
         await _lease(db, found, owner, lease_s, now)
-    return [*map(factory, found)]
+    return db.messages(found)
 
 
-async def claim(
-    db: QueueSession,
-    factory: Factory,
-    owner: str,
-    lease_s: float,
-    recipients: int,
-    per_recipient: int,
-    after: str,
-    named: dict[str, bool],
-    in_order: bool,
-    at: int | None,
-) -> Claim:
+async def claim(db: QueueSession, owner: str, request: ClaimRequest, at: int | None) -> Claim:
+    lease_s, recipients, per_recipient, after, named, in_order = request
     now, cursor = await db.now(at), ""
     common = (*reads.available(db, now), now, in_order)
     await db.extend_leases_after_outage()
@@ -116,7 +104,7 @@ async def claim(
     # Whoever was in the way may take nothing, and then no notification follows.
     if any(step["is_locked"] is False for step in steps) or any(row["id"] is None for row in found):
         next_due = min(next_due or rows.LATEST, rows.shifted(now, _CONTENDED_S))
-    return Claim([*map(factory, taken)], cursor, next_due and next_due.timestamp(), corrupt, suspects)
+    return Claim(db.messages(taken), cursor, next_due and next_due.timestamp(), corrupt, suspects)
 
 
 async def _pull_retries(db: QueueSession, now: datetime) -> None:

@@ -1,19 +1,17 @@
-"""Operations that only read. Their arguments and results are those of the native engine."""
+"""Operations that only read. Their arguments and results are those of `Engine`."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Sequence
 from datetime import datetime
 from typing import Any
 
+from peercore.queue.engine import Filter, Messages
 from peercore.queue.messages import QueuedMessage, QueueStats
 from peercore.queue.postgres import rows
 from peercore.queue.postgres.schema import ORDER, STILL_PENDING
 from peercore.queue.postgres.session import QueueSession
 from peercore.queue.records import Record
-
-Factory = Callable[[rows.Row], QueuedMessage]
-Filter = Mapping[str, Any]
 
 NO_LIMIT = 2**62
 NOT_OFFLINE = "NOT EXISTS (SELECT FROM peercore_peers WHERE peer_id = recipient_id AND status = 'offline')"
@@ -81,16 +79,12 @@ async def select_due(
     return await _select(db, condition, (*available(db, now), now, bool(include_offline)), limit or NO_LIMIT, lock)
 
 
-async def pending(
-    db: QueueSession, factory: Factory, recipient: str, limit: int, at: int | None
-) -> list[QueuedMessage]:
-    return [*map(factory, await select_pending(db, recipient, limit, await db.now(at)))]
+async def pending(db: QueueSession, recipient: str, limit: int, at: int | None) -> Messages:
+    return db.messages(await select_pending(db, recipient, limit, await db.now(at)))
 
 
-async def due(
-    db: QueueSession, factory: Factory, limit: Any, include_offline: bool, at: int | None
-) -> list[QueuedMessage]:
-    return [*map(factory, await select_due(db, limit, include_offline, await db.now(at)))]
+async def due(db: QueueSession, limit: int | None, include_offline: bool, at: int | None) -> Messages:
+    return db.messages(await select_due(db, limit, include_offline, await db.now(at)))
 
 
 async def pending_rows(db: QueueSession, recipient: str, at: int | None, also_leased: bool = False) -> list[int]:
@@ -99,30 +93,28 @@ async def pending_rows(db: QueueSession, recipient: str, at: int | None, also_le
     return list(await db.connection.fetchval(sql, *available(db, await db.now(at), also_leased), _key(recipient)))
 
 
-async def fetch(
-    db: QueueSession, factory: Factory, ids: list[int], at: int | None, also_leased: bool = False
-) -> list[QueuedMessage]:
+async def fetch(db: QueueSession, ids: list[int], at: int | None, also_leased: bool = False) -> Messages:
     sql = f"SELECT * FROM peercore_messages WHERE id = ANY($3) AND {STILL_PENDING} AND {AVAILABLE} ORDER BY {ORDER}"
     found = await db.connection.fetch(sql, *available(db, await db.now(at), also_leased), ids)
-    return [factory(row) for row in found if db.is_readable(row)]
+    return db.messages(row for row in found if db.is_readable(row))
 
 
 async def all_pending_rows(db: QueueSession, recipient: str, at: int | None) -> list[int]:
     return await pending_rows(db, recipient, at, also_leased=True)
 
 
-async def fetch_any(db: QueueSession, factory: Factory, row: int, at: int | None) -> list[QueuedMessage]:
-    return await fetch(db, factory, [row], at, also_leased=True)
+async def fetch_any(db: QueueSession, row: int, at: int | None) -> Messages:
+    return await fetch(db, [row], at, also_leased=True)
 
 
-async def find(db: QueueSession, factory: Factory, message_id: str) -> QueuedMessage | None:
-    return next(map(factory, await _select(db, "message_id = $1", [_key(message_id)], 1)), None)
+async def find(db: QueueSession, message_id: str) -> QueuedMessage | None:
+    return next(iter(db.messages(await _select(db, "message_id = $1", [_key(message_id)], 1))), None)
 
 
-async def dead(db: QueueSession, factory: Factory, recipient: str | None, limit: int) -> list[QueuedMessage]:
+async def dead(db: QueueSession, recipient: str | None, limit: int) -> Messages:
     condition = "status = 'failed' AND ($1::text IS NULL OR recipient_id = $1) ORDER BY id"
     found = await _select(db, condition, [None if recipient is None else _key(recipient)], limit)
-    return [factory(row) for row in found if rows.is_readable(row)]
+    return db.messages(row for row in found if rows.is_readable(row))
 
 
 async def attempts(db: QueueSession, message_id: str) -> list[dict[str, Any]]:
@@ -134,7 +126,7 @@ async def attempts(db: QueueSession, message_id: str) -> list[dict[str, Any]]:
     ]
 
 
-async def records(db: QueueSession, _columns: object, filter_: Filter, after_id: int, limit: int) -> list[Record]:
+async def records(db: QueueSession, filter_: Filter, after_id: int, limit: int) -> list[Record]:
     condition, values = where(filter_)
     sql = f"SELECT * FROM peercore_messages WHERE {condition} AND id > ${len(values) + 1} ORDER BY id"
     found = await db.connection.fetch(
@@ -143,7 +135,7 @@ async def records(db: QueueSession, _columns: object, filter_: Filter, after_id:
     return [*map(rows.to_record, found)]
 
 
-async def attempt_records(db: QueueSession, _columns: object, after_id: int, limit: int) -> list[Record]:
+async def attempt_records(db: QueueSession, after_id: int, limit: int) -> list[Record]:
     sql = """SELECT a.id, message_id, originals, attempted_at, a.error_message FROM peercore_attempts a
         JOIN peercore_messages m ON m.id = a.message WHERE a.id > $1 ORDER BY a.id LIMIT $2"""
     return [
@@ -152,7 +144,7 @@ async def attempt_records(db: QueueSession, _columns: object, after_id: int, lim
     ]
 
 
-async def peer_records(db: QueueSession, _columns: object) -> list[Record]:
+async def peer_records(db: QueueSession) -> list[Record]:
     sql = f"""SELECT peer_id, status, (SELECT originals FROM peercore_messages
         WHERE length(peer_id) > {rows.MAX_KEY} AND recipient_id = peer_id LIMIT 1) FROM peercore_peers"""
     return [
@@ -167,7 +159,7 @@ async def count(db: QueueSession, filter_: Filter) -> dict[str, int]:
     return dict(await db.connection.fetch(sql, *values))
 
 
-async def stats(db: QueueSession, _factory: Factory) -> QueueStats:
+async def stats(db: QueueSession) -> QueueStats:
     sql = f"""SELECT status, recipient_id, count(*), min(originals) FILTER (WHERE length(recipient_id) > {rows.MAX_KEY})
         FROM peercore_messages GROUP BY status, recipient_id ORDER BY recipient_id"""
     totals = dict.fromkeys(("pending", "delivered", "failed", "other"), 0)

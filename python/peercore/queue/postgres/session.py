@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import json
 from collections import Counter
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 from datetime import datetime
 
 from peercore.postgres.server import Server
 from peercore.postgres.session import Session
+from peercore.queue.messages import QueuedMessage
 from peercore.queue.options import QueueOptions
 from peercore.queue.postgres import rows, schema
 
@@ -86,6 +87,10 @@ class QueueSession(Session):
     async def announce(self, recipients: Collection[str] | None) -> None:
         """Wake the workers of all hosts when the transaction commits."""
         await self.connection.execute("SELECT pg_notify($1, $2)", *self.announcement(recipients))
+
+    def messages(self, found: Iterable[rows.Row]) -> list[QueuedMessage]:
+        """Convert rows to messages. Raises ValueError for one that is not readable."""
+        return [rows.to_message(row, self.options.text_timestamps) for row in found]
 
     def is_readable(self, row: rows.Row) -> bool:
         """Whether a row is a message. If not, it is noted for the log."""

@@ -1,4 +1,4 @@
-"""Operations that record results, mark peers and tidy up. Arguments and results are those of the native engine."""
+"""Operations that record results, mark peers and tidy up. Arguments and results are those of `Engine`."""
 
 from __future__ import annotations
 
@@ -6,12 +6,11 @@ from datetime import datetime
 from typing import Any
 
 from peercore.base.backoff import backoff_delay
+from peercore.outbox.store import Verdict
+from peercore.queue.engine import Attempts, Deleted, Filter
 from peercore.queue.errors import MessageIdConflict
 from peercore.queue.postgres import reads, rows
 from peercore.queue.postgres.session import QueueSession
-
-Deleted = tuple[int, int, int | None]
-"""A slice's number of rows, how many of them were pending, and the next slice's cursor, or None at the end."""
 
 ALONE = "/alone"
 """Ends the owner of a lease while the message is the only one that its worker is sending."""
@@ -39,29 +38,28 @@ async def mark_delivered(db: QueueSession, batch: list[tuple[str, int | None]]) 
     return [None] * len(batch)
 
 
-async def mark_failed(db: QueueSession, batch: list[tuple[str, str, str, int | None, float, bool, bool]]) -> list[Any]:
+async def mark_failed(db: QueueSession, batch: list[tuple[str, str, str, int | None, float, bool]]) -> list[Verdict]:
     sql = """SELECT message_id, id, status, retry_count, max_retries, lease_owner, lease_until
         FROM peercore_messages WHERE message_id = ANY($1) ORDER BY message_id FOR UPDATE"""
-    results: list[Any] = []
+    verdicts: list[Verdict] = []
     retries, dead = [], []
     async with db.transaction():
         found = {row[0]: row for row in await db.connection.fetch(sql, [rows.key(call[0]) for call in batch])}
         now = await db.now(batch[-1][3])
-        for message_id, error, owner, _, chance, as_verdict, is_final in batch:
+        for message_id, error, owner, _, jitter, is_final in batch:
             row = found.get(rows.key(message_id))
             if row is None or not (row["status"] == "pending" or db.options.v1_2) or not _may_report(row, owner, now):
-                verdict = "lost"
+                verdicts.append("lost")
             elif is_final or is_last_attempt(row):
-                verdict = "dead"
+                verdicts.append("dead")
                 dead.append((row, error))
             else:
-                verdict = "retry"
-                delay_s = backoff_delay(row["retry_count"], 1.0, MAX_DELAY_S) * (1 + db.options.retry_jitter * chance)
+                verdicts.append("retry")
+                delay_s = backoff_delay(row["retry_count"], 1.0, MAX_DELAY_S) * (1 + db.options.retry_jitter * jitter)
                 retries.append((row, error, rows.shifted(now, delay_s)))
-            results.append(verdict if as_verdict else verdict == "retry")
         await retry(db, retries, now)
         await give_up(db, dead, now)
-    return results
+    return verdicts
 
 
 def _may_report(row: rows.Row, owner: str, now: datetime) -> bool:
@@ -113,7 +111,7 @@ async def cleanup(db: QueueSession, max_age_us: int, at: int | None, after_row: 
     return count, db.counted["cleaned_expired"], None if count < limit else after_row
 
 
-async def purge(db: QueueSession, filter_: reads.Filter, after_row: int, limit: int) -> Deleted:
+async def purge(db: QueueSession, filter_: Filter, after_row: int, limit: int) -> Deleted:
     """The first slice may use any index. The later ones share one walk along the key, to pass no kept row twice."""
     condition, values = reads.where(filter_)
     if walks := after_row >= 0:
@@ -122,6 +120,11 @@ async def purge(db: QueueSession, filter_: reads.Filter, after_row: int, limit: 
     count, last_row = await _delete(db, condition, values, limit)
     cursor = last_row if walks else 0
     return count, count if filter_["status"] == "pending" else 0, None if count < limit else cursor
+
+
+async def sweep_orphans(db: QueueSession, limit: int) -> bool:
+    """Do nothing, since the foreign keys leave no orphans."""
+    return False
 
 
 async def _delete(db: QueueSession, condition: str, values: list[Any], limit: int) -> tuple[int, int]:
@@ -133,7 +136,7 @@ async def _delete(db: QueueSession, condition: str, values: list[Any], limit: in
     return count, last_row
 
 
-async def replay(db: QueueSession, filter_: reads.Filter, expires_us: int, at: int | None) -> int:
+async def replay(db: QueueSession, filter_: Filter, expires_us: int, at: int | None) -> int:
     condition, values = reads.where(filter_)
     now, expiry = f"${len(values) + 1}", f"${len(values) + 2}"
     sql = f"""UPDATE peercore_messages SET status = 'pending', retry_count = 0, next_retry_at = {now}, failed_at = NULL,
@@ -147,7 +150,7 @@ async def replay(db: QueueSession, filter_: reads.Filter, expires_us: int, at: i
 
 
 async def import_records(
-    db: QueueSession, names: list[str], values: list[list[Any]], attempts: dict[str, list[tuple[str, str]]]
+    db: QueueSession, names: list[str], values: list[list[Any]], attempts: Attempts
 ) -> tuple[int, int]:
     new = [rows.to_row(dict(zip(names, each, strict=True))) for each in values]
     types = {**{name: rows.COLUMNS[name][0] for name in names}, "priority_tie": "bytea", "originals": "text"}

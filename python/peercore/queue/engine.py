@@ -1,0 +1,138 @@
+"""What the offline queue needs from its engine. `FileEngine` and `PostgresEngine` implement it."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Iterable, Sequence
+from typing import Any, NamedTuple, Protocol, TypedDict, TypeVar
+
+from peercore.outbox.store import ClaimRequest, Verdict
+from peercore.queue.messages import QueuedMessage, QueueStats
+from peercore.queue.records import Record
+
+_T_co = TypeVar("_T_co", covariant=True)
+
+Call = tuple[Awaitable[_T_co], Any]
+"""The future of a started operation, on the running loop, and an opaque ticket for `Engine.withdraw`."""
+Messages = list[QueuedMessage]
+Deleted = tuple[int, int, int | None]
+"""A slice's number of rows, how many of them were pending, and the next slice's `after_row`, or None at the end."""
+ClaimFields = tuple[Messages, str, float | None, Sequence[str], Sequence[tuple[str, bool]]]
+Attempts = dict[str, list[tuple[str, str]]]
+"""The time and the error of each failed attempt, by message id."""
+
+
+class NewMessage(NamedTuple):
+    """The arguments of an enqueue, which `codec` has checked."""
+
+    ttl_us: int
+    message_id: str | None  # None: the engine makes one
+    sender: str
+    recipient: str
+    message_type: str
+    payload: str
+    priority: int | float | str | None
+    max_retries: int | float | None
+
+
+class Filter(TypedDict):
+    """Selects rows. None and the empty list match every row."""
+
+    status: str | None
+    recipient_id: str | None
+    created_before: int | None  # microseconds since the epoch
+    message_ids: list[str]
+
+
+class BlockingCall(Protocol[_T_co]):
+    """A started operation, for a caller without an event loop."""
+
+    def result(self, timeout: float) -> _T_co:
+        """Return the result or raise its error. Raises TimeoutError after `timeout` seconds, and may be retried."""
+
+    def cancel(self) -> bool:
+        """Withdraw the operation, as `Engine.withdraw` does."""
+
+
+class Engine(Protocol):
+    """Stores one queue's messages, on threads of its own. Thread-safe. Writes run in the order of their calls.
+
+    `at` is the time in microseconds since the epoch, and None lets the engine read its own clock. `owner` holds the
+    leases, and an empty one leases nothing. The queue's methods and `outbox.store.Store` document the rules.
+    """
+
+    # -- writes
+
+    def open(self) -> Call[None]:
+        """Change nothing. The call ends once the queue is open and all earlier writes are committed."""
+
+    def mark_failed(
+        self, message_id: str, error: str, at: int | None, *, owner: str = "", jitter: float = 0.0, final: bool = False
+    ) -> Call[Verdict]:
+        """`jitter` is a random number from 0 to 1. A `final` failure is not retried."""
+
+    def sweep_orphans(self, limit: int, /) -> Call[bool]:
+        """Delete the attempts and leases of deleted messages, and return whether more may be left."""
+
+    def enqueue(self, message: NewMessage, at: int | None, /) -> Call[str]: ...
+    def mark_delivered(self, message_id: str, at: int | None, /) -> Call[object]: ...
+    def set_peer(self, peer: str, online: bool, at: int | None, /) -> Call[None]: ...
+    def cleanup(self, max_age_us: int, at: int | None, after_row: int, limit: int, /) -> Call[Deleted]: ...
+    def purge(self, filter_: Filter, after_row: int, limit: int, /) -> Call[Deleted]: ...
+    def replay(self, filter_: Filter, expires_us: int, at: int | None, /) -> Call[int]: ...
+    def import_records(
+        self, columns: list[str], rows: list[list[Any]], attempts: Attempts, /
+    ) -> Call[tuple[int, int]]: ...
+    def compact(self) -> Call[None]: ...
+
+    # -- writes of leases
+
+    def peer_online(self, peer: str, limit: int, owner: str, lease_s: float, at: int | None, /) -> Call[Messages]: ...
+    def take_due(
+        self, limit: int | None, include_offline: bool, owner: str, lease_s: float, at: int | None, /
+    ) -> Call[Messages]: ...
+    def claim(self, owner: str, request: ClaimRequest, at: int | None, /) -> Call[ClaimFields]: ...
+    def renew(self, owner: str, ids: list[str], lease_s: float, at: int | None, alone: bool, /) -> Call[list[str]]: ...
+    def release(self, owner: str, ids: list[str], /) -> Call[int]: ...
+
+    # -- reads; `all_pending_rows` and `fetch_any` include the leased messages that `pending_rows` and `fetch` omit
+
+    def pending(self, recipient: str, limit: int, at: int | None, /) -> Call[Messages]: ...
+    def pending_rows(self, recipient: str, at: int | None, /) -> Call[list[int]]: ...
+    def all_pending_rows(self, recipient: str, at: int | None, /) -> Call[list[int]]: ...
+    def fetch(self, rows: list[int], at: int | None, /) -> Call[Messages]: ...
+    def fetch_any(self, row: int, at: int | None, /) -> Call[Messages]: ...
+    def due(self, limit: int | None, include_offline: bool, at: int | None, /) -> Call[Messages]: ...
+    def find(self, message_id: str, /) -> Call[QueuedMessage | None]: ...
+    def dead(self, recipient: str | None, limit: int, /) -> Call[Messages]: ...
+    def attempts(self, message_id: str, /) -> Call[list[Record]]: ...
+    def records(self, filter_: Filter, after_row: int, limit: int, /) -> Call[list[Record]]: ...
+    def attempt_records(self, after_row: int, limit: int, /) -> Call[list[Record]]: ...
+    def peer_records(self) -> Call[list[Record]]: ...
+    def count(self, filter_: Filter, /) -> Call[dict[str, int]]: ...
+    def stats(self) -> Call[QueueStats]: ...
+
+    # -- for the metrics
+
+    def blocking_open(self) -> BlockingCall[None]: ...
+    def blocking_stats(self) -> BlockingCall[QueueStats]: ...
+    def counters(self) -> dict[str, int]: ...
+
+    # -- the engine itself
+
+    def withdraw(self, ticket: Any, /) -> bool:
+        """Return True if the call had not begun. Then it never will."""
+
+    def now(self) -> float:
+        """Return the time of the engine's own clock, in seconds since the epoch."""
+
+    def listen(self) -> None:
+        """Report the messages that other queues store from now on, if the engine can learn of them."""
+
+    def take_unreadable(self) -> Iterable[str]:
+        """Return the ids of the unreadable messages that were found, each only once."""
+
+    def close(self) -> Call[None]:
+        """Finish the calls that were made, and disconnect."""
+
+    def finish(self) -> None:
+        """Close, and block until the threads have ended."""

@@ -1,0 +1,147 @@
+"""The engine of a queue in an SQLite file. The native core does the work."""
+
+from __future__ import annotations
+
+import asyncio
+import select
+import sqlite3
+import time
+from collections.abc import Callable
+from typing import Any, Concatenate, Generic, ParamSpec, TypeVar
+
+from peercore._core import RECORD_COLUMNS, LoopIo, MessageFactory, QueueEngine, withdraw_queue_call
+from peercore.base import loop_io
+from peercore.outbox.store import ClaimRequest, Verdict
+from peercore.queue import codec
+from peercore.queue.engine import BlockingCall, Call, ClaimFields, Filter, NewMessage
+from peercore.queue.messages import MessageStatus, QueuedMessage, QueueStats
+from peercore.queue.options import QueueOptions
+from peercore.queue.records import Record
+
+_P = ParamSpec("_P")
+_T = TypeVar("_T")
+_ATTEMPT_COLUMNS = ("id", "message_id", "attempted_at", "error_message")
+
+
+def _with_io(
+    operation: Callable[Concatenate[QueueEngine, LoopIo, _P], _T],
+) -> Callable[Concatenate[FileEngine, _P], _T]:
+    return lambda self, /, *args, **kwargs: operation(self.native, _running_io(), *args, **kwargs)
+
+
+def _with_factory(
+    operation: Callable[Concatenate[QueueEngine, LoopIo, MessageFactory[QueuedMessage, QueueStats], _P], _T],
+) -> Callable[Concatenate[FileEngine, _P], _T]:
+    return lambda self, /, *args, **kwargs: operation(self.native, _running_io(), self.factory, *args, **kwargs)
+
+
+class FileEngine:
+    """An `Engine` that tells each native operation on which loop to respond, and how to convert its rows.
+
+    The constructor checks the options, and the first operation opens the file.
+    """
+
+    def __init__(self, path: str, options: QueueOptions) -> None:
+        self.native = native = QueueEngine(path, options.for_engine())
+        self.factory = MessageFactory(QueuedMessage, MessageStatus, QueueStats, codec.scan, options.text_timestamps)
+        self.counters, self.take_unreadable, self.finish = native.counters, native.take_unreadable, native.finish
+
+    open = _with_io(QueueEngine.open)
+    sweep_orphans = _with_io(QueueEngine.sweep_orphans)
+    mark_delivered = _with_io(QueueEngine.mark_delivered)
+    set_peer = _with_io(QueueEngine.set_peer)
+    cleanup = _with_io(QueueEngine.cleanup)
+    purge = _with_io(QueueEngine.purge)
+    replay = _with_io(QueueEngine.replay)
+    import_records = _with_io(QueueEngine.import_records)
+    compact = _with_io(QueueEngine.compact)
+    peer_online = _with_factory(QueueEngine.peer_online)
+    take_due = _with_factory(QueueEngine.take_due)
+    renew = _with_io(QueueEngine.renew)
+    release = _with_io(QueueEngine.release)
+    pending = _with_factory(QueueEngine.pending)
+    pending_rows = _with_io(QueueEngine.pending_rows)
+    all_pending_rows = _with_io(QueueEngine.all_pending_rows)
+    fetch = _with_factory(QueueEngine.fetch)
+    fetch_any = _with_factory(QueueEngine.fetch_any)
+    due = _with_factory(QueueEngine.due)
+    find = _with_factory(QueueEngine.find)
+    dead = _with_factory(QueueEngine.dead)
+    attempts = _with_io(QueueEngine.attempts)
+    count = _with_io(QueueEngine.count)
+    stats = _with_factory(QueueEngine.stats)
+    close = _with_io(QueueEngine.close)
+
+    def enqueue(self, message: NewMessage, at: int | None) -> Call[str]:
+        return self.native.enqueue(_running_io(), at, *message)
+
+    def mark_failed(
+        self, message_id: str, error: str, at: int | None, *, owner: str = "", jitter: float = 0.0, final: bool = False
+    ) -> Call[Verdict]:
+        return self.native.mark_failed(_running_io(), message_id, error, owner, at, jitter, True, final)
+
+    def claim(self, owner: str, request: ClaimRequest, at: int | None) -> Call[ClaimFields]:
+        return self.native.claim(_running_io(), self.factory, owner, *request, at)
+
+    def records(self, filter_: Filter, after_row: int, limit: int) -> Call[list[Record]]:
+        return self.native.records(_running_io(), RECORD_COLUMNS, filter_, after_row, limit)
+
+    def attempt_records(self, after_row: int, limit: int) -> Call[list[Record]]:
+        return self.native.attempt_records(_running_io(), _ATTEMPT_COLUMNS, after_row, limit)
+
+    def peer_records(self) -> Call[list[Record]]:
+        return self.native.peer_records(_running_io(), ("id", "status"))
+
+    def blocking_open(self) -> BlockingCall[None]:
+        return _PolledCall(self.native.open)
+
+    def blocking_stats(self) -> BlockingCall[QueueStats]:
+        return _PolledCall(lambda io: self.native.stats(io, self.factory))
+
+    def withdraw(self, ticket: int) -> bool:
+        return withdraw_queue_call(_running_io(), ticket)
+
+    def now(self) -> float:
+        return time.time()
+
+    def listen(self) -> None:
+        """Do nothing: a file sends no notifications, so workers poll it."""
+
+
+def _running_io() -> LoopIo:
+    loop = asyncio.get_running_loop()
+    try:
+        return loop_io.borrow(loop)
+    except (OSError, RuntimeError) as error:  # out of file descriptors: callers of a queue catch sqlite3's errors
+        raise sqlite3.OperationalError(f"unable to open database file: {error}") from error
+
+
+class _NoLoop:
+    """The part of an event loop that `LoopIo` needs when no task awaits its futures."""
+
+    def call_soon(self, callback: Callable[[], object]) -> None:
+        callback()
+
+
+class _PolledCall(Generic[_T]):
+    """A `BlockingCall` that polls a `LoopIo` of its own. Not thread-safe."""
+
+    def __init__(self, start: Callable[[LoopIo], tuple[asyncio.Future[_T], int]]) -> None:
+        loop: Any = _NoLoop()
+        self._loop, self._io = loop, LoopIo(loop)  # LoopIo holds only a weak reference to its loop
+        self._future, self._ticket = start(self._io)
+
+    def result(self, timeout: float) -> _T:
+        poller = select.poll()
+        poller.register(self._io.fileno(), select.POLLIN)
+        deadline = time.monotonic() + timeout
+        while not self._future.done():
+            left = deadline - time.monotonic()
+            if left <= 0:
+                raise TimeoutError(f"no response within {timeout:g} s")
+            if poller.poll(1000 * left):
+                self._io.drain()
+        return self._future.result()
+
+    def cancel(self) -> bool:
+        return withdraw_queue_call(self._io, self._ticket)
