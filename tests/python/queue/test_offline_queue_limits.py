@@ -169,6 +169,17 @@ async def test_drop_oldest_makes_room_in_bytes(open_queue):
     assert await pending(queue) == left
 
 
+@pytest.mark.parametrize("limit", ["max_bytes", "max_bytes_per_recipient"])
+async def test_nothing_is_dropped_for_a_message_that_is_refused(open_queue, limit):
+    queue = open_queue(on_full="drop_oldest", lease_seconds=3600, **{limit: 1000})
+    await put(queue, payload=payload_of(600))
+    await queue.mark_peer_online("bob")  # a leased message is never dropped
+    small = await put(queue, payload=payload_of(100))
+    with pytest.raises(QueueFull):
+        await put(queue, payload=payload_of(600))
+    assert await pending(queue) == [small]
+
+
 # -- block
 
 

@@ -194,6 +194,7 @@ class _Room:
         self._db, self._now = db, now
         self._total = _Usage()
         self._recipients: dict[str, _Usage] = {}
+        self._leased: _Room | None = None
         self._may_have_expired = not db.options.return_expired
 
     async def count(self, recipients: set[str]) -> None:
@@ -232,9 +233,22 @@ class _Room:
             )
             if self._db.options.on_full != "drop_oldest":
                 break
+            self._leased = self._leased or await self._count_leased()
+            if still_full := self._leased.lacking(recipient, size):  # drop nothing for a message that is refused anyway
+                return still_full
             if not await self._delete("dropped_oldest", f"{condition} ORDER BY id LIMIT 1", *values):
                 break
         return full
+
+    async def _count_leased(self) -> _Room:
+        """Return what would be pending if all messages without a lease were dropped."""
+        sql = """SELECT recipient_id, count(*), sum(octet_length(payload)) FROM peercore_messages
+            WHERE lease_until > $1 GROUP BY recipient_id"""
+        leased = _Room(self._db, self._now)
+        leased._recipients = {name: _Usage() for name in self._recipients}
+        for row in await self._db.connection.fetch(sql, self._now):
+            leased.add(*row)
+        return leased
 
     async def _delete(self, counter: str, condition: str, *values: Any) -> int:
         deleted = await self._db.connection.fetch(_DELETE.format(condition), self._now, *values)
