@@ -82,7 +82,15 @@ class RateLimiter:
     _allowed: int
     _denied: int
     _cleaned: int
-    def _configure(self, *args: Any) -> None: ...
+    def _configure(
+        self,
+        max_buckets: int | None,
+        clock: Callable[[], float] | None,
+        integer_retry_after: bool,
+        enforce_window: bool,
+        exact: bool,
+        /,
+    ) -> None: ...
     @property
     def evicted(self) -> int: ...
     @property
@@ -507,7 +515,7 @@ class HttpExchange:
     def __await__(self) -> Generator[Any]: ...
     def __next__(self) -> Any: ...
     def send(self, value: None, /) -> Any: ...
-    def throw(self, *args: Any) -> Any: ...
+    def throw(self, typ: Any, val: Any = ..., tb: TracebackType | None = ..., /) -> Any: ...
     def close(self) -> None: ...
     def start(self) -> None: ...
     def cancel(self) -> None: ...
@@ -599,7 +607,6 @@ class MessageRouter:
 def _bind_routing_result(result: type, from_timestamp: Callable[[float], Any], /) -> None: ...
 
 class Admission:
-    def __init__(self, *args: Any, **kwargs: Any) -> None: ...
     def settle(self, outcome: str) -> None: ...
     def note(self, outcome: str) -> None: ...
     @property
@@ -805,7 +812,6 @@ class StateBatch:
     def writes(self) -> list[tuple[str, str, bytes]]: ...
 
 class WriterSnapshot:
-    def __init__(self, *args: Any, **kwargs: Any) -> None: ...
     @property
     def writer(self) -> bytes: ...
     @property
@@ -904,7 +910,24 @@ class Node:
         deliver: Callable[[list[Message], str | None], None],
         on_link: Callable[[str, bool], None],
         connector: object,
-        **config: float | str | bytes,
+        *,
+        connection_timeout: float,
+        keep_alive_interval: float,
+        answer_timeout: float,
+        max_idle_time: float,
+        give_up_after: float,
+        linger: float,
+        max_connections_per_peer: int,
+        max_queue_bytes: int,
+        senders_wait: bool,
+        max_peers: int,
+        max_links_per_source: int,
+        max_message_rate: float,
+        max_bandwidth: float,
+        shared_compression: bool,
+        shared_memory: bool,
+        tls_certificate: str,
+        network_key: bytes,
     ) -> None: ...
     @property
     def running(self) -> bool: ...

@@ -44,6 +44,7 @@ peercore._core.PendingRequest
 peercore._core.PendingRequest.__init__
 peercore._core.HttpLease
 peercore._core.Admission
+peercore._core.Admission.__init__
 peercore._core.BreakerState
 peercore._core.HttpPeer
 peercore._core.Node
@@ -52,6 +53,7 @@ peercore._core.Membership
 peercore._core.DotStore
 peercore._core.StateBatch
 peercore._core.WriterSnapshot
+peercore._core.WriterSnapshot.__init__
 peercore._core.Pacer
 peercore._core.BaseDelay
 peercore._core.HopForwarding
