@@ -14,7 +14,7 @@ from peercore.outbox.store import Claim, ClaimRequest, SendResult, Verdict, Watc
 
 
 class Entry:
-    """A message's place in a MemoryStore. Subclasses carry the message."""
+    """A node in the list of a `Lane`. Subclasses carry the message."""
 
     __slots__ = ("due", "in_flight", "lane", "message_id", "next", "position", "previous", "recipient_id", "removed")
 
@@ -45,8 +45,9 @@ _Entry = TypeVar("_Entry", bound=Entry)
 
 
 class MemoryStore(Generic[_Entry]):
-    """Implements `peercore.outbox.store.Store`, and lets a caller send without an outbox: `lease`, `take`, `settle`.
+    """Implements `peercore.outbox.store.Store`, and lets a caller send without an outbox.
 
+    Such a caller uses `lease`, `begin_attempt`, `end_attempt` and `end_lease`, in that order.
     A lease covers a whole lane and never expires. Lanes that are due are served round robin. Thread-safe; hold `lock`
     to combine calls. Only the methods of `Store` notify the watchers: after the others, call `notify`.
 
@@ -97,7 +98,7 @@ class MemoryStore(Generic[_Entry]):
             entry.previous.next = entry
         else:
             lane.head = entry
-            self._place(lane)
+            self._schedule(lane)
 
     def remove(self, entry: _Entry) -> None:
         """Take an entry out, whether it waits or is in flight."""
@@ -116,7 +117,7 @@ class MemoryStore(Generic[_Entry]):
                 previous.next = following
             else:
                 lane.head = following
-                self._place(lane)
+                self._schedule(lane)
 
     def entries(self) -> list[_Entry]:
         """Return the waiting entries in order."""
@@ -143,7 +144,7 @@ class MemoryStore(Generic[_Entry]):
             for entry in self.entries():
                 entry.due = due_of(entry)
             for lane in list(self._lanes.values()):
-                self._place(lane)
+                self._schedule(lane)
 
     # -- leases
 
@@ -174,7 +175,7 @@ class MemoryStore(Generic[_Entry]):
                 lanes.append(lane)
             return lanes
 
-    def take(self, lane: Lane, owner: object) -> _Entry | None:
+    def begin_attempt(self, lane: Lane, owner: object) -> _Entry | None:
         """Mark the first entry of a lane as in flight; None if there is none, or the lease was lost."""
         with self.lock:
             entry: _Entry | None = lane.head if lane.owner is owner else None
@@ -184,7 +185,7 @@ class MemoryStore(Generic[_Entry]):
                 self.in_flight += 1
             return entry
 
-    def settle(self, owner: object, entry: _Entry, result: SendResult, *, counted: bool = True) -> Verdict:
+    def end_attempt(self, owner: object, entry: _Entry, result: SendResult, *, counted: bool = True) -> Verdict:
         """Record an attempt, and keep the lease."""
         with self.lock:
             delivered = result.error is None
@@ -202,14 +203,14 @@ class MemoryStore(Generic[_Entry]):
             return "retry"
 
     def end_lease(self, lane: Lane, owner: object) -> bool:
-        """End a lease; False if it was lost. An entry that was taken and not settled waits again in its place."""
+        """End a lease; False if it was lost. An entry whose attempt has not ended waits again at its position."""
         with self.lock:
             if lane.owner is not owner:
                 return False
             if lane.head is not None:
                 self._put_back(lane.head)
             lane.owner = None
-            self._place(lane)
+            self._schedule(lane)
             return True
 
     def end_leases(self, is_owner: Callable[[object], bool]) -> None:
@@ -241,7 +242,7 @@ class MemoryStore(Generic[_Entry]):
 
     async def claim(self, owner: str, request: ClaimRequest) -> Claim:
         with self.lock:
-            entries = [self.take(lane, owner) for lane in self.lease_due(owner, request.recipients)]
+            entries = [self.begin_attempt(lane, owner) for lane in self.lease_due(owner, request.recipients)]
             retry = self.next_retry()
             return Claim(entries, "more" if self._ready else "", None if retry is None else retry.due)
 
@@ -252,7 +253,7 @@ class MemoryStore(Generic[_Entry]):
             if len(self._ready) != 1 or lane not in self._ready or (self._timers and self._timers[0][0] <= self.now()):
                 return None
             self.lease(lane, owner)
-            return self.take(lane, owner)
+            return self.begin_attempt(lane, owner)
 
     async def renew(self, owner: str, messages: list[Any], lease_s: float, alone: bool = False) -> list[str]:
         return [entry.message_id for entry in messages if entry.lane.owner is owner]
@@ -263,7 +264,7 @@ class MemoryStore(Generic[_Entry]):
         return count
 
     async def record(self, owner: str, message: _Entry, result: SendResult) -> Verdict:
-        verdict = self.settle(owner, message, result)
+        verdict = self.end_attempt(owner, message, result)
         self.end_lease(message.lane, owner)
         if message.lane.head is not None:
             self.notify(message.recipient_id)
@@ -281,7 +282,7 @@ class MemoryStore(Generic[_Entry]):
             self.waiting[entry.position] = entry
             self._lowest = min(self._lowest, entry.position)
 
-    def _place(self, lane: Lane) -> None:
+    def _schedule(self, lane: Lane) -> None:
         """Make a lane ready, or set its timer, or delete it if it is empty; unless it is leased."""
         if lane.owner is not None:
             return

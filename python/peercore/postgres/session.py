@@ -73,7 +73,7 @@ class Session:
 
     async def open(self) -> None:
         """Connect, and make or check the tables. Raises sqlite3's errors."""
-        self._note_outage()
+        self._record_outage()
         self.abort()
         self.backend = await self._server.connect()
         self.connection = self.backend.connection
@@ -88,7 +88,7 @@ class Session:
     async def _open_tables(self) -> None:
         """A subclass makes or checks its tables here, on each new connection."""
 
-    def _note_outage(self) -> None:
+    def _record_outage(self) -> None:
         self._outage_since = self._outage_since or self._last_contact
 
     async def _configure(self, given: dict[str, str]) -> None:
@@ -106,7 +106,7 @@ class Session:
             self._begin = ""
             await self.run(self.connection.execute(f"{sql}; SET {_MAX_IDLE} = {_MAX_IDLE_MS}"))
 
-    async def _maintain(self, operation: Coroutine[Any, Any, None], purpose: str) -> None:
+    async def _run_optional(self, operation: Coroutine[Any, Any, None], purpose: str) -> None:
         """Run an optional operation. Only warn if the user lacks the right or a table is in use."""
         try:
             await self.run(operation)
@@ -190,7 +190,7 @@ class Session:
         last_working = time.monotonic()
         while True:
             await asyncio.sleep(_STALL_S)
-            self._note_outage()
+            self._record_outage()
             if not self.is_open:  # a replaced primary may wait for ever for the standby that has replaced it
                 return
             asked = time.monotonic()

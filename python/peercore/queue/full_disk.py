@@ -93,7 +93,7 @@ class FullDiskStore:
                 self._retries[message_id] = failures + 1, self.now() + delay
                 self._backoff_end = max(self._backoff_end, time.monotonic() + delay)
                 self._postpone_release(owner, message)
-            else:  # these hold no payload, which may be large
+            else:  # the postponed write keeps no payload, which may be large
                 write = self._queue.mark_delivered if result.error is None else self._queue._give_up
                 reason = () if result.error is None else (result.error,)
                 self._postponed[message_id] = functools.partial(write, message_id, *reason)
@@ -150,16 +150,16 @@ class FullDiskStore:
         for recipient in waiting:
             if recipient in busy or (peers.get(recipient) == "offline" and not named.get(recipient)):
                 continue
-            found = await self._take(recipient, request, claimed, due_times)
+            found = await self._due_messages(recipient, request, claimed, due_times)
             messages += found
             recipients -= bool(found)
             if recipients <= 0 and not named:
-                cursor = f">{recipient}"  # as the file's, with which the scan may go on
+                cursor = f">{recipient}"  # in the engine's format, so that the engine can continue the scan
                 break
         self._unleased.update(each.message_id for each in messages)
         return Claim(messages, cursor, min(due_times, default=None))
 
-    async def _take(
+    async def _due_messages(
         self, recipient: str, request: ClaimRequest, claimed: Collection[str], due_times: list[float]
     ) -> list[Message]:
         """Return a recipient's first due messages. Adds the times of those that are not due to `due_times`."""
@@ -167,7 +167,7 @@ class FullDiskStore:
         rows = self._rows.setdefault(recipient, deque())
         while rows and self._ids.get(rows[0]) in self._ended:
             rows.popleft()
-        if len(rows) < limit:  # listing them for each claim would take quadratic time
+        if len(rows) < limit:  # listing the rows for each claim would take quadratic time
             listed = await self._store.all_pending_rows(recipient)
             rows = self._rows[recipient] = deque(row for row in listed if self._ids.get(row) not in self._ended)
         found: list[Message] = []

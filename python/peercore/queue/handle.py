@@ -57,12 +57,12 @@ class QueueHandle:
         self._initialized = False
         self._engine: Engine | None = None
         FileEngine(str(self.db_path), self._options)  # checks the options; opens nothing
-        self._undecided: object | None = None  # identifies the last cancelled write that may still be committed
+        self._late_cancel: object | None = None  # marks the last cancelled write that may still be committed
         self._closed = False
         self._owner_pid = 0
         self._opening = threading.Lock()
         self._lock = asyncio.Lock()  # v1.2's one lock for everything: kept for callers that take it, unused here
-        self._closing: list[Engine] = []  # those that are not known to be closed yet
+        self._closing: list[Engine] = []  # engines that are not known to be closed yet
         self._past_counters = dict.fromkeys(_core.QUEUE_COUNTERS, 0)
         self._watchers: dict[Watcher, asyncio.AbstractEventLoop] = {}
         if self._url is not None:
@@ -131,9 +131,9 @@ class QueueHandle:
             if cursor is None or not count:
                 break
             after_row = cursor
-            if (taken := time.monotonic() - began) < _QUICK_SLICE_S:
+            if (elapsed := time.monotonic() - began) < _QUICK_SLICE_S:
                 size = min(4 * size, max_size)
-            if taken >= _LOCK_POLL_S and self._url is None:
+            if elapsed >= _LOCK_POLL_S and self._url is None:
                 await asyncio.sleep(_LOCK_POLL_S)
         while await write_slice(lambda engine: engine.sweep_orphans(size)):
             pass
@@ -154,7 +154,7 @@ class QueueHandle:
         return type(self).initialize is not QueueHandle.initialize or "initialize" in vars(self)
 
     def _call(self, operation: Callable[[Engine], Call[_T]]) -> Awaitable[_T]:
-        engine = self._opened()
+        engine = self._ensure_engine()
         return self._wait(engine, operation(engine))
 
     async def _wait(self, engine: Engine, call: Call[_T]) -> _T:
@@ -170,10 +170,10 @@ class QueueHandle:
         """Withdraw a cancelled call; False if it is too late."""
         withdrawn = engine.withdraw(ticket)
         if not withdrawn:
-            self._undecided = object()
+            self._late_cancel = object()
         return withdrawn
 
-    def _opened(self) -> Engine:
+    def _ensure_engine(self) -> Engine:
         engine = self._engine
         if engine is not None:
             return engine
@@ -182,7 +182,7 @@ class QueueHandle:
                 if self._closed and self._options.strict_close:
                     raise sqlite3.ProgrammingError(f"the queue was closed: {self._name}")
                 if self._owner_pid != os.getpid():
-                    self._closing.clear()  # those are the parent's
+                    self._closing.clear()  # the parent process closes these engines
                 self._engine = self._new_engine()
                 self._owner_pid = os.getpid()
                 engines.register(self._engine)
@@ -210,12 +210,12 @@ class QueueHandle:
 
     def _time(self) -> float:
         """The queue's time in seconds since the epoch: its `clock`'s, else its server's, else the machine's."""
-        if (now_us := self._now()) is not None:
+        if (now_us := self._now_us()) is not None:
             return now_us / 1e6
         engine = self._engine
         return time.time() if engine is None else engine.now()
 
-    def _now(self) -> int | None:
+    def _now_us(self) -> int | None:
         """The clock's time in microseconds since the epoch; None lets the engine read its own."""
         clock = self._options.clock
         return None if clock is None else round(clock() * 1e6)
@@ -236,7 +236,7 @@ class QueueHandle:
             self._closed = True
         if not closing:
             return
-        if self._owner_pid != os.getpid():  # a forked child has nothing of it to close
+        if self._owner_pid != os.getpid():  # a forked child has no engine of its own to close
             self._closing.clear()
             return
         loop = asyncio.get_running_loop()
@@ -253,7 +253,7 @@ class QueueHandle:
         with self._opening:
             if engine in self._closing:
                 self._closing.remove(engine)
-                self._past_counters = _sum(self._past_counters, engine.counters())
+                self._past_counters = _add_counters(self._past_counters, engine.counters())
 
     async def start(self) -> None:
         """Open the queue. This is another name for `initialize`."""
@@ -278,7 +278,7 @@ class QueueHandle:
         counters = self._past_counters
         for engine in (*self._closing, self._engine):
             if engine is not None:
-                counters = _sum(counters, engine.counters())
+                counters = _add_counters(counters, engine.counters())
         return dict(counters)
 
     def _log_unreadable(self) -> None:
@@ -293,7 +293,7 @@ class QueueHandle:
             )
 
     def _watch(self, callback: Watcher) -> None:
-        """Have `callback(recipient_id, online)` called on the running loop after a message or a peer came.
+        """Call `callback(recipient_id, online)` on the running loop when a message is stored or a peer is online.
 
         recipient_id: None after messages for any number of recipients.
         """
@@ -323,8 +323,8 @@ def _call_watchers(watchers: dict[Watcher, asyncio.AbstractEventLoop], name: str
                 loop.call_soon_threadsafe(callback, name, online)
 
 
-def _sum(before: dict[str, int], more: dict[str, int]) -> dict[str, int]:
-    """The counters of one engine after those of others."""
+def _add_counters(before: dict[str, int], more: dict[str, int]) -> dict[str, int]:
+    """Add an engine's counters to those of the earlier engines."""
     return {
         name: max(before[name], count) if name == "largest_batch" else before[name] + count
         for name, count in more.items()

@@ -32,9 +32,10 @@ class QueueInspection(QueueHandle):
         """
         if batch < 1:
             raise ValueError(f"batch must be at least 1, got {batch}")
-        rows = await self._read(lambda engine: engine.pending_rows(recipient_id, self._now()))
+        rows = await self._read(lambda engine: engine.pending_rows(recipient_id, self._now_us()))
         for start in range(0, len(rows), batch):
-            messages = await self._read(lambda engine: engine.fetch(rows[start : start + batch], self._now()))  # noqa: B023
+            page = rows[start : start + batch]
+            messages = await self._read(lambda engine: engine.fetch(page, self._now_us()))  # noqa: B023
             self._log_unreadable()
             for message in messages:
                 yield message
@@ -45,11 +46,11 @@ class QueueInspection(QueueHandle):
         The result is None if there is no such message, or if its row cannot be read. After a cancelled `enqueue`, this
         method tells you whether the message was stored.
         """
-        undecided = self._undecided
-        if undecided is not None:
-            await self._write(lambda engine: engine.open())  # done once everything before it is on disk
-            if self._undecided is undecided:  # else another call was cancelled meanwhile
-                self._undecided = None
+        late_cancel = self._late_cancel
+        if late_cancel is not None:
+            await self._write(lambda engine: engine.open())  # waits for the cancelled write
+            if self._late_cancel is late_cancel:  # else another call was cancelled meanwhile
+                self._late_cancel = None
         return await self._read(lambda engine: engine.find(message_id))
 
     async def dead_letters(self, *, recipient_id: str | None = None, limit: int = 100) -> list[QueuedMessage]:
@@ -116,7 +117,7 @@ class QueueInspection(QueueHandle):
         if not self._initialized:
             await self.initialize()  # to know the server's time
         expires = round(self._time() * 1e6) + _REPLAY_US
-        replayed = await self._write(lambda engine: engine.replay(filter_, expires, self._now()))
+        replayed = await self._write(lambda engine: engine.replay(filter_, expires, self._now_us()))
         if replayed:
             self._notify(recipient_id, False)
         return replayed
@@ -158,7 +159,7 @@ class QueueInspection(QueueHandle):
     async def _give_up(self, message_id: str, error: str) -> None:
         """Make a pending message a dead letter, however many attempts it has left."""
         await self._write(
-            lambda engine: engine.mark_failed(known_id(message_id), reason(error), self._now(), final=True)
+            lambda engine: engine.mark_failed(known_id(message_id), reason(error), self._now_us(), final=True)
         )
 
     async def import_records(self, records: Iterable[Mapping[str, Any]]) -> tuple[int, int]:
@@ -202,13 +203,13 @@ class QueueInspection(QueueHandle):
             if ATTEMPTS in row
         }
         values = [[row[name] for name in IMPORTED] for row in rows]
-        added, there = await self._write(lambda engine: engine.import_records(list(IMPORTED), values, attempts))
+        added, existing = await self._write(lambda engine: engine.import_records(list(IMPORTED), values, attempts))
         if added:
             self._notify(None, False)
-        return added, there
+        return added, existing
 
     async def _set_offline(self, peer: str) -> None:
-        await self._write(lambda engine: engine.set_peer(peer, False, self._now()))
+        await self._write(lambda engine: engine.set_peer(peer, False, self._now_us()))
 
     async def _peers(self) -> dict[str, str]:
         """Return the status of every peer that has one."""

@@ -142,7 +142,7 @@ class PersistentOfflineQueue(QueueInspection):
             codec.priority(priority),
             codec.max_retries(max_retries),
         )
-        now, engine = self._now(), self._opened()
+        now, engine = self._now_us(), self._ensure_engine()
         future, ticket = engine.enqueue(message, now)
         try:
             stored = await future
@@ -164,7 +164,7 @@ class PersistentOfflineQueue(QueueInspection):
         peer = codec.text(peer_id, "peers.peer_id")
         batch = self._options.online_batch
         messages = await self._write(
-            lambda engine: engine.peer_online(peer, batch, self._lease_owner, self._lease_s, self._now())
+            lambda engine: engine.peer_online(peer, batch, self._lease_owner, self._lease_s, self._now_us())
         )
         self._log_unreadable()
         if self._watchers:
@@ -181,7 +181,7 @@ class PersistentOfflineQueue(QueueInspection):
     async def mark_delivered(self, message_id: str) -> None:
         """Mark a message as delivered, even if it is a dead letter. An unknown id is ignored."""
         message_id = codec.known_id(message_id)
-        await self._write(lambda engine: engine.mark_delivered(message_id, self._now()))
+        await self._write(lambda engine: engine.mark_delivered(message_id, self._now_us()))
 
     async def mark_failed(self, message_id: str, error: str) -> bool:
         """Record a failed attempt to deliver a message, and schedule the retry.
@@ -196,7 +196,7 @@ class PersistentOfflineQueue(QueueInspection):
         """
         message_id, error, jitter = codec.known_id(message_id), codec.reason(error), random.random()
         return (
-            await self._write(lambda engine: engine.mark_failed(message_id, error, self._now(), jitter=jitter))
+            await self._write(lambda engine: engine.mark_failed(message_id, error, self._now_us(), jitter=jitter))
             == "retry"
         )
 
@@ -220,9 +220,11 @@ class PersistentOfflineQueue(QueueInspection):
             limit, include_offline = None, True
         if self._lease_owner:
             leasing = (self._lease_owner, self._lease_s)
-            messages = await self._write(lambda engine: engine.take_due(limit, include_offline, *leasing, self._now()))
+            messages = await self._write(
+                lambda engine: engine.take_due(limit, include_offline, *leasing, self._now_us())
+            )
         else:
-            messages = await self._read(lambda engine: engine.due(limit, include_offline, self._now()))
+            messages = await self._read(lambda engine: engine.due(limit, include_offline, self._now_us()))
         self._log_unreadable()
         return messages
 
@@ -234,7 +236,7 @@ class PersistentOfflineQueue(QueueInspection):
         The call deletes in batches, so the file is never locked for long. It logs a warning with the number of
         messages that expired undelivered.
         """
-        max_age, now = codec.days_us(max_age_days), self._now()
+        max_age, now = codec.days_us(max_age_days), self._now_us()
         expired: list[int] = []
         try:
             return await self._delete_in_slices(
@@ -257,7 +259,7 @@ class PersistentOfflineQueue(QueueInspection):
         """Return what `mark_peer_online` would, without marking the peer."""
         recipient = codec.text(recipient_id, "messages.recipient_id")
         count = limit if limit >= 0 else 2**62  # a negative limit is none, as in SQLite
-        messages = await self._read(lambda engine: engine.pending(recipient, count, self._now()))
+        messages = await self._read(lambda engine: engine.pending(recipient, count, self._now_us()))
         self._log_unreadable()
         return messages
 
@@ -274,7 +276,7 @@ class QueueStore:
 
     def __init__(self, queue: PersistentOfflineQueue) -> None:
         self._queue = queue
-        self._write, self._read, self._now_us = queue._write, queue._read, queue._now
+        self._write, self._read, self._now_us = queue._write, queue._read, queue._now_us
         self.now, self.watch, self.unwatch = queue._time, queue._watch, queue._unwatch
 
     async def claim(self, owner: str, request: ClaimRequest) -> Claim:

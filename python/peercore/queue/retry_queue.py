@@ -191,7 +191,7 @@ class MessageQueue:
             dropped = self._put(entry)
             leased = entry.lane.head is entry and store.lease(entry.lane, owner)
             if leased:
-                store.take(entry.lane, owner)
+                store.begin_attempt(entry.lane, owner)
         try:
             if dropped is not None:
                 await self._report(dropped)
@@ -378,17 +378,17 @@ class MessageQueue:
         next_epoch = None if retry is None else to_epoch(retry.message.next_retry_at)
         in_processor = asyncio.current_task() is self._retry_task  # which must not wake itself
 
-        def take(lane: Lane) -> MessageEntry | None:
+        def begin_if_due(lane: Lane) -> MessageEntry | None:
             with store.lock:
                 head = lane.head
                 is_due = head is not None and head.position <= last and (head.due is None or head.due <= now)
-                return store.take(lane, owner) if is_due else None
+                return store.begin_attempt(lane, owner) if is_due else None
 
         async def send() -> None:
             attempts = 0
             while lanes:
                 lane = lanes.popleft()
-                while (entry := take(lane)) is not None:
+                while (entry := begin_if_due(lane)) is not None:
                     await self._attempt(sender, entry, owner)
                     attempts += 1
                     if attempts % _SENDS_PER_YIELD == 0:
@@ -425,7 +425,7 @@ class MessageQueue:
 
     async def _attempt(self, sender: Sender, entry: MessageEntry, owner: object, *, counted: bool = True) -> bool:
         result = await sender(entry)
-        if self._store.settle(owner, entry, result, counted=counted) == "dead":
+        if self._store.end_attempt(owner, entry, result, counted=counted) == "dead":
             await self._report(entry)
         if result.cancelled:
             raise asyncio.CancelledError

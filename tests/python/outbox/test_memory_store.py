@@ -35,14 +35,14 @@ def numbers(entries):
 
 
 def take_next(store, owner=ME):
-    return next((store.take(lane, owner) for lane in store.lease_due(owner, 1)), None)
+    return next((store.begin_attempt(lane, owner) for lane in store.lease_due(owner, 1)), None)
 
 
 def deliver_all(store):
     sent = []
     while (entry := take_next(store)) is not None:
         sent.append(entry.number)
-        assert store.settle(ME, entry, DELIVERED) == "delivered"
+        assert store.end_attempt(ME, entry, DELIVERED) == "delivered"
         store.end_lease(entry.lane, ME)
     assert (store._lanes, store.waiting, store.in_flight) == ({}, {}, 0)
     return sent
@@ -60,14 +60,14 @@ def test_a_leased_lane_is_given_to_no_other_owner():
     first, _ = put(store, "a", 0), put(store, "a", 1)
     assert take_next(store) is first
     assert store.lease(first.lane, OTHER) is store.end_lease(first.lane, OTHER) is False
-    assert store.take(first.lane, OTHER) is take_next(store, OTHER) is None
+    assert store.begin_attempt(first.lane, OTHER) is take_next(store, OTHER) is None
 
 
 def test_a_message_that_arrives_in_an_emptied_leased_lane_is_sent():
     store = make()
     first = put(store, "a", 0)
-    store.settle(ME, take_next(store), DELIVERED)
-    assert store.take(first.lane, ME) is None
+    store.end_attempt(ME, take_next(store), DELIVERED)
+    assert store.begin_attempt(first.lane, ME) is None
     put(store, "a", 1)
     store.end_lease(first.lane, ME)
     assert deliver_all(store) == [1]
@@ -94,7 +94,7 @@ def test_a_late_result_counts_only_as_a_delivery_of_a_waiting_message(result, ta
     store.end_leases(lambda owner: owner is ME)
     if taken_again:
         assert take_next(store, OTHER) is entry
-    assert store.settle(ME, entry, result) == verdict
+    assert store.end_attempt(ME, entry, result) == verdict
     assert entry.removed is (verdict == "delivered")
 
 
@@ -159,10 +159,10 @@ class AgainstAModel(RuleBasedStateMachine):
         row = self.row_of(entry)
         row[3] = False
         if outcome == "delivered":
-            assert self.store.settle(ME, entry, DELIVERED) == "delivered"
+            assert self.store.end_attempt(ME, entry, DELIVERED) == "delivered"
             self.model.remove(row)
         elif outcome == "failed":
-            assert self.store.settle(ME, entry, FAILED) == "retry"
+            assert self.store.end_attempt(ME, entry, FAILED) == "retry"
             row[2] = self.now + 1.0
             if not self.in_order:
                 self.model.remove(row)

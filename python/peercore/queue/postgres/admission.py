@@ -24,7 +24,7 @@ _FIELDS = ("message_id", "sender_id", "recipient_id", "message_type", "payload",
 _ID, _RECIPIENT, _PAYLOAD = 0, 2, 4
 _STRING_OR_SPACE = re.compile(r'("[^"\\]*(?:\\.[^"\\]*)*")|\s+')
 
-Message = tuple[Any, ...]
+StoredValues = tuple[Any, ...]
 """The stored values of `_FIELDS`, then `priority_tie`, `originals`, and the microseconds to live."""
 
 _INSERT = f"""
@@ -45,7 +45,7 @@ _DELETE = """DELETE FROM peercore_messages WHERE id = ANY(ARRAY(
     RETURNING recipient_id, octet_length(payload)"""
 
 
-def to_stored(options: QueueOptions, now_s: float, message_id: str, new: NewMessage) -> Message:
+def to_stored(options: QueueOptions, now_s: float, message_id: str, new: NewMessage) -> StoredValues:
     """Return the values that are stored for a new message. Raises OverflowError and PayloadTooLarge."""
     ttl_us, _, sender, recipient, kind, payload, priority, retries = new
     if not -62135510400 < now_s + ttl_us / 1e6 < 253402300799:  # the years 1 to 9999
@@ -65,7 +65,7 @@ def to_stored(options: QueueOptions, now_s: float, message_id: str, new: NewMess
     return (*rows.to_row(dict(zip(_FIELDS, values, strict=True))).values(), ttl_us)
 
 
-async def enqueue(db: QueueSession, batch: list[tuple[Message, int | None]]) -> list[Exception | None]:
+async def enqueue(db: QueueSession, batch: list[tuple[StoredValues, int | None]]) -> list[Exception | None]:
     """Store messages with different ids, and return the error of each one that is refused."""
     messages, at = [message for message, _ in batch], batch[-1][1]
     stored = await _insert_far_from_limits(db, messages, at)
@@ -76,7 +76,9 @@ async def enqueue(db: QueueSession, batch: list[tuple[Message, int | None]]) -> 
     return [refused.get(message[_ID]) for message in messages]
 
 
-async def _insert(db: QueueSession, messages: list[Message], at: int | None, max_id: int = 2**62) -> set[str] | None:
+async def _insert(
+    db: QueueSession, messages: list[StoredValues], at: int | None, max_id: int = 2**62
+) -> set[str] | None:
     """Return the ids of the messages that were new; None, with nothing stored, if row ids have passed `max_id`."""
     columns = list(zip(*messages, strict=True))
     unit = "microseconds" if db.options.precise_created_at else "second"
@@ -86,7 +88,7 @@ async def _insert(db: QueueSession, messages: list[Message], at: int | None, max
     return set(stored) if has_room else None
 
 
-async def _insert_far_from_limits(db: QueueSession, messages: list[Message], at: int | None) -> set[str]:
+async def _insert_far_from_limits(db: QueueSession, messages: list[StoredValues], at: int | None) -> set[str]:
     """Insert without a lock while no limit can be reached: each message, from whichever host, uses up a row id."""
     options = db.options
     in_all, for_one = (
@@ -110,15 +112,15 @@ async def _insert_far_from_limits(db: QueueSession, messages: list[Message], at:
     return await _insert(db, messages, at, db.last_free_id - len(messages)) or set()
 
 
-async def _admit(db: QueueSession, messages: list[Message], at: int | None) -> dict[str, Exception]:
-    """Store those that are new and have room, one writer at a time. Return the errors by message id."""
+async def _admit(db: QueueSession, messages: list[StoredValues], at: int | None) -> dict[str, Exception]:
+    """Store the messages that are new and have room, one writer at a time. Return the errors by message id."""
     await db.connection.execute("SELECT pg_advisory_xact_lock($1::bigint)", db.queue_id)
     refused: dict[str, Exception] = {}
     if not (new := await _without_known(db, messages, refused)):
         return refused
-    room = _Room(db, await db.now(at))
-    await room.count({message[_RECIPIENT] for message in new})
-    admitted: list[Message] = []
+    quota = _Quota(db, await db.now(at))
+    await quota.count({message[_RECIPIENT] for message in new})
+    admitted: list[StoredValues] = []
 
     async def flush() -> None:
         if admitted:
@@ -133,14 +135,14 @@ async def _admit(db: QueueSession, messages: list[Message], at: int | None) -> d
             refused[message[_ID]] = QueueFull(f"payload of {size} bytes is larger than all that the queue may hold")
             db.counted["refused_full"] += 1
             continue
-        if db.options.on_full == "drop_oldest" and room.lacking(recipient, size):
-            await flush()  # they may be the oldest
-        if full := await room.make(recipient, size):
+        if db.options.on_full == "drop_oldest" and quota.exceeded(recipient, size):
+            await flush()  # the admitted messages may be the oldest
+        if full := await quota.make_room(recipient, size):
             name = f" for recipient {_record(message)['recipient_id']}" if full == "recipient" else ""
             refused[message[_ID]] = (NoRoomYet if db.options.on_full == "block" else QueueFull)(f"queue is full{name}")
             db.counted["refused_full"] += db.options.on_full != "block"
         else:
-            room.add(recipient, 1, size)
+            quota.add(recipient, 1, size)
             admitted.append(message)
     await flush()
     return refused
@@ -150,7 +152,9 @@ class NoRoomYet(QueueFull):
     """The engine keeps the call, and tries again."""
 
 
-async def _without_known(db: QueueSession, messages: list[Message], refused: dict[str, Exception]) -> list[Message]:
+async def _without_known(
+    db: QueueSession, messages: list[StoredValues], refused: dict[str, Exception]
+) -> list[StoredValues]:
     """Return the messages whose ids are new. Of the others, those with other content are added to `refused`."""
     if not messages:
         return []
@@ -169,7 +173,7 @@ async def _without_known(db: QueueSession, messages: list[Message], refused: dic
     return [message for message in messages if message[_ID] not in known]
 
 
-def _record(message: Message) -> dict[str, Any]:
+def _record(message: StoredValues) -> dict[str, Any]:
     return {**dict(zip(_FIELDS, message, strict=False)), **rows.originals_in(message[-2])}
 
 
@@ -187,14 +191,14 @@ class _Usage:
         return self.messages >= (max_messages or math.inf) or self.size + size > (max_bytes or math.inf)
 
 
-class _Room:
-    """What is pending, in all and for some recipients, during one transaction."""
+class _Quota:
+    """Counts the pending messages against the limits, in all and for some recipients, during one transaction."""
 
     def __init__(self, db: QueueSession, now: datetime) -> None:
         self._db, self._now = db, now
         self._total = _Usage()
         self._recipients: dict[str, _Usage] = {}
-        self._leased: _Room | None = None
+        self._leased: _Quota | None = None
         self._may_have_expired = not db.options.return_expired
 
     async def count(self, recipients: set[str]) -> None:
@@ -213,17 +217,17 @@ class _Room:
             usage.messages += messages
             usage.size += size
 
-    def lacking(self, recipient: str, size: int) -> str:
+    def exceeded(self, recipient: str, size: int) -> str:
         """Return whose limit is in the way: "recipient", "queue" or ""."""
         limits = self._db.options
         if self._recipients[recipient].is_full(limits.max_messages_per_recipient, limits.max_bytes_per_recipient, size):
             return "recipient"
         return "queue" if self._total.is_full(limits.max_messages, limits.max_bytes, size) else ""
 
-    async def make(self, recipient: str, size: int) -> str:
-        """Delete what has expired, and the oldest if that is the policy. Return what is `lacking` then."""
+    async def make_room(self, recipient: str, size: int) -> str:
+        """Delete what has expired, and the oldest if that is the policy. Return the `exceeded` limit."""
         unleased = "(lease_until IS NULL OR lease_until <= $1)"
-        while full := self.lacking(recipient, size):
+        while full := self.exceeded(recipient, size):
             if self._may_have_expired:
                 deleted = await self._delete("cleaned_expired", f"expires_at < $1 LIMIT {_MAX_EXPIRED}")
                 self._may_have_expired = deleted == _MAX_EXPIRED
@@ -234,17 +238,19 @@ class _Room:
             if self._db.options.on_full != "drop_oldest":
                 break
             self._leased = self._leased or await self._count_leased()
-            if still_full := self._leased.lacking(recipient, size):  # drop nothing for a message that is refused anyway
+            if still_full := self._leased.exceeded(
+                recipient, size
+            ):  # drop nothing for a message that is refused anyway
                 return still_full
             if not await self._delete("dropped_oldest", f"{condition} ORDER BY id LIMIT 1", *values):
                 break
         return full
 
-    async def _count_leased(self) -> _Room:
+    async def _count_leased(self) -> _Quota:
         """Return what would be pending if all messages without a lease were dropped."""
         sql = """SELECT recipient_id, count(*), sum(octet_length(payload)) FROM peercore_messages
             WHERE lease_until > $1 GROUP BY recipient_id"""
-        leased = _Room(self._db, self._now)
+        leased = _Quota(self._db, self._now)
         leased._recipients = {name: _Usage() for name in self._recipients}
         for row in await self._db.connection.fetch(sql, self._now):
             leased.add(*row)

@@ -36,14 +36,14 @@ logger = get_logger("services.persistent_offline_queue")
 _MAX_BATCH_CALLS, _MAX_BATCH_BYTES = 1000, 2**23
 _ROOM_POLL_S = 0.1  # while calls wait for room that another process may make
 _RECONNECT_S, _PING_S = 0.5, 5.0  # of the connection that listens
-_SHARED_POLL_S = 0.5  # in its place, where the pool's other clients would get the notifications
+_SHARED_POLL_S = 0.5  # replaces listening where a pooler's other clients would get the notifications
 _MAX_DEADLOCKS = 3
 
 _P = ParamSpec("_P")
 _T = TypeVar("_T")
 _Args = TypeVar("_Args", bound=tuple[Any, ...])
 _inherited: list[PostgresEngine] = []
-"""In a forked child. Collecting one would take the parent's sockets out of the epoll that the two share."""
+"""The parent's engines, in a forked child. Collecting one would take its sockets out of the shared epoll."""
 
 
 class _Kind(Enum):
@@ -68,7 +68,7 @@ class _PendingCall:
     blocked_at: float | None = None
 
     def cancel(self) -> bool:
-        """Withdraw it, and return True if it will never run. The engine sets `started` before it reads `cancelled`."""
+        """Withdraw the call; True if it will never run. The engine sets `started` before it reads `cancelled`."""
         self.cancelled = True
         return not self.started
 
@@ -116,9 +116,9 @@ class PostgresEngine:
         self._counters = Counter(dict.fromkeys(_core.QUEUE_COUNTERS, 0))
         self._reported: set[int] = set()  # unreadable rows
         self._unreported: deque[str] = deque()
-        self._waking: asyncio.AbstractEventLoop | None = None
+        self._waking_loop: asyncio.AbstractEventLoop | None = None
         self._listens = asyncio.Event()
-        self._is_closing = self._is_forked = self._is_refused = False
+        self._is_closing = self._is_forked = self._login_was_refused = False
         self._closed: concurrent.futures.Future[None] = concurrent.futures.Future()
         self._closed.set_running_or_notify_cancel()
         self._loop = Loop()
@@ -192,8 +192,8 @@ class PostgresEngine:
         loop = asyncio.get_running_loop()
         call.future = loop.create_future()
         self._submit(call)
-        if self._waking is not loop:  # after this iteration of the loop, so that all its calls share a commit
-            self._waking = loop
+        if self._waking_loop is not loop:  # after this iteration of the loop, so that all its calls share a commit
+            self._waking_loop = loop
             loop.call_soon(self._wake)
         return call.future, call
 
@@ -214,14 +214,14 @@ class PostgresEngine:
             raise self._closed_error()
 
     def _wake(self) -> None:
-        self._waking = None
+        self._waking_loop = None
         for lane in (self._writer, self._reader):
             if lane.calls or self._is_closing:
                 self._on_loop(lane.wakeup.set)
 
     def _on_loop(self, function: Callable[[], None]) -> None:
         if not self._is_forked:
-            with contextlib.suppress(RuntimeError):  # it has ended
+            with contextlib.suppress(RuntimeError):  # the engine's loop is closed
                 self._loop.call_soon_threadsafe(function)
 
     def listen(self) -> None:
@@ -299,11 +299,11 @@ class PostgresEngine:
         try:
             await session.open()
         except LoginRefused as error:
-            if session.queue_id and not self._is_refused:  # a worker that logged an outage would not log this
-                self._is_refused = True
+            if session.queue_id and not self._login_was_refused:  # a worker that logged an outage would not log this
+                self._login_was_refused = True
                 logger.error("%s", error)
             raise
-        self._is_refused = False
+        self._login_was_refused = False
 
     async def _run_next(self, lane: _Lane, waiting: deque[_PendingCall]) -> None:
         """Run the first call, with those behind it that concern other messages and can share a statement."""
@@ -354,10 +354,10 @@ class PostgresEngine:
                 return [(call, error) for call in calls]
             half = len(calls) // 2  # so that a message which the server refuses fails alone
             return await self._run_batch(lane, calls[:half]) + await self._run_batch(lane, calls[half:])
-        self._count(session, len(calls) if kind in (_Kind.WRITE, _Kind.BATCH) else 0)
+        self._update_counters(session, len(calls) if kind in (_Kind.WRITE, _Kind.BATCH) else 0)
         if operation is not admission.enqueue:
             if lane.blocked:
-                lane.wakeup.set()  # it may have made room
+                lane.wakeup.set()  # the write may have made room
             return list(zip(calls, results, strict=True))
         ended = []
         for call, refusal in zip(calls, results, strict=True):
@@ -369,7 +369,7 @@ class PostgresEngine:
                 ended.append((call, refusal or call.message_id))
         return ended
 
-    def _count(self, session: QueueSession, committed_calls: int) -> None:
+    def _update_counters(self, session: QueueSession, committed_calls: int) -> None:
         counters = self._counters
         counters.update(session.counted)
         counters["commits"] += committed_calls > 0
@@ -433,15 +433,15 @@ def _resolve(outcomes: Iterable[tuple[_PendingCall, Any]]) -> None:
     by_loop: dict[asyncio.AbstractEventLoop, list[tuple[Any, Any]]] = {}
     for call, outcome in outcomes:
         if isinstance(call.future, concurrent.futures.Future):
-            _set([(call.future, outcome)])
+            _complete_futures([(call.future, outcome)])
         else:
             by_loop.setdefault(call.future.get_loop(), []).append((call.future, outcome))
     for loop, futures in by_loop.items():
         with contextlib.suppress(RuntimeError):  # that loop was closed
-            loop.call_soon_threadsafe(_set, futures)
+            loop.call_soon_threadsafe(_complete_futures, futures)
 
 
-def _set(futures: list[tuple[Any, Any]]) -> None:
+def _complete_futures(futures: list[tuple[Any, Any]]) -> None:
     for future, outcome in futures:
         if not future.done():
             (future.set_exception if isinstance(outcome, Exception) else future.set_result)(outcome)

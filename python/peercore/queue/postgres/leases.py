@@ -85,7 +85,7 @@ async def claim(db: QueueSession, owner: str, request: ClaimRequest, at: int | N
     common = (*reads.available(db, now), now, in_order)
     await db.extend_leases_after_outage()
     if not named and not after:
-        await _pull_retries(db, now)
+        await _reset_distant_retries(db, now)
     async with db.transaction():
         if named:
             named = {rows.key(name): at_once for name, at_once in named.items()}
@@ -97,27 +97,27 @@ async def claim(db: QueueSession, owner: str, request: ClaimRequest, at: int | N
         wanted = {step[0]: named.get(step[0], False) for step in steps if step["is_locked"]}
         arguments = (*common, list(wanted), list(wanted.values()), per_recipient)
         found = await db.connection.fetch(_FIRST_MESSAGES, *arguments) if wanted else []
-        taken, corrupt, suspects = await _take(db, found, in_order, now)
-        await _lease(db, taken, owner, lease_s, now)
+        sendable, corrupt, suspects = await _select_sendable(db, found, in_order, now)
+        await _lease(db, sendable, owner, lease_s, now)
         sql = "SELECT min(next_retry_at) FROM peercore_messages WHERE status = 'pending' AND next_retry_at > $1"
         next_due = await db.connection.fetchval(sql, now)
     # Whoever was in the way may take nothing, and then no notification follows.
     if any(step["is_locked"] is False for step in steps) or any(row["id"] is None for row in found):
         next_due = min(next_due or rows.LATEST, rows.shifted(now, _CONTENDED_S))
-    return Claim(db.messages(taken), cursor, next_due and next_due.timestamp(), corrupt, suspects)
+    return Claim(db.messages(sendable), cursor, next_due and next_due.timestamp(), corrupt, suspects)
 
 
-async def _pull_retries(db: QueueSession, now: datetime) -> None:
-    """No retry is that far off. One that seems to be was scheduled before the clock was set back."""
+async def _reset_distant_retries(db: QueueSession, now: datetime) -> None:
+    """Make retries due that lie beyond any back-off. They were scheduled before the clock was set back."""
     sql = "UPDATE peercore_messages SET next_retry_at = $1 WHERE status = 'pending' AND next_retry_at > $2"
     await db.connection.execute(sql, now, rows.shifted(now, 2 * writes.MAX_DELAY_S))
 
 
-async def _take(
+async def _select_sendable(
     db: QueueSession, found: list[Any], in_order: bool, now: datetime
 ) -> tuple[list[Any], list[str], list[tuple[str, bool]]]:
     """Return the rows that may be sent, the ids of those that were unreadable, and the suspects."""
-    taken, corrupt, suspects = [], [], []
+    sendable, corrupt, suspects = [], [], []
     for _, group in itertools.groupby(found, lambda row: row["name"]):
         has_suspect = False
         for row in group:
@@ -135,8 +135,8 @@ async def _take(
                 if row["lease_owner"].endswith(writes.ALONE):
                     row, give_up = await _count_death(db, row, now)
                 suspects.append((rows.text_of(row, "message_id"), give_up))
-            taken.append(row)
-    return taken, corrupt, suspects
+            sendable.append(row)
+    return sendable, corrupt, suspects
 
 
 async def _count_death(db: QueueSession, row: Any, now: datetime) -> tuple[Any, bool]:

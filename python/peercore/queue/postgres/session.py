@@ -23,7 +23,7 @@ _WRITER_SETTINGS = {
     **dict.fromkeys(("enable_seqscan", "enable_bitmapscan", "enable_hashjoin", "enable_mergejoin"), "off"),
 }
 _HAS_RESTARTED = "SELECT true FROM peercore_queue WHERE server_started <> pg_postmaster_start_time()"
-_NOTE_RESTART = """UPDATE peercore_queue SET server_started = pg_postmaster_start_time()
+_RECORD_RESTART = """UPDATE peercore_queue SET server_started = pg_postmaster_start_time()
     WHERE server_started <> pg_postmaster_start_time() RETURNING true"""
 # Workers retry every 5 s at the most.
 _EXTEND_LEASES = """UPDATE peercore_messages SET lease_until = now() + interval '7 s' WHERE id = ANY(ARRAY(
@@ -55,15 +55,15 @@ class QueueSession(Session):
         self.last_free_id = 0
         if self._writes and not self.options.read_only:
             subscriber = self._refuse_subscriber("peercore_messages", "Use the publisher or read_only=True")
-            await self._maintain(subscriber, "tell whether a subscription fills its tables")
-            await self._maintain(schema.add_replica_identity(self), "prepare its tables for logical replication")
+            await self._run_optional(subscriber, "tell whether a subscription fills its tables")
+            await self._run_optional(schema.add_replica_identity(self), "prepare its tables for logical replication")
             await self.run(self._advance_sequences("id", "peercore_messages", "peercore_attempts"))
-            await self._maintain(self._note_restart(), "extend the leases after the server's restart")
+            await self._run_optional(self._record_restart(), "extend the leases after the server's restart")
 
-    async def _note_restart(self) -> None:
+    async def _record_restart(self) -> None:
         if await self.connection.fetchval(_HAS_RESTARTED):
             async with self.transaction():
-                if await self.connection.fetchval(_NOTE_RESTART):  # a new process has seen no outage itself
+                if await self.connection.fetchval(_RECORD_RESTART):  # a new process has seen no outage itself
                     self._outage_since = rows.EARLIEST
                     await self.extend_leases_after_outage()
 
@@ -93,7 +93,7 @@ class QueueSession(Session):
         return [rows.to_message(row, self.options.text_timestamps) for row in found]
 
     def is_readable(self, row: rows.Row) -> bool:
-        """Whether a row is a message. If not, it is noted for the log."""
+        """Whether a row is a message. If not, it is recorded for the log."""
         if rows.is_readable(row):
             return True
         if len(self.unreadable) < _MAX_UNREADABLE:

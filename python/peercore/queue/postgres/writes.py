@@ -24,7 +24,7 @@ _GIVE_UP = _FAILED.format("status = 'failed', failed_at = $2, error_message = $3
 
 
 async def check(db: QueueSession) -> None:
-    """Do nothing but hear from the server."""
+    """Check that the server responds."""
     await db.now(None)
 
 

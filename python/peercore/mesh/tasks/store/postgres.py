@@ -83,7 +83,7 @@ class _MainSession(_JobSession):
         if (version := await self.run(self._version())) != VERSION:
             raise OSError(f"the jobs in {self.url} have version {version}, and this release reads version {VERSION}")
         subscriber = self._refuse_subscriber("peercore_jobs", "Use the publisher")
-        await self._maintain(subscriber, "tell whether a subscription fills the table of jobs")
+        await self._run_optional(subscriber, "tell whether a subscription fills the table of jobs")
         await self.run(self._advance_sequences("number", "peercore_jobs"))
         try:
             await self.run(self._add_extra())
