@@ -32,5 +32,7 @@ PYBIND11_MODULE(_core, module) {
   pc::register_membership(module);
   pc::register_dot_store(module);
   pc::register_entry_verifier(module);
+  pc::add_agent_store_methods();
+  pc::add_websocket_methods();
   pc::refuse_pickling(module);
 }

@@ -1,39 +1,79 @@
 #include "base/coroutine.hpp"
 
-#include <frameobject.h>
-#include <structmember.h>
-
 #include <array>
 #include <cstddef>
 #include <utility>
 
 #include "base/native_method.hpp"
+#include "base/registration.hpp"
+#include "peercore/base/assert.hpp"
 
 namespace peercore::bindings {
 namespace {
 
+// State      Holds                                           Next
+// created    `call`                                          running; done by `throw` or `close`
+// running    whatever the step needs                         suspended or done
+// suspended  `inner`, and `call` if the operation resumes    running
+// done       neither
+//
+// The garbage collector tracks a coroutine from its first suspension. A tracked one is not in the pool.
 enum class State : unsigned char { created, running, suspended, done };
 
 struct Coroutine {
   PyObject_HEAD
   NativeMethod* method;
-  std::array<PyObject*, kMaxArguments> arguments;
+  NativeCall call;  // owns its references
   PyObject* inner;  // the Python coroutine that does the work after Step::delegate
   PyObject* origin;
   PyObject* weak_references;
   Coroutine* next_free;
-  std::size_t given;  // later `arguments` are null, except for the operation's state in the last
+  std::size_t given;  // the later arguments of `call` are null
   State state;
-  bool resumes;    // the operation goes on when `inner` has ended
-  bool pooled;     // only its method has to be released before reuse
-  bool tracked;    // by the garbage collector: only once suspended
-  bool finalised;  // CPython runs a finaliser once per allocation, even if the object is recycled
+  bool pooled;  // only its method has to be released before reuse
+
+  // Whether the operation goes on when `inner` has ended.
+  [[nodiscard]] bool resumes() const noexcept { return call.self != nullptr; }
+
+  [[gnu::always_inline]] void drop_call() {
+    const std::size_t count = given;
+    Py_CLEAR(call.self);
+#pragma GCC unroll 8
+    for (std::size_t i = 0; i < kMaxArguments; ++i) {
+      if (i == count) {
+        break;
+      }
+      Py_CLEAR(call.arguments[i]);
+    }
+    if (call.state != nullptr) [[unlikely]] {
+      Py_CLEAR(call.state);
+    }
+  }
+
+  auto references() noexcept { return std::array{&inner, &origin}; }
+  int traverse(visitproc visit, void* arg) const {
+    for (PyObject* argument : call.arguments) {
+      Py_VISIT(argument);
+    }
+    Py_VISIT(call.self);
+    Py_VISIT(call.state);
+    Py_VISIT(method);
+    return 0;
+  }
+  void clear() {
+    drop_call();
+    clear_references(*this);
+  }
+  void destroy() {
+    if (state != State::done) {
+      drop_call();
+    }
+    Py_CLEAR(method);
+  }
 };
 
 [[nodiscard]] inline Coroutine* as_coroutine(PyObject* object) noexcept { return reinterpret_cast<Coroutine*>(object); }
 [[nodiscard]] inline PyObject* function_of(const Coroutine* self) noexcept { return self->method->function; }
-
-PyTypeObject* type_ = nullptr;
 
 // Objects are kept for reuse, except those whose finaliser ran: CPython runs it once per allocation, so a recycled one
 // would lose its "never awaited" warning. The pool counts free objects and those in use on the fast path, so the usual
@@ -43,35 +83,13 @@ Coroutine* first_free_ = nullptr;
 int pool_size_ = 0;
 
 void join_pool(Coroutine* self) noexcept {
-  self->pooled = pool_size_ < kPoolSize && !self->finalised;
+  self->pooled = pool_size_ < kPoolSize && PyObject_GC_IsFinalized(&self->ob_base) == 0;
   pool_size_ += self->pooled ? 1 : 0;
 }
 
 void leave_pool(Coroutine* self) noexcept { pool_size_ -= std::exchange(self->pooled, false) ? 1 : 0; }
 
-[[gnu::always_inline]] inline void drop_arguments(Coroutine* self) {
-  const std::size_t given = self->given;
-#pragma GCC unroll 8
-  for (std::size_t i = 0; i < kMaxArguments - 1; ++i) {
-    if (i > 0 && i == given) {
-      break;
-    }
-    Py_CLEAR(self->arguments[i]);
-  }
-  if (self->arguments.back() != nullptr) [[unlikely]] {
-    Py_CLEAR(self->arguments.back());
-  }
-}
-
 // ---- results and errors
-
-void raise_stop_iteration(PyObject* value) {
-  // As an instance: PyErr_SetObject would unpack a tuple result into the exception's arguments.
-  const Ref stop = Ref::steal(PyObject_CallOneArg(PyExc_StopIteration, value));
-  if (stop) {
-    PyErr_SetObject(PyExc_StopIteration, stop.get());
-  }
-}
 
 // How a `throw` that yielded nothing ended: with a result, which is in the StopIteration that is set, or an error.
 PySendResult fetch_result(PyObject** result) {
@@ -79,7 +97,7 @@ PySendResult fetch_result(PyObject** result) {
     return PYGEN_ERROR;
   }
   const Ref stop = fetch_exception();
-  *result = Py_XNewRef(reinterpret_cast<PyStopIterationObject*>(stop.get())->value);
+  *result = Py_XNewRef(stop_iteration_value(stop.get()));
   return PYGEN_RETURN;
 }
 
@@ -92,35 +110,6 @@ void wrap_stop_iteration() {
     PyException_SetContext(error.get(), Py_NewRef(stop.get()));
     PyErr_Restore(Py_NewRef(PyExc_RuntimeError), error.release(), nullptr);
   }
-}
-
-// Raises what `throw(type[, value[, traceback]])` names.
-void raise_thrown(PyObject* const* args, Py_ssize_t count) {
-  PyObject* type = args[0];
-  PyObject* value = count > 1 && args[1] != Py_None ? args[1] : nullptr;
-  PyObject* traceback = count > 2 && args[2] != Py_None ? args[2] : nullptr;
-  if (traceback != nullptr && !PyTraceBack_Check(traceback)) {
-    PyErr_SetString(PyExc_TypeError, "throw() third argument must be a traceback object");
-    return;
-  }
-  if (PyExceptionInstance_Check(type)) {
-    if (value != nullptr) {
-      PyErr_SetString(PyExc_TypeError, "instance exception may not have a separate value");
-      return;
-    }
-    value = type;
-    type = PyExceptionInstance_Class(type);
-    if (traceback == nullptr) {
-      const Ref own = Ref::steal(PyException_GetTraceback(value));
-      PyErr_Restore(Py_NewRef(type), Py_NewRef(value), own ? Py_NewRef(own.get()) : nullptr);
-      return;
-    }
-  } else if (!PyExceptionClass_Check(type)) {
-    PyErr_Format(PyExc_TypeError, "exceptions must be classes or instances deriving from BaseException, not %s",
-                 Py_TYPE(type)->tp_name);
-    return;
-  }
-  PyErr_Restore(Py_NewRef(type), Py_XNewRef(value), Py_XNewRef(traceback));
 }
 
 // ---- introspection: Tasks, debuggers and inspect see what a Python coroutine shows
@@ -150,7 +139,7 @@ PyObject* get_state(PyObject* object, void* /*unused*/) {
 
 // Whether a Python coroutine does the rest of the work, and so has the frame to show.
 bool delegates(const Coroutine* self) noexcept {
-  return self->inner != nullptr && !self->resumes && PyCoro_CheckExact(self->inner);
+  return self->inner != nullptr && !self->resumes() && PyCoro_CheckExact(self->inner);
 }
 
 PyObject* get_awaited(PyObject* object, void* /*unused*/) {
@@ -175,13 +164,9 @@ PyObject* get_frame(PyObject* object, void* /*unused*/) {
     return Py_NewRef(Py_None);
   }
   PyFrameObject* frame = new_frame(self);
-#if PY_VERSION_HEX < 0x030B0000
   if (frame != nullptr) {
-    Py_CLEAR(frame->f_back);                                  // it would be the caller's frame
-    frame->f_lasti = self->state == State::created ? -1 : 0;  // how inspect tells created from suspended
-    frame->f_lineno = frame->f_code->co_firstlineno;          // instruction 0 has no line, which tracebacks need
+    detach_frame(frame, self->state != State::created);
   }
-#endif
   return reinterpret_cast<PyObject*>(frame);
 }
 
@@ -233,7 +218,7 @@ char kCode[] = "__code__";
 }
 
 PyObject* coroutine_repr(PyObject* object) {
-  const Ref name = Ref::steal(function_attribute(object, const_cast<char*>("__qualname__")));
+  const Ref name = Ref::steal(function_attribute(object, kQualname));
   return name ? PyUnicode_FromFormat("<coroutine object %S at %p>", name.get(), object) : nullptr;
 }
 
@@ -247,8 +232,7 @@ PyGetSetDef coroutine_getters[] = {
     {"cr_await", get_awaited, nullptr, "The object being awaited, or None.", nullptr},
     {"cr_origin", get_origin, nullptr, "Where it was created, when origin tracking is on, or None.", nullptr},
     {"cr_frame", get_frame, nullptr, "A frame of the coroutine function, or None once finished.", nullptr},
-    {"__class__", get_class, nullptr, "types.CoroutineType, for inspect.iscoroutine.", nullptr},
-    {nullptr, nullptr, nullptr, nullptr, nullptr}};
+    {"__class__", get_class, nullptr, "types.CoroutineType, for inspect.iscoroutine.", nullptr}};
 
 // ---- stepping
 
@@ -259,12 +243,8 @@ PyGetSetDef coroutine_getters[] = {
 
 PySendResult finish(Coroutine* self, PySendResult outcome) {
   if (outcome == PYGEN_NEXT) {
+    PEERCORE_ASSERT(self->state == State::running && self->inner != nullptr);
     self->state = State::suspended;
-    if (!self->tracked) {
-      leave_pool(self);
-      self->tracked = true;
-      PyObject_GC_Track(self);
-    }
   } else {
     self->state = State::done;
     Py_CLEAR(self->inner);
@@ -291,12 +271,12 @@ PySendResult send_to(PyObject* inner, PyObject* value, PyObject** result) {
 PySendResult resume(Coroutine* self, PySendResult outcome, PyObject** result) {
   while (outcome != PYGEN_NEXT) {
     const Ref value = Ref::steal(std::exchange(*result, nullptr));
-    const Step step = self->method->operation->resume(self->arguments.data(), value.get(), result);
+    const Step step = self->method->operation->resume(self->call, value.get(), result);
     if (step != Step::await) [[likely]] {
       if (step == Step::raised) {
         add_frame(self);
       }
-      drop_arguments(self);
+      self->drop_call();
       return step == Step::returned ? PYGEN_RETURN : PYGEN_ERROR;
     }
     Py_XSETREF(self->inner, std::exchange(*result, nullptr));
@@ -308,7 +288,7 @@ PySendResult resume(Coroutine* self, PySendResult outcome, PyObject** result) {
 PySendResult step_inner(Coroutine* self, PyObject* value, PyObject** result) {
   self->state = State::running;
   const PySendResult outcome = send_to(self->inner, value, result);
-  return finish(self, self->resumes ? resume(self, outcome, result) : outcome);
+  return finish(self, self->resumes() ? resume(self, outcome, result) : outcome);
 }
 
 // The operation's first step has not given the result.
@@ -317,24 +297,22 @@ PySendResult step_inner(Coroutine* self, PyObject* value, PyObject** result) {
   const NativeMethod& method = *self->method;
   if (step == Step::raised) [[unlikely]] {
     add_frame(self);
-    drop_arguments(self);
+    self->drop_call();
     return finish(self, PYGEN_ERROR);
   }
-  if (step == Step::await) [[likely]] {
-    self->inner = std::exchange(*result, nullptr);
-    self->resumes = method.operation->resume != nullptr;
-    if (self->resumes) {
-      const PySendResult outcome = finish(self, resume(self, send_to(self->inner, Py_None, result), result));
-      if (outcome == PYGEN_NEXT && method.operation->suspended != nullptr) {
-        method.operation->suspended(self->arguments.data());
-      }
-      return outcome;
-    }
-  } else {
-    self->inner = call_function(method, self->arguments.data());
+  self->inner = step == Step::await ? std::exchange(*result, nullptr) : call_function(method, self->call);
+  if (step != Step::await || method.operation->resume == nullptr) {
+    self->drop_call();
   }
-  drop_arguments(self);
-  return self->inner != nullptr ? step_inner(self, Py_None, result) : finish(self, PYGEN_ERROR);
+  const PySendResult outcome = self->inner != nullptr ? step_inner(self, Py_None, result) : finish(self, PYGEN_ERROR);
+  if (outcome == PYGEN_NEXT) {
+    leave_pool(self);
+    PyObject_GC_Track(self);
+    if (self->resumes() && method.operation->suspended != nullptr) {
+      method.operation->suspended(self->call);
+    }
+  }
+  return outcome;
 }
 
 // Any step but a valid first one.
@@ -343,6 +321,7 @@ PySendResult step_inner(Coroutine* self, PyObject* value, PyObject** result) {
     case State::created:
       return fail(PyExc_TypeError, "can't send non-None value to a just-started coroutine");
     case State::suspended:
+      PEERCORE_ASSERT(!self->pooled);
       return step_inner(self, value, result);
     case State::running:
       return fail(PyExc_ValueError, "coroutine already executing");
@@ -360,10 +339,10 @@ PySendResult coroutine_send(PyObject* object, PyObject* value, PyObject** result
     return send_later(self, value, result);
   }
   self->state = State::running;
-  if (const Step step = self->method->operation->run(self->arguments.data(), result); step != Step::returned) {
+  if (const Step step = self->method->operation->run(self->call, result); step != Step::returned) {
     return continue_after_first_step(self, step, result);
   }
-  drop_arguments(self);  // a finished Task keeps this object, which the garbage collector does not know
+  self->drop_call();  // a finished Task keeps this object, which the garbage collector does not know
   self->state = State::done;
   return PYGEN_RETURN;
 }
@@ -377,15 +356,6 @@ PyObject* coroutine_next(PyObject* object) {
       return nullptr;  // tp_iternext's own way to end with None
     }
     raise_bare_stop_iteration(std::exchange(result, nullptr));
-  }
-  return result;
-}
-
-PyObject* method_send(PyObject* object, PyObject* value) {
-  PyObject* result = nullptr;
-  if (coroutine_send(object, value, &result) == PYGEN_RETURN) {
-    raise_stop_iteration(result);
-    Py_CLEAR(result);
   }
   return result;
 }
@@ -412,24 +382,20 @@ PyObject* throw_into_inner(Coroutine* self, PyObject* const* args, Py_ssize_t co
   } else if (PyErr_Occurred() == nullptr) {
     raise_thrown(args, count);
   }
-  outcome = finish(self, self->resumes ? resume(self, outcome, &result) : outcome);
-  if (outcome == PYGEN_RETURN) {
-    raise_stop_iteration(result);
-    Py_CLEAR(result);
-  }
-  return result;
+  outcome = finish(self, self->resumes() ? resume(self, outcome, &result) : outcome);
+  return outcome == PYGEN_RETURN ? stop_iteration(result) : result;
 }
 
 PyObject* method_throw(PyObject* object, PyObject* const* args, Py_ssize_t count) {
   Coroutine* self = as_coroutine(object);
-  if (count < 1 || count > 3) {
-    return PyErr_Format(PyExc_TypeError, "throw() takes 1 to 3 arguments (%zd given)", count);
+  if (!check_count("throw", count, 1, 3)) {
+    return nullptr;
   }
   switch (self->state) {
     case State::created:
       raise_thrown(args, count);
       add_frame(self);
-      drop_arguments(self);
+      self->drop_call();
       finish(self, PYGEN_ERROR);
       return nullptr;
     case State::suspended:
@@ -467,11 +433,11 @@ PyObject* method_close(PyObject* object, PyObject* /*unused*/) {
     if (close || PyErr_Occurred() != nullptr) {
       closed = close ? Ref::steal(PyObject_CallNoArgs(close.get())) : Ref();
     }
-    if (self->resumes) {
+    if (self->resumes()) {
       abandon(self);
     }
   }
-  drop_arguments(self);
+  self->drop_call();
   finish(self, PYGEN_RETURN);
   return closed ? Py_NewRef(Py_None) : nullptr;
 }
@@ -496,50 +462,19 @@ PyObject* method_await(PyObject* object, PyObject* /*unused*/) {
 
 // One that was never started warns; one that its operation has to finish is closed. Others leave it to `inner`.
 bool needs_finalizer(const Coroutine* self) noexcept {
-  return self->state == State::created || (self->state == State::suspended && self->resumes);
+  return self->state == State::created || (self->state == State::suspended && self->resumes());
 }
 
 // Called by the collector too, for one that was suspended in a cycle.
 void coroutine_finalize(PyObject* object) {
-  leave_pool(as_coroutine(object));
-  as_coroutine(object)->finalised = true;
-  if (!needs_finalizer(as_coroutine(object))) {
-    return;
-  }
-  const SavedError saved;
-  if (as_coroutine(object)->state == State::suspended) {
-    const Ref closed = Ref::steal(method_close(object, nullptr));
-    if (!closed) {
+  Coroutine* self = as_coroutine(object);
+  leave_pool(self);
+  if (needs_finalizer(self)) {
+    const SavedError saved;
+    if (!Ref::steal(self->state == State::suspended ? method_close(object, nullptr) : warn_unawaited(object))) {
       PyErr_WriteUnraisable(object);
     }
-    return;
   }
-  const Ref warnings = Ref::steal(PyImport_ImportModule("warnings"));
-  const Ref warned =
-      warnings ? Ref::steal(PyObject_CallMethod(warnings.get(), "_warn_unawaited_coroutine", "O", object)) : Ref();
-  if (!warned) {
-    PyErr_WriteUnraisable(object);
-  }
-}
-
-int coroutine_traverse(PyObject* object, visitproc visit, void* arg) {
-  Coroutine* self = as_coroutine(object);
-  for (PyObject* argument : self->arguments) {
-    Py_VISIT(argument);
-  }
-  Py_VISIT(reinterpret_cast<PyObject*>(self->method));
-  Py_VISIT(self->inner);
-  Py_VISIT(self->origin);
-  Py_VISIT(Py_TYPE(object));
-  return 0;
-}
-
-int coroutine_clear(PyObject* object) {
-  Coroutine* self = as_coroutine(object);
-  drop_arguments(self);
-  Py_CLEAR(self->inner);
-  Py_CLEAR(self->origin);
-  return 0;
 }
 
 void recycle(Coroutine* self) noexcept { self->next_free = std::exchange(first_free_, self); }
@@ -552,25 +487,14 @@ void recycle(Coroutine* self) noexcept { self->next_free = std::exchange(first_f
     }
   }
   leave_pool(self);
-  if (self->tracked) {
-    self->tracked = false;
-    PyObject_GC_UnTrack(object);
-  }
-  if (self->weak_references != nullptr) {
-    PyObject_ClearWeakRefs(object);
-  }
-  if (self->state != State::done) {
-    drop_arguments(self);
-  }
-  Py_CLEAR(self->method);
-  Py_CLEAR(self->inner);
-  Py_CLEAR(self->origin);
+  PEERCORE_ASSERT(self->state != State::running && pool_size_ >= 0);
+  destroy_object<Coroutine>(object);
+  PEERCORE_ASSERT(self->call.self == nullptr && self->call.state == nullptr);
   join_pool(self);
   if (self->pooled) {
     recycle(self);
   } else {
-    PyObject_GC_Del(self);
-    Py_DECREF(type_);
+    free_object(object);
   }
 }
 
@@ -586,31 +510,11 @@ void coroutine_dealloc(PyObject* object) {
 }
 
 PyMethodDef methods[] = {
-    {"send", method_send, METH_O, "send(value): resume, or start with None. Raises StopIteration with the result."},
+    {"send", send_method<coroutine_send>, METH_O,
+     "send(value): resume, or start with None. Raises StopIteration with the result."},
     {"throw", method(method_throw), METH_FASTCALL, "throw(type[, value[, traceback]]): raise inside the coroutine."},
     {"close", method_close, METH_NOARGS, "close(): end the coroutine without running it further."},
-    {"__await__", method_await, METH_NOARGS | METH_COEXIST, "Return an iterator that runs the coroutine."},
-    {nullptr, nullptr, 0, nullptr}};
-
-PyMemberDef members[] = {{"__weaklistoffset__", T_PYSSIZET, offsetof(Coroutine, weak_references), READONLY, nullptr},
-                         {nullptr, 0, 0, 0, nullptr}};
-
-PyType_Slot slots[] = {{Py_tp_dealloc, slot(coroutine_dealloc)},
-                       {Py_tp_traverse, slot(coroutine_traverse)},
-                       {Py_tp_clear, slot(coroutine_clear)},
-                       {Py_tp_finalize, slot(coroutine_finalize)},
-                       {Py_tp_repr, slot(coroutine_repr)},
-                       {Py_tp_iternext, slot(coroutine_next)},
-                       {Py_am_await, slot(coroutine_await)},
-                       {Py_am_send, slot(coroutine_send)},
-                       {Py_tp_getset, coroutine_getters},
-                       {Py_tp_methods, methods},
-                       {Py_tp_members, members},
-                       {0, nullptr}};
-
-PyType_Spec spec = {
-    "peercore._core.NativeCoroutine", sizeof(Coroutine), 0,
-    Py_TPFLAGS_DEFAULT | Py_TPFLAGS_HAVE_GC | Py_TPFLAGS_DISALLOW_INSTANTIATION | Py_TPFLAGS_IMMUTABLETYPE, slots};
+    {"__await__", method_await, METH_NOARGS | METH_COEXIST, "Return an iterator that runs the coroutine."}};
 
 [[gnu::cold]] [[gnu::noinline]] PyObject* note_origin(Coroutine* self, int depth) {
   leave_pool(self);
@@ -619,34 +523,30 @@ PyType_Spec spec = {
 }
 
 [[gnu::cold]] [[gnu::noinline]] Coroutine* allocate() {
-  Coroutine* self = PyObject_GC_New(Coroutine, type_);
+  Coroutine* self = new_untracked<Coroutine>();
   if (self != nullptr) {
-    self->arguments.fill(nullptr);
-    self->inner = self->origin = self->weak_references = nullptr;
-    self->tracked = self->finalised = false;
     join_pool(self);
   }
   return self;
 }
 
 template <bool Gaps>
-[[gnu::always_inline]] inline PyObject* fill(Coroutine* self, NativeMethod& method,
+[[gnu::always_inline]] inline PyObject* fill(Coroutine* self, NativeMethod& method, PyObject* instance,
                                              std::span<PyObject* const> arguments) {
   Py_INCREF(&method);
   self->method = &method;
   self->given = arguments.size();
-  self->arguments[0] = Py_NewRef(arguments[0]);
+  self->call.self = Py_NewRef(instance);
 #pragma GCC unroll 8
-  for (std::size_t i = 1; i < kMaxArguments; ++i) {
+  for (std::size_t i = 0; i < kMaxArguments; ++i) {
     if (i == arguments.size()) {
       break;
     }
-    self->arguments[i] = Gaps ? Py_XNewRef(arguments[i]) : Py_NewRef(arguments[i]);
+    self->call.arguments[i] = Gaps ? Py_XNewRef(arguments[i]) : Py_NewRef(arguments[i]);
   }
   self->state = State::created;
-  self->resumes = false;
   if (method.operation->expect != nullptr) [[unlikely]] {
-    method.operation->expect(self->arguments.data());
+    method.operation->expect(self->call);
   }
   const int depth = origin_tracking_depth();
   return depth > 0 ? note_origin(self, depth) : reinterpret_cast<PyObject*>(self);
@@ -660,20 +560,21 @@ Coroutine* reuse() noexcept {
 
 }  // namespace
 
-[[gnu::noinline]] PyObject* new_coroutine_with_gaps(NativeMethod& method, std::span<PyObject* const> arguments) {
+[[gnu::noinline]] PyObject* new_coroutine_with_gaps(NativeMethod& method, PyObject* instance,
+                                                    std::span<PyObject* const> arguments) {
   Coroutine* self = first_free_ != nullptr ? reuse() : allocate();
-  return self != nullptr ? fill<true>(self, method, arguments) : nullptr;
+  return self != nullptr ? fill<true>(self, method, instance, arguments) : nullptr;
 }
 
-PyObject* new_coroutine(NativeMethod& method, std::span<PyObject* const> arguments) {
+PyObject* new_coroutine(NativeMethod& method, PyObject* instance, std::span<PyObject* const> arguments) {
   if (first_free_ == nullptr) [[unlikely]] {
-    return new_coroutine_with_gaps(method, arguments);
+    return new_coroutine_with_gaps(method, instance, arguments);
   }
-  return fill<false>(reuse(), method, arguments);
+  return fill<false>(reuse(), method, instance, arguments);
 }
 
 Ref awaited_iterator(PyObject* object) {
-  if (PyCoro_CheckExact(object) || Py_TYPE(object) == coroutine_type()) {
+  if (PyCoro_CheckExact(object) || Py_TYPE(object) == python_type<Coroutine>) {
     return Ref::share(object);
   }
   const PyAsyncMethods* async = Py_TYPE(object)->tp_as_async;
@@ -688,19 +589,46 @@ Ref awaited_iterator(PyObject* object) {
   return {};
 }
 
-int init_coroutine_type() {
-  type_ = reinterpret_cast<PyTypeObject*>(PyType_FromSpec(&spec));
-  return type_ != nullptr ? 0 : -1;
-}
-
 PyObject* stop_iteration(PyObject* value) {
   const Ref result = Ref::steal(value);
-  if (value != Py_None) {
-    raise_stop_iteration(value);
+  // As an instance: PyErr_SetObject would unpack a tuple result into the exception's arguments.
+  if (const Ref stop = Ref::steal(PyObject_CallOneArg(PyExc_StopIteration, value))) {
+    PyErr_SetObject(PyExc_StopIteration, stop.get());
   }
   return nullptr;
 }
 
-PyTypeObject* coroutine_type() noexcept { return type_; }
+PyObject* raise_thrown(PyObject* const* args, Py_ssize_t count) {
+  auto [thrown, value, traceback] = unpack<3>(args, count);
+  value = value != Py_None ? value : nullptr;
+  traceback = traceback != Py_None ? traceback : nullptr;
+  if (traceback != nullptr && !PyTraceBack_Check(traceback)) {
+    PyErr_SetString(PyExc_TypeError, "throw() third argument must be a traceback object");
+  } else if (PyExceptionClass_Check(thrown)) {
+    PyErr_Restore(Py_NewRef(thrown), Py_XNewRef(value), Py_XNewRef(traceback));
+  } else if (!PyExceptionInstance_Check(thrown)) {
+    PyErr_Format(PyExc_TypeError, "exceptions must be classes or instances deriving from BaseException, not %s",
+                 Py_TYPE(thrown)->tp_name);
+  } else if (value != nullptr) {
+    PyErr_SetString(PyExc_TypeError, "instance exception may not have a separate value");
+  } else {
+    PyErr_Restore(Py_NewRef(PyExceptionInstance_Class(thrown)), Py_NewRef(thrown),
+                  traceback != nullptr ? Py_NewRef(traceback) : PyException_GetTraceback(thrown));
+  }
+  return nullptr;
+}
+
+bool register_coroutine(PyObject* module) {
+  return add_type<Coroutine>(module, {.name = "peercore._core.NativeCoroutine",
+                                      .flags = Py_TPFLAGS_DISALLOW_INSTANTIATION | Py_TPFLAGS_IMMUTABLETYPE,
+                                      .dealloc = coroutine_dealloc,
+                                      .methods = methods,
+                                      .getters = coroutine_getters,
+                                      .slots = {{Py_tp_finalize, slot(coroutine_finalize)},
+                                                {Py_tp_repr, slot(coroutine_repr)},
+                                                {Py_tp_iternext, slot(coroutine_next)},
+                                                {Py_am_await, slot(coroutine_await)},
+                                                {Py_am_send, slot(coroutine_send)}}});
+}
 
 }  // namespace peercore::bindings

@@ -3,6 +3,7 @@
 #pragma once
 
 #include <Python.h>
+#include <frameobject.h>
 
 #include <cstddef>
 #include <cstdint>
@@ -99,6 +100,29 @@ inline void revive(PyObject* object) noexcept {
 /// sys.get_coroutine_origin_tracking_depth()
 [[nodiscard]] inline int origin_tracking_depth() noexcept {
   return PyThreadState_Get()->coroutine_origin_tracking_depth;
+}
+
+/// Makes a new frame look like that of a coroutine which is not running. Only CPython 3.10 needs this.
+inline void detach_frame([[maybe_unused]] PyFrameObject* frame, [[maybe_unused]] bool started) noexcept {
+#if PY_VERSION_HEX < 0x030B0000
+  Py_CLEAR(frame->f_back);                          // it would be the caller's frame
+  frame->f_lasti = started ? 0 : -1;                // how inspect tells created from suspended
+  frame->f_lineno = frame->f_code->co_firstlineno;  // instruction 0 has no line, which tracebacks need
+#endif
+}
+
+/// Issues CPython's own "was never awaited" warning. A new reference to None, or null with a Python error set.
+[[nodiscard]] inline PyObject* warn_unawaited(PyObject* coroutine) {
+  PyObject* const warnings = PyImport_ImportModule("warnings");
+  PyObject* const result =
+      warnings != nullptr ? PyObject_CallMethod(warnings, "_warn_unawaited_coroutine", "O", coroutine) : nullptr;
+  Py_XDECREF(warnings);
+  return result;
+}
+
+/// The `value` of a StopIteration. Borrowed, or null.
+[[nodiscard]] inline PyObject* stop_iteration_value(PyObject* stop) noexcept {
+  return reinterpret_cast<PyStopIterationObject*>(stop)->value;
 }
 
 /// Raises StopIteration(value) and steals `value`. From CPython 3.12 on every `await` of a native coroutine ends this

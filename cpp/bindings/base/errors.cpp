@@ -2,8 +2,6 @@
 
 #include <array>
 
-#include "base/registration.hpp"
-
 namespace peercore::bindings {
 
 namespace {
@@ -120,29 +118,6 @@ Ref take_exception() {
   Py_XDECREF(type);
   Py_XDECREF(traceback);
   return Ref::steal(value);
-}
-
-namespace {
-
-PyObject* error_table(PyObject* /*module*/, PyObject* /*unused*/) {
-  Ref table = Ref::steal(PyDict_New());
-  for (int value = 1; table && value <= kLastErrc; ++value) {
-    const auto code = static_cast<Errc>(value);
-    if (PyDict_SetItemString(table.get(), make_error_code(code).message().c_str(), exception_class(code)) < 0) {
-      return nullptr;
-    }
-  }
-  return table.release();
-}
-
-}  // namespace
-
-bool register_errors(PyObject* module) {
-  static std::array<PyMethodDef, 2> functions = {
-      {{"error_table", Guarded<error_table>::call, METH_NOARGS,
-        "error_table(): the core's error messages, each with the exception class that it is raised as."},
-       {nullptr, nullptr, 0, nullptr}}};
-  return PyModule_AddFunctions(module, functions.data()) == 0;
 }
 
 }  // namespace peercore::bindings

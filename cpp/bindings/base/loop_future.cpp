@@ -1,7 +1,5 @@
 #include "base/loop_future.hpp"
 
-#include <structmember.h>
-
 #include <array>
 #include <cstddef>
 #include <utility>
@@ -9,21 +7,29 @@
 #include "base/coroutine.hpp"
 #include "base/registration.hpp"
 #include "base/wakeups.hpp"
+#include "peercore/base/assert.hpp"
 
 namespace peercore::bindings {
 namespace {
 
-PyTypeObject* type_ = nullptr;
 PyObject* context_name_ = nullptr;
 
-enum class State : unsigned char { pending, finished, failed, cancelled };
+// State          `value`                              Next
+// pending        null                                 finished, failed_unseen or cancelled
+// finished       the result
+// failed_unseen  an exception, not yet retrieved      failed, once it is retrieved or reported
+// failed         the exception
+// cancelled      the message of `cancel`, or None
+//
+// Only a pending future has callbacks and a source.
+enum class State : unsigned char { pending, finished, failed_unseen, failed, cancelled };
 
 struct LoopFuture {
   PyObject_HEAD
   PyObject* weak_references;
   PyObject* loop;
   PyObject* wakeups;
-  PyObject* value;     // the result, the exception, or the message of the cancellation
+  PyObject* value;
   PyObject* callback;  // the first one and its context: most have no other
   PyObject* context;
   PyObject* more;  // list of (callback, context), or null
@@ -31,8 +37,8 @@ struct LoopFuture {
   State state;
   char blocking;
   bool direct;
-  bool unseen;  // it failed, and the exception was not retrieved yet
-  bool finalised;
+
+  auto references() noexcept { return std::array{&loop, &wakeups, &value, &callback, &context, &more, &source}; }
 };
 
 LoopFuture* as_future(PyObject* object) noexcept { return reinterpret_cast<LoopFuture*>(object); }
@@ -60,6 +66,7 @@ void wake(LoopFuture* self, PyObject* callback, PyObject* context) noexcept {
 
 // Takes over `value`.
 void complete(LoopFuture* self, State state, PyObject* value) noexcept {
+  PEERCORE_ASSERT(self->state == State::pending && self->value == nullptr && state != State::pending);
   self->state = state;
   self->value = value;
   const Ref source = Ref::steal(std::exchange(self->source, nullptr));
@@ -94,8 +101,9 @@ PyObject* failure(LoopFuture* self) {
       }
       return nullptr;
     }
+    case State::failed_unseen:
     case State::failed:
-      self->unseen = false;
+      self->state = State::failed;
       return Py_NewRef(self->value);
     default:
       return nullptr;
@@ -168,30 +176,25 @@ PyObject* method_set_exception(PyObject* object, PyObject* given) {
 
 // ---- callbacks
 
-// Takes `context=` out of a call's keywords; null with a Python error set for any other.
-Ref read_context(PyObject* const* args, Py_ssize_t count, PyObject* names) {
-  const Py_ssize_t given = names == nullptr ? 0 : PyTuple_GET_SIZE(names);
-  if (count != 1 || given > 1 || (given == 1 && PyUnicode_Compare(PyTuple_GET_ITEM(names, 0), context_name_) != 0)) {
-    PyErr_SetString(PyExc_TypeError, "add_done_callback(callback, *, context=None)");
-    return {};
-  }
-  return given == 1 && args[1] != Py_None ? Ref::share(args[1]) : Ref::steal(PyContext_CopyCurrent());
-}
-
 PyObject* method_add_done_callback(PyObject* object, PyObject* const* args, Py_ssize_t count, PyObject* names) {
   LoopFuture* self = as_future(object);
-  Ref context = read_context(args, count, names);
+  const Py_ssize_t named = names == nullptr ? 0 : PyTuple_GET_SIZE(names);
+  if (count != 1 || named > 1 || (named == 1 && PyUnicode_Compare(PyTuple_GET_ITEM(names, 0), context_name_) != 0)) {
+    return PyErr_Format(PyExc_TypeError, "add_done_callback(callback, *, context=None)");
+  }
+  const auto [callback, given] = unpack<2>(args, count + named);
+  Ref context = given != nullptr && given != Py_None ? Ref::share(given) : Ref::steal(PyContext_CopyCurrent());
   if (!context) {
     return nullptr;
   }
   if (self->state != State::pending) {
-    wake(self, args[0], context.get());
+    wake(self, callback, context.get());
   } else if (self->callback == nullptr && self->more == nullptr) [[likely]] {
-    self->callback = Py_NewRef(args[0]);
+    self->callback = Py_NewRef(callback);
     self->context = context.release();
   } else {
     self->more = self->more != nullptr ? self->more : PyList_New(0);
-    const Ref pair = Ref::steal(PyTuple_Pack(2, args[0], context.get()));
+    const Ref pair = Ref::steal(PyTuple_Pack(2, callback, context.get()));
     if (self->more == nullptr || !pair || PyList_Append(self->more, pair.get()) < 0) {
       return nullptr;
     }
@@ -249,17 +252,10 @@ PySendResult future_send(PyObject* object, PyObject* /*value*/, PyObject** resul
   return *result != nullptr ? PYGEN_RETURN : PYGEN_ERROR;
 }
 
-PyObject* future_next(PyObject* object) {
-  PyObject* result = nullptr;
-  return future_send(object, Py_None, &result) == PYGEN_RETURN ? stop_iteration(result) : result;
-}
-
-PyObject* future_await(PyObject* object) { return Py_NewRef(object); }
-
 PyObject* future_repr(PyObject* object) {
-  static constexpr std::array<const char*, 4> kStates{"pending", "finished", "failed", "cancelled"};
+  static constexpr std::array kStates{"pending", "finished", "failed", "failed", "cancelled"};
   const LoopFuture* self = as_future(object);
-  return PyUnicode_FromFormat("<%s %s>", "LoopFuture", kStates.at(static_cast<std::size_t>(self->state)));
+  return PyUnicode_FromFormat("<LoopFuture %s>", kStates.at(static_cast<std::size_t>(self->state)));
 }
 
 // ---- life
@@ -267,10 +263,10 @@ PyObject* future_repr(PyObject* object) {
 // As in asyncio, an exception that was never retrieved goes to the loop's exception handler.
 void future_finalize(PyObject* object) {
   LoopFuture* self = as_future(object);
-  self->finalised = true;  // the collector finalises those in cycles, whatever their state
-  if (!std::exchange(self->unseen, false)) {
+  if (self->state != State::failed_unseen) {
     return;
   }
+  self->state = State::failed;
   const SavedError saved;
   const Ref context = Ref::steal(Py_BuildValue("{sssOsO}", "message", "LoopFuture exception was never retrieved",
                                                "exception", self->value, "future", object));
@@ -281,40 +277,16 @@ void future_finalize(PyObject* object) {
   }
 }
 
-int future_traverse(PyObject* object, visitproc visit, void* arg) {
-  LoopFuture* self = as_future(object);
-  for (PyObject* each :
-       {self->loop, self->wakeups, self->value, self->callback, self->context, self->more, self->source}) {
-    Py_VISIT(each);
-  }
-  Py_VISIT(Py_TYPE(object));
-  return 0;
-}
-
-int future_clear(PyObject* object) {
-  LoopFuture* self = as_future(object);
-  for (PyObject** each :
-       {&self->loop, &self->wakeups, &self->value, &self->callback, &self->context, &self->more, &self->source}) {
-    Py_CLEAR(*each);
-  }
-  return 0;
-}
-
 void future_dealloc(PyObject* object) {
   LoopFuture* self = as_future(object);
-  if (self->unseen && PyObject_CallFinalizerFromDealloc(object) < 0) {
+  if (self->state == State::failed_unseen && PyObject_CallFinalizerFromDealloc(object) < 0) {
     return;  // the exception handler kept it
   }
-  PyObject_GC_UnTrack(object);
-  if (self->weak_references != nullptr) {
-    PyObject_ClearWeakRefs(object);
-  }
-  static_cast<void>(future_clear(object));
-  if (!self->finalised && free_count_ < kFreeListSize) {
+  destroy_object<LoopFuture>(object);
+  if (PyObject_GC_IsFinalized(object) == 0 && free_count_ < kFreeListSize) {
     free_list_[free_count_++] = self;
   } else {
-    PyObject_GC_Del(object);
-    Py_DECREF(type_);
+    free_object(object);
   }
 }
 
@@ -330,43 +302,22 @@ PyMethodDef methods[] = {
      "add_done_callback(callback, *, context=None): call it with this future, on the loop, once it is done."},
     {"remove_done_callback", method_remove_done_callback, METH_O, "remove_done_callback(callback) -> int: how many."},
     {"get_loop", method_get_loop, METH_NOARGS, "get_loop(): the event loop."},
-    {"_make_cancelled_error", method_make_cancelled_error, METH_NOARGS, "For asyncio.gather."},
-    {nullptr, nullptr, 0, nullptr}};
+    {"_make_cancelled_error", method_make_cancelled_error, METH_NOARGS, "For asyncio.gather."}};
 
 PyGetSetDef getters[] = {{"_cancel_message", get_cancel_message, nullptr, "For asyncio.gather.", nullptr},
-                         {"_source_traceback", get_none, nullptr, "For asyncio.shield.", nullptr},
-                         {nullptr, nullptr, nullptr, nullptr, nullptr}};
+                         {"_source_traceback", get_none, nullptr, "For asyncio.shield.", nullptr}};
 
 PyMemberDef members[] = {{"_asyncio_future_blocking", T_BOOL, offsetof(LoopFuture, blocking), 0, "For asyncio.Task."},
-                         {"_loop", T_OBJECT, offsetof(LoopFuture, loop), READONLY, "What get_loop() returns."},
-                         {"__weaklistoffset__", T_PYSSIZET, offsetof(LoopFuture, weak_references), READONLY, nullptr},
-                         {nullptr, 0, 0, 0, nullptr}};
+                         {"_loop", T_OBJECT, offsetof(LoopFuture, loop), READONLY, "What get_loop() returns."}};
 
-PyType_Slot slots[] = {{Py_tp_dealloc, slot(future_dealloc)},
-                       {Py_tp_finalize, slot(future_finalize)},
-                       {Py_tp_traverse, slot(future_traverse)},
-                       {Py_tp_clear, slot(future_clear)},
-                       {Py_tp_repr, slot(future_repr)},
-                       {Py_tp_iter, slot(future_await)},
-                       {Py_tp_iternext, slot(future_next)},
-                       {Py_am_await, slot(future_await)},
-                       {Py_am_send, slot(future_send)},
-                       {Py_tp_methods, methods},
-                       {Py_tp_getset, getters},
-                       {Py_tp_members, members},
-                       {0, nullptr}};
-
-PyType_Spec spec = {
-    "peercore._core.LoopFuture", sizeof(LoopFuture), 0,
-    Py_TPFLAGS_DEFAULT | Py_TPFLAGS_HAVE_GC | Py_TPFLAGS_DISALLOW_INSTANTIATION | Py_TPFLAGS_IMMUTABLETYPE, slots};
-
+// All references of the future are null.
 LoopFuture* allocate() {
   if (free_count_ > 0) {
     LoopFuture* self = free_list_[--free_count_];
     revive(reinterpret_cast<PyObject*>(self));
     return self;
   }
-  return PyObject_GC_New(LoopFuture, type_);
+  return new_untracked<LoopFuture>();
 }
 
 }  // namespace
@@ -376,19 +327,11 @@ PyObject* new_loop_future(PyObject* loop, PyObject* wakeups, bool direct) {
   if (self == nullptr) {
     return nullptr;
   }
-  self->weak_references = nullptr;
   self->loop = Py_NewRef(loop);
   self->wakeups = Py_NewRef(wakeups);
-  self->value = nullptr;
-  self->callback = nullptr;
-  self->context = nullptr;
-  self->more = nullptr;
-  self->source = nullptr;
   self->state = State::pending;
   self->blocking = 0;
   self->direct = direct;
-  self->unseen = false;
-  self->finalised = false;
   PyObject_GC_Track(self);
   return reinterpret_cast<PyObject*>(self);
 }
@@ -401,8 +344,7 @@ void set_future_result(PyObject* future, PyObject* value) noexcept {
 
 void set_future_exception(PyObject* future, PyObject* exception) noexcept {
   if (!is_future_done(future)) {
-    as_future(future)->unseen = true;
-    complete(as_future(future), State::failed, Py_NewRef(exception));
+    complete(as_future(future), State::failed_unseen, Py_NewRef(exception));
   }
 }
 
@@ -425,7 +367,18 @@ PyObject* yield_future(PyObject* future) noexcept {
 
 bool register_loop_future(PyObject* module) {
   context_name_ = PyUnicode_InternFromString("context");
-  return add_type(module, spec, type_);
+  return add_type<LoopFuture>(module, {.name = "peercore._core.LoopFuture",
+                                       .flags = Py_TPFLAGS_DISALLOW_INSTANTIATION | Py_TPFLAGS_IMMUTABLETYPE,
+                                       .dealloc = future_dealloc,
+                                       .methods = methods,
+                                       .members = members,
+                                       .getters = getters,
+                                       .slots = {{Py_tp_finalize, slot(future_finalize)},
+                                                 {Py_tp_repr, slot(future_repr)},
+                                                 {Py_tp_iter, slot(PyObject_SelfIter)},
+                                                 {Py_tp_iternext, slot(&next_slot<future_send>)},
+                                                 {Py_am_await, slot(PyObject_SelfIter)},
+                                                 {Py_am_send, slot(future_send)}}});
 }
 
 }  // namespace peercore::bindings

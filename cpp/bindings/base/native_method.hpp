@@ -4,10 +4,24 @@
 #include <vector>
 
 #include "base/coroutine.hpp"
+#include "base/native_type.hpp"
 
 namespace peercore::bindings {
 
-inline constexpr int kMaxArguments = 8;
+inline constexpr std::size_t kMaxArguments = 7;  // without self
+
+/// One call of a native method. The operation borrows `self` and the arguments.
+struct NativeCall {
+  PyObject* self = nullptr;
+  std::array<PyObject*, kMaxArguments> arguments{};  ///< in the order of the parameters; null if not given
+  PyObject* state = nullptr;  ///< a reference that `run` may leave for `resume`; the coroutine releases it
+
+  template <std::size_t Count>
+  [[nodiscard]] std::array<PyObject*, Count> first() const noexcept {
+    static_assert(Count <= kMaxArguments);
+    return unpack<Count>(arguments.data(), Count);
+  }
+};
 
 /// How the first step of a native coroutine ended.
 enum class Step {
@@ -18,28 +32,32 @@ enum class Step {
           ///< one of an `await` would be; its result is the coroutine's
 };
 
+/// Ends an operation with `value`, which is a new reference, or null with a Python error set.
+[[nodiscard]] inline Step return_or_raise(PyObject* value, PyObject** result) noexcept {
+  *result = value;
+  return value != nullptr ? Step::returned : Step::raised;
+}
+
 /// A method done natively: its work, and how its arguments are read.
 struct NativeOperation {
   /// The name that `@native` is given.
   const char* name;
-  /// Does the work. `arguments[0]` is self, those not given are null. Must not run the event loop.
-  Step (*run)(PyObject* const* arguments, PyObject** result);
+  /// Does the work. Must not run the event loop.
+  Step (*run)(NativeCall& call, PyObject** result);
   /// Called when the coroutine is made, or null. May start loading memory; must have no effect.
-  void (*expect)(PyObject* const* arguments) = nullptr;
-  /// Type that `arguments[0]` must have; anything else goes to the Python coroutine function.
-  PyTypeObject* (*self_type)();
+  void (*expect)(NativeCall& call) = nullptr;
   /// Parameter names after self; the first `required` have no default, the first `positional` may be given by position.
-  const char* parameters[kMaxArguments - 1] = {};
+  const char* parameters[kMaxArguments] = {};
   int required = 0;
   int positional = 0;
   /// A plain `def` method: the call does the work and gives its result, with no coroutine.
   bool plain = false;
   /// What follows when the thing that `run` gave to await has ended, or null: then its result is the coroutine's.
   /// `value` is that result, borrowed, or null with the Python error set; an error that is not an Exception must
-  /// propagate. May give another thing to await, and finds in the last of `arguments` what was kept there (`keep`).
-  Step (*resume)(PyObject* const* arguments, PyObject* value, PyObject** result) = nullptr;
+  /// propagate. May give another thing to await.
+  Step (*resume)(NativeCall& call, PyObject* value, PyObject** result) = nullptr;
   /// Called when the coroutine suspends for the first time, or null. Only beside `resume`.
-  void (*suspended)(PyObject* const* arguments) = nullptr;
+  void (*suspended)(NativeCall& call) = nullptr;
 };
 
 /// The descriptor that stands in a class for an `async def` method: calling it makes a native coroutine. (Or for a
@@ -57,29 +75,33 @@ struct NativeMethod {
   std::size_t optional;     // further ones that it may have
   PyObject* function;
   PyObject* dict;
-  PyObject* parameters[kMaxArguments - 1];  // interned names; null past the last
+  PyObject* parameters[kMaxArguments];  // interned names; null past the last
+
+  auto references() noexcept { return std::array{&function}; }
+  void clear() { Py_CLEAR(dict); }  // its coroutines still need `function`
+  void destroy() {
+    for (PyObject* name : parameters) {
+      Py_XDECREF(name);
+    }
+  }
 };
 
-/// Leaves `state` to the coroutine until its end, for `resume`. Only for operations that have that, and a place free
-/// after their parameters.
-inline void keep(PyObject* const* arguments, Ref state) noexcept {
-  // The operation sees its coroutine's own array, through a const pointer.
-  const_cast<PyObject**>(arguments)[kMaxArguments - 1] = state.release();
-}
-[[nodiscard]] inline PyObject* kept(PyObject* const* arguments) noexcept { return arguments[kMaxArguments - 1]; }
-
-/// Calls the Python coroutine function with arguments laid out as for `NativeOperation::run`.
-[[nodiscard]] PyObject* call_function(const NativeMethod& method, PyObject* const* arguments);
+/// Calls the Python coroutine function with the arguments of `call`.
+[[nodiscard]] PyObject* call_function(const NativeMethod& method, const NativeCall& call);
 
 /// The operations that `NativeMethod` can be given; each component adds its own when it is registered.
 struct KnownOperation {
   const NativeOperation* operation;
-  bool used;  ///< a class has a method that does it
+  PyTypeObject* const* self_type;  ///< any other self goes to the Python function
+  bool used;                       ///< a class has a method that does it
 };
 [[nodiscard]] std::vector<KnownOperation>& operations();
-void add_operation(const NativeOperation& operation);
 
-[[nodiscard]] int init_native_method_type();
-[[nodiscard]] PyTypeObject* native_method_type() noexcept;
+template <class Self>
+void add_operations(std::initializer_list<const NativeOperation*> added) {
+  for (const NativeOperation* operation : added) {
+    operations().push_back({operation, &python_type<Self>, false});
+  }
+}
 
 }  // namespace peercore::bindings

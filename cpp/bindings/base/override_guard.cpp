@@ -1,19 +1,22 @@
 #include "base/override_guard.hpp"
 
+#include "peercore/base/assert.hpp"
+
 namespace peercore::bindings {
 
-bool OverrideGuard::watch(PyTypeObject* owner, PyObject* names) {
+bool OverrideGuard::watch(PyObject* owner, std::initializer_list<const char*> names) {
+  PEERCORE_ASSERT(names.size() <= kMaxNames);
   count_ = 0;
   known_type_ = nullptr;
   known_dict_ = kNoDict;
-  for (Py_ssize_t i = 0; i < PyTuple_GET_SIZE(names); ++i) {
-    PyObject* name = PyTuple_GET_ITEM(names, i);
-    PyObject* original = lookup_in_type(owner, name);
+  for (const char* text : names) {
+    Ref name = Ref::steal(PyUnicode_InternFromString(text));
+    PyObject* original = name ? lookup_in_type(reinterpret_cast<PyTypeObject*>(owner), name.get()) : nullptr;
     if (original == nullptr) {
-      PyErr_Format(PyExc_AttributeError, "%s has no attribute %R to watch", owner->tp_name, name);
+      PyErr_Format(PyExc_AttributeError, "%R has no attribute '%s' to watch", owner, text);
       return false;
     }
-    names_[count_] = Py_NewRef(name);
+    names_[count_] = name.release();
     originals_[count_] = Py_NewRef(original);
     ++count_;
   }

@@ -18,8 +18,8 @@ class OverrideGuard {
  public:
   static constexpr std::size_t kMaxNames = 4;
 
-  /// Remembers what `names` (a tuple of str) mean in `owner` now. False with a Python error set.
-  [[nodiscard]] bool watch(PyTypeObject* owner, PyObject* names);
+  /// Remembers what `names` mean in the class `owner` now. False with a Python error set.
+  [[nodiscard]] bool watch(PyObject* owner, std::initializer_list<const char*> names);
 
   /// True when none of the watched names is overridden in `type` or in the instance's `dict` (may be null).
   [[nodiscard]] bool pristine(PyTypeObject* type, PyObject* dict);

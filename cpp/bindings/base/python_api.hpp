@@ -1,5 +1,6 @@
 #pragma once
 
+#include <array>
 #include <cstdint>
 #include <string_view>
 #include <utility>
@@ -36,12 +37,6 @@ class Ref {
   PyObject* object_ = nullptr;
 };
 
-/// Whether any of the pointers is not null, in one branch.
-template <class... Objects>
-[[nodiscard]] inline bool any_of(Objects*... objects) noexcept {
-  return (reinterpret_cast<std::uintptr_t>(objects) | ...) != 0;
-}
-
 /// Moves the Python error that is set, if any, out of the way and restores it at the end of the scope.
 class SavedError {
  public:
@@ -74,6 +69,25 @@ class SavedError {
     cache = imported ? PyObject_GetAttrString(imported.get(), name) : nullptr;
   }
   return cache;
+}
+
+/// Whether a METH_FASTCALL function has got between `min` and `max` arguments. False with a TypeError set.
+[[nodiscard]] inline bool check_count(const char* function, Py_ssize_t count, int min, int max) noexcept {
+  if (count < min || count > max) [[unlikely]] {
+    PyErr_Format(PyExc_TypeError, "%s() takes %d to %d arguments (%zd given)", function, min, max, count);
+    return false;
+  }
+  return true;
+}
+
+/// The first `Count` arguments, for a structured binding that names them. Those that were not given are null.
+template <std::size_t Count>
+[[nodiscard]] inline std::array<PyObject*, Count> unpack(PyObject* const* args, Py_ssize_t count) noexcept {
+  std::array<PyObject*, Count> values{};
+  for (std::size_t i = 0; i < Count; ++i) {  // all of them: a loop up to `count` becomes a call to memcpy
+    values[i] = static_cast<Py_ssize_t>(i) < count ? args[i] : nullptr;
+  }
+  return values;
 }
 
 /// Slot and method tables store every function as one generic pointer type.

@@ -3,7 +3,6 @@
 #include <string_view>
 
 #include "base/bindings.hpp"
-#include "base/coroutine.hpp"
 #include "base/native_method.hpp"
 #include "peercore/base/assert.hpp"
 #include "peercore/storage/sqlite.hpp"
@@ -37,6 +36,15 @@ pybind11::dict build_info() {
   return info;
 }
 
+pybind11::dict error_table() {
+  pybind11::dict table;
+  for (int value = 1; value <= kLastErrc; ++value) {
+    const auto code = static_cast<Errc>(value);
+    table[make_error_code(code).message().c_str()] = pybind11::handle(exception_class(code));
+  }
+  return table;
+}
+
 pybind11::dict native_paths() {
   pybind11::dict paths;
   for (const KnownOperation& known : operations()) {
@@ -57,11 +65,7 @@ pybind11::dict native_paths() {
   const char* const assertions = std::getenv("PEERCORE_ASSERTIONS");
   assertions_enabled = assertions != nullptr && std::string_view(assertions) == "1";
   module.attr("ASSERTIONS_ENABLED") = assertions_enabled;
-  if (init_coroutine_type() < 0 || init_native_method_type() < 0) {
-    throw pybind11::error_already_set();
-  }
-  module.add_object("NativeCoroutine", reinterpret_cast<PyObject*>(coroutine_type()));
-  module.add_object("NativeMethod", reinterpret_cast<PyObject*>(native_method_type()));
+  module.def("error_table", error_table, "Return the core's error messages, each with its exception class.");
   module.def("build_info", build_info, "Return how this module was built: versions, compiler, linked libraries.");
   module.def("native_paths", native_paths, "Return the native operations by name, and whether a service uses each.");
 }

@@ -10,10 +10,16 @@
 namespace peercore::bindings {
 namespace {
 
-PyTypeObject* type_ = nullptr;
 PyObject *call_soon_ = nullptr, *call_exception_handler_ = nullptr;
 
 using Batch = std::vector<Wakeup>;
+
+// A turn is one run of the loop's reader callback, from `begin_turn` to `end_turn`.
+enum class Turn : unsigned char {
+  none,      // the first wakeup in `waiting` schedules the batch
+  active,    // the first wakeup in `waiting` leads to `deferred`
+  deferred,  // `end_turn` schedules the batch
+};
 
 struct Batches {
   Batch waiting;  // for the `call_soon` that is scheduled
@@ -22,13 +28,27 @@ struct Batches {
   Batch running;
   std::size_t next = 0;  // of `running`
   WakeupObserver* observer = nullptr;
-  bool in_turn = false;
-  bool unscheduled = false;  // `waiting` has some, and no `call_soon` is scheduled
+  Turn turn = Turn::none;
 };
 
 struct WakeupsObject {
   PyObject_HEAD
   Batches* batches;
+
+  int traverse(visitproc visit, void* arg) const {
+    for (const Batch* batch : {&batches->waiting, &batches->direct, &batches->running}) {
+      for (const Wakeup& each : *batch) {
+        Py_VISIT(each.callback.get());
+        Py_VISIT(each.context.get());
+        Py_VISIT(each.future.get());
+      }
+    }
+    return 0;
+  }
+  void clear() const {
+    const std::array dropped{std::move(batches->waiting), std::move(batches->direct), std::move(batches->running)};
+  }
+  void destroy() const { delete batches; }
 };
 
 Batches& batches_of(PyObject* object) noexcept { return *reinterpret_cast<WakeupsObject*>(object)->batches; }
@@ -118,42 +138,6 @@ PyObject* wakeups_repr(PyObject* object) {
   return PyUnicode_FromFormat("<Wakeups waiting=%zu>", batches_of(object).waiting.size());
 }
 
-// ---- life
-
-int wakeups_traverse(PyObject* object, visitproc visit, void* arg) {
-  for (const Batch* batch : {&batches_of(object).waiting, &batches_of(object).direct, &batches_of(object).running}) {
-    for (const Wakeup& each : *batch) {
-      Py_VISIT(each.callback.get());
-      Py_VISIT(each.context.get());
-      Py_VISIT(each.future.get());
-    }
-  }
-  Py_VISIT(Py_TYPE(object));
-  return 0;
-}
-
-int wakeups_clear(PyObject* object) {
-  const Batch waiting = std::move(batches_of(object).waiting);
-  const Batch direct = std::move(batches_of(object).direct);
-  const Batch running = std::move(batches_of(object).running);
-  return 0;
-}
-
-void wakeups_dealloc(PyObject* object) {
-  PyObject_GC_UnTrack(object);
-  delete &batches_of(object);
-  PyTypeObject* type = Py_TYPE(object);
-  PyObject_GC_Del(object);
-  Py_DECREF(type);
-}
-
-PyType_Slot slots[] = {{Py_tp_dealloc, slot(wakeups_dealloc)}, {Py_tp_traverse, slot(wakeups_traverse)},
-                       {Py_tp_clear, slot(wakeups_clear)},     {Py_tp_call, slot(wakeups_call)},
-                       {Py_tp_repr, slot(wakeups_repr)},       {0, nullptr}};
-
-PyType_Spec spec = {"peercore._core.Wakeups", sizeof(WakeupsObject), 0,
-                    Py_TPFLAGS_DEFAULT | Py_TPFLAGS_HAVE_GC | Py_TPFLAGS_DISALLOW_INSTANTIATION, slots};
-
 // asyncio wakes a Task through a built-in method of it that no other object has.
 bool resumes_task(PyObject* callback) noexcept {
   static PyObject* task_type = nullptr;
@@ -167,7 +151,7 @@ bool resumes_task(PyObject* callback) noexcept {
 }  // namespace
 
 PyObject* new_wakeups(WakeupObserver& observer) {
-  WakeupsObject* made = PyObject_GC_New(WakeupsObject, type_);
+  WakeupsObject* made = new_untracked<WakeupsObject>();
   if (made != nullptr) {
     made->batches = new Batches();
     made->batches->observer = &observer;
@@ -184,9 +168,10 @@ void wake_soon(PyObject* wakeups, PyObject* loop, Wakeup wakeup) noexcept {
   if (self.waiting.size() > 1) {
     return;
   }
-  self.unscheduled = self.in_turn;
-  if (!self.unscheduled) {
+  if (self.turn == Turn::none) {
     call_soon(wakeups, loop);
+  } else {
+    self.turn = Turn::deferred;
   }
 }
 
@@ -197,19 +182,22 @@ void run_batch_soon(PyObject* wakeups, PyObject* loop) noexcept {
 }
 
 void wake_directly(PyObject* wakeups, PyObject* loop, Wakeup wakeup) noexcept {
-  if (batches_of(wakeups).in_turn && resumes_task(wakeup.callback.get())) {
+  if (batches_of(wakeups).turn != Turn::none && resumes_task(wakeup.callback.get())) {
     batches_of(wakeups).direct.push_back(std::move(wakeup));
   } else {
     wake_soon(wakeups, loop, std::move(wakeup));
   }
 }
 
-void begin_turn(PyObject* wakeups) noexcept { batches_of(wakeups).in_turn = true; }
+void begin_turn(PyObject* wakeups) noexcept {
+  if (Turn& turn = batches_of(wakeups).turn; turn == Turn::none) {
+    turn = Turn::active;
+  }
+}
 
 bool end_turn(PyObject* wakeups, PyObject* loop) {
   Batches& self = batches_of(wakeups);
-  self.in_turn = false;
-  if (std::exchange(self.unscheduled, false)) {
+  if (std::exchange(self.turn, Turn::none) == Turn::deferred) {
     call_soon(wakeups, loop);
   }
   return (self.direct.empty() && self.running.empty()) || run(wakeups, self.direct);
@@ -218,7 +206,10 @@ bool end_turn(PyObject* wakeups, PyObject* loop) {
 bool register_wakeups(PyObject* module) {
   call_soon_ = PyUnicode_InternFromString("call_soon");
   call_exception_handler_ = PyUnicode_InternFromString("call_exception_handler");
-  return add_type(module, spec, type_);
+  return add_type<WakeupsObject>(module,
+                                 {.name = "peercore._core.Wakeups",
+                                  .flags = Py_TPFLAGS_DISALLOW_INSTANTIATION,
+                                  .slots = {{Py_tp_call, slot(wakeups_call)}, {Py_tp_repr, slot(wakeups_repr)}}});
 }
 
 }  // namespace peercore::bindings

@@ -1,8 +1,6 @@
 // The fast path of each call, straight into a link's send queue. All other cases go to node.py.
 #include "node/node_calls.hpp"
 
-#include <structmember.h>
-
 #include <cstddef>
 #include <cstdint>
 #include <limits>
@@ -26,11 +24,14 @@ struct NodeCallsObject {
   PyObject* http_peers;  // dict: peers that have a URL
   PyObject* waiters;     // dict: peers whose send queue has waiters
   PyObject* spill;       // None unless what cannot be sent goes to a file
+
+  auto references() noexcept { return std::array{&core, &http_peers, &waiters, &spill}; }
+  void clear() {
+    host = nullptr;
+    clear_references(*this);
+  }
 };
 
-PyTypeObject* type_ = nullptr;
-
-PyTypeObject* calls_type() noexcept { return type_; }
 NodeCallsObject* as_calls(PyObject* object) noexcept { return reinterpret_cast<NodeCallsObject*>(object); }
 
 bool is_ascii(PyObject* text) noexcept { return PyUnicode_CheckExact(text) && PyUnicode_IS_COMPACT_ASCII(text); }
@@ -40,12 +41,10 @@ bool lacks(PyObject* table, PyObject* peer_id) noexcept {
          (PyDict_GET_SIZE(table) == 0 || PyDict_Contains(table, peer_id) == 0);
 }
 
-// The peer of a call with (self, peer id, type), if the message can go straight into the queue of its link.
-node::Peer* direct_peer(PyObject* const* arguments) {
-  const NodeCallsObject& self = *as_calls(arguments[0]);
-  PyObject* const peer_id = arguments[1];
-  const bool direct = self.host != nullptr && is_ascii(peer_id) && is_ascii(arguments[2]) &&
-                      lacks(self.http_peers, peer_id) && lacks(self.waiters, peer_id) && self.host->runs_here();
+// The peer, if the message can go straight into the queue of its link.
+node::Peer* direct_peer(const NodeCallsObject& self, PyObject* peer_id, PyObject* type) {
+  const bool direct = self.host != nullptr && is_ascii(peer_id) && is_ascii(type) && lacks(self.http_peers, peer_id) &&
+                      lacks(self.waiters, peer_id) && self.host->runs_here();
   return direct ? self.host->find(ascii_of(peer_id)) : nullptr;
 }
 
@@ -57,14 +56,15 @@ Step await_or_delegate(PyObject* future, PyObject** result) noexcept {
   return future != nullptr ? Step::await : PyErr_Occurred() != nullptr ? Step::raised : Step::delegate;
 }
 
-Step post(PyObject* const* arguments, PyObject** result) {
-  const NodeCallsObject& self = *as_calls(arguments[0]);
-  node::Peer* const peer = self.spill == Py_None ? direct_peer(arguments) : nullptr;
+Step post(NativeCall& call, PyObject** result) {
+  const NodeCallsObject& self = *as_calls(call.self);
+  const auto [peer_id, type, payload] = call.first<3>();
+  node::Peer* const peer = self.spill == Py_None ? direct_peer(self, peer_id, type) : nullptr;
   if (peer == nullptr) {
     return Step::delegate;
   }
   const Ref core = Ref::share(self.core);  // encoding may run arbitrary code
-  const Step step = await_or_delegate(self.host->post(*peer, ascii_of(arguments[2]), arguments[3]), result);
+  const Step step = await_or_delegate(self.host->post(*peer, ascii_of(type), payload), result);
   return step == Step::await ? Step::returned : step;
 }
 
@@ -78,11 +78,12 @@ std::optional<Seconds> timeout_of(PyObject* given) noexcept {
   return PyFloat_CheckExact(given) ? std::optional(Seconds{PyFloat_AS_DOUBLE(given)}) : std::nullopt;
 }
 
-Step request(PyObject* const* arguments, PyObject** result) {
-  const NodeCallsObject& self = *as_calls(arguments[0]);
-  const std::optional<Seconds> timeout = timeout_of(arguments[4]);
-  node::Peer* const peer = timeout && *timeout > Seconds{0} && arguments[5] == nullptr && arguments[6] == nullptr
-                               ? direct_peer(arguments)
+Step request(NativeCall& call, PyObject** result) {
+  const NodeCallsObject& self = *as_calls(call.self);
+  const auto [peer_id, type, payload, given_timeout, priority, compress] = call.first<6>();
+  const std::optional<Seconds> timeout = timeout_of(given_timeout);
+  node::Peer* const peer = timeout && *timeout > Seconds{0} && priority == nullptr && compress == nullptr
+                               ? direct_peer(self, peer_id, type)
                                : nullptr;
   if (!timeout || peer == nullptr) {
     return Step::delegate;
@@ -90,11 +91,10 @@ Step request(PyObject* const* arguments, PyObject** result) {
   const Ref core = Ref::share(self.core);
   NodeHost& host = *self.host;
   std::uint64_t number = 0;
-  Ref future = Ref::steal(
-      host.request(*peer, ascii_of(arguments[2]), or_none(arguments[3]), *timeout, host.linger(), {}, number));
+  Ref future = Ref::steal(host.request(*peer, ascii_of(type), or_none(payload), *timeout, host.linger(), {}, number));
   if (future) {
-    keep(arguments, Ref::steal(PyLong_FromUnsignedLongLong(number)));
-    if (kept(arguments) == nullptr) {
+    call.state = PyLong_FromUnsignedLongLong(number);
+    if (call.state == nullptr) {
       host.forget(number);
       return Step::raised;
     }
@@ -102,14 +102,14 @@ Step request(PyObject* const* arguments, PyObject** result) {
   return await_or_delegate(future.release(), result);
 }
 
-Step finish_request(PyObject* const* arguments, PyObject* value, PyObject** result) {
+Step finish_request(NativeCall& call, PyObject* value, PyObject** result) {
   if (value != nullptr) [[likely]] {
     *result = Py_NewRef(value);
     return Step::returned;
   }
   // The caller may have been cancelled. A node that was restarted meanwhile does not know the number.
-  if (NodeHost* const host = as_calls(arguments[0])->host; host != nullptr && kept(arguments) != nullptr) {
-    host->forget(PyLong_AsUnsignedLongLong(kept(arguments)));
+  if (NodeHost* const host = as_calls(call.self)->host; host != nullptr && call.state != nullptr) {
+    host->forget(PyLong_AsUnsignedLongLong(call.state));
   }
   return Step::raised;
 }
@@ -118,7 +118,6 @@ Step finish_request(PyObject* const* arguments, PyObject* value, PyObject** resu
 constexpr NativeOperation kPost{
     .name = "node.post",
     .run = Guarded<post, Step::raised>::call,
-    .self_type = calls_type,
     .parameters = {"peer_id", "message_type", "*payloads"},
     .required = 3,
     .positional = 3,
@@ -127,7 +126,6 @@ constexpr NativeOperation kPost{
 constexpr NativeOperation kRequest{
     .name = "node.request",
     .run = Guarded<request, Step::raised>::call,
-    .self_type = calls_type,
     .parameters = {"peer_id", "message_type", "payload", "timeout", "priority", "compress"},
     .required = 2,
     .positional = 3,
@@ -135,14 +133,15 @@ constexpr NativeOperation kRequest{
 };
 
 PyObject* respond(PyObject* core, PyObject* const* arguments, Py_ssize_t count) {
+  const auto [message, payload, failed] = unpack<3>(arguments, count);
   NodeHost* const host = host_of(core);
-  const MessageObject* const request = count == 3 ? message_of(arguments[0]) : nullptr;
+  const MessageObject* const request = count == 3 ? message_of(message) : nullptr;
   if (host == nullptr || request == nullptr) {
     return PyErr_Format(PyExc_TypeError, "respond() takes a Message, a payload, and whether it is a failure");
   }
   node::Peer* const peer = host->require_peer(ascii_of(request->sender));
-  const bool sent = peer != nullptr &&
-                    host->respond(*peer, request->request, arguments[1], arguments[2] == Py_True, request->priority);
+  const bool sent =
+      peer != nullptr && host->respond(*peer, request->request, payload, failed == Py_True, request->priority);
   return sent ? Py_NewRef(Py_None) : nullptr;
 }
 
@@ -151,32 +150,6 @@ PyMethodDef respond_method = {"respond", method(Guarded<respond>::call), METH_FA
                               "Respond to a request; if it failed, the payload is the error's text."};
 
 // ---- the type
-
-int calls_traverse(PyObject* object, visitproc visit, void* arg) {
-  const NodeCallsObject& self = *as_calls(object);
-  for (PyObject* each : {self.core, self.http_peers, self.waiters, self.spill}) {
-    Py_VISIT(each);
-  }
-  Py_VISIT(Py_TYPE(object));
-  return 0;
-}
-
-int calls_clear(PyObject* object) {
-  NodeCallsObject& self = *as_calls(object);
-  self.host = nullptr;
-  for (PyObject** each : {&self.core, &self.http_peers, &self.waiters, &self.spill}) {
-    Py_CLEAR(*each);
-  }
-  return 0;
-}
-
-void calls_dealloc(PyObject* object) {
-  PyObject_GC_UnTrack(object);
-  static_cast<void>(calls_clear(object));
-  PyTypeObject* type = Py_TYPE(object);
-  type->tp_free(object);
-  Py_DECREF(type);
-}
 
 PyObject* get_core(PyObject* object, void* /*unused*/) { return Py_NewRef(or_none(as_calls(object)->core)); }
 
@@ -188,30 +161,18 @@ int set_core(PyObject* object, PyObject* value, void* /*unused*/) {
 
 PyMemberDef members[] = {{"_http_peers", T_OBJECT_EX, offsetof(NodeCallsObject, http_peers), 0, nullptr},
                          {"_waiters", T_OBJECT_EX, offsetof(NodeCallsObject, waiters), 0, nullptr},
-                         {"_spill", T_OBJECT_EX, offsetof(NodeCallsObject, spill), 0, nullptr},
-                         {nullptr, 0, 0, 0, nullptr}};
+                         {"_spill", T_OBJECT_EX, offsetof(NodeCallsObject, spill), 0, nullptr}};
 
-PyGetSetDef getters[] = {{"_core", get_core, set_core, "Node: the native part; None while it does not run.", nullptr},
-                         {nullptr, nullptr, nullptr, nullptr, nullptr}};
-
-PyType_Slot slots[] = {{Py_tp_dealloc, slot(calls_dealloc)},
-                       {Py_tp_traverse, slot(calls_traverse)},
-                       {Py_tp_clear, slot(calls_clear)},
-                       {Py_tp_members, members},
-                       {Py_tp_getset, getters},
-                       {0, nullptr}};
-
-PyType_Spec spec = {"peercore._core.NodeCalls", sizeof(NodeCallsObject), 0,
-                    Py_TPFLAGS_DEFAULT | Py_TPFLAGS_BASETYPE | Py_TPFLAGS_HAVE_GC, slots};
+PyGetSetDef getters[] = {{"_core", get_core, set_core, "Node: the native part; None while it does not run.", nullptr}};
 
 }  // namespace
 
 bool register_node_calls(PyObject* module, PyObject* core_type) {
-  add_operation(kPost);
-  add_operation(kRequest);
+  add_operations<NodeCallsObject>({&kPost, &kRequest});
   const Ref made = Ref::steal(PyDescr_NewMethod(reinterpret_cast<PyTypeObject*>(core_type), &respond_method));
   return made && PyObject_SetAttrString(core_type, respond_method.ml_name, made.get()) == 0 &&
-         add_type(module, spec, type_);
+         add_type<NodeCallsObject>(module,
+                                   {.name = "peercore._core.NodeCalls", .members = members, .getters = getters});
 }
 
 }  // namespace peercore::bindings

@@ -1,15 +1,11 @@
 #include "node/node_message.hpp"
 
-#include <structmember.h>
-
 #include <cstddef>
 
 #include "base/registration.hpp"
 
 namespace peercore::bindings {
 namespace {
-
-PyTypeObject* type_ = nullptr;
 
 MessageObject* as_message(PyObject* object) noexcept { return reinterpret_cast<MessageObject*>(object); }
 
@@ -19,35 +15,13 @@ PyObject* message_repr(PyObject* object) {
   return PyUnicode_FromFormat("<Message %R from %U: %s>", self->type, self->sender, Py_TYPE(self->payload)->tp_name);
 }
 
-int message_traverse(PyObject* object, visitproc visit, void* arg) {
-  Py_VISIT(as_message(object)->payload);
-  Py_VISIT(Py_TYPE(object));
-  return 0;
-}
-
-int message_clear(PyObject* object) {
-  Py_CLEAR(as_message(object)->payload);
-  return 0;
-}
-
-void message_dealloc(PyObject* object) {
-  PyObject_GC_UnTrack(object);
-  Py_CLEAR(as_message(object)->sender);
-  Py_CLEAR(as_message(object)->type);
-  static_cast<void>(message_clear(object));
-  PyTypeObject* type = Py_TYPE(object);
-  PyObject_GC_Del(object);
-  Py_DECREF(type);
-}
-
 PyMemberDef members[] = {
     {"sender", T_OBJECT_EX, offsetof(MessageObject, sender), READONLY, "str: the sender's peer id."},
     {"type", T_OBJECT_EX, offsetof(MessageObject, type), READONLY, "str: the message type that the sender chose."},
     {"payload", T_OBJECT_EX, offsetof(MessageObject, payload), READONLY, "What was sent, as peercore.cbor reads it."},
     {"id", T_ULONGLONG, offsetof(MessageObject, id), READONLY, "int: a number that is unique in this process."},
     {"_request", T_ULONGLONG, offsetof(MessageObject, request), READONLY, "int: the request's number; 0: one-way."},
-    {"_priority", T_UBYTE, offsetof(MessageObject, priority), READONLY, "int: 0 is critical, 4 background."},
-    {nullptr, 0, 0, 0, nullptr}};
+    {"_priority", T_UBYTE, offsetof(MessageObject, priority), READONLY, "int: 0 is critical, 4 background."}};
 
 PyObject* always_verified(PyObject* /*self*/, void* /*unused*/) { return Py_NewRef(Py_True); }
 
@@ -56,27 +30,13 @@ PyObject* never_anonymous(PyObject* /*self*/, void* /*unused*/) { return Py_NewR
 PyGetSetDef getters[] = {
     {"verified", always_verified, nullptr, "bool: whether `sender` is authenticated; True over a link.", nullptr},
     {"anonymous", never_anonymous, nullptr,
-     "bool: whether it came over onion relays, without a sender; False over a link.", nullptr},
-    {nullptr, nullptr, nullptr, nullptr, nullptr}};
-
-PyType_Slot slots[] = {{Py_tp_dealloc, slot(message_dealloc)},
-                       {Py_tp_traverse, slot(message_traverse)},
-                       {Py_tp_clear, slot(message_clear)},
-                       {Py_tp_repr, slot(message_repr)},
-                       {Py_tp_doc, const_cast<char*>("A message that came over a link. A node's handler receives it.")},
-                       {Py_tp_members, members},
-                       {Py_tp_getset, getters},
-                       {0, nullptr}};
-
-PyType_Spec spec = {
-    "peercore._core.Message", sizeof(MessageObject), 0,
-    Py_TPFLAGS_DEFAULT | Py_TPFLAGS_HAVE_GC | Py_TPFLAGS_DISALLOW_INSTANTIATION | Py_TPFLAGS_IMMUTABLETYPE, slots};
+     "bool: whether it came over onion relays, without a sender; False over a link.", nullptr}};
 
 }  // namespace
 
 PyObject* new_message(Ref sender, Ref type, Ref payload, std::uint64_t request, link::Priority priority) {
   static unsigned long long last_id = 0;  // the GIL
-  MessageObject* made = PyObject_GC_New(MessageObject, type_);
+  MessageObject* made = new_untracked<MessageObject>();
   if (made != nullptr) {
     made->sender = sender.release();
     made->type = type.release();
@@ -92,9 +52,16 @@ PyObject* new_message(Ref sender, Ref type, Ref payload, std::uint64_t request, 
 }
 
 const MessageObject* message_of(PyObject* object) noexcept {
-  return Py_IS_TYPE(object, type_) ? as_message(object) : nullptr;
+  return Py_IS_TYPE(object, python_type<MessageObject>) ? as_message(object) : nullptr;
 }
 
-bool register_node_message(PyObject* module) { return add_type(module, spec, type_); }
+bool register_node_message(PyObject* module) {
+  return add_type<MessageObject>(module, {.name = "peercore._core.Message",
+                                          .doc = "A message that came over a link. A node's handler receives it.",
+                                          .flags = Py_TPFLAGS_DISALLOW_INSTANTIATION | Py_TPFLAGS_IMMUTABLETYPE,
+                                          .members = members,
+                                          .getters = getters,
+                                          .slots = {{Py_tp_repr, slot(message_repr)}}});
+}
 
 }  // namespace peercore::bindings

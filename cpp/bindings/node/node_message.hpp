@@ -16,6 +16,8 @@ struct MessageObject {
   unsigned long long id;
   unsigned long long request;  ///< its number at the sender, 0 for a one-way message
   link::Priority priority;     ///< of the response too
+
+  auto references() noexcept { return std::array{&sender, &type, &payload}; }
 };
 
 /// Takes over the references; null with a Python error set.

@@ -1,9 +1,6 @@
 #include "pool/circuit_breaker.hpp"
 
-#include <structmember.h>
-
 #include <cstddef>
-#include <new>
 
 #include "base/errors.hpp"
 #include "base/native_method.hpp"
@@ -13,57 +10,10 @@
 namespace peercore::bindings {
 namespace {
 
-PyTypeObject* type_ = nullptr;
-
 // Watches the four methods of CircuitBreaker that a native request bypasses.
 OverrideGuard guard_;
 
-PyTypeObject* circuit_breaker_type() noexcept { return type_; }
-
 CircuitBreakerObject* as_breaker(PyObject* object) noexcept { return reinterpret_cast<CircuitBreakerObject*>(object); }
-
-// ---- lifetime
-
-PyObject* breaker_new(PyTypeObject* type, PyObject* /*args*/, PyObject* /*kwargs*/) {
-  Ref object = Ref::steal(type->tp_alloc(type, 0));
-  if (!object) {
-    return nullptr;
-  }
-  CircuitBreakerObject* self = as_breaker(object.get());
-  new (&self->breaker) pool::CircuitBreaker();
-  new (&self->epoch) EpochMap();
-#if PY_VERSION_HEX < 0x030C0000
-  self->dict = PyDict_New();  // CPython 3.11 specialises method calls on such objects only when they have their dict
-#endif
-  return object.release();
-}
-
-int breaker_traverse(PyObject* object, visitproc visit, void* arg) {
-  CircuitBreakerObject* self = as_breaker(object);
-  Py_VISIT(self->dict);
-  Py_VISIT(self->clock);
-  Py_VISIT(Py_TYPE(object));
-  return 0;
-}
-
-int breaker_clear(PyObject* object) {
-  CircuitBreakerObject* self = as_breaker(object);
-  Py_CLEAR(self->dict);
-  Py_CLEAR(self->clock);
-  return 0;
-}
-
-void breaker_dealloc(PyObject* object) {
-  CircuitBreakerObject* self = as_breaker(object);
-  PyObject_GC_UnTrack(object);
-  breaker_clear(object);
-  self->breaker.~CircuitBreaker();
-  PyTypeObject* type = Py_TYPE(object);
-  type->tp_free(object);
-  Py_DECREF(type);
-}
-
-// ---- the four methods
 
 PyObject* can_execute(PyObject* object, PyObject* /*unused*/) {
   CircuitBreakerObject* self = as_breaker(object);
@@ -99,20 +49,14 @@ PyObject* record_completion(PyObject* object, PyObject* /*unused*/) {
 }
 
 template <PyObject* (*Function)(PyObject*, PyObject*)>
-Step run(PyObject* const* arguments, PyObject** result) {
-  *result = Guarded<Function>::call(arguments[0], nullptr);
-  return *result != nullptr ? Step::returned : Step::raised;
+Step run(NativeCall& call, PyObject** result) {
+  return return_or_raise(Guarded<Function>::call(call.self, nullptr), result);
 }
 
-template <PyObject* (*Function)(PyObject*, PyObject*)>
-constexpr NativeOperation operation(const char* name) {
-  return {.name = name, .run = run<Function>, .self_type = circuit_breaker_type};
-}
-
-constexpr NativeOperation kCanExecute = operation<can_execute>("circuit_breaker.can_execute");
-constexpr NativeOperation kSuccess = operation<record_success>("circuit_breaker.record_success");
-constexpr NativeOperation kFailure = operation<record_failure>("circuit_breaker.record_failure");
-constexpr NativeOperation kCompletion = operation<record_completion>("circuit_breaker.record_completion");
+constexpr NativeOperation kCanExecute{.name = "circuit_breaker.can_execute", .run = run<can_execute>};
+constexpr NativeOperation kSuccess{.name = "circuit_breaker.record_success", .run = run<record_success>};
+constexpr NativeOperation kFailure{.name = "circuit_breaker.record_failure", .run = run<record_failure>};
+constexpr NativeOperation kCompletion{.name = "circuit_breaker.record_completion", .run = run<record_completion>};
 
 PyObject* get_state_index(PyObject* object, void* /*unused*/) {
   return PyLong_FromLong(static_cast<long>(as_breaker(object)->breaker.state()));
@@ -120,12 +64,8 @@ PyObject* get_state_index(PyObject* object, void* /*unused*/) {
 
 // Called once, on the Python subclass.
 PyObject* bind(PyObject* type, PyObject* /*unused*/) {
-  const Ref names =
-      Ref::steal(Py_BuildValue("(ssss)", "can_execute", "record_success", "record_failure", "record_completion"));
-  if (!names || !guard_.watch(reinterpret_cast<PyTypeObject*>(type), names.get())) {
-    return nullptr;
-  }
-  Py_RETURN_NONE;
+  const bool found = guard_.watch(type, {"can_execute", "record_success", "record_failure", "record_completion"});
+  return found ? Py_NewRef(Py_None) : nullptr;
 }
 
 PyMethodDef methods[] = {
@@ -137,34 +77,17 @@ PyMethodDef methods[] = {
      "record_failure_now($self, /)\n--\n\nrecord_failure without the await."},
     {"record_completion_now", Guarded<record_completion>::call, METH_NOARGS,
      "record_completion_now($self, /)\n--\n\nrecord_completion without the await."},
-    {"_bind", bind, METH_NOARGS | METH_CLASS, "_bind(): from now on, detect overridden methods."},
-    {nullptr, nullptr, 0, nullptr}};
+    {"_bind", bind, METH_NOARGS | METH_CLASS, "_bind(): from now on, detect overridden methods."}};
 
 PyMemberDef members[] = {
-    {"__dictoffset__", T_PYSSIZET, offsetof(CircuitBreakerObject, dict), READONLY, nullptr},
-    {"_clock", T_OBJECT, offsetof(CircuitBreakerObject, clock), READONLY, "Callable, or None for the system clock."},
-    {nullptr, 0, 0, 0, nullptr}};
+    {"_clock", T_OBJECT, offsetof(CircuitBreakerObject, clock), READONLY, "Callable, or None for the system clock."}};
 
-PyGetSetDef getters[] = {{"__dict__", PyObject_GenericGetDict, PyObject_GenericSetDict, nullptr, nullptr},
-                         {"_state_index", get_state_index, nullptr, "0: closed, 1: open, 2: half open.", nullptr},
-                         {nullptr, nullptr, nullptr, nullptr, nullptr}};
-
-PyType_Slot slots[] = {{Py_tp_new, slot(Guarded<breaker_new>::call)},
-                       {Py_tp_dealloc, slot(breaker_dealloc)},
-                       {Py_tp_traverse, slot(breaker_traverse)},
-                       {Py_tp_clear, slot(breaker_clear)},
-                       {Py_tp_getset, getters},
-                       {Py_tp_members, members},
-                       {Py_tp_methods, methods},
-                       {0, nullptr}};
-
-PyType_Spec spec = {"peercore._core.CircuitBreaker", sizeof(CircuitBreakerObject), 0,
-                    Py_TPFLAGS_DEFAULT | Py_TPFLAGS_BASETYPE | Py_TPFLAGS_HAVE_GC, slots};
+PyGetSetDef getters[] = {{"_state_index", get_state_index, nullptr, "0: closed, 1: open, 2: half open.", nullptr}};
 
 }  // namespace
 
 CircuitBreakerObject* breaker_object(PyObject* object) noexcept {
-  return PyObject_TypeCheck(object, type_) != 0 ? as_breaker(object) : nullptr;
+  return PyObject_TypeCheck(object, python_type<CircuitBreakerObject>) != 0 ? as_breaker(object) : nullptr;
 }
 
 pool::CircuitBreaker* plain_breaker_of(PyObject* object) {
@@ -193,10 +116,12 @@ bool log_breaker_change(PyObject* object, pool::CircuitBreaker::State before) {
 }
 
 bool register_circuit_breaker(PyObject* module) {
-  for (const NativeOperation* known : {&kCanExecute, &kSuccess, &kFailure, &kCompletion}) {
-    add_operation(*known);
-  }
-  return add_type(module, spec, type_);
+  add_operations<CircuitBreakerObject>({&kCanExecute, &kSuccess, &kFailure, &kCompletion});
+  return add_type<CircuitBreakerObject>(module, {.name = "peercore._core.CircuitBreaker",
+                                                 .create = Guarded<new_object<CircuitBreakerObject>>::call,
+                                                 .methods = methods,
+                                                 .members = members,
+                                                 .getters = getters});
 }
 
 }  // namespace peercore::bindings

@@ -1,5 +1,7 @@
 #pragma once
 
+#include <new>
+
 #include "base/python_api.hpp"
 #include "peercore/base/clock.hpp"
 #include "peercore/pool/circuit_breaker.hpp"
@@ -15,6 +17,14 @@ struct CircuitBreakerObject {
   PyObject* clock;  // callable, or null for the system clock
   pool::CircuitBreaker breaker;
   EpochMap epoch;
+
+  auto references() noexcept { return std::array{&clock}; }
+  bool init() {
+    new (&breaker) pool::CircuitBreaker();
+    new (&epoch) EpochMap();
+    return true;
+  }
+  void destroy() { breaker.~CircuitBreaker(); }
 };
 
 /// Null when the object is not a CircuitBreaker.

@@ -1,7 +1,5 @@
 #include "pool/http_exchange.hpp"
 
-#include <structmember.h>
-
 #include <algorithm>
 #include <cmath>
 #include <functional>
@@ -10,24 +8,20 @@
 #include "base/errors.hpp"
 #include "base/loop_future.hpp"
 #include "base/registration.hpp"
+#include "peercore/base/assert.hpp"
 #include "peercore/wire/http/field.hpp"
-#include "peercore/wire/http/request_writer.hpp"
 
 namespace peercore::bindings {
 namespace {
 
-PyTypeObject* type_ = nullptr;
-
-struct ExchangeObject {
-  PyObject_HEAD
-  Exchange* exchange;
-  PyObject* weak_references;
-};
-
-ExchangeObject* as_object(PyObject* object) noexcept { return reinterpret_cast<ExchangeObject*>(object); }
-
 std::optional<Seconds> deadline(Seconds now, double timeout) {
   return timeout > 0.0 && std::isfinite(timeout) ? std::optional(now + Seconds{timeout}) : std::nullopt;
+}
+
+void settle_neutral(Exchange& self) {
+  if (self.call != nullptr) {
+    settle(*self.call, pool::Outcome::neutral);
+  }
 }
 
 }  // namespace
@@ -45,13 +39,16 @@ Exchange::Exchange(PyObject* self, std::shared_ptr<HttpPeer> peer, net::HttpRequ
   http_.settings = &peer_->settings();
 }
 
-Exchange::~Exchange() { cancel(); }
+Exchange::~Exchange() {
+  PEERCORE_ASSERT(stage_ != Stage::in_flight);
+  cancel();
+}
 
 bool Exchange::start() {
-  if (started_) {
+  if (started()) {
     return true;
   }
-  started_ = true;
+  stage_ = Stage::ended;  // unless there is an origin
   origin_ = peer_->origin(driver_);
   if (origin_ == nullptr) {
     return false;
@@ -59,7 +56,10 @@ bool Exchange::start() {
   const Seconds now = driver_->now();
   http_.deadlines.connect_by = deadline(now, connect_timeout_);
   http_.deadlines.done_by = deadline(now, total_timeout_);
-  hold();
+  PEERCORE_ASSERT(!http_.pending() && !http_.done());
+  stage_ = Stage::in_flight;
+  driver_->count_in_flight(1);
+  Py_INCREF(self_);
   origin_->submit(http_, now);  // may finish at once, and then has released the reference
   if (call != nullptr && peer_->receive_spin > Seconds{} && http_.pending() && driver_->in_flight() == 1) {
     driver_->spin([this] { return http_.pending(); }, peer_->receive_spin);
@@ -74,14 +74,9 @@ void Exchange::cancel() {
   release();
 }
 
-void Exchange::hold() noexcept {
-  held_ = true;
-  driver_->count_in_flight(1);
-  Py_INCREF(self_);
-}
-
 void Exchange::release() noexcept {
-  if (std::exchange(held_, false)) {
+  if (stage_ == Stage::in_flight) {
+    stage_ = Stage::ended;
     driver_->count_in_flight(-1);
     Py_DECREF(self_);
   }
@@ -137,8 +132,7 @@ void Exchange::wake() noexcept {
   if (!waiting && !over && !uploading) {
     return;
   }
-  PyObject *type = nullptr, *value = nullptr, *traceback = nullptr;
-  PyErr_Fetch(&type, &value, &traceback);
+  const SavedError saved;
   if (over) {
     driver_->wake(std::move(submission));
   }
@@ -147,17 +141,14 @@ void Exchange::wake() noexcept {
       set_future_result(each, Py_None);
     }
   }
-  PyErr_Restore(type, value, traceback);
 }
 
 void Exchange::wake_on_own_loop() noexcept {
-  PyObject *type = nullptr, *value = nullptr, *traceback = nullptr;
-  PyErr_Fetch(&type, &value, &traceback);
+  const SavedError saved;  // also drops the error of a closed loop, which has no waiter left
   if (PyObject* loop = driver_->loop()) {
     const Ref wake = Ref::steal(PyObject_GetAttrString(self_, "_wake"));
     const Ref scheduled = wake ? Ref::steal(PyObject_CallMethod(loop, "call_soon_threadsafe", "O", wake.get())) : Ref();
   }
-  PyErr_Restore(type, value, traceback);  // drops the error of a closed loop, which has no waiter left
 }
 
 PyObject* Exchange::progress(bool anything) { return wait_in(future, anything); }
@@ -210,15 +201,28 @@ int Exchange::traverse(visitproc visit, void* arg) const {
   return 0;
 }
 
-Exchange& exchange_of(PyObject* object) noexcept { return *as_object(object)->exchange; }
+void ExchangeObject::clear() const {
+  settle_neutral(*exchange);
+  exchange->call.reset();
+  exchange->continuation = Ref();
+  exchange->future = Ref();
+  exchange->drain = Ref();
+  exchange->submission = {};
+}
+
+void ExchangeObject::destroy() const {
+  settle_neutral(*exchange);
+  delete exchange;
+}
+
+Exchange& exchange_of(PyObject* object) noexcept { return *reinterpret_cast<ExchangeObject*>(object)->exchange; }
 
 PyObject* new_exchange(std::shared_ptr<HttpPeer> peer, net::HttpRequest request, std::string target,
                        double connect_timeout, double total_timeout) {
-  ExchangeObject* object = PyObject_GC_New(ExchangeObject, type_);
+  ExchangeObject* object = new_untracked<ExchangeObject>();
   if (object == nullptr) {
     return nullptr;
   }
-  object->weak_references = nullptr;
   object->exchange = new Exchange(reinterpret_cast<PyObject*>(object), std::move(peer), std::move(request),
                                   std::move(target), connect_timeout, total_timeout);
   PyObject_GC_Track(object);
@@ -277,29 +281,10 @@ PySendResult exchange_send(PyObject* object, PyObject* /*value*/, PyObject** res
   return PYGEN_NEXT;
 }
 
-PyObject* exchange_next(PyObject* object) {
-  PyObject* result = nullptr;
-  return exchange_send(object, Py_None, &result) == PYGEN_RETURN ? stop_iteration(result) : result;
-}
-
-PyObject* method_send(PyObject* object, PyObject* /*value*/) {
-  PyObject* result = exchange_next(object);
-  if (result == nullptr && PyErr_Occurred() == nullptr) {
-    PyErr_SetNone(PyExc_StopIteration);
-  }
-  return result;
-}
-
-void settle_neutral(Exchange& self) {
-  if (self.call != nullptr) {
-    settle(*self.call, pool::Outcome::neutral);
-  }
-}
-
 PyObject* method_throw(PyObject* object, PyObject* const* args, Py_ssize_t count) {
   Exchange& self = exchange_of(object);
-  if (count < 1 || count > 3) {
-    return PyErr_Format(PyExc_TypeError, "throw() takes 1 to 3 arguments (%zd given)", count);
+  if (!check_count("throw", count, 1, 3)) {
+    return nullptr;
   }
   if (self.continuation) {
     const Ref thrower = Ref::steal(PyObject_GetAttrString(self.continuation.get(), "throw"));
@@ -308,12 +293,7 @@ PyObject* method_throw(PyObject* object, PyObject* const* args, Py_ssize_t count
   const Ref keep = Ref::share(object);
   self.cancel();
   settle_neutral(self);
-  if (PyExceptionInstance_Check(args[0])) {
-    PyErr_SetObject(PyExceptionInstance_Class(args[0]), args[0]);
-  } else {
-    PyErr_SetObject(args[0], count > 1 ? args[1] : Py_None);
-  }
-  return nullptr;
+  return raise_thrown(args, count);
 }
 
 PyObject* method_close(PyObject* object, PyObject* /*unused*/) {
@@ -325,8 +305,6 @@ PyObject* method_close(PyObject* object, PyObject* /*unused*/) {
   const Ref closed = inner ? Ref::steal(PyObject_CallMethod(inner.get(), "close", nullptr)) : Ref::share(Py_None);
   return closed ? Py_NewRef(Py_None) : nullptr;
 }
-
-PyObject* exchange_await(PyObject* object) { return Py_NewRef(object); }
 
 // ---- methods and attributes
 
@@ -344,11 +322,6 @@ PyObject* method_cancel(PyObject* object, PyObject* /*unused*/) {
   Py_RETURN_NONE;
 }
 
-PyObject* method_wake(PyObject* object, PyObject* /*unused*/) {
-  exchange_of(object).wake();
-  Py_RETURN_NONE;
-}
-
 PyObject* method_take(PyObject* object, PyObject* /*unused*/) { return exchange_of(object).take(); }
 
 PyObject* method_progress(PyObject* object, PyObject* /*unused*/) {
@@ -362,48 +335,6 @@ PyObject* method_progress(PyObject* object, PyObject* /*unused*/) {
     return nullptr;
   }
   return self.progress(!self.http().response.body.empty());
-}
-
-PyObject* method_drained(PyObject* object, PyObject* /*unused*/) {
-  Exchange& self = exchange_of(object);
-  if (!self.started()) {
-    PyErr_SetString(PyExc_RuntimeError, "the exchange has not been started");
-    return nullptr;
-  }
-  return self.drained();
-}
-
-PyObject* method_feed(PyObject* object, PyObject* data) {
-  Exchange& self = exchange_of(object);
-  Py_buffer view;
-  if (PyObject_GetBuffer(data, &view, PyBUF_SIMPLE) < 0) {
-    return nullptr;
-  }
-  const std::string_view bytes(static_cast<const char*>(view.buf), static_cast<std::size_t>(view.len));
-  if (self.chunked) {
-    std::string framed;
-    wire::http::append_chunk(framed, bytes);
-    self.send(framed, false);
-  } else {
-    self.send(bytes, false);
-  }
-  PyBuffer_Release(&view);
-  Py_RETURN_NONE;
-}
-
-PyObject* method_end_upload(PyObject* object, PyObject* /*unused*/) {
-  Exchange& self = exchange_of(object);
-  std::string last;
-  if (self.chunked) {
-    wire::http::append_last_chunk(last);
-  }
-  self.send(last, true);
-  Py_RETURN_NONE;
-}
-
-PyObject* method_raise_for_failure(PyObject* object, PyObject* /*unused*/) {
-  const net::HttpExchange& http = exchange_of(object).http();
-  return http.error ? raise(*http.error) : Py_NewRef(Py_None);
 }
 
 PyObject* text(std::string_view bytes) {
@@ -453,50 +384,14 @@ PyObject* exchange_repr(PyObject* object) {
   return PyUnicode_FromFormat("<HttpExchange %s, status %d>", state, http.response.status);
 }
 
-// ---- lifetime
-
-int exchange_traverse(PyObject* object, visitproc visit, void* arg) {
-  Py_VISIT(Py_TYPE(object));
-  return exchange_of(object).traverse(visit, arg);
-}
-
-int exchange_clear(PyObject* object) {
-  Exchange& self = exchange_of(object);
-  settle_neutral(self);
-  self.call.reset();
-  self.continuation = Ref();
-  self.future = Ref();
-  self.drain = Ref();
-  self.submission = {};
-  return 0;
-}
-
-void exchange_dealloc(PyObject* object) {
-  PyObject_GC_UnTrack(object);
-  if (as_object(object)->weak_references != nullptr) {
-    PyObject_ClearWeakRefs(object);
-  }
-  settle_neutral(exchange_of(object));
-  delete as_object(object)->exchange;
-  PyTypeObject* type = Py_TYPE(object);
-  PyObject_GC_Del(object);
-  Py_DECREF(type);
-}
-
 PyMethodDef methods[] = {
-    {"send", method_send, METH_O, "send(None): step it, as a Task does."},
+    {"send", send_method<exchange_send>, METH_O, "send(None): step it, as a Task does."},
     {"throw", method(method_throw), METH_FASTCALL, "throw(exception): abandon the request."},
     {"close", method_close, METH_NOARGS, "close(): abandon the request."},
     {"start", method_start, METH_NOARGS, "start(): send the request, without waiting for its response."},
     {"cancel", method_cancel, METH_NOARGS, "cancel(): abandon the request and close its connection."},
-    {"_wake", method_wake, METH_NOARGS, nullptr},
     {"take", method_take, METH_NOARGS, "take() -> bytes: the part of the body received since the last call."},
-    {"progress", method_progress, METH_NOARGS, "progress() -> Future: done at the next progress, or now."},
-    {"drained", method_drained, METH_NOARGS, "drained() -> Future: done when all that was fed is sent, or at the end."},
-    {"feed", method_feed, METH_O, "feed(data): send the next part of the body."},
-    {"end_upload", method_end_upload, METH_NOARGS, "end_upload(): the body is complete."},
-    {"raise_for_failure", method_raise_for_failure, METH_NOARGS, "raise_for_failure(): raise its error, if any."},
-    {nullptr, nullptr, 0, nullptr}};
+    {"progress", method_progress, METH_NOARGS, "progress() -> Future: done at the next progress, or now."}};
 
 PyGetSetDef getters[] = {
     {"status", of_response<&net::HttpResponse::status>, nullptr, "int: 0 before the head has arrived.", nullptr},
@@ -520,30 +415,19 @@ PyGetSetDef getters[] = {
     {"buffered", of_exchange<&net::HttpExchange::unsent>, nullptr, "int: bytes of the request that wait to be sent.",
      nullptr},
     {"elapsed", of_exchange<&net::HttpExchange::elapsed>, nullptr, "float: seconds from the start to the end.",
-     nullptr},
-    {nullptr, nullptr, nullptr, nullptr, nullptr}};
-
-PyMemberDef members[] = {
-    {"__weaklistoffset__", T_PYSSIZET, offsetof(ExchangeObject, weak_references), READONLY, nullptr},
-    {nullptr, 0, 0, 0, nullptr}};
-
-PyType_Slot slots[] = {{Py_tp_dealloc, slot(exchange_dealloc)},
-                       {Py_tp_traverse, slot(exchange_traverse)},
-                       {Py_tp_clear, slot(exchange_clear)},
-                       {Py_tp_repr, slot(exchange_repr)},
-                       {Py_tp_iternext, slot(exchange_next)},
-                       {Py_am_await, slot(exchange_await)},
-                       {Py_am_send, slot(exchange_send)},
-                       {Py_tp_methods, methods},
-                       {Py_tp_getset, getters},
-                       {Py_tp_members, members},
-                       {0, nullptr}};
-
-PyType_Spec spec = {"peercore._core.HttpExchange", sizeof(ExchangeObject), 0,
-                    Py_TPFLAGS_DEFAULT | Py_TPFLAGS_HAVE_GC | Py_TPFLAGS_DISALLOW_INSTANTIATION, slots};
+     nullptr}};
 
 }  // namespace
 
-bool register_http_exchange(PyObject* module) { return add_type(module, spec, type_); }
+bool register_http_exchange(PyObject* module) {
+  return add_type<ExchangeObject>(module, {.name = "peercore._core.HttpExchange",
+                                           .flags = Py_TPFLAGS_DISALLOW_INSTANTIATION,
+                                           .methods = methods,
+                                           .getters = getters,
+                                           .slots = {{Py_tp_repr, slot(exchange_repr)},
+                                                     {Py_tp_iternext, slot(&next_slot<exchange_send>)},
+                                                     {Py_am_await, slot(PyObject_SelfIter)},
+                                                     {Py_am_send, slot(exchange_send)}}});
+}
 
 }  // namespace peercore::bindings

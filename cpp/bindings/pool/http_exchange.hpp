@@ -59,7 +59,7 @@ class Exchange final : private net::HttpExchange::Observer {
   [[nodiscard]] const net::HttpExchange& http() const noexcept { return http_; }
   [[nodiscard]] HttpPeer& peer() noexcept { return *peer_; }
   [[nodiscard]] const std::string& target() const noexcept { return target_; }
-  [[nodiscard]] bool started() const noexcept { return started_; }
+  [[nodiscard]] bool started() const noexcept { return stage_ != Stage::created; }
   [[nodiscard]] Seconds elapsed() const noexcept { return http_.elapsed(); }
 
   [[nodiscard]] int traverse(visitproc visit, void* arg) const;
@@ -74,12 +74,17 @@ class Exchange final : private net::HttpExchange::Observer {
   Ref lease;                       ///< owns the HttpLease of `http`
 
  private:
+  enum class Stage : std::uint8_t {
+    created,    ///< until `start`, which leads to `in_flight`, or to `ended` if the peer has no origin
+    in_flight,  ///< it owns a reference to `self_`, and `driver_` counts it; until it is done or cancelled
+    ended,
+  };
+
   void on_progress(net::HttpExchange& exchange) noexcept override;
   char* room_for_body(std::size_t size) noexcept override;
   /// `wake`, in the next iteration of its own loop. For other threads.
   void wake_on_own_loop() noexcept;
   [[nodiscard]] PyObject* wait_in(Ref& place, bool at_once);
-  void hold() noexcept;
   void release() noexcept;
 
   PyObject* self_;
@@ -91,8 +96,18 @@ class Exchange final : private net::HttpExchange::Observer {
   double connect_timeout_;
   double total_timeout_;
   Ref large_body_;  // bytes that the body is received into
-  bool started_ = false;
-  bool held_ = false;  // its reference to `self_`
+  Stage stage_ = Stage::created;
+};
+
+/// peercore._core.HttpExchange
+struct ExchangeObject {
+  PyObject_HEAD
+  Exchange* exchange;
+  PyObject* weak_references;
+
+  int traverse(visitproc visit, void* arg) const { return exchange->traverse(visit, arg); }
+  void clear() const;
+  void destroy() const;
 };
 
 /// The Python object. New reference, or null with a Python error set.

@@ -4,6 +4,7 @@
 #include <utility>
 
 #include "base/bindings.hpp"
+#include "peercore/wire/http/request_writer.hpp"
 #include "peercore/wire/http/target.hpp"
 #include "pool/context_codec.hpp"
 #include "pool/http_exchange.hpp"
@@ -110,11 +111,8 @@ struct PeerHandle {
 
 py::object make_exchange(const PeerHandle& self, net::HttpRequest request, std::string target, double connect_timeout,
                          double total_timeout, py::handle lease) {
-  auto made = py::reinterpret_steal<py::object>(
-      new_exchange(self.peer, std::move(request), std::move(target), connect_timeout, total_timeout));
-  if (!made) {
-    throw py::error_already_set();
-  }
+  py::object made =
+      steal_or_raise(new_exchange(self.peer, std::move(request), std::move(target), connect_timeout, total_timeout));
   if (!lease.is_none()) {
     exchange_of(made.ptr()).http().lease = lease.cast<net::HttpLease*>();
     exchange_of(made.ptr()).lease = Ref::share(lease.ptr());
@@ -170,6 +168,40 @@ py::object prepare_exchange(const PeerHandle& self, const py::str& method, const
   return made;
 }
 
+Exchange& checked_exchange(py::handle object) { return *checked_cast<ExchangeObject>(object).exchange; }
+
+void feed_upload(py::handle object, py::handle data) {
+  Exchange& self = checked_exchange(object);
+  const ByteView view = view_of(data);
+  std::string chunk;
+  if (self.chunked) {
+    wire::http::append_chunk(chunk, view.bytes());
+  }
+  self.send(self.chunked ? std::string_view(chunk) : view.bytes(), false);
+}
+
+void end_upload(py::handle object) {
+  Exchange& self = checked_exchange(object);
+  std::string last;
+  if (self.chunked) {
+    wire::http::append_last_chunk(last);
+  }
+  self.send(last, true);
+}
+
+py::object upload_drained(py::handle object) {
+  if (!checked_exchange(object).started()) {
+    throw std::runtime_error("the exchange has not been started");
+  }
+  return steal_or_raise(checked_exchange(object).drained());
+}
+
+void raise_for_failure(py::handle object) {
+  if (const auto& error = checked_exchange(object).http().error) {
+    throw_error(*error);
+  }
+}
+
 py::tuple resolve_location(const PeerHandle& self, std::string_view target, std::string_view location) {
   const wire::http::Url& from = self.peer->url();
   const auto to = value_or_raise(wire::http::resolve_redirect(from, target, location));
@@ -212,6 +244,11 @@ std::size_t open_connections(const PeerHandle& self) {
 const std::shared_ptr<HttpPeer>& peer_of(PyObject* object) { return py::handle(object).cast<PeerHandle&>().peer; }
 
 [[gnu::cold]] void register_http_peer(py::module_& module) {
+  def_method<ExchangeObject>("feed", &feed_upload, "Send the next part of the body.");
+  def_method<ExchangeObject>("end_upload", &end_upload, "Mark the body as complete.");
+  def_method<ExchangeObject>("drained", &upload_drained, "Return a future for when all is sent, or the exchange ends.");
+  def_method<ExchangeObject>("raise_for_failure", &raise_for_failure, "Raise the exchange's error, if it has one.");
+  def_method<ExchangeObject>("_wake", [](py::handle self) { checked_exchange(self).wake(); });
   using Self = const PeerHandle&;
   py::class_<net::HttpLease>(module, "HttpLease", "One connection for several requests, one after the other.")
       .def(py::init<>())

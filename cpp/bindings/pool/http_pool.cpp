@@ -1,8 +1,4 @@
 // peercore._core.HttpPool: the fast path, for a request whose first attempt succeeds. Python does everything else.
-#include "base/python_api.hpp"
-// Needs Python's own header before it.
-#include <structmember.h>
-
 #include <algorithm>
 #include <cctype>
 #include <cmath>
@@ -21,7 +17,6 @@
 namespace peercore::bindings {
 namespace {
 
-PyTypeObject* type_ = nullptr;
 PyObject *continue_ = nullptr, *record_success_ = nullptr, *connect_timeout_ = nullptr, *total_timeout_ = nullptr;
 PyObject *get_ = nullptr, *post_ = nullptr, *find_native_ = nullptr;
 PyObject *total_ = nullptr, *connect_ = nullptr, *sock_connect_ = nullptr, *sock_read_ = nullptr;
@@ -35,6 +30,12 @@ struct HttpPoolObject {
   PyObject_HEAD
   PyObject* dict;
   PyObject* natives;  // dict: peer id -> a tuple of Field
+
+  auto references() noexcept { return std::array{&natives}; }
+  bool init() {
+    natives = PyDict_New();
+    return natives != nullptr;
+  }
 };
 
 enum class Field : Py_ssize_t { native, owner, config, breaker, metrics, count };
@@ -43,63 +44,10 @@ PyObject* field_of(PyObject* entry, Field field) noexcept {
   return PyTuple_GET_ITEM(entry, static_cast<Py_ssize_t>(field));
 }
 
-PyTypeObject* http_pool_type() noexcept { return type_; }
-
 HttpPoolObject* as_pool(PyObject* object) noexcept { return reinterpret_cast<HttpPoolObject*>(object); }
 
-// ---- the type
-
-PyObject* pool_new(PyTypeObject* type, PyObject* /*args*/, PyObject* /*kwargs*/) {
-  Ref object = Ref::steal(type->tp_alloc(type, 0));
-  if (!object) {
-    return nullptr;
-  }
-  as_pool(object.get())->natives = PyDict_New();
-#if PY_VERSION_HEX < 0x030C0000
-  as_pool(object.get())->dict = PyDict_New();  // CPython 3.11 specialises method calls only on objects that have it
-#endif
-  return as_pool(object.get())->natives != nullptr ? object.release() : nullptr;
-}
-
-int pool_traverse(PyObject* object, visitproc visit, void* arg) {
-  Py_VISIT(as_pool(object)->dict);
-  Py_VISIT(as_pool(object)->natives);
-  Py_VISIT(Py_TYPE(object));
-  return 0;
-}
-
-int pool_clear(PyObject* object) {
-  Py_CLEAR(as_pool(object)->dict);
-  Py_CLEAR(as_pool(object)->natives);
-  return 0;
-}
-
-void pool_dealloc(PyObject* object) {
-  PyObject_GC_UnTrack(object);
-  static_cast<void>(pool_clear(object));
-  PyTypeObject* type = Py_TYPE(object);
-  type->tp_free(object);
-  Py_DECREF(type);
-}
-
 PyMemberDef members[] = {
-    {"__dictoffset__", T_PYSSIZET, offsetof(HttpPoolObject, dict), READONLY, nullptr},
-    {"_natives", T_OBJECT, offsetof(HttpPoolObject, natives), READONLY, "dict: peer id -> what the fast path needs."},
-    {nullptr, 0, 0, 0, nullptr}};
-
-PyGetSetDef getters[] = {{"__dict__", PyObject_GenericGetDict, PyObject_GenericSetDict, nullptr, nullptr},
-                         {nullptr, nullptr, nullptr, nullptr, nullptr}};
-
-PyType_Slot slots[] = {{Py_tp_new, slot(pool_new)},
-                       {Py_tp_dealloc, slot(pool_dealloc)},
-                       {Py_tp_traverse, slot(pool_traverse)},
-                       {Py_tp_clear, slot(pool_clear)},
-                       {Py_tp_members, members},
-                       {Py_tp_getset, getters},
-                       {0, nullptr}};
-
-PyType_Spec spec = {"peercore._core.HttpPool", sizeof(HttpPoolObject), 0,
-                    Py_TPFLAGS_DEFAULT | Py_TPFLAGS_BASETYPE | Py_TPFLAGS_HAVE_GC, slots};
+    {"_natives", T_OBJECT, offsetof(HttpPoolObject, natives), READONLY, "dict: peer id -> what the fast path needs."}};
 
 // ---- one call
 
@@ -219,10 +167,9 @@ Step begin(PyObject* pool, const Call& call, PyObject** result) {
   return Step::await;
 }
 
-Step run_request(PyObject* const* arguments, PyObject** result) {
-  return begin(arguments[0],
-               {arguments[1], arguments[2], arguments[3], arguments[4], arguments[5], arguments[6], arguments[7]},
-               result);
+Step run_request(NativeCall& call, PyObject** result) {
+  const auto [peer_id, method, path, json, headers, params, timeout] = call.arguments;
+  return begin(call.self, {peer_id, method, path, json, headers, params, timeout}, result);
 }
 
 // Has a Task continue a request that the fast path cannot finish. False with a Python error set.
@@ -259,36 +206,34 @@ PyObject* deliver(PyObject* /*unused*/, PyObject* outcome) {
 
 PyMethodDef deliver_method = {"deliver", Guarded<deliver>::call, METH_O, "deliver(future): set its result."};
 
-Step run_submit(PyObject* const* arguments, PyObject** result) {
-  if (!guard_.pristine(Py_TYPE(arguments[0]), as_pool(arguments[0])->dict)) {
+Step run_submit(NativeCall& call, PyObject** result) {
+  if (!guard_.pristine(Py_TYPE(call.self), as_pool(call.self)->dict)) {
     return Step::delegate;
   }
   PyObject* made = nullptr;
-  const Step begun = run_request(arguments, &made);
+  const Step begun = run_request(call, &made);
   const Ref exchange = Ref::steal(made);
   if (begun != Step::await) {
     return begun;
   }
   static PyObject* const callback = PyCFunction_New(&deliver_method, nullptr);
-  *result = exchange_of(exchange.get()).submit(callback);
-  return *result != nullptr ? Step::returned : Step::raised;
+  return return_or_raise(exchange_of(exchange.get()).submit(callback), result);
 }
 
-Step run_by_method(PyObject* method, PyObject* const* arguments, PyObject** result) {
-  if (!guard_.pristine(Py_TYPE(arguments[0]), as_pool(arguments[0])->dict)) {
+Step run_by_method(PyObject* method, NativeCall& call, PyObject** result) {
+  if (!guard_.pristine(Py_TYPE(call.self), as_pool(call.self)->dict)) {
     return Step::delegate;
   }
-  return begin(arguments[0],
-               {arguments[1], method, arguments[2], arguments[3], arguments[4], arguments[5], arguments[6]}, result);
+  const auto [peer_id, path, json, headers, params, timeout] = call.first<6>();
+  return begin(call.self, {peer_id, method, path, json, headers, params, timeout}, result);
 }
 
-Step run_get(PyObject* const* arguments, PyObject** result) { return run_by_method(get_, arguments, result); }
-Step run_post(PyObject* const* arguments, PyObject** result) { return run_by_method(post_, arguments, result); }
+Step run_get(NativeCall& call, PyObject** result) { return run_by_method(get_, call, result); }
+Step run_post(NativeCall& call, PyObject** result) { return run_by_method(post_, call, result); }
 
 constexpr NativeOperation kRequest{
     .name = "http_pool.request",
     .run = Guarded<run_request, Step::raised>::call,
-    .self_type = http_pool_type,
     .parameters = {"peer_id", "method", "path", "json", "headers", "params", "timeout"},
     .required = 3,
     .positional = 3,
@@ -296,7 +241,6 @@ constexpr NativeOperation kRequest{
 constexpr NativeOperation kSubmit{
     .name = "http_pool.submit",
     .run = Guarded<run_submit, Step::raised>::call,
-    .self_type = http_pool_type,
     .parameters = {"peer_id", "method", "path", "json", "headers", "params", "timeout"},
     .required = 3,
     .positional = 3,
@@ -305,7 +249,6 @@ constexpr NativeOperation kSubmit{
 constexpr NativeOperation kGet{
     .name = "http_pool.get",
     .run = Guarded<run_get, Step::raised>::call,
-    .self_type = http_pool_type,
     .parameters = {"peer_id", "path", "json", "headers", "params", "timeout"},
     .required = 2,
     .positional = 2,
@@ -313,7 +256,6 @@ constexpr NativeOperation kGet{
 constexpr NativeOperation kPost{
     .name = "http_pool.post",
     .run = Guarded<run_post, Step::raised>::call,
-    .self_type = http_pool_type,
     .parameters = {"peer_id", "path", "json", "headers", "params", "timeout"},
     .required = 2,
     .positional = 2,
@@ -350,11 +292,7 @@ bool is_redirect(int status) noexcept {
 }
 
 PyObject* bind(PyObject* /*module*/, PyObject* type) {
-  const Ref names = Ref::steal(Py_BuildValue("(s)", "request"));
-  if (!names || !guard_.watch(reinterpret_cast<PyTypeObject*>(type), names.get())) {
-    return nullptr;
-  }
-  Py_RETURN_NONE;
+  return guard_.watch(type, {"request"}) ? Py_NewRef(Py_None) : nullptr;
 }
 
 PyMethodDef functions[] = {
@@ -433,11 +371,10 @@ bool register_http_pool(PyObject* module) {
   tracer_provider_ = PyUnicode_InternFromString("_TRACER_PROVIDER");
   get_ = PyUnicode_InternFromString("GET");
   post_ = PyUnicode_InternFromString("POST");
-  add_operation(kRequest);
-  add_operation(kSubmit);
-  add_operation(kGet);
-  add_operation(kPost);
-  return add_type(module, spec, type_) && PyModule_AddFunctions(module, functions) == 0;
+  add_operations<HttpPoolObject>({&kRequest, &kSubmit, &kGet, &kPost});
+  return add_type<HttpPoolObject>(
+             module, {.name = "peercore._core.HttpPool", .create = new_object<HttpPoolObject>, .members = members}) &&
+         PyModule_AddFunctions(module, functions) == 0;
 }
 
 }  // namespace peercore::bindings

@@ -3,8 +3,8 @@
 #include <cmath>
 #include <iterator>
 
-#include "base/errors.hpp"
 #include "base/native_method.hpp"
+#include "base/registration.hpp"
 #include "peercore/base/prefetch.hpp"
 #include "ratelimit/rate_limit_request.hpp"
 
@@ -56,10 +56,10 @@ std::nullptr_t refuse(RateLimiterObject* self, const LimitRequest& request, cons
 // Starts loading the bucket of a key that will be checked soon. A str that was hashed before is the only one whose hash
 // can be had without running code.
 [[gnu::always_inline]] inline void expect(RateLimiterObject* self, PyObject* key) noexcept {
-  if (PyUnicode_CheckExact(key) && reinterpret_cast<PyASCIIObject*>(key)->hash != -1) [[likely]] {
-    const auto* text = reinterpret_cast<const char*>(reinterpret_cast<PyASCIIObject*>(key) + 1);
-    peercore::prefetch(text + PyUnicode_GET_LENGTH(key));  // its head is loaded already, the end may be a cache line on
-    self->state->table.prefetch(static_cast<std::uint64_t>(reinterpret_cast<PyASCIIObject*>(key)->hash));
+  if (PyUnicode_CheckExact(key) && cached_str_hash(key) != -1) [[likely]] {
+    // The key's head is loaded already, but its end may be in the next cache line. A wrong address does no harm.
+    peercore::prefetch(ascii_of(key).data() + ascii_of(key).size());
+    self->state->table.prefetch(static_cast<std::uint64_t>(cached_str_hash(key)));
   }
 }
 
@@ -71,29 +71,6 @@ PyObject* admit(RateLimiterObject* self, const LimitRequest& request) {
   }
   self->state->ring.settle();
   return Py_NewRef(admitted.value() ? Py_True : Py_False);
-}
-
-PyObject* check_key(RateLimiterObject* self, PyObject* key, PyObject* config, double cost) {
-  LimitRequest request;
-  request.cost = cost;
-  if (!prepare(self, key, config, request)) {
-    return nullptr;
-  }
-  BucketTable& table = self->state->table;
-  if (!request.timed) {
-    const auto early = table.check_early(request.key, request.config.native, SystemClock::coarse_monotonic(),
-                                         SystemClock::kCoarseLag, request.asked());
-    if (early) {
-      return make_result(self, request, *early);
-    }
-  }
-  read_system_clock(self, request);
-  const Result<Decision> decision = table.check(request.key, request.config.native, request.now, request.asked());
-  if (!decision) {
-    return refuse(self, request, decision.error());
-  }
-  self->state->ring.settle();
-  return make_result(self, request, decision.value());
 }
 
 PyObject* allow_key(RateLimiterObject* self, PyObject* key, double cost) {
@@ -148,57 +125,50 @@ PyObject* allow_keys(RateLimiterObject* self, PyObject* keys, double cost) {
   return results.release();
 }
 
-Step to_step(PyObject* value, PyObject** result) noexcept {
-  *result = value;
-  return value != nullptr ? Step::returned : Step::raised;
-}
-
 template <auto Check>
-Step run_check(PyObject* const* arguments, PyObject** result) {
+Step run_check(NativeCall& call, PyObject** result) {
+  const auto [key, config, given_cost] = call.first<3>();
   double cost = 1.0;
-  return to_step(
-      read_cost(arguments[3], cost) ? Check(as_limiter(arguments[0]), arguments[1], arguments[2], cost) : nullptr,
-      result);
+  return return_or_raise(read_cost(given_cost, cost) ? Check(as_limiter(call.self), key, config, cost) : nullptr,
+                         result);
 }
 
 template <auto Allow>
-Step run_allow(PyObject* const* arguments, PyObject** result) {
+Step run_allow(NativeCall& call, PyObject** result) {
+  const auto [key_or_keys, given_cost] = call.first<2>();
   double cost = 1.0;
-  return to_step(read_cost(arguments[2], cost) ? Allow(as_limiter(arguments[0]), arguments[1], cost) : nullptr, result);
+  return return_or_raise(read_cost(given_cost, cost) ? Allow(as_limiter(call.self), key_or_keys, cost) : nullptr,
+                         result);
 }
 
 PyObject* allow_shared_key(RateLimiterObject* self, PyObject* key, double cost) {
   return allow_shared(self, key, cost, std::nullopt);
 }
 
-Step run_check_many(PyObject* const* arguments, PyObject** result) {
-  double cost = 1.0;
-  return to_step(read_cost(arguments[2], cost) ? allow_keys(as_limiter(arguments[0]), arguments[1], cost) : nullptr,
-                 result);
-}
-
 // On a server the work is the Python coroutine's.
 template <auto Embedded, auto Shared>
-Step by_store(PyObject* const* arguments, PyObject** result) {
-  const LimiterStore store = as_limiter(arguments[0])->store;
+Step by_store(NativeCall& call, PyObject** result) {
+  const LimiterStore store = as_limiter(call.self)->store;
   if (store == LimiterStore::embedded) [[likely]] {
-    return Embedded(arguments, result);
+    return Embedded(call, result);
   }
-  return store == LimiterStore::shared ? Shared(arguments, result) : Step::delegate;
+  return store == LimiterStore::shared ? Shared(call, result) : Step::delegate;
 }
 
 constexpr auto kRunCheck = by_store<run_check<check_key>, run_check<check_shared>>;
 constexpr auto kRunAllow = by_store<run_allow<allow_key>, run_allow<allow_shared_key>>;
-constexpr auto kRunCheckMany = by_store<run_check_many, run_check_many>;
+constexpr auto kRunCheckMany = by_store<run_allow<allow_keys>, run_allow<allow_keys>>;
 
 // Loads the bucket into the cache between the call and the await.
-void expect_key(PyObject* const* arguments) { expect(as_limiter(arguments[0]), arguments[1]); }
+void expect_key(NativeCall& call) {
+  const auto [key] = call.first<1>();
+  expect(as_limiter(call.self), key);
+}
 
 constexpr NativeOperation kCheck{
     .name = "rate_limiter.check_rate_limit",
     .run = Guarded<kRunCheck, Step::raised>::call,
     .expect = expect_key,
-    .self_type = rate_limiter_type,
     .parameters = {"key", "config", "cost"},
     .required = 1,
     .positional = 2,
@@ -207,7 +177,6 @@ constexpr NativeOperation kAllow{
     .name = "rate_limiter.allow",
     .run = Guarded<kRunAllow, Step::raised>::call,
     .expect = expect_key,
-    .self_type = rate_limiter_type,
     .parameters = {"key", "cost"},
     .required = 1,
     .positional = 2,
@@ -215,7 +184,6 @@ constexpr NativeOperation kAllow{
 constexpr NativeOperation kCheckMany{
     .name = "rate_limiter.check_many",
     .run = Guarded<kRunCheckMany, Step::raised>::call,
-    .self_type = rate_limiter_type,
     .parameters = {"keys", "cost"},
     .required = 1,
     .positional = 2,
@@ -253,55 +221,32 @@ bool place(PyObject* const* args, Py_ssize_t count, PyObject* keywords, const ch
   return true;
 }
 
-template <auto Run>
-PyObject* call_now(PyObject* self, PyObject* const* args, Py_ssize_t count, PyObject* keywords,
-                   const char* const* names) {
+template <auto Run, const NativeOperation& Operation>
+PyObject* call_now(PyObject* self, PyObject* const* args, Py_ssize_t count, PyObject* keywords) {
   if (as_limiter(self)->store == LimiterStore::remote) [[unlikely]] {
     PyErr_SetString(PyExc_RuntimeError,
                     "the *_now methods cannot wait for Redis, which has this limiter's buckets: await "
                     "check_rate_limit, allow or check_many, or use an shm:// store");
     return nullptr;
   }
-  PyObject* arguments[4] = {self};
+  NativeCall call{.self = self};
   PyObject* result = nullptr;
-  return place(args, count, keywords, names, arguments + 1) && Run(arguments, &result) == Step::returned ? result
-                                                                                                         : nullptr;
-}
-
-PyObject* allow_now(PyObject* self, PyObject* const* args, Py_ssize_t count, PyObject* keywords) {
-  return call_now<kRunAllow>(self, args, count, keywords, kAllow.parameters);
-}
-
-PyObject* check_now(PyObject* self, PyObject* const* args, Py_ssize_t count, PyObject* keywords) {
-  return call_now<kRunCheck>(self, args, count, keywords, kCheck.parameters);
-}
-
-PyObject* check_many_now(PyObject* self, PyObject* const* args, Py_ssize_t count, PyObject* keywords) {
-  return call_now<kRunCheckMany>(self, args, count, keywords, kCheckMany.parameters);
-}
-
-// For a limiter whose server is away: check_now on the buckets of this process.
-PyObject* check_local(PyObject* self, PyObject* const* args, Py_ssize_t count) {
-  if (count != 3) {
-    PyErr_SetString(PyExc_TypeError, "_check_local(key, config, cost)");
-    return nullptr;
-  }
-  double cost = 1.0;
-  return read_cost(args[2], cost) ? check_key(as_limiter(self), args[0], args[1], cost) : nullptr;
+  const bool fits = place(args, count, keywords, Operation.parameters, call.arguments.data());
+  return fits && Run(call, &result) == Step::returned ? result : nullptr;
 }
 
 // For acquire(): takes the tokens and returns 0.0, or returns how many seconds until they are there.
 PyObject* take(PyObject* object, PyObject* const* args, Py_ssize_t count) {
   RateLimiterObject* self = as_limiter(object);
   LimitRequest request;
-  if (count != 2) {
-    PyErr_SetString(PyExc_TypeError, "_take(key, cost)");
+  const auto [key, cost] = unpack<2>(args, count);
+  if (!check_count("_take", count, 2, 2) || !read_cost(cost, request.cost)) {
     return nullptr;
   }
   if (self->store == LimiterStore::shared) {
-    return read_cost(args[1], request.cost) ? take_shared(self, args[0], request.cost) : nullptr;
+    return take_shared(self, key, request.cost);
   }
-  if (!read_cost(args[1], request.cost) || !prepare(self, args[0], nullptr, request)) {
+  if (!prepare(self, key, nullptr, request)) {
     return nullptr;
   }
   read_system_clock(self, request);
@@ -313,62 +258,69 @@ PyObject* take(PyObject* object, PyObject* const* args, Py_ssize_t count) {
   return PyFloat_FromDouble(wait.value().count());
 }
 
-// For acquire(): a waiter was cancelled before it could use its tokens.
-PyObject* give_back(PyObject* object, PyObject* const* args, Py_ssize_t count) {
-  RateLimiterObject* self = as_limiter(object);
-  LimitRequest request;
-  if (count != 2) {
-    PyErr_SetString(PyExc_TypeError, "_give_back(key, cost)");
-    return nullptr;
-  }
-  if (self->store == LimiterStore::shared) {
-    return read_cost(args[1], request.cost) ? give_back_shared(self, args[0], request.cost) : nullptr;
-  }
-  request.config_object = config_for(self, args[0], nullptr);
-  if (!read_cost(args[1], request.cost) || !request.config_object ||
-      !resolve_config(request.config_object.get(), request.config) ||
-      !self->state->ring.resolve_known(args[0], request.key)) {
-    return nullptr;
-  }
-  self->state->table.give_back(request.key, request.config.native, request.cost);
-  Py_RETURN_NONE;
-}
-
 // Called once, when TokenBucketRateLimiter has been defined.
 PyObject* bind(PyObject* type, PyObject* /*unused*/) {
-  const Ref names = Ref::steal(Py_BuildValue("(s)", "get_config"));
-  if (!names || !get_config_guard.watch(reinterpret_cast<PyTypeObject*>(type), names.get())) {
-    return nullptr;
-  }
-  Py_RETURN_NONE;
+  return get_config_guard.watch(type, {"get_config"}) ? Py_NewRef(Py_None) : nullptr;
 }
 
-}  // namespace
-
-PyMethodDef rate_limit_check_methods[] = {
-    {"check_now", method(Guarded<check_now>::call), METH_FASTCALL | METH_KEYWORDS,
+PyMethodDef methods[] = {
+    {"check_now", method(Guarded<call_now<kRunCheck, kCheck>>::call), METH_FASTCALL | METH_KEYWORDS,
      "check_now($self, /, key, config=None, cost=1)\n--\n\n"
      "check_rate_limit without the await: (allowed, info) for one request. Never waits; safe from any thread."},
-    {"allow_now", method(Guarded<allow_now>::call), METH_FASTCALL | METH_KEYWORDS,
+    {"allow_now", method(Guarded<call_now<kRunAllow, kAllow>>::call), METH_FASTCALL | METH_KEYWORDS,
      "allow_now($self, /, key, cost=1)\n--\n\n"
      "Take `cost` tokens (int, 1 or more) from the key's bucket; True if they were there. Never waits; safe from any "
      "thread.\n"
      "TypeError for an unhashable key, ValueError for a cost below 1."},
-    {"check_many_now", method(Guarded<check_many_now>::call), METH_FASTCALL | METH_KEYWORDS,
+    {"check_many_now", method(Guarded<call_now<kRunCheckMany, kCheckMany>>::call), METH_FASTCALL | METH_KEYWORDS,
      "check_many_now($self, /, keys, cost=1)\n--\n\n"
      "allow_now for each of an iterable of keys, at one reading of the clock; list of bool in the same order."},
-    {"_check_local", method(Guarded<check_local>::call), METH_FASTCALL,
-     "_check_local(key, config, cost): check_now without the server."},
     {"_take", method(Guarded<take>::call), METH_FASTCALL,
      "_take(key, cost): 0.0 after taking the tokens, else the seconds until they are there."},
-    {"_give_back", method(Guarded<give_back>::call), METH_FASTCALL, "_give_back(key, cost): undo a _take."},
-    {"_bind", bind, METH_NOARGS | METH_CLASS, "Record the original get_config."},
-    {nullptr, nullptr, 0, nullptr}};
+    {"_bind", bind, METH_NOARGS | METH_CLASS, "Record the original get_config."}};
 
-void add_rate_limit_operations() {
-  add_operation(kCheck);
-  add_operation(kAllow);
-  add_operation(kCheckMany);
+PyMemberDef members[] = {
+    {"default_config", T_OBJECT_EX, offsetof(RateLimiterObject, default_config), 0,
+     "Configuration of keys without one of their own."},
+    {"_configs", T_OBJECT_EX, offsetof(RateLimiterObject, configs), 0, "Mapping of key to configuration."},
+    {"_wait_queues", T_OBJECT_EX, offsetof(RateLimiterObject, wait_queues), READONLY, "dict: key -> TokenQueue."}};
+
+}  // namespace
+
+PyObject* check_key(RateLimiterObject* self, PyObject* key, PyObject* config, double cost) {
+  LimitRequest request;
+  request.cost = cost;
+  if (!prepare(self, key, config, request)) {
+    return nullptr;
+  }
+  BucketTable& table = self->state->table;
+  if (!request.timed) {
+    const auto early = table.check_early(request.key, request.config.native, SystemClock::coarse_monotonic(),
+                                         SystemClock::kCoarseLag, request.asked());
+    if (early) {
+      return make_result(self, request, *early);
+    }
+  }
+  read_system_clock(self, request);
+  const Result<Decision> decision = table.check(request.key, request.config.native, request.now, request.asked());
+  if (!decision) {
+    return refuse(self, request, decision.error());
+  }
+  self->state->ring.settle();
+  return make_result(self, request, decision.value());
+}
+
+bool register_rate_limiter(PyObject* module) {
+  add_operations<RateLimiterObject>({&kCheck, &kAllow, &kCheckMany});
+  if (!add_type<RateLimiterObject>(module, {.name = "peercore._core.RateLimiter",
+                                            .create = Guarded<new_object<RateLimiterObject>>::call,
+                                            .methods = methods,
+                                            .members = members})) {
+    return false;
+  }
+  add_limiter_methods();
+  add_store_methods();
+  return true;
 }
 
 }  // namespace peercore::bindings

@@ -1,7 +1,5 @@
 #include "ratelimit/rate_limit_config.hpp"
 
-#include <structmember.h>
-
 #include <cstddef>
 
 #include "base/errors.hpp"
@@ -11,8 +9,6 @@ namespace peercore::bindings {
 namespace {
 
 using ratelimit::BucketConfig;
-
-PyTypeObject* type_ = nullptr;
 
 // Interned keys of the info dict.
 struct InfoKeys {
@@ -62,30 +58,6 @@ bool read_refill_rate(PyObject* rate, BucketConfig& config) {
 constexpr Py_ssize_t kLimitField = 0;
 constexpr Py_ssize_t kWindowField = 2;
 
-int config_traverse(PyObject* object, visitproc visit, void* arg) {
-  const RateLimitConfigObject* self = as_config(object);
-  Py_VISIT(self->fields);
-  Py_VISIT(self->allowed_info);
-  Py_VISIT(self->denied_info);
-  Py_VISIT(Py_TYPE(object));
-  return 0;
-}
-
-int clear_templates(PyObject* object) {
-  Py_CLEAR(as_config(object)->allowed_info);
-  Py_CLEAR(as_config(object)->denied_info);
-  return 0;
-}
-
-void config_dealloc(PyObject* object) {
-  PyObject_GC_UnTrack(object);
-  clear_templates(object);
-  Py_CLEAR(as_config(object)->fields);
-  PyTypeObject* type = Py_TYPE(object);
-  type->tp_free(object);
-  Py_DECREF(type);
-}
-
 // Stores all fields, or raises and changes nothing.
 PyObject* store(PyObject* object, PyObject* args) {
   PyObject *rpm = nullptr, *burst = nullptr, *window = nullptr, *rate = nullptr;
@@ -108,31 +80,21 @@ PyObject* store(PyObject* object, PyObject* args) {
   }
   as_config(object)->native = native;
   Py_XSETREF(as_config(object)->fields, Py_NewRef(args));
-  clear_templates(object);
+  as_config(object)->clear();
   Py_RETURN_NONE;
 }
 
 PyMethodDef methods[] = {{"_store", Guarded<store>::call, METH_VARARGS,
-                          "_store(requests_per_minute, burst_size, window_seconds, refill_rate or None, validate)."},
-                         {nullptr, nullptr, 0, nullptr}};
+                          "_store(requests_per_minute, burst_size, window_seconds, refill_rate or None, validate)."}};
 
 PyMemberDef members[] = {
-    {"_fields", T_OBJECT, offsetof(RateLimitConfigObject, fields), READONLY, "The last arguments of _store, or None."},
-    {nullptr, 0, 0, 0, nullptr}};
-
-PyType_Slot slots[] = {{Py_tp_dealloc, slot(config_dealloc)},
-                       {Py_tp_traverse, slot(config_traverse)},
-                       {Py_tp_clear, slot(clear_templates)},
-                       {Py_tp_methods, methods},
-                       {Py_tp_members, members},
-                       {0, nullptr}};
-
-PyType_Spec spec = {"peercore._core.RateLimitConfigBase", sizeof(RateLimitConfigObject), 0,
-                    Py_TPFLAGS_DEFAULT | Py_TPFLAGS_BASETYPE | Py_TPFLAGS_HAVE_GC, slots};
+    {"_fields", T_OBJECT, offsetof(RateLimitConfigObject, fields), READONLY, "The last arguments of _store, or None."}};
 
 // The dataclass derives from the native type directly. A class derived from it may have turned a field into a property,
 // so it is read through its attributes.
-bool is_the_dataclass(PyObject* config) noexcept { return Py_TYPE(config)->tp_base == type_; }
+bool is_the_dataclass(PyObject* config) noexcept {
+  return Py_TYPE(config)->tp_base == python_type<RateLimitConfigObject>;
+}
 
 bool resolve_by_attributes(PyObject* config, ResolvedConfig& out) {
   out.limit = Ref::steal(PyObject_GetAttrString(config, "requests_per_minute"));
@@ -205,7 +167,8 @@ bool register_rate_limit_config(PyObject* module) {
   keys_ = {PyUnicode_InternFromString("limit"), PyUnicode_InternFromString("remaining"),
            PyUnicode_InternFromString("reset_at"), PyUnicode_InternFromString("window"),
            PyUnicode_InternFromString("retry_after")};
-  return add_type(module, spec, type_);
+  return add_type<RateLimitConfigObject>(
+      module, {.name = "peercore._core.RateLimitConfigBase", .methods = methods, .members = members});
 }
 
 }  // namespace peercore::bindings

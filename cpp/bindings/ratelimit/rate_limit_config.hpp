@@ -12,6 +12,13 @@ struct RateLimitConfigObject {
   PyObject* allowed_info;  // templates of the info dict, made on first use
   PyObject* denied_info;
   ratelimit::BucketConfig native;
+
+  auto references() noexcept { return std::array{&fields, &allowed_info, &denied_info}; }
+  /// Drops only the templates, so that a finalizer still finds the fields.
+  void clear() {
+    Py_CLEAR(allowed_info);
+    Py_CLEAR(denied_info);
+  }
 };
 
 /// What a check needs from a configuration, whatever kind of object it is.

@@ -43,7 +43,7 @@ bool decide(RateLimiterObject* self, PyObject* key, PyObject* config, LimitReque
 
 // The caller keeps other processes from opening the file meanwhile.
 void use_shared_file(py::handle object, int fd, std::size_t capacity, const SharedTable::Secret& secret) {
-  RateLimiterObject& self = limiter_of(object.ptr());
+  RateLimiterObject& self = checked_cast<RateLimiterObject>(object);
   if (capacity > SharedTable::kMaxCapacity) {
     throw py::value_error("max_buckets must be at most " + std::to_string(SharedTable::kMaxCapacity));
   }
@@ -62,7 +62,7 @@ void use_shared_file(py::handle object, int fd, std::size_t capacity, const Shar
 }
 
 py::tuple remote_request(py::handle object, py::handle key, py::handle config, py::handle cost, bool waits) {
-  RateLimiterObject& self = limiter_of(object.ptr());
+  RateLimiterObject& self = checked_cast<RateLimiterObject>(object);
   LimitRequest request;
   throw_unless(read_cost(cost.ptr(), request.cost) && read_limit(&self, key.ptr(), config.ptr(), request) &&
                (waits || check_waiters(&self, key.ptr(), request.has_waiters)));
@@ -80,7 +80,7 @@ py::tuple remote_request(py::handle object, py::handle key, py::handle config, p
 using RemoteDecision = std::tuple<bool, double, double, double, double>;
 
 py::object remote_result(py::handle object, py::handle config, double cost, const RemoteDecision& remote, bool waits) {
-  RateLimiterObject& self = limiter_of(object.ptr());
+  RateLimiterObject& self = checked_cast<RateLimiterObject>(object);
   LimitRequest request;
   request.cost = cost;
   throw_unless(resolve_config(config.ptr(), request.config));
@@ -97,6 +97,28 @@ py::object remote_result(py::handle object, py::handle config, double cost, cons
   }
   own.counters().denied += admitted ? 0U : 1U;
   return steal_or_raise(make_result(&self, request, decision, window_start));
+}
+
+py::object check_local(py::handle object, py::handle key, py::handle config, py::handle cost) {
+  double tokens = 1.0;
+  throw_unless(read_cost(cost.ptr(), tokens));
+  return steal_or_raise(check_key(&checked_cast<RateLimiterObject>(object), key.ptr(), config.ptr(), tokens));
+}
+
+// For acquire(): a waiter was cancelled before it could use its tokens.
+void give_back(py::handle object, py::handle key, py::handle cost) {
+  RateLimiterObject& self = checked_cast<RateLimiterObject>(object);
+  LimitRequest request;
+  throw_unless(read_cost(cost.ptr(), request.cost) && read_limit(&self, key.ptr(), nullptr, request));
+  if (SharedBuckets* const shared = self.state->shared.get()) {
+    SharedTable::Digest digest = 0;
+    throw_unless(shared->digest(key.ptr(), digest));
+    throw_unless(
+        shared->locked([&](SharedTable& table) { table.give_back(digest, request.config.native, request.cost); }));
+  } else {
+    throw_unless(self.state->ring.resolve_known(key.ptr(), request.key));
+    self.state->table.give_back(request.key, request.config.native, request.cost);
+  }
 }
 
 }  // namespace
@@ -161,26 +183,19 @@ PyObject* take_shared(RateLimiterObject* self, PyObject* key, double cost) {
   return wait ? PyFloat_FromDouble(wait.value().count()) : raise(wait.error());
 }
 
-PyObject* give_back_shared(RateLimiterObject* self, PyObject* key, double cost) {
-  SharedBuckets& shared = *self->state->shared;
-  LimitRequest request;
-  SharedTable::Digest digest = 0;
-  const bool done = read_limit(self, key, nullptr, request) && shared.digest(key, digest) &&
-                    shared.locked([&](SharedTable& table) { table.give_back(digest, request.config.native, cost); });
-  return done ? Py_NewRef(Py_None) : nullptr;
-}
-
-[[gnu::cold]] void add_store_methods(PyObject* type) {
-  const auto def = [owner = py::handle(type)](const char* name, auto function, const char* doc) {
-    owner.attr(name) = py::cpp_function(function, py::name(name), py::is_method(owner), doc);
-  };
-  def("_use_shared_file", &use_shared_file, "Takes an open file, and the capacity and secret for an empty one.");
-  def(
-      "_use_remote", [](py::handle self) { limiter_of(self.ptr()).store = LimiterStore::remote; },
+[[gnu::cold]] void add_store_methods() {
+  def_method<RateLimiterObject>("_use_shared_file", &use_shared_file,
+                                "Takes an open file, and the capacity and secret for an empty one.");
+  def_method<RateLimiterObject>(
+      "_use_remote", [](py::handle self) { checked_cast<RateLimiterObject>(self).store = LimiterStore::remote; },
       "Leave the async checks to their Python bodies.");
-  def("_remote_request", &remote_request,
+  def_method<RateLimiterObject>("_check_local", &check_local, "Takes key, config, cost: check_now without the server.");
+  def_method<RateLimiterObject>("_give_back", &give_back, "Takes key and cost, and undoes a _take.");
+  def_method<RateLimiterObject>(
+      "_remote_request", &remote_request,
       "Takes key, config, cost, waits. Return the config, and (rate, burst, window, window limit, slack, cost).");
-  def("_remote_result", &remote_result,
+  def_method<RateLimiterObject>(
+      "_remote_result", &remote_result,
       "Takes config, cost, (admitted, tokens, last_update, window_start, request_count), waits. Count it, and return "
       "what check_now does, or _take if the caller waits.");
 }

@@ -38,8 +38,7 @@ struct RateLimiterObject;
 [[nodiscard]] PyObject* check_shared(RateLimiterObject* self, PyObject* key, PyObject* config, double cost);
 [[nodiscard]] PyObject* allow_shared(RateLimiterObject* self, PyObject* key, double cost, std::optional<Seconds> now);
 [[nodiscard]] PyObject* take_shared(RateLimiterObject* self, PyObject* key, double cost);
-[[nodiscard]] PyObject* give_back_shared(RateLimiterObject* self, PyObject* key, double cost);
 
-void add_store_methods(PyObject* type);
+void add_store_methods();
 
 }  // namespace peercore::bindings

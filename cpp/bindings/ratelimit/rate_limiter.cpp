@@ -1,14 +1,11 @@
 #include "ratelimit/rate_limiter.hpp"
 
-#include <structmember.h>
-
 #include <cstddef>
 #include <cstdint>
 #include <optional>
 #include <string>
 
 #include "base/bindings.hpp"
-#include "base/registration.hpp"
 #include "ratelimit/rate_limit_config.hpp"
 
 namespace peercore::bindings {
@@ -19,98 +16,7 @@ using ratelimit::Bucket;
 using ratelimit::Counters;
 using ratelimit::SharedTable;
 
-PyTypeObject* type_ = nullptr;
-
-RateLimiterObject* as_limiter(PyObject* object) noexcept { return reinterpret_cast<RateLimiterObject*>(object); }
-
-// ---- lifetime
-
-PyObject* limiter_new(PyTypeObject* type, PyObject* /*args*/, PyObject* /*kwargs*/) {
-  Ref object = Ref::steal(type->tp_alloc(type, 0));
-  if (!object) {
-    return nullptr;
-  }
-  RateLimiterObject* self = as_limiter(object.get());
-  self->default_config = Py_NewRef(Py_None);
-  self->configs = PyDict_New();
-  self->wait_queues = PyDict_New();
-#if PY_VERSION_HEX < 0x030C0000
-  self->dict = PyDict_New();  // CPython 3.11 specialises method calls on such objects only when they have their dict
-#endif
-  self->state = new LimiterState(Limits{}, ratelimit::Rules{});
-  return self->configs != nullptr && self->wait_queues != nullptr ? object.release() : nullptr;
-}
-
-int limiter_traverse(PyObject* object, visitproc visit, void* arg) {
-  RateLimiterObject* self = as_limiter(object);
-  Py_VISIT(self->dict);
-  Py_VISIT(self->default_config);
-  Py_VISIT(self->configs);
-  Py_VISIT(self->wait_queues);
-  Py_VISIT(self->clock);
-  Py_VISIT(Py_TYPE(object));
-  return self->state != nullptr ? self->state->ring.traverse(visit, arg) : 0;
-}
-
-int limiter_clear(PyObject* object) {
-  RateLimiterObject* self = as_limiter(object);
-  Py_CLEAR(self->dict);
-  Py_CLEAR(self->default_config);
-  Py_CLEAR(self->configs);
-  Py_CLEAR(self->wait_queues);
-  Py_CLEAR(self->clock);
-  // The table goes with the ring that its keys live in: a finalizer that still reaches this object sees an empty
-  // limiter.
-  self->state->table.clear();
-  self->state->ring.clear();
-  self->default_config = Py_NewRef(Py_None);
-  return 0;
-}
-
-void limiter_dealloc(PyObject* object) {
-  RateLimiterObject* self = as_limiter(object);
-  PyObject_GC_UnTrack(object);
-  if (self->weak_references != nullptr) {
-    PyObject_ClearWeakRefs(object);
-  }
-  delete self->state;
-  Py_CLEAR(self->dict);
-  Py_CLEAR(self->default_config);
-  Py_CLEAR(self->configs);
-  Py_CLEAR(self->wait_queues);
-  Py_CLEAR(self->clock);
-  PyTypeObject* type = Py_TYPE(object);
-  type->tp_free(object);
-  Py_DECREF(type);
-}
-
-PyGetSetDef getters[] = {{"__dict__", PyObject_GenericGetDict, PyObject_GenericSetDict, nullptr, nullptr},
-                         {nullptr, nullptr, nullptr, nullptr, nullptr}};
-
-PyMemberDef members[] = {
-    {"__dictoffset__", T_PYSSIZET, offsetof(RateLimiterObject, dict), READONLY, nullptr},
-    {"__weaklistoffset__", T_PYSSIZET, offsetof(RateLimiterObject, weak_references), READONLY, nullptr},
-    {"default_config", T_OBJECT_EX, offsetof(RateLimiterObject, default_config), 0,
-     "Configuration of keys without one of their own."},
-    {"_configs", T_OBJECT_EX, offsetof(RateLimiterObject, configs), 0, "Mapping of key to configuration."},
-    {"_wait_queues", T_OBJECT_EX, offsetof(RateLimiterObject, wait_queues), READONLY, "dict: key -> TokenQueue."},
-    {nullptr, 0, 0, 0, nullptr}};
-
-PyType_Slot slots[] = {{Py_tp_new, slot(Guarded<limiter_new>::call)},
-                       {Py_tp_dealloc, slot(limiter_dealloc)},
-                       {Py_tp_traverse, slot(limiter_traverse)},
-                       {Py_tp_clear, slot(limiter_clear)},
-                       {Py_tp_getset, getters},
-                       {Py_tp_members, members},
-                       {Py_tp_methods, rate_limit_check_methods},
-                       {0, nullptr}};
-
-PyType_Spec spec = {"peercore._core.RateLimiter", sizeof(RateLimiterObject), 0,
-                    Py_TPFLAGS_DEFAULT | Py_TPFLAGS_BASETYPE | Py_TPFLAGS_HAVE_GC, slots};
-
-// ---- cold methods, through pybind11
-
-ratelimit::BucketTable& table_of(py::handle object) { return limiter_of(object.ptr()).state->table; }
+ratelimit::BucketTable& table_of(py::handle object) { return checked_cast<RateLimiterObject>(object).state->table; }
 
 Seconds now_of(RateLimiterObject& self) {
   Seconds now{0.0};
@@ -125,7 +31,7 @@ KeyView known_key(RateLimiterObject& self, py::handle key) {
 }
 
 // Null unless the buckets are in shared memory.
-SharedBuckets* shared_of(py::handle object) { return limiter_of(object.ptr()).state->shared.get(); }
+SharedBuckets* shared_of(py::handle object) { return checked_cast<RateLimiterObject>(object).state->shared.get(); }
 
 SharedTable::Digest digest_of(const SharedBuckets& shared, py::handle key) {
   SharedTable::Digest digest = 0;
@@ -140,14 +46,14 @@ std::optional<Bucket> peek(py::handle object, py::handle key) {
         shared->locked([&, digest = digest_of(*shared, key)](SharedTable& table) { bucket = table.peek(digest); }));
     return bucket;
   }
-  const KeyView view = known_key(limiter_of(object.ptr()), key);
+  const KeyView view = known_key(checked_cast<RateLimiterObject>(object), key);
   return table_of(object).peek(view);
 }
 
 // Starts with an empty table, as a second __init__ does in v1.2.
 void configure(py::handle object, std::optional<std::size_t> max_buckets, const py::object& clock,
                bool integer_retry_after, bool enforce_window, bool exact) {
-  RateLimiterObject& self = limiter_of(object.ptr());
+  RateLimiterObject& self = checked_cast<RateLimiterObject>(object);
   Limits limits;
   limits.max_buckets = max_buckets.value_or(Limits::kUnlimited);
   limits.max_key_bytes = max_buckets ? limits.max_key_bytes : Limits::kUnlimited;
@@ -168,14 +74,14 @@ py::list bucket_keys(py::handle object) {
   }
   py::list keys;
   for (const KeyView& view : table_of(object).keys()) {
-    const Ref key = Ref::steal(limiter_of(object.ptr()).state->ring.to_object(view));
+    const Ref key = Ref::steal(checked_cast<RateLimiterObject>(object).state->ring.to_object(view));
     throw_unless(key && PyList_Append(keys.ptr(), key.get()) == 0);
   }
   return keys;
 }
 
 py::object bucket_get(py::handle object, py::handle key) {
-  RateLimiterObject& self = limiter_of(object.ptr());
+  RateLimiterObject& self = checked_cast<RateLimiterObject>(object);
   now_of(self);  // refreshes the offset to the epoch
   const std::optional<Bucket> bucket = peek(object, key);
   if (!bucket) {
@@ -187,7 +93,7 @@ py::object bucket_get(py::handle object, py::handle key) {
 
 void bucket_put(py::handle object, py::handle key, py::handle config, double tokens, double last_update,
                 std::int64_t count, double window_start) {
-  RateLimiterObject& self = limiter_of(object.ptr());
+  RateLimiterObject& self = checked_cast<RateLimiterObject>(object);
   ResolvedConfig resolved;
   throw_unless(resolve_config(config.ptr(), resolved));
   const Seconds now = now_of(self);
@@ -218,9 +124,9 @@ bool bucket_delete(py::handle object, py::handle key) {
         shared->locked([&, digest = digest_of(*shared, key)](SharedTable& table) { erased = table.erase(digest); }));
     return erased;
   }
-  const KeyView view = known_key(limiter_of(object.ptr()), key);
+  const KeyView view = known_key(checked_cast<RateLimiterObject>(object), key);
   const bool erased = table_of(object).erase(view);
-  limiter_of(object.ptr()).state->ring.settle();
+  checked_cast<RateLimiterObject>(object).state->ring.settle();
   return erased;
 }
 
@@ -229,11 +135,11 @@ void bucket_clear(py::handle object) {
     throw_unless(shared->locked([](SharedTable& table) { table.clear(); }));
   }
   table_of(object).clear();
-  limiter_of(object.ptr()).state->ring.settle();
+  checked_cast<RateLimiterObject>(object).state->ring.settle();
 }
 
 std::optional<std::uint32_t> sweep(py::handle object, std::uint32_t from, std::uint32_t max_slots, double idle_s) {
-  const Seconds now = now_of(limiter_of(object.ptr()));
+  const Seconds now = now_of(checked_cast<RateLimiterObject>(object));
   std::optional<std::uint32_t> next;
   const auto sweep_table = [&](auto& table) { next = table.sweep(from, max_slots, now, Seconds{idle_s}); };
   if (SharedBuckets* shared = shared_of(object)) {
@@ -241,29 +147,33 @@ std::optional<std::uint32_t> sweep(py::handle object, std::uint32_t from, std::u
   } else {
     sweep_table(table_of(object));
   }
-  limiter_of(object.ptr()).state->ring.settle();
+  checked_cast<RateLimiterObject>(object).state->ring.settle();
   return next;
 }
 
-[[gnu::cold]] void add_cold_methods(py::handle type) {
-  const auto def = [type](const char* name, auto function, const char* doc) {
-    type.attr(name) = py::cpp_function(function, py::name(name), py::is_method(type), doc);
-  };
-  def("_configure", &configure, "Takes max_buckets, clock, integer_retry_after, enforce_window, exact.");
-  def("_bucket_keys", &bucket_keys, "Return all keys in order of creation.");
-  def("_bucket_get", &bucket_get, "Return (tokens, last_update, request_count, window_start) of a key, or None.");
-  def("_bucket_put", &bucket_put, "Takes key, config, and the values that _bucket_get returns.");
-  def("_bucket_contains", &bucket_contains, "Return whether a key has a bucket.");
-  def("_bucket_delete", &bucket_delete, "Drop a bucket; return whether there was one.");
-  def("_bucket_clear", &bucket_clear, "Drop all buckets.");
-  def(
+}  // namespace
+
+[[gnu::cold]] void add_limiter_methods() {
+  def_method<RateLimiterObject>("_configure", &configure,
+                                "Takes max_buckets, clock, integer_retry_after, enforce_window, exact.");
+  def_method<RateLimiterObject>("_bucket_keys", &bucket_keys, "Return all keys in order of creation.");
+  def_method<RateLimiterObject>("_bucket_get", &bucket_get,
+                                "Return (tokens, last_update, request_count, window_start) of a key, or None.");
+  def_method<RateLimiterObject>("_bucket_put", &bucket_put,
+                                "Takes key, config, and the values that _bucket_get returns.");
+  def_method<RateLimiterObject>("_bucket_contains", &bucket_contains, "Return whether a key has a bucket.");
+  def_method<RateLimiterObject>("_bucket_delete", &bucket_delete, "Drop a bucket; return whether there was one.");
+  def_method<RateLimiterObject>("_bucket_clear", &bucket_clear, "Drop all buckets.");
+  def_method<RateLimiterObject>(
       "_bucket_count",
       [](py::handle self) {
         return shared_of(self) != nullptr ? shared_of(self)->table.size() : table_of(self).size();
       },
       "Return the number of buckets.");
-  def("_sweep", &sweep, "Drop idle, full buckets in a range of slots; return the next slot, or None at the end.");
+  def_method<RateLimiterObject>(
+      "_sweep", &sweep, "Drop idle, full buckets in a range of slots; return the next slot, or None at the end.");
 
+  const py::handle type(reinterpret_cast<PyObject*>(python_type<RateLimiterObject>));
   const py::object property = py::module_::import("builtins").attr("property");
   const auto def_readonly = [&](const char* name, auto get, const char* doc) {
     type.attr(name) = property(py::cpp_function(get), py::none(), py::none(), doc);
@@ -298,23 +208,6 @@ std::optional<std::uint32_t> sweep(py::handle object, std::uint32_t from, std::u
   def_counter("_cleaned", &Counters::cleaned);
 }
 
-}  // namespace
-
-PyTypeObject* rate_limiter_type() noexcept { return type_; }
-
-void throw_unless(bool succeeded) {
-  if (!succeeded) {
-    throw py::error_already_set();
-  }
-}
-
-RateLimiterObject& limiter_of(PyObject* object) {
-  if (!PyObject_TypeCheck(object, type_)) {
-    throw py::type_error("expected a rate limiter, got " + std::string(Py_TYPE(object)->tp_name));
-  }
-  return *as_limiter(object);
-}
-
 bool read_clock(RateLimiterObject* self, Seconds& now) {
   if (self->clock == nullptr) [[likely]] {
     LimiterState& state = *self->state;
@@ -334,16 +227,6 @@ bool read_clock(RateLimiterObject* self, Seconds& now) {
 
 double to_epoch(RateLimiterObject* self, Seconds reading) {
   return (self->clock != nullptr ? reading : self->state->epoch.to_epoch(reading)).count();
-}
-
-bool register_rate_limiter(PyObject* module) {
-  add_rate_limit_operations();
-  if (!add_type(module, spec, type_)) {
-    return false;
-  }
-  add_cold_methods(reinterpret_cast<PyObject*>(type_));
-  add_store_methods(reinterpret_cast<PyObject*>(type_));
-  return true;
 }
 
 }  // namespace peercore::bindings

@@ -3,7 +3,7 @@
 #include <memory>
 
 #include "base/key.hpp"
-#include "base/python_api.hpp"
+#include "base/native_type.hpp"
 #include "peercore/base/clock.hpp"
 #include "peercore/ratelimit/bucket_table.hpp"
 #include "ratelimit/rate_limit_stores.hpp"
@@ -45,21 +45,34 @@ struct RateLimiterObject {
   bool integer_retry_after;
   LimiterStore store;
   LimiterState* state;
+
+  auto references() noexcept { return std::array{&default_config, &configs, &wait_queues, &clock}; }
+  bool init() {
+    default_config = Py_NewRef(Py_None);
+    configs = PyDict_New();
+    wait_queues = PyDict_New();
+    state = new LimiterState(Limits{}, ratelimit::Rules{});
+    return configs != nullptr && wait_queues != nullptr;
+  }
+  int traverse(visitproc visit, void* arg) const { return state != nullptr ? state->ring.traverse(visit, arg) : 0; }
+  void clear() {
+    clear_references(*this);
+    state->table.clear();  // its keys live in the ring
+    state->ring.clear();
+    default_config = Py_NewRef(Py_None);
+  }
+  void destroy() const { delete state; }
 };
-
-[[nodiscard]] PyTypeObject* rate_limiter_type() noexcept;
-
-/// For methods bound with pybind11: these throw what it turns into the Python error.
-[[nodiscard]] RateLimiterObject& limiter_of(PyObject* object);
-void throw_unless(bool succeeded);
 
 /// One reading of the limiter's clock. False with a Python error set (a clock callable that raised).
 [[nodiscard]] bool read_clock(RateLimiterObject* self, Seconds& now);
 /// A reading as the epoch time that callers see.
 [[nodiscard]] double to_epoch(RateLimiterObject* self, Seconds reading);
 
-/// The hot methods, in rate_limit_checks.cpp.
-extern PyMethodDef rate_limit_check_methods[];
-void add_rate_limit_operations();
+/// `check_now` on the buckets of this process. A new reference, or null with a Python error set.
+[[nodiscard]] PyObject* check_key(RateLimiterObject* self, PyObject* key, PyObject* config, double cost);
+
+/// Adds the methods that use pybind11. The hot ones are in rate_limit_checks.cpp.
+void add_limiter_methods();
 
 }  // namespace peercore::bindings

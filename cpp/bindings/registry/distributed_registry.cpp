@@ -8,8 +8,6 @@
 #include "peercore/base/clock.hpp"
 #include "registry/entry_table.hpp"
 
-#include <structmember.h>  // needs Python.h before it
-
 namespace peercore::bindings {
 namespace {
 
@@ -18,27 +16,26 @@ struct RegistryObject {
   PyObject* table;   ///< an EntryTable, or null before __init__
   EntryTable* core;  ///< of `table`
   char direct;       ///< no validator and no custom clock, so `merge_entry` can call the table
+
+  auto references() noexcept { return std::array{&table}; }
 };
 
-PyTypeObject* type_ = nullptr;
-
-PyTypeObject* registry_type() { return type_; }
 RegistryObject* as_registry(PyObject* object) noexcept { return reinterpret_cast<RegistryObject*>(object); }
 
-Step merge_entry(PyObject* const* arguments, PyObject** result) {
-  const RegistryObject& self = *as_registry(arguments[0]);
+Step merge_entry(NativeCall& call, PyObject** result) {
+  const RegistryObject& self = *as_registry(call.self);
+  const auto [entry] = call.first<1>();
   if (self.direct == 0 || self.table == nullptr) {
     return Step::delegate;
   }
   // The coarse clock is enough: merges compare the time with bounds of many seconds.
-  *result = Py_NewRef(self.core->merge(arguments[1], SystemClock::coarse_wall().count()) ? Py_True : Py_False);
+  *result = Py_NewRef(self.core->merge(entry, SystemClock::coarse_wall().count()) ? Py_True : Py_False);
   return Step::returned;
 }
 
 constexpr NativeOperation kMerge{
     .name = "distributed_registry.merge_entry",
     .run = merge_entry,
-    .self_type = registry_type,
     .parameters = {"entry"},
     .required = 1,
     .positional = 1,
@@ -64,44 +61,17 @@ PyObject* get_table(PyObject* self, void*) {
   return Py_XNewRef(table);
 }
 
-int traverse(PyObject* self, visitproc visit, void* arg) {
-  Py_VISIT(as_registry(self)->table);
-  Py_VISIT(Py_TYPE(self));
-  return 0;
-}
-
-int clear(PyObject* self) {
-  Py_CLEAR(as_registry(self)->table);
-  return 0;
-}
-
-void dealloc(PyObject* self) {
-  PyTypeObject* type = Py_TYPE(self);
-  PyObject_GC_UnTrack(self);
-  clear(self);
-  type->tp_free(self);
-  Py_DECREF(type);
-}
-
-std::array<PyMemberDef, 2> members = {
-    {{"_direct", T_BOOL, offsetof(RegistryObject, direct), 0, nullptr}, {nullptr, 0, 0, 0, nullptr}}};
-std::array<PyGetSetDef, 2> attributes = {
-    {{"_table", get_table, set_table, nullptr, nullptr}, {nullptr, nullptr, nullptr, nullptr, nullptr}}};
+PyMemberDef members[] = {{"_direct", T_BOOL, offsetof(RegistryObject, direct), 0, nullptr}};
+PyGetSetDef getters[] = {{"_table", get_table, set_table, nullptr, nullptr}};
 
 }  // namespace
 
 bool register_distributed_registry(PyObject* module) {
-  static std::array<PyType_Slot, 7> slots = {{{Py_tp_dealloc, slot(dealloc)},
-                                              {Py_tp_traverse, slot(traverse)},
-                                              {Py_tp_clear, slot(clear)},
-                                              {Py_tp_members, members.data()},
-                                              {Py_tp_getset, attributes.data()},
-                                              {Py_tp_doc, const_cast<char*>("Native base of DistributedRegistry.")},
-                                              {0, nullptr}}};
-  static PyType_Spec spec = {"peercore._core.DistributedRegistry", sizeof(RegistryObject), 0,
-                             Py_TPFLAGS_DEFAULT | Py_TPFLAGS_BASETYPE | Py_TPFLAGS_HAVE_GC, slots.data()};
-  add_operation(kMerge);
-  return add_type(module, spec, type_);
+  add_operations<RegistryObject>({&kMerge});
+  return add_type<RegistryObject>(module, {.name = "peercore._core.DistributedRegistry",
+                                           .doc = "Native base of DistributedRegistry.",
+                                           .members = members,
+                                           .getters = getters});
 }
 
 }  // namespace peercore::bindings

@@ -115,7 +115,7 @@ bool key_of_text(PyObject* text, KeyView& out) {
   if (!view_of_text(text, out.text)) {
     return false;
   }
-  const Py_hash_t hash = reinterpret_cast<PyASCIIObject*>(text)->hash;  // -1: not asked for yet
+  const Py_hash_t hash = cached_str_hash(text);
   out.hash = static_cast<std::uint64_t>(hash != -1 ? hash : PyUnicode_Type.tp_hash(text));
   return true;
 }

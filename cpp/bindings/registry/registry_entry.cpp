@@ -11,8 +11,6 @@
 namespace peercore::bindings {
 namespace {
 
-PyTypeObject* base_type_ = nullptr;
-
 // The closure of a getter and setter: the address of the field's number.
 void* closure_of(std::size_t field) noexcept {
   static std::array<std::size_t, kEntryFields> numbers = [] {
@@ -32,14 +30,12 @@ void free_values(PyObject** values) {
   }
 }
 
-PyObject** no_values() { return static_cast<PyObject**>(PyMem_Calloc(kEntryFields, sizeof(PyObject*))); }
-
 // From a core entry to Python values: what a plain dataclass would hold.
 bool unfold(EntryObject& entry) {
   if (entry.values != nullptr) {
     return true;
   }
-  PyObject** values = no_values();
+  auto** values = static_cast<PyObject**>(PyMem_Calloc(kEntryFields, sizeof(PyObject*)));
   if (values == nullptr) {
     PyErr_NoMemory();
     return false;
@@ -125,71 +121,31 @@ int set_field(PyObject* self, PyObject* value, void* closure) {
   return 0;
 }
 
-// ---- the type
+}  // namespace
 
-PyObject* make(PyTypeObject* type, PyObject*, PyObject*) {
-  PyObject* self = type->tp_alloc(type, 0);
-  if (self != nullptr) {
-    as_entry(self)->values = no_values();
-    if (as_entry(self)->values == nullptr) {
-      Py_DECREF(self);
-      return PyErr_NoMemory();
-    }
-  }
-  return self;
-}
+bool EntryObject::init() { return unfold(*this); }
 
-int traverse(PyObject* self, visitproc visit, void* arg) {
-  EntryObject& entry = *as_entry(self);
-  if (entry.values != nullptr) {
-    for (std::size_t i = 0; i < kEntryFields; ++i) {
-      Py_VISIT(entry.values[i]);
-    }
+int EntryObject::traverse(visitproc visit, void* arg) const {
+  for (std::size_t i = 0; values != nullptr && i < kEntryFields; ++i) {
+    Py_VISIT(values[i]);
   }
-  Py_VISIT(entry.capabilities);
-  Py_VISIT(entry.clock);
-  Py_VISIT(Py_TYPE(self));
   return 0;
 }
 
-int clear(PyObject* self) {
-  EntryObject& entry = *as_entry(self);
-  if (entry.values != nullptr) {
-    for (std::size_t i = 0; i < kEntryFields; ++i) {
-      Py_CLEAR(entry.values[i]);
-    }
+void EntryObject::clear() {
+  for (std::size_t i = 0; values != nullptr && i < kEntryFields; ++i) {
+    Py_CLEAR(values[i]);
   }
-  if (entry.table == nullptr) {
-    Py_CLEAR(entry.capabilities);
-    Py_CLEAR(entry.clock);
+  if (table == nullptr) {
+    clear_references(*this);
   }
-  return 0;
 }
 
 // A stored entry is kept by its table, so only detached ones come here.
-void dealloc(PyObject* self) {
-  PyTypeObject* type = Py_TYPE(self);
-  PyObject_GC_UnTrack(self);
-  EntryObject& entry = *as_entry(self);
-  free_values(std::exchange(entry.values, nullptr));
-  delete std::exchange(entry.own, nullptr);
-  Py_CLEAR(entry.capabilities);
-  Py_CLEAR(entry.clock);
-  type->tp_free(self);
-  Py_DECREF(type);
+void EntryObject::destroy() {
+  free_values(std::exchange(values, nullptr));
+  delete std::exchange(own, nullptr);
 }
-
-PyGetSetDef* fields() {
-  static std::array<PyGetSetDef, kEntryFields + 1> table{};
-  for (std::size_t i = 0; i < kEntryFields; ++i) {
-    table[i] = {kFieldNames[i].data(), Guarded<get_field>::call, Guarded<set_field, -1>::call, nullptr, closure_of(i)};
-  }
-  return table.data();
-}
-
-}  // namespace
-
-PyTypeObject* entry_base_type() noexcept { return base_type_; }
 
 std::optional<crdt::EntryView> core_view(const EntryObject& entry) {
   if (entry.table != nullptr) {
@@ -316,21 +272,21 @@ PyObject* join_entries(PyObject* first, PyObject* second, bool v1_2) {
 
 bool register_registry_entry(PyObject* module) {
   intern_field_names();
-  static std::array<PyType_Slot, 7> slots = {{{Py_tp_new, slot(make)},
-                                              {Py_tp_dealloc, slot(dealloc)},
-                                              {Py_tp_traverse, slot(traverse)},
-                                              {Py_tp_clear, slot(clear)},
-                                              {Py_tp_getset, fields()},
-                                              {Py_tp_doc, const_cast<char*>("The fields of a registry's entry.")},
-                                              {0, nullptr}}};
-  static PyType_Spec spec = {"peercore._core.RegistryEntry", sizeof(EntryObject), 0,
-                             Py_TPFLAGS_DEFAULT | Py_TPFLAGS_BASETYPE | Py_TPFLAGS_HAVE_GC, slots.data()};
+  std::array<PyGetSetDef, kEntryFields> getters{};
+  for (std::size_t i = 0; i < kEntryFields; ++i) {
+    getters[i] = {kFieldNames[i].data(), Guarded<get_field>::call, Guarded<set_field, -1>::call, nullptr,
+                  closure_of(i)};
+  }
   std::array<const char*, kV12Fields> names{};
   for (std::size_t i = 0; i < names.size(); ++i) {
     names[i] = PyUnicode_AsUTF8(field_name(i));
   }
-  return prepare_entry_reader() && add_type(module, spec, base_type_) &&
-         set_descriptors_aside(module, "ENTRY_FIELDS", base_type_, names);
+  return prepare_entry_reader() &&
+         add_type<EntryObject>(module, {.name = "peercore._core.RegistryEntry",
+                                        .doc = "The fields of a registry's entry.",
+                                        .create = new_object<EntryObject>,
+                                        .getters = getters}) &&
+         set_descriptors_aside(module, "ENTRY_FIELDS", python_type<EntryObject>, names);
 }
 
 }  // namespace peercore::bindings

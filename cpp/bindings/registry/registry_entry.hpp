@@ -3,7 +3,7 @@
 #include <memory>
 #include <optional>
 
-#include "base/python_api.hpp"
+#include "base/native_type.hpp"
 #include "peercore/crdt/entry.hpp"
 #include "registry/entry_reader.hpp"
 
@@ -27,12 +27,17 @@ struct EntryObject {
   std::uint64_t id_hash;      ///< Python's hash of the id in `own`; 0: unknown
   PyObject* capabilities;     ///< the list that was handed out, unless `values` are there
   PyObject* clock;            ///< the same for the vector clock
+
+  auto references() noexcept { return std::array{&capabilities, &clock}; }
+  bool init();
+  int traverse(visitproc visit, void* arg) const;
+  void clear();
+  void destroy();
 };
 
-[[nodiscard]] PyTypeObject* entry_base_type() noexcept;
 [[nodiscard]] inline EntryObject* as_entry(PyObject* object) noexcept { return reinterpret_cast<EntryObject*>(object); }
 [[nodiscard]] inline bool is_entry(PyObject* object) noexcept {
-  return Py_TYPE(object) == registry_types().entry || PyObject_TypeCheck(object, entry_base_type()) != 0;
+  return Py_TYPE(object) == registry_types().entry || PyObject_TypeCheck(object, python_type<EntryObject>) != 0;
 }
 
 /// Whether a list or a vector clock of it was handed out.

@@ -1,7 +1,5 @@
 // peercore._core.MessageRouter. The duplicate check around a message and the send to one peer are only here; choosing
 // the recipients is only in peercore.routing.delivery.
-#include <Python.h>
-#include <structmember.h>
 
 #include <array>
 #include <cstddef>
@@ -29,15 +27,32 @@ struct RouterObject {
   RouterState* state;
   bool raise_errors;  // whether exceptions of the peer service reach the caller
   bool v1_2;          // results are v1.2's, which only `_deliver` makes
+
+  auto references() noexcept { return std::array{&peer_service, &agents, &routes, &registry_peers}; }
+  bool init() {
+    const Result<crypto::HashKey> key = crypto::random_hash_key();
+    if (!key) {
+      raise(key.error());
+      return false;
+    }
+    state = new RouterState(key.value());
+    peer_service = Py_NewRef(Py_None);
+    agents = PyDict_New();
+    routes = PyDict_New();
+    registry_peers = PyDict_New();
+    return agents != nullptr && routes != nullptr && registry_peers != nullptr;
+  }
+  int traverse(visitproc visit, void* arg) const { return state != nullptr ? state->traverse(visit, arg) : 0; }
+  // The dicts break their own cycles, so they stay valid for a finalizer that still reaches this object.
+  void clear() { Py_XSETREF(peer_service, Py_NewRef(Py_None)); }
+  void destroy() const { delete state; }
 };
 
-PyTypeObject* type_ = nullptr;
 PyObject* direct_ = nullptr;  // RoutingStrategy.DIRECT
 struct Names {
   PyObject *get, *msg_id, *nonce, *msg_type, *message, *send_message, *deliver;
 } names_{};
 
-PyTypeObject* router_type() noexcept { return type_; }
 RouterObject& as_router(PyObject* object) noexcept { return *reinterpret_cast<RouterObject*>(object); }
 
 // `arguments` begin with the object. The caller keeps them alive.
@@ -55,9 +70,8 @@ Ref field_of(PyObject* message, PyObject* name, PyObject* fallback) {
   return Ref::share(found != nullptr || PyErr_Occurred() != nullptr ? found : fallback);
 }
 
-Step return_value(PyObject* const* /*arguments*/, PyObject* value, PyObject** result) {
-  *result = Py_XNewRef(value);
-  return value != nullptr ? Step::returned : Step::raised;
+Step return_value(NativeCall& /*call*/, PyObject* value, PyObject** result) {
+  return return_or_raise(Py_XNewRef(value), result);
 }
 
 // ---- one send
@@ -93,28 +107,27 @@ Ref finish_send(const RouterObject& router, const SendState& send, PyObject* val
 }
 
 // Latency counts from the first suspension: a peer service that returns at once has not asked the peer.
-void start_timing(PyObject* const* arguments) {
-  as_result(kept(arguments))->send.suspended_at = SystemClock().monotonic();
+void start_timing(NativeCall& call) { as_result(call.state)->send.suspended_at = SystemClock().monotonic(); }
+
+Step resume_send(NativeCall& call, PyObject* value, PyObject** result) {
+  const Ref outcome = finish_send(as_router(call.self), as_result(call.state)->send, value);
+  return return_value(call, outcome.get(), result);
 }
 
-Step resume_send(PyObject* const* arguments, PyObject* value, PyObject** result) {
-  const Ref outcome = finish_send(as_router(arguments[0]), as_result(kept(arguments))->send, value);
-  return return_value(arguments, outcome.get(), result);
-}
-
-Step run_send(PyObject* const* arguments, PyObject** result) {
-  keep(arguments, new_result(Ref::share(Py_None), arguments[1]));
-  if (kept(arguments) == nullptr) {
+Step run_send(NativeCall& call, PyObject** result) {
+  const auto [peer, message, next_hop] = call.first<3>();
+  call.state = new_result(Ref::share(Py_None), peer).release();
+  if (call.state == nullptr) {
     return Step::raised;
   }
-  SendState& send = as_result(kept(arguments))->send;
-  return await_then<resume_send>(start_send(as_router(arguments[0]), arguments[2], arguments[3], send), arguments,
-                                 result);
+  SendState& send = as_result(call.state)->send;
+  return await_then<resume_send>(start_send(as_router(call.self), message, next_hop, send), call, result);
 }
 
-void send_suspended(PyObject* const* arguments) {
-  start_timing(arguments);
-  if (PyObject* on_wait = arguments[4]; on_wait != Py_None && !Ref::steal(PyObject_CallNoArgs(on_wait))) {
+void send_suspended(NativeCall& call) {
+  const auto [peer, message, next_hop, on_wait] = call.first<4>();
+  start_timing(call);
+  if (on_wait != Py_None && !Ref::steal(PyObject_CallNoArgs(on_wait))) {
     PyErr_WriteUnraisable(on_wait);
   }
 }
@@ -122,7 +135,6 @@ void send_suspended(PyObject* const* arguments) {
 constexpr NativeOperation kSend{
     .name = "message_router.send",
     .run = Guarded<run_send, Step::raised>::call,
-    .self_type = router_type,
     .parameters = {"peer", "message", "next_hop", "on_wait"},
     .required = 4,
     .positional = 4,
@@ -157,54 +169,53 @@ bool is_plain_direct(const RouterObject& router, PyObject* strategy, PyObject* t
 }
 
 // `value`: what the send or `_deliver` has returned, or null with its exception set.
-Step resume_route(PyObject* const* arguments, PyObject* value, PyObject** result) {
-  const RouterObject& router = as_router(arguments[0]);
-  PyObject* const pending = kept(arguments);
+Step resume_route(NativeCall& call, PyObject* value, PyObject** result) {
+  const RouterObject& router = as_router(call.self);
+  PyObject* const pending = call.state;
   const Ref id = Ref::share(as_result(pending)->values[field_message_id]);
   Ref outcome = Ref::share(value);
   if (const SendState& send = as_result(pending)->send; send.peer != Py_None) {
     outcome = finish_send(router, send, value);
     if (outcome && outcome.get() != Py_True) {
-      outcome = Ref::steal(PyObject_CallMethod(arguments[0], "_failed", "OO", send.peer, outcome.get()));
+      outcome = Ref::steal(PyObject_CallMethod(call.self, "_failed", "OO", send.peer, outcome.get()));
     }
   }
   const bool completed = outcome && complete_result(pending, outcome.get());
   router.state->end_message(id.get(), completed && as_result(pending)->values[field_success] == Py_True);
-  return return_value(arguments, completed ? pending : nullptr, result);
+  return return_value(call, completed ? pending : nullptr, result);
 }
 
-Step run_route(PyObject* const* arguments, PyObject** result) {
-  const RouterObject& router = as_router(arguments[0]);
-  PyObject *message = arguments[1], *strategy = arguments[2], *target = arguments[3], *capability = arguments[4];
+Step run_route(NativeCall& call, PyObject** result) {
+  const RouterObject& router = as_router(call.self);
+  const auto [message, strategy, target, capability] = call.first<4>();
   const Ref id = id_of(message);
   if (!id) {
     return Step::raised;
   }
   const bool direct = is_plain_direct(router, strategy, target);
-  keep(arguments, new_result(Ref::share(id.get()), direct ? target : Py_None));
-  PyObject* const pending = kept(arguments);
+  call.state = new_result(Ref::share(id.get()), direct ? target : Py_None).release();
+  PyObject* const pending = call.state;
   switch (pending != nullptr ? router.state->begin_message(id.get()) : RouterState::Begin::raised) {
     case RouterState::Begin::raised:
       return Step::raised;
     case RouterState::Begin::duplicate: {
       const Ref outcome = Ref::steal(Py_BuildValue("([][][s])", "Duplicate message"));
-      return return_value(arguments, outcome && complete_result(pending, outcome.get()) ? pending : nullptr, result);
+      return return_value(call, outcome && complete_result(pending, outcome.get()) ? pending : nullptr, result);
     }
     case RouterState::Begin::begun:
       break;
   }
   if (direct) [[likely]] {
-    return await_then<resume_route>(start_send(router, message, target, as_result(pending)->send), arguments, result);
+    return await_then<resume_route>(start_send(router, message, target, as_result(pending)->send), call, result);
   }
-  const std::array call{arguments[0], message, strategy != nullptr ? strategy : direct_,
-                        target != nullptr ? target : Py_None, capability != nullptr ? capability : Py_None};
-  return await_then<resume_route>(call_method(names_.deliver, call), arguments, result);
+  const std::array arguments{call.self, message, strategy != nullptr ? strategy : direct_,
+                             target != nullptr ? target : Py_None, capability != nullptr ? capability : Py_None};
+  return await_then<resume_route>(call_method(names_.deliver, arguments), call, result);
 }
 
 constexpr NativeOperation kRoute{
     .name = "message_router.route_message",
     .run = Guarded<run_route, Step::raised>::call,
-    .self_type = router_type,
     .parameters = {"message", "strategy", "target", "capability"},
     .required = 1,
     .positional = 4,
@@ -215,77 +226,25 @@ constexpr NativeOperation kRoute{
 // ---- request
 
 // Timeouts and unknown agents are left to the Python method.
-Step run_request(PyObject* const* arguments, PyObject** result) {
-  const bool has_timeout = arguments[3] != nullptr && arguments[3] != Py_None;
-  const Ref handler = has_timeout ? Ref() : handler_of(as_router(arguments[0]), arguments[1]);
+Step run_request(NativeCall& call, PyObject** result) {
+  const auto [agent_id, message, timeout] = call.first<3>();
+  const bool has_timeout = timeout != nullptr && timeout != Py_None;
+  const Ref handler = has_timeout ? Ref() : handler_of(as_router(call.self), agent_id);
   if (!handler) {
     return PyErr_Occurred() != nullptr ? Step::raised : Step::delegate;
   }
-  return await_then<return_value>(Ref::steal(PyObject_CallOneArg(handler.get(), arguments[2])), arguments, result);
+  return await_then<return_value>(Ref::steal(PyObject_CallOneArg(handler.get(), message)), call, result);
 }
 
 constexpr NativeOperation kRequest{
     .name = "message_router.request",
     .run = Guarded<run_request, Step::raised>::call,
-    .self_type = router_type,
     .parameters = {"agent_id", "message", "timeout"},
     .required = 2,
     .positional = 3,
 };
 
 // ---- the type
-
-PyObject* router_new(PyTypeObject* type, PyObject* /*args*/, PyObject* /*kwargs*/) {
-  const Result<crypto::HashKey> key = crypto::random_hash_key();
-  if (!key) {
-    return raise(key.error());
-  }
-  Ref object = Ref::steal(type->tp_alloc(type, 0));
-  if (!object) {
-    return nullptr;
-  }
-  RouterObject& self = as_router(object.get());
-  self.peer_service = Py_NewRef(Py_None);
-  self.state = new RouterState(key.value());
-  // `dict` too: CPython 3.11 specialises method calls only on objects that have one.
-  for (PyObject** table : {&self.dict, &self.agents, &self.routes, &self.registry_peers}) {
-    *table = PyDict_New();
-    if (*table == nullptr) {
-      return nullptr;
-    }
-  }
-  return object.release();
-}
-
-int router_traverse(PyObject* object, visitproc visit, void* arg) {
-  const RouterObject& self = as_router(object);
-  for (PyObject* member : {self.dict, self.peer_service, self.agents, self.routes, self.registry_peers}) {
-    Py_VISIT(member);
-  }
-  Py_VISIT(Py_TYPE(object));
-  return self.state != nullptr ? self.state->traverse(visit, arg) : 0;
-}
-
-// The dicts break their own cycles, so they stay valid for a finalizer that still reaches this object.
-int router_clear(PyObject* object) {
-  Py_XSETREF(as_router(object).peer_service, Py_NewRef(Py_None));
-  return 0;
-}
-
-void router_dealloc(PyObject* object) {
-  PyObject_GC_UnTrack(object);
-  const RouterObject& self = as_router(object);
-  if (self.weak_references != nullptr) {
-    PyObject_ClearWeakRefs(object);
-  }
-  delete self.state;
-  for (PyObject* member : {self.dict, self.peer_service, self.agents, self.routes, self.registry_peers}) {
-    Py_XDECREF(member);
-  }
-  PyTypeObject* type = Py_TYPE(object);
-  type->tp_free(object);
-  Py_DECREF(type);
-}
 
 PyObject* configure(PyObject* object, PyObject* args) {
   int v1_2 = 0, raise_errors = 0, keep_failed = 0;
@@ -322,33 +281,14 @@ PyMethodDef methods[] = {
     {"_sent_ages", Guarded<sent_ages>::call, METH_NOARGS, "Return a dict: id -> seconds since the message was begun."},
     {"_sent_count", sent_count, METH_NOARGS, "Return the number of known ids."},
     {"_rank", Guarded<rank>::call, METH_VARARGS, "_rank(peers, reachable): a list of the peers, best first."},
-    {"_bind", bind, METH_O | METH_CLASS, "Called once, with RoutingStrategy.DIRECT."},
-    {nullptr, nullptr, 0, nullptr}};
+    {"_bind", bind, METH_O | METH_CLASS, "Called once, with RoutingStrategy.DIRECT."}};
 
 PyMemberDef members[] = {
-    {"__dictoffset__", T_PYSSIZET, offsetof(RouterObject, dict), READONLY, nullptr},
-    {"__weaklistoffset__", T_PYSSIZET, offsetof(RouterObject, weak_references), READONLY, nullptr},
     {"_peer_service", T_OBJECT_EX, offsetof(RouterObject, peer_service), 0, "The peer service, or None."},
     {"_agents", T_OBJECT_EX, offsetof(RouterObject, agents), READONLY, "dict: agent id -> handler."},
     {"_routing_table", T_OBJECT_EX, offsetof(RouterObject, routes), READONLY, "dict: destination -> route."},
     {"_registry_peers", T_OBJECT_EX, offsetof(RouterObject, registry_peers), READONLY,
-     "dict: peer id -> the address that the router copied from the registry to the peer service."},
-    {nullptr, 0, 0, 0, nullptr}};
-
-PyGetSetDef getters[] = {{"__dict__", PyObject_GenericGetDict, PyObject_GenericSetDict, nullptr, nullptr},
-                         {nullptr, nullptr, nullptr, nullptr, nullptr}};
-
-PyType_Slot slots[] = {{Py_tp_new, slot(Guarded<router_new>::call)},
-                       {Py_tp_dealloc, slot(router_dealloc)},
-                       {Py_tp_traverse, slot(router_traverse)},
-                       {Py_tp_clear, slot(router_clear)},
-                       {Py_tp_getset, getters},
-                       {Py_tp_members, members},
-                       {Py_tp_methods, methods},
-                       {0, nullptr}};
-
-PyType_Spec spec = {"peercore._core.MessageRouter", sizeof(RouterObject), 0,
-                    Py_TPFLAGS_DEFAULT | Py_TPFLAGS_BASETYPE | Py_TPFLAGS_HAVE_GC, slots};
+     "dict: peer id -> the address that the router copied from the registry to the peer service."}};
 
 }  // namespace
 
@@ -356,10 +296,12 @@ bool register_message_router(PyObject* module) {
   const auto intern = PyUnicode_InternFromString;
   names_ = {intern("get"),     intern("msg_id"),       intern("nonce"),   intern("msg_type"),
             intern("message"), intern("send_message"), intern("_deliver")};
-  add_operation(kRoute);
-  add_operation(kSend);
-  add_operation(kRequest);
-  return add_type(module, spec, type_) && init_routing_result(module);
+  add_operations<RouterObject>({&kRoute, &kSend, &kRequest});
+  return add_type<RouterObject>(module, {.name = "peercore._core.MessageRouter",
+                                         .create = Guarded<new_object<RouterObject>>::call,
+                                         .methods = methods,
+                                         .members = members}) &&
+         init_routing_result(module);
 }
 
 }  // namespace peercore::bindings

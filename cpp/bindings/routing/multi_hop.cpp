@@ -297,25 +297,6 @@ ForwardingConfig config_of(const py::dict& given) {
   return config;
 }
 
-// The clock may be a bound method of the router's owner, so the garbage collector has to see it.
-void traverse_clock(PyHeapTypeObject* made) {
-  PyTypeObject& type = made->ht_type;
-  type.tp_flags |= Py_TPFLAGS_HAVE_GC;
-  type.tp_traverse = [](PyObject* object, visitproc visit, void* arg) {
-    Py_VISIT(Py_TYPE(object));
-    if (py::detail::is_holder_constructed(object)) {
-      Py_VISIT(py::handle(object).cast<HopForwarding&>().clock());
-    }
-    return 0;
-  };
-  type.tp_clear = [](PyObject* object) {
-    if (py::detail::is_holder_constructed(object)) {
-      py::handle(object).cast<HopForwarding&>().forget_clock();
-    }
-    return 0;
-  };
-}
-
 }  // namespace
 
 HopForwarding::HopForwarding(std::string own_id, const ForwardingConfig& config, Ref clock,
@@ -369,7 +350,7 @@ HopForwarding* forwarding_of(PyObject* object) {
   const auto timed = [](auto method) {
     return [method](Self& self, std::string_view id) { return method(self.core(), id, self.now()); };
   };
-  py::class_<Self>(module, "HopForwarding", py::custom_type_setup(traverse_clock),
+  py::class_<Self>(module, "HopForwarding", py::custom_type_setup(&enable_gc<Self>),
                    "One node's part in store-and-forward delivery over several hops.")
       .def(py::init([](std::string own_id, const py::dict& config, const py::object& clock,
                        std::size_t max_payload_bytes) {

@@ -69,8 +69,9 @@ class HopForwarding {
   /// The same for JSON text as native nodes write it (`routing::read_wire`).
   [[nodiscard]] bool read_wire(std::string_view text, ReadMessage& message);
 
-  [[nodiscard]] PyObject* clock() const noexcept { return clock_.get(); }
-  void forget_clock() noexcept { clock_ = Ref::share(Py_None); }
+  /// The clock may be a bound method of the router's owner, so the garbage collector has to see it.
+  [[nodiscard]] int traverse(visitproc visit, void* arg) const { return visit(clock_.get(), arg); }
+  void clear() noexcept { clock_ = Ref::share(Py_None); }
   [[nodiscard]] std::int64_t default_ttl_s() const noexcept { return core_.config().default_ttl_s; }
 
   /// Whether messages may bypass Python: no option (signatures, tracing, a disk queue) needs to see them.

@@ -1,8 +1,6 @@
 // peercore._core.HopRouter: base of MultiHopRouter. Its two hot calls skip Python while no option needs it.
 #include "routing/multi_hop.hpp"
 
-#include <structmember.h>
-
 #include <algorithm>
 #include <array>
 #include <cstddef>
@@ -27,15 +25,19 @@ struct HopRouterObject {
   PyObject* forwarding;   // HopForwarding
   HopForwarding* native;  // the same, or null
   Py_ssize_t handling;    // handlers that are running
+
+  auto references() noexcept { return std::array{&forwarding}; }
+  void clear() {
+    native = nullptr;
+    clear_references(*this);
+  }
 };
 
-PyTypeObject* type_ = nullptr;
 PyObject *wake_ = nullptr, *handlers_name_ = nullptr, *payload_name_ = nullptr, *type_name_ = nullptr;
 PyObject* default_type_ = nullptr;
 OverrideGuard routes_;     // watches MultiHopRouter.get_route, which v1.2 calls through self
 OverrideGuard transport_;  // watches MultiHopRouter._send_to_peer, by which v1.2 sends
 
-PyTypeObject* router_type() noexcept { return type_; }
 HopRouterObject* as_router(PyObject* object) noexcept { return reinterpret_cast<HopRouterObject*>(object); }
 
 // Null when Python code has to see the messages.
@@ -54,24 +56,24 @@ bool wake(PyObject* self, HopForwarding& native) {
   return on_schedule || Ref::steal(PyObject_CallMethodNoArgs(self, wake_));
 }
 
-Step run_send(PyObject* const* arguments, PyObject** result) {
-  HopForwarding* native = fast_path(arguments[0]);
-  PyObject* const ttl = arguments[3];
-  const std::string_view destination = utf8_of(arguments[1]);
+Step run_send(NativeCall& call, PyObject** result) {
+  HopForwarding* native = fast_path(call.self);
+  const auto [given_destination, payload, ttl] = call.first<3>();
+  const std::string_view destination = utf8_of(given_destination);
   if (native == nullptr || destination.empty() || (ttl != nullptr && ttl != Py_None)) {
     return Step::delegate;
   }
-  const auto submitted = native->submit(destination, arguments[2], native->default_ttl_s(), false);
+  const auto submitted = native->submit(destination, payload, native->default_ttl_s(), false);
   if (!submitted) {
     return Step::raised;
   }
   if (const std::string_view reason = submitted->refusal; !reason.empty()) {
-    *result = PyObject_CallMethod(arguments[0], "_warn_refused", "Os#", arguments[1], reason.data(),
+    *result = PyObject_CallMethod(call.self, "_warn_refused", "Os#", given_destination, reason.data(),
                                   static_cast<Py_ssize_t>(reason.size()));  // returns None
   } else {
     Ref id =
         Ref::steal(PyUnicode_FromStringAndSize(submitted->id.data(), static_cast<Py_ssize_t>(submitted->id.size())));
-    *result = id && wake(arguments[0], *native) ? id.release() : nullptr;
+    *result = id && wake(call.self, *native) ? id.release() : nullptr;
   }
   return *result != nullptr ? Step::returned : Step::raised;
 }
@@ -104,9 +106,9 @@ Delivery plain_delivery(PyObject* self, HopForwarding& native, PyObject* data, P
 }
 
 // `value`: what the handler has returned, or null with its exception set.
-Step finish_delivery(PyObject* const* arguments, PyObject* value, PyObject** result) {
-  HopRouterObject* const self = as_router(arguments[0]);
-  PyObject* const id = PyTuple_GET_ITEM(kept(arguments), 0);
+Step finish_delivery(NativeCall& call, PyObject* value, PyObject** result) {
+  HopRouterObject* const self = as_router(call.self);
+  PyObject* const id = PyTuple_GET_ITEM(call.state, 0);
   --self->handling;
   if (self->native != nullptr) {
     const SavedError saved;
@@ -116,8 +118,8 @@ Step finish_delivery(PyObject* const* arguments, PyObject* value, PyObject** res
   }
   if (value == nullptr) {
     const Ref error = PyErr_ExceptionMatches(PyExc_Exception) != 0 ? take_exception() : Ref();
-    PyObject* const type = PyTuple_GET_ITEM(kept(arguments), 1);
-    if (!error || !Ref::steal(PyObject_CallMethod(arguments[0], "_log_handler_error", "OOO", id, type, error.get()))) {
+    PyObject* const type = PyTuple_GET_ITEM(call.state, 1);
+    if (!error || !Ref::steal(PyObject_CallMethod(call.self, "_log_handler_error", "OOO", id, type, error.get()))) {
       return Step::raised;
     }
   }
@@ -126,42 +128,43 @@ Step finish_delivery(PyObject* const* arguments, PyObject* value, PyObject** res
 }
 
 // Queues a message for its next hop, or calls its handler.
-[[gnu::noinline]] Step receive_new(HopForwarding& native, PyObject* const* arguments, HopParts parts,
-                                   PyObject** result) {
+[[gnu::noinline]] Step receive_new(HopForwarding& native, NativeCall& call, HopParts parts, PyObject** result) {
+  const auto [given_sender, data] = call.first<2>();
   PyObject* const destination = destination_of(parts.forward);
   const bool is_own = destination != nullptr && same_text(utf8_of(destination), native.core().own_id());
-  Delivery delivery = is_own ? plain_delivery(arguments[0], native, arguments[2], parts.id) : Delivery{};
+  Delivery delivery = is_own ? plain_delivery(call.self, native, data, parts.id) : Delivery{};
   if (destination == nullptr || (is_own && !delivery.handler)) {
     return Step::delegate;
   }
-  const std::string_view sender = utf8_of(arguments[1]);
+  const std::string_view sender = utf8_of(given_sender);
   const routing::Moment now = native.received_at();
   ReadMessage message;
-  if (!native.read(arguments[1], arguments[2], message)) {
+  if (!native.read(given_sender, data, message)) {
     native.core().count(Arrival::malformed);
     *result = Py_NewRef(Py_False);
     return Step::returned;
   }
   const Arrival arrival = native.core().receive(message, sender, now);
   if (arrival == Arrival::local && delivery.handler) {
-    ++as_router(arguments[0])->handling;
-    keep(arguments, std::move(delivery.id_and_type));
+    ++as_router(call.self)->handling;
+    call.state = delivery.id_and_type.release();
     return await_then<Guarded<finish_delivery, Step::raised>::call>(
-        Ref::steal(PyObject_CallOneArg(delivery.handler.get(), delivery.payload.get())), arguments, result);
+        Ref::steal(PyObject_CallOneArg(delivery.handler.get(), delivery.payload.get())), call, result);
   }
-  if (arrival == Arrival::queued && !wake(arguments[0], native)) {
+  if (arrival == Arrival::queued && !wake(call.self, native)) {
     return Step::raised;
   }
   *result = Py_NewRef(Py_True);
   return Step::returned;
 }
 
-[[gnu::flatten]] Step run_incoming(PyObject* const* arguments, PyObject** result) {
-  HopForwarding* native = fast_path(arguments[0]);
+[[gnu::flatten]] Step run_incoming(NativeCall& call, PyObject** result) {
+  HopForwarding* native = fast_path(call.self);
   if (native == nullptr) [[unlikely]] {
     return Step::delegate;
   }
-  const HopParts parts(arguments[2]);
+  const auto [given_sender, data] = call.first<2>();
+  const HopParts parts(data);
   if (parts.forward == nullptr || PyDict_GET_SIZE(parts.forward) == 0) [[unlikely]] {
     return Step::delegate;
   }
@@ -169,13 +172,12 @@ Step finish_delivery(PyObject* const* arguments, PyObject* value, PyObject** res
     *result = Py_NewRef(Py_True);
     return Step::returned;
   }
-  return receive_new(*native, arguments, parts, result);
+  return receive_new(*native, call, parts, result);
 }
 
 constexpr NativeOperation kSend{
     .name = "multi_hop.send_message",
     .run = Guarded<run_send, Step::raised>::call,
-    .self_type = router_type,
     .parameters = {"destination", "payload", "ttl"},
     .required = 2,
     .positional = 3,
@@ -183,7 +185,6 @@ constexpr NativeOperation kSend{
 constexpr NativeOperation kIncoming{
     .name = "multi_hop.handle_incoming_message",
     .run = Guarded<run_incoming, Step::raised>::call,
-    .self_type = router_type,
     .parameters = {"sender", "message_data"},
     .required = 2,
     .positional = 2,
@@ -191,41 +192,6 @@ constexpr NativeOperation kIncoming{
 };
 
 // ---- the type
-
-PyObject* router_new(PyTypeObject* type, PyObject* /*args*/, PyObject* /*kwargs*/) {
-  PyObject* self = type->tp_alloc(type, 0);
-#if PY_VERSION_HEX < 0x030C0000
-  if (self != nullptr) {
-    as_router(self)->dict = PyDict_New();  // CPython 3.11 specialises method calls only on objects that have it
-  }
-#endif
-  return self;
-}
-
-int router_traverse(PyObject* object, visitproc visit, void* arg) {
-  Py_VISIT(as_router(object)->dict);
-  Py_VISIT(as_router(object)->forwarding);
-  Py_VISIT(Py_TYPE(object));
-  return 0;
-}
-
-int router_clear(PyObject* object) {
-  as_router(object)->native = nullptr;
-  Py_CLEAR(as_router(object)->dict);
-  Py_CLEAR(as_router(object)->forwarding);
-  return 0;
-}
-
-void router_dealloc(PyObject* object) {
-  PyObject_GC_UnTrack(object);
-  if (as_router(object)->weak_references != nullptr) {
-    PyObject_ClearWeakRefs(object);
-  }
-  static_cast<void>(router_clear(object));
-  PyTypeObject* type = Py_TYPE(object);
-  type->tp_free(object);
-  Py_DECREF(type);
-}
 
 PyObject* get_forwarding(PyObject* object, void* /*unused*/) {
   PyObject* const found = as_router(object)->forwarding;
@@ -248,40 +214,16 @@ int set_forwarding(PyObject* object, PyObject* value, void* /*unused*/) {
 }
 
 PyObject* bind(PyObject* type, PyObject* /*unused*/) {
-  auto* const router = reinterpret_cast<PyTypeObject*>(type);
-  const Ref route = Ref::steal(Py_BuildValue("(s)", "get_route"));
-  const Ref send = Ref::steal(Py_BuildValue("(s)", "_send_to_peer"));
-  if (!route || !send || !routes_.watch(router, route.get()) || !transport_.watch(router, send.get())) {
-    return nullptr;
-  }
-  Py_RETURN_NONE;
+  return routes_.watch(type, {"get_route"}) && transport_.watch(type, {"_send_to_peer"}) ? Py_NewRef(Py_None) : nullptr;
 }
 
 PyMemberDef members[] = {
-    {"_handling", T_PYSSIZET, offsetof(HopRouterObject, handling), 0, "How many handlers are running."},
-    {"__dictoffset__", T_PYSSIZET, offsetof(HopRouterObject, dict), READONLY, nullptr},
-    {"__weaklistoffset__", T_PYSSIZET, offsetof(HopRouterObject, weak_references), READONLY, nullptr},
-    {nullptr, 0, 0, 0, nullptr}};
+    {"_handling", T_PYSSIZET, offsetof(HopRouterObject, handling), 0, "How many handlers are running."}};
 
 PyGetSetDef getters[] = {
-    {"__dict__", PyObject_GenericGetDict, PyObject_GenericSetDict, nullptr, nullptr},
-    {"_forwarding", get_forwarding, set_forwarding, "HopForwarding: the forwarding state.", nullptr},
-    {nullptr, nullptr, nullptr, nullptr, nullptr}};
+    {"_forwarding", get_forwarding, set_forwarding, "HopForwarding: the forwarding state.", nullptr}};
 
-PyMethodDef methods[] = {{"_bind", bind, METH_NOARGS | METH_CLASS, "Record the original get_route and _send_to_peer."},
-                         {nullptr, nullptr, 0, nullptr}};
-
-PyType_Slot slots[] = {{Py_tp_new, slot(router_new)},
-                       {Py_tp_dealloc, slot(router_dealloc)},
-                       {Py_tp_traverse, slot(router_traverse)},
-                       {Py_tp_clear, slot(router_clear)},
-                       {Py_tp_members, members},
-                       {Py_tp_getset, getters},
-                       {Py_tp_methods, methods},
-                       {0, nullptr}};
-
-PyType_Spec spec = {"peercore._core.HopRouter", sizeof(HopRouterObject), 0,
-                    Py_TPFLAGS_DEFAULT | Py_TPFLAGS_BASETYPE | Py_TPFLAGS_HAVE_GC, slots};
+PyMethodDef methods[] = {{"_bind", bind, METH_NOARGS | METH_CLASS, "Record the original get_route and _send_to_peer."}};
 
 }  // namespace
 
@@ -291,9 +233,12 @@ bool register_hop_router(PyObject* module) {
   payload_name_ = PyUnicode_InternFromString("payload");
   type_name_ = PyUnicode_InternFromString("type");
   default_type_ = PyUnicode_InternFromString("default");
-  add_operation(kSend);
-  add_operation(kIncoming);
-  return add_type(module, spec, type_);
+  add_operations<HopRouterObject>({&kSend, &kIncoming});
+  return add_type<HopRouterObject>(module, {.name = "peercore._core.HopRouter",
+                                            .create = new_object<HopRouterObject>,
+                                            .methods = methods,
+                                            .members = members,
+                                            .getters = getters});
 }
 
 }  // namespace peercore::bindings

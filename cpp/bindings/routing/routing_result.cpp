@@ -1,7 +1,5 @@
 #include "routing/routing_result.hpp"
 
-#include <structmember.h>
-
 #include <cstddef>
 
 #include "base/registration.hpp"
@@ -9,7 +7,6 @@
 namespace peercore::bindings {
 namespace {
 
-PyTypeObject* base_type_ = nullptr;
 PyTypeObject* type_ = nullptr;        // the dataclass
 PyObject* from_timestamp_ = nullptr;  // float -> datetime
 
@@ -55,57 +52,14 @@ int set_field(PyObject* object, PyObject* value, void* closure) {
   return 0;
 }
 
-int traverse(PyObject* object, visitproc visit, void* arg) {
-  const RoutingResultObject& self = *as_result(object);
-  Py_VISIT(self.dict);
-  for (PyObject* value : self.values) {
-    Py_VISIT(value);
-  }
-  Py_VISIT(self.send.peer);
-  Py_VISIT(Py_TYPE(object));
-  return 0;
-}
-
-int clear(PyObject* object) {
-  RoutingResultObject& self = *as_result(object);
-  Py_CLEAR(self.dict);
-  for (PyObject*& value : self.values) {
-    Py_CLEAR(value);
-  }
-  Py_CLEAR(self.send.peer);
-  return 0;
-}
-
-void dealloc(PyObject* object) {
-  PyObject_GC_UnTrack(object);
-  if (as_result(object)->weak_references != nullptr) {
-    PyObject_ClearWeakRefs(object);
-  }
-  static_cast<void>(clear(object));
-  PyTypeObject* type = Py_TYPE(object);
-  type->tp_free(object);
-  Py_DECREF(type);
-}
-
 PyMemberDef members[] = {
-    {"__dictoffset__", T_PYSSIZET, offsetof(RoutingResultObject, dict), READONLY, nullptr},
-    {"__weaklistoffset__", T_PYSSIZET, offsetof(RoutingResultObject, weak_references), READONLY, nullptr},
     {kNames[field_success], T_OBJECT_EX, kSuccessOffset, 0, "bool: whether at least one recipient has the message."},
-    {kNames[field_message_id], T_OBJECT_EX, kMessageIdOffset, 0, "str: the message's id."},
-    {nullptr, 0, 0, 0, nullptr}};
+    {kNames[field_message_id], T_OBJECT_EX, kMessageIdOffset, 0, "str: the message's id."}};
 
 PyGetSetDef getters[] = {{kNames[2], get_field, set_field, "list of str: peers that have the message.", &numbers_[2]},
                          {kNames[3], get_field, set_field, "list of str: peers that were not reached.", &numbers_[3]},
                          {kNames[4], get_field, set_field, "datetime, UTC: when the send ended.", &numbers_[4]},
-                         {kNames[5], get_field, set_field, "list of str: what went wrong.", &numbers_[5]},
-                         {"__dict__", PyObject_GenericGetDict, PyObject_GenericSetDict, nullptr, nullptr},
-                         {nullptr, nullptr, nullptr, nullptr, nullptr}};
-
-PyType_Slot slots[] = {{Py_tp_dealloc, slot(dealloc)}, {Py_tp_traverse, slot(traverse)}, {Py_tp_clear, slot(clear)},
-                       {Py_tp_members, members},       {Py_tp_getset, getters},          {0, nullptr}};
-
-PyType_Spec spec = {"peercore._core.RoutingResult", sizeof(RoutingResultObject), 0,
-                    Py_TPFLAGS_DEFAULT | Py_TPFLAGS_BASETYPE | Py_TPFLAGS_HAVE_GC, slots};
+                         {kNames[5], get_field, set_field, "list of str: what went wrong.", &numbers_[5]}};
 
 PyObject* bind(PyObject* /*module*/, PyObject* args) {
   PyObject *type = nullptr, *from_timestamp = nullptr;
@@ -153,8 +107,9 @@ bool complete_result(PyObject* result, PyObject* outcome) {
 }
 
 bool init_routing_result(PyObject* module) {
-  return add_type(module, spec, base_type_) &&
-         set_descriptors_aside(module, "ROUTING_RESULT_FIELDS", base_type_, kNames) &&
+  return add_type<RoutingResultObject>(
+             module, {.name = "peercore._core.RoutingResult", .members = members, .getters = getters}) &&
+         set_descriptors_aside(module, "ROUTING_RESULT_FIELDS", python_type<RoutingResultObject>, kNames) &&
          PyModule_AddFunctions(module, functions) == 0;
 }
 

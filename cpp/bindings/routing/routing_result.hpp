@@ -36,6 +36,11 @@ struct RoutingResultObject {
   std::array<PyObject*, kResultFields> values;  ///< null: unset, or not made yet
   std::chrono::nanoseconds completed_at;        ///< since the epoch
   SendState send;                               ///< owns `peer`, which is null in a result that Python made
+
+  auto references() noexcept {
+    auto& [success, message_id, recipients, failed_recipients, timestamp, errors] = values;
+    return std::array{&success, &message_id, &recipients, &failed_recipients, &timestamp, &errors, &send.peer};
+  }
 };
 
 [[nodiscard]] inline RoutingResultObject* as_result(PyObject* object) noexcept {

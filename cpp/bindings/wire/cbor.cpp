@@ -23,15 +23,17 @@ PyObject* decode(PyObject*, PyObject* data) {
 }
 
 PyObject* encode_cbor2(PyObject*, PyObject* const* args, Py_ssize_t count) {
-  return count == 2 ? cbor2_bytes(args[0], args[1]) : PyErr_Format(PyExc_TypeError, "expected a value and a function");
+  const auto [value, convert] = unpack<2>(args, count);
+  return check_count("encode_cbor2", count, 2, 2) ? cbor2_bytes(value, convert) : nullptr;
 }
 
 PyObject* decode_with_tags(PyObject*, PyObject* const* args, Py_ssize_t count) {
-  if (count != 2 || !PyDict_Check(args[1])) {
+  const auto [data, tags] = unpack<2>(args, count);
+  if (count != 2 || !PyDict_Check(tags)) {
     return PyErr_Format(PyExc_TypeError, "expected bytes and a dict");
   }
-  const ByteView view(args[0]);
-  return view.ok() ? read_cbor(view.bytes(), args[1]) : nullptr;
+  const ByteView view(data);
+  return view.ok() ? read_cbor(view.bytes(), tags) : nullptr;
 }
 
 // datetime's own takes longer than encoding all the rest of a message. A subclass, a heap type, may override it.

@@ -1,11 +1,9 @@
-// _core.WebSocketStream: base class of the protocol of a WebSocket. Its hot methods are raw C-API.
-
-#include <limits>
+// The methods of a WebSocketStream that run for every message.
+#include "wire/websocket.hpp"
 
 #include "base/byte_view.hpp"
 #include "base/errors.hpp"
 #include "base/registration.hpp"
-#include "wire/websocket_stream.hpp"
 
 namespace peercore::bindings {
 namespace {
@@ -13,21 +11,7 @@ namespace {
 using wire::websocket::Opcode;
 using wire::websocket::Role;
 
-struct StreamObject {
-  PyObject_HEAD
-  WebSocketStream* stream;
-};
-
 WebSocketStream*& held(PyObject* object) noexcept { return reinterpret_cast<StreamObject*>(object)->stream; }
-
-// Null with RuntimeError set for an object whose __init__ did not run.
-WebSocketStream* ready(PyObject* object) {
-  WebSocketStream* stream = held(object);
-  if (stream == nullptr) {
-    PyErr_SetString(PyExc_RuntimeError, "WebSocketStream.__init__() was not called");
-  }
-  return stream;
-}
 
 int init(PyObject* object, PyObject* args, PyObject* kwargs) {
   static const char* names[] = {"loop", "buffer", "max_message_bytes", "server", nullptr};
@@ -57,12 +41,12 @@ PyObject* none_or_null(bool good) { return good ? Py_NewRef(Py_None) : nullptr; 
 // ---- asyncio.BufferedProtocol
 
 PyObject* get_buffer(PyObject* object, PyObject* /*size_hint*/) {
-  const WebSocketStream* stream = ready(object);
+  const WebSocketStream* stream = require_stream(object);
   return stream != nullptr ? Py_NewRef(stream->buffer()) : nullptr;
 }
 
 PyObject* buffer_updated(PyObject* object, PyObject* size) {
-  WebSocketStream* stream = ready(object);
+  WebSocketStream* stream = require_stream(object);
   const Py_ssize_t received = stream != nullptr ? PyLong_AsSsize_t(size) : -1;
   if (received < 0 || static_cast<std::size_t>(received) > stream->buffer_size()) {
     if (PyErr_Occurred() == nullptr) {
@@ -74,7 +58,7 @@ PyObject* buffer_updated(PyObject* object, PyObject* size) {
 }
 
 PyObject* feed(PyObject* object, PyObject* data) {
-  WebSocketStream* stream = ready(object);
+  WebSocketStream* stream = require_stream(object);
   const ByteView bytes(data);
   return stream != nullptr && bytes.ok() ? none_or_null(stream->feed(bytes.bytes())) : nullptr;
 }
@@ -87,7 +71,7 @@ PyObject* sent(PyObject* object, const WebSocketStream& stream) {
 }
 
 PyObject* send(PyObject* object, PyObject* message) {
-  WebSocketStream* stream = ready(object);
+  WebSocketStream* stream = require_stream(object);
   if (stream == nullptr) {
     return nullptr;
   }
@@ -107,115 +91,16 @@ PyObject* send(PyObject* object, PyObject* message) {
 }
 
 PyObject* send_json(PyObject* object, PyObject* message) {
-  WebSocketStream* stream = ready(object);
+  WebSocketStream* stream = require_stream(object);
   return stream != nullptr && stream->send_json(message) ? sent(object, *stream) : nullptr;
 }
 
 PyObject* receive(PyObject* object, PyObject* /*unused*/) {
-  return ready(object) != nullptr ? make_receive(object, false) : nullptr;
+  return require_stream(object) != nullptr ? make_receive(object, false) : nullptr;
 }
 
 PyObject* receive_json(PyObject* object, PyObject* /*unused*/) {
-  return ready(object) != nullptr ? make_receive(object, true) : nullptr;
-}
-
-// ---- for the Python half
-
-PyObject* has_message(PyObject* object, PyObject* /*unused*/) {
-  const WebSocketStream* stream = ready(object);
-  return stream != nullptr ? PyBool_FromLong(stream->has_message() ? 1 : 0) : nullptr;
-}
-
-PyObject* send_control(PyObject* object, PyObject* const* args, Py_ssize_t count) {
-  WebSocketStream* stream = ready(object);
-  if (stream == nullptr || count != 2) {
-    return stream == nullptr ? nullptr : PyErr_Format(PyExc_TypeError, "_send_ping takes an opcode and bytes");
-  }
-  const long opcode = PyLong_AsLong(args[0]);
-  const ByteView bytes(args[1]);
-  if (!bytes.ok() || (opcode == -1 && PyErr_Occurred() != nullptr)) {
-    return nullptr;
-  }
-  return none_or_null(stream->send(opcode == 10 ? Opcode::pong : Opcode::ping, bytes.bytes()));
-}
-
-PyObject* send_close(PyObject* object, PyObject* const* args, Py_ssize_t count) {
-  WebSocketStream* stream = ready(object);
-  if (stream == nullptr || count != 2) {
-    return stream == nullptr ? nullptr : PyErr_Format(PyExc_TypeError, "_send_close takes a code and bytes");
-  }
-  const long code = PyLong_AsLong(args[0]);
-  const ByteView reason(args[1]);
-  if (!reason.ok() || (code == -1 && PyErr_Occurred() != nullptr)) {
-    return nullptr;
-  }
-  if (code < 0 || code > std::numeric_limits<std::uint16_t>::max()) {
-    return PyErr_Format(PyExc_ValueError, "close code %ld may not be sent", code);
-  }
-  return none_or_null(stream->send_close(static_cast<std::uint16_t>(code), reason.bytes()));
-}
-
-PyObject* attach(PyObject* object, PyObject* const* args, Py_ssize_t count) {
-  WebSocketStream* stream = ready(object);
-  const long fd = stream != nullptr && count == 2 ? PyLong_AsLong(args[1]) : -2;
-  if (fd < -1 || fd > std::numeric_limits<int>::max() || PyErr_Occurred() != nullptr) {
-    return PyErr_Occurred() != nullptr ? nullptr
-                                       : PyErr_Format(PyExc_TypeError, "_attach takes a transport and a descriptor");
-  }
-  stream->attach(args[0], static_cast<int>(fd));
-  Py_RETURN_NONE;
-}
-
-PyObject* detach(PyObject* object, PyObject* /*unused*/) {
-  if (WebSocketStream* stream = held(object); stream != nullptr) {
-    stream->detach();
-  }
-  Py_RETURN_NONE;
-}
-
-PyObject* set_callback(PyObject* object, PyObject* callback) {
-  WebSocketStream* stream = ready(object);
-  if (stream == nullptr) {
-    return nullptr;
-  }
-  stream->set_callback(callback);
-  Py_RETURN_NONE;
-}
-
-PyObject* set_write_paused(PyObject* object, PyObject* paused) {
-  WebSocketStream* stream = ready(object);
-  return none_or_null(stream != nullptr && stream->set_write_paused(paused == Py_True));
-}
-
-template <auto Method>
-PyObject* with_exception(PyObject* object, PyObject* exception) {
-  WebSocketStream* stream = ready(object);
-  if (stream == nullptr || !PyExceptionInstance_Check(exception)) {
-    return stream == nullptr ? nullptr : PyErr_Format(PyExc_TypeError, "expected an exception");
-  }
-  (stream->*Method)(exception);
-  Py_RETURN_NONE;
-}
-
-int traverse(PyObject* object, visitproc visit, void* arg) {
-  Py_VISIT(Py_TYPE(object));
-  const WebSocketStream* stream = held(object);
-  return stream != nullptr ? stream->traverse(visit, arg) : 0;
-}
-
-int clear(PyObject* object) {
-  if (WebSocketStream* stream = held(object); stream != nullptr) {
-    stream->clear();
-  }
-  return 0;
-}
-
-void dealloc(PyObject* object) {
-  PyObject_GC_UnTrack(object);
-  PyTypeObject* type = Py_TYPE(object);
-  delete std::exchange(held(object), nullptr);
-  type->tp_free(object);
-  Py_DECREF(type);
+  return require_stream(object) != nullptr ? make_receive(object, true) : nullptr;
 }
 
 PyMethodDef methods[] = {
@@ -234,38 +119,18 @@ PyMethodDef methods[] = {
     {"receive", method(receive), METH_NOARGS,
      "receive($self)\n--\n\nWait for the next message: str or bytes. A cancelled wait loses none."},
     {"receive_json", method(receive_json), METH_NOARGS,
-     "receive_json($self)\n--\n\nWait for the next message and return what its JSON text says."},
-    {"_has_message", method(has_message), METH_NOARGS, nullptr},
-    {"_send_control", method(Guarded<send_control>::call), METH_FASTCALL, nullptr},
-    {"_send_close", method(Guarded<send_close>::call), METH_FASTCALL, nullptr},
-    {"_attach", method(attach), METH_FASTCALL, nullptr},
-    {"_detach", method(detach), METH_NOARGS, nullptr},
-    {"_set_callback", method(set_callback), METH_O, nullptr},
-    {"_set_write_paused", method(Guarded<set_write_paused>::call), METH_O, nullptr},
-    {"_begin_closing", method(with_exception<&WebSocketStream::begin_closing>), METH_O, nullptr},
-    {"_end", method(Guarded<with_exception<&WebSocketStream::end>>::call), METH_O, nullptr},
-    {nullptr, nullptr, 0, nullptr},
-};
-
-PyType_Slot slots[] = {
-    {Py_tp_new, slot(PyType_GenericNew)},
-    {Py_tp_init, slot(Guarded<init, -1>::call)},
-    {Py_tp_dealloc, slot(dealloc)},
-    {Py_tp_traverse, slot(traverse)},
-    {Py_tp_clear, slot(clear)},
-    {Py_tp_methods, methods},
-    {0, nullptr},
-};
-PyType_Spec spec = {"peercore._core.WebSocketStream", sizeof(StreamObject), 0,
-                    Py_TPFLAGS_DEFAULT | Py_TPFLAGS_BASETYPE | Py_TPFLAGS_HAVE_GC, slots};
+     "receive_json($self)\n--\n\nWait for the next message and return what its JSON text says."}};
 
 }  // namespace
 
 WebSocketStream* stream_of(PyObject* owner) noexcept { return held(owner); }
 
 bool register_websocket(PyObject* module) {
-  PyTypeObject* type = nullptr;
-  return intern_stream_names() && make_receive_type() && add_type(module, spec, type);
+  return intern_stream_names() && make_receive_type() &&
+         add_type<StreamObject>(module, {.name = "peercore._core.WebSocketStream",
+                                         .create = PyType_GenericNew,
+                                         .methods = methods,
+                                         .slots = {{Py_tp_init, slot(Guarded<init, -1>::call)}}});
 }
 
 }  // namespace peercore::bindings

@@ -1,14 +1,20 @@
 // The awaitable of one message of a WebSocketStream. The message stays in the stream's queue until the waiter is
 // stepped, so messages are received in order even when a waiter is cancelled.
 
-#include "base/errors.hpp"
+#include "base/coroutine.hpp"
+#include "base/native_type.hpp"
+#include "peercore/base/assert.hpp"
 #include "wire/json_reader.hpp"
 #include "wire/websocket_stream.hpp"
 
 namespace peercore::bindings {
 namespace {
 
-enum class Stage : std::uint8_t { created, waiting, finished };
+enum class Stage : std::uint8_t {
+  created,   // until the first step
+  waiting,   // `future` and `steps` are set; it waits again if another waiter has got the message
+  finished,  // by a message, an error, `throw` or `close`
+};
 
 struct Receive {
   PyObject_HEAD
@@ -17,9 +23,12 @@ struct Receive {
   PyObject* steps;  // the future's own iterator
   Stage stage;
   bool json;
+
+  auto references() noexcept { return std::array{&steps, &future, &owner}; }
+  void clear() const {}  // `destroy` needs the fields, and the stream and the future break any cycle
+  void destroy();
 };
 
-PyTypeObject* type_ = nullptr;
 PyObject* done_ = nullptr;
 
 Receive* as_receive(PyObject* object) noexcept { return reinterpret_cast<Receive*>(object); }
@@ -45,6 +54,7 @@ PyObject* value_of(Receive* self, PyObject* message) {
 }
 
 PySendResult take_or_wait(Receive* self, WebSocketStream& stream, PyObject** result) {
+  PEERCORE_ASSERT(self->stage != Stage::waiting && self->steps == nullptr);
   if (stream.has_message()) {
     finish(self);
     *result = value_of(self, stream.pop_message());
@@ -78,150 +88,66 @@ PySendResult step(PyObject* object, PyObject* value, PyObject** result) {
   return take_or_wait(self, *stream_of(self->owner), result);
 }
 
-PySendResult guarded_step(PyObject* object, PyObject* value, PyObject** result) noexcept {
-  try {
-    return step(object, value, result);
-  } catch (const std::bad_alloc&) {
-    PyErr_NoMemory();
-    return PYGEN_ERROR;
-  }
-}
-
-// A step for callers without am_send; the value travels in StopIteration, wrapped so that a tuple stays one.
-PyObject* step_result(PySendResult state, PyObject* result) {
-  if (state != PYGEN_RETURN) {
-    return result;
-  }
-  const Ref value = Ref::steal(result);
-  if (const Ref stop = Ref::steal(PyObject_CallOneArg(PyExc_StopIteration, value.get()))) {
-    PyErr_SetObject(PyExc_StopIteration, stop.get());
-  }
-  return nullptr;
-}
-
-PyObject* iternext(PyObject* object) {
-  PyObject* result = nullptr;
-  const PySendResult state = guarded_step(object, Py_None, &result);
-  return step_result(state, result);
-}
-
-PyObject* send(PyObject* object, PyObject* value) {
-  PyObject* result = nullptr;
-  const PySendResult state = guarded_step(object, value, &result);
-  return step_result(state, result);
-}
-
 void give_up(Receive* self) {
   if (self->stage == Stage::waiting) {
+    const SavedError saved;
     stream_of(self->owner)->forget(self->future);
-    finish(self);
   }
+  finish(self);
 }
 
+void Receive::destroy() { give_up(this); }
+
 PyObject* throw_in(PyObject* object, PyObject* const* args, Py_ssize_t count) {
-  Receive* self = as_receive(object);
-  if (count < 1) {
-    PyErr_SetString(PyExc_TypeError, "throw() takes an exception");
+  if (!check_count("throw", count, 1, 3)) {
     return nullptr;
   }
-  give_up(self);
-  self->stage = Stage::finished;
-  PyObject* error = count > 1 && args[1] != Py_None ? args[1] : args[0];
-  if (PyExceptionInstance_Check(error)) {
-    PyErr_SetObject(PyExceptionInstance_Class(error), error);
-  } else {
-    PyErr_SetNone(args[0]);
-  }
-  return nullptr;
+  give_up(as_receive(object));
+  return raise_thrown(args, count);
 }
 
 PyObject* close(PyObject* object, PyObject* /*unused*/) {
   give_up(as_receive(object));
-  as_receive(object)->stage = Stage::finished;
   Py_RETURN_NONE;
 }
 
-PyObject* self_of(PyObject* object) { return Py_NewRef(object); }
-
-int traverse(PyObject* object, visitproc visit, void* arg) {
-  Py_VISIT(as_receive(object)->owner);
-  Py_VISIT(as_receive(object)->future);
-  Py_VISIT(as_receive(object)->steps);
-  Py_VISIT(Py_TYPE(object));
-  return 0;
-}
-
-void dealloc(PyObject* object) {
-  PyObject_GC_UnTrack(object);
-  PyTypeObject* type = Py_TYPE(object);
-  PyObject *error = nullptr, *value = nullptr, *traceback = nullptr;
-  PyErr_Fetch(&error, &value, &traceback);
-  give_up(as_receive(object));
-  PyErr_Restore(error, value, traceback);
-  finish(as_receive(object));
-  Py_CLEAR(as_receive(object)->owner);
-  PyObject_GC_Del(object);
-  Py_DECREF(type);
-}
-
-PyMethodDef methods[] = {
-    {"send", method(send), METH_O, nullptr},
-    {"throw", method(throw_in), METH_FASTCALL, nullptr},
-    {"close", method(close), METH_NOARGS, nullptr},
-    {nullptr, nullptr, 0, nullptr},
-};
-
-PyType_Slot slots[] = {
-    {Py_tp_dealloc, slot(dealloc)}, {Py_tp_traverse, slot(traverse)},
-    {Py_am_await, slot(self_of)},   {Py_am_send, slot(guarded_step)},
-    {Py_tp_iter, slot(self_of)},    {Py_tp_iternext, slot(iternext)},
-    {Py_tp_methods, methods},       {0, nullptr},
-};
-PyType_Spec spec = {"peercore._core.WebSocketReceive", sizeof(Receive), 0,
-                    Py_TPFLAGS_DEFAULT | Py_TPFLAGS_HAVE_GC | Py_TPFLAGS_DISALLOW_INSTANTIATION, slots};
-
 // ---- what returns at once
+
+struct Done {
+  PyObject_HEAD
+};
 
 PySendResult done_send(PyObject* /*object*/, PyObject* /*value*/, PyObject** result) {
   *result = Py_NewRef(Py_None);
   return PYGEN_RETURN;
 }
-PyObject* done_next(PyObject* /*object*/) { return nullptr; }
-PyObject* done_step(PyObject* /*object*/, PyObject* /*value*/) {
-  PyErr_SetNone(PyExc_StopIteration);
-  return nullptr;
-}
 PyObject* done_throw(PyObject* /*object*/, PyObject* const* args, Py_ssize_t count) {
-  if (count > 0) {
-    const bool instance = PyExceptionInstance_Check(args[0]);
-    PyErr_SetObject(instance ? PyExceptionInstance_Class(args[0]) : args[0], instance ? args[0] : nullptr);
-  }
-  return nullptr;
+  return check_count("throw", count, 1, 3) ? raise_thrown(args, count) : nullptr;
 }
 PyObject* done_close(PyObject* /*object*/, PyObject* /*unused*/) { Py_RETURN_NONE; }
-PyMethodDef done_methods[] = {
-    {"send", method(done_step), METH_O, nullptr},
-    {"throw", method(done_throw), METH_FASTCALL, nullptr},
-    {"close", method(done_close), METH_NOARGS, nullptr},
-    {nullptr, nullptr, 0, nullptr},
-};
-PyType_Slot done_slots[] = {
-    {Py_am_await, slot(self_of)},      {Py_am_send, slot(done_send)}, {Py_tp_iter, slot(self_of)},
-    {Py_tp_iternext, slot(done_next)}, {Py_tp_methods, done_methods}, {0, nullptr},
-};
-PyType_Spec done_spec = {"peercore._core.WebSocketSent", sizeof(PyObject), 0,
-                         Py_TPFLAGS_DEFAULT | Py_TPFLAGS_DISALLOW_INSTANTIATION, done_slots};
+
+template <class Object, auto Send>
+bool add_awaitable_type(const char* name, PyCFunction throw_method, PyCFunction close_method) {
+  const PyMethodDef methods[] = {{"send", send_method<Send>, METH_O, nullptr},
+                                 {"throw", throw_method, METH_FASTCALL, nullptr},
+                                 {"close", close_method, METH_NOARGS, nullptr}};
+  return add_type<Object>(nullptr, {.name = name,
+                                    .flags = Py_TPFLAGS_DISALLOW_INSTANTIATION,
+                                    .methods = methods,
+                                    .slots = {{Py_am_await, slot(PyObject_SelfIter)},
+                                              {Py_am_send, slot(Send)},
+                                              {Py_tp_iter, slot(PyObject_SelfIter)},
+                                              {Py_tp_iternext, slot(&next_slot<Send>)}}});
+}
 
 }  // namespace
 
 PyObject* make_receive(PyObject* owner, bool json) {
-  Receive* made = PyObject_GC_New(Receive, type_);
+  Receive* made = new_untracked<Receive>();
   if (made == nullptr) {
     return nullptr;
   }
   made->owner = Py_NewRef(owner);
-  made->future = nullptr;
-  made->steps = nullptr;
   made->stage = Stage::created;
   made->json = json;
   PyObject_GC_Track(reinterpret_cast<PyObject*>(made));
@@ -231,12 +157,11 @@ PyObject* make_receive(PyObject* owner, bool json) {
 PyObject* done_awaitable() noexcept { return done_; }
 
 bool make_receive_type() {
-  type_ = reinterpret_cast<PyTypeObject*>(PyType_FromSpec(&spec));
-  const Ref done_type = Ref::steal(PyType_FromSpec(&done_spec));
-  if (type_ == nullptr || !done_type) {
-    return false;
+  if (add_awaitable_type<Receive, Guarded<step, PYGEN_ERROR>::call>("peercore._core.WebSocketReceive", method(throw_in),
+                                                                    close) &&
+      add_awaitable_type<Done, done_send>("peercore._core.WebSocketSent", method(done_throw), done_close)) {
+    done_ = reinterpret_cast<PyObject*>(new_untracked<Done>());
   }
-  done_ = PyType_GenericAlloc(reinterpret_cast<PyTypeObject*>(done_type.get()), 0);
   return done_ != nullptr;
 }
 
