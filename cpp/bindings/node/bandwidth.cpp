@@ -15,9 +15,7 @@ namespace {
 namespace py = pybind11;
 
 node::Node& running_node(NodeHost& host) {
-  if (!host.require_running()) {
-    throw py::error_already_set();
-  }
+  throw_unless(host.require_running());
   return host.node();
 }
 

@@ -18,30 +18,19 @@ namespace {
 
 namespace py = pybind11;
 
-py::object checked(PyObject* made) {
-  if (made == nullptr) {
-    throw py::error_already_set();
-  }
-  return py::reinterpret_steal<py::object>(made);
-}
-
 // None: the peer's send queue is full.
 py::object or_none(PyObject* made) {
-  return made == nullptr && PyErr_Occurred() == nullptr ? py::none() : checked(made);
+  return made == nullptr && PyErr_Occurred() == nullptr ? py::none() : steal_or_raise(made);
 }
 
 node::Node& node_of(NodeHost& host) {
-  if (!host.require_running()) {
-    throw py::error_already_set();
-  }
+  throw_unless(host.require_running());
   return host.node();
 }
 
 node::Peer& peer_of(NodeHost& host, std::string_view peer_id) {
   node::Peer* const peer = host.require_peer(peer_id);
-  if (peer == nullptr) {
-    throw py::error_already_set();
-  }
+  throw_unless(peer != nullptr);
   return *peer;
 }
 
@@ -77,9 +66,7 @@ std::unique_ptr<NodeHost> make(std::shared_ptr<LoopIo> driver, const crypto::Key
   const Seconds linger{config["linger"].cast<double>()};
   auto made = NodeHost::create(std::move(driver), identity, read_config(config), deliver.ptr(), on_link.ptr(),
                                connector.ptr(), linger);
-  if (made == nullptr) {
-    throw py::error_already_set();
-  }
+  throw_unless(made != nullptr);
   return made;
 }
 
@@ -102,9 +89,8 @@ Py_ssize_t send_nowait(const py::object& self, const std::string& peer_id, std::
   auto& host = self.cast<NodeHost&>();
   Py_ssize_t next = 0;
   std::vector<link::Place> places;
-  if (!host.send_nowait(peer_of(host, peer_id), type, payloads.ptr(), next, undo.is_none() ? nullptr : &places)) {
-    throw py::error_already_set();
-  }
+  throw_unless(
+      host.send_nowait(peer_of(host, peer_id), type, payloads.ptr(), next, undo.is_none() ? nullptr : &places));
   if (!places.empty()) {
     undo.attr("append")(py::cpp_function([self, peer_id, places] {
       auto& sender = self.cast<NodeHost&>();
@@ -213,9 +199,7 @@ py::dict stats(NodeHost& host) {
 }  // namespace
 
 NodeHost& running(NodeHost& host) {
-  if (!host.require_running()) {
-    throw py::error_already_set();
-  }
+  throw_unless(host.require_running());
   host.want_batch();
   return host;
 }
@@ -258,14 +242,14 @@ void register_bandwidth(py::module_& module);
             if (!peer_id.empty()) {
               check(node::check_peer_id(peer_id));
             }
-            return checked(self.dial(to, peer_id));
+            return steal_or_raise(self.dial(to, peer_id));
           },
           py::arg("address"), py::arg("peer_id"), "Return a future of the peer's id.")
       .def(
           "await_link",
           [](NodeHost& self, const std::string& peer_id) -> py::object {
             node::Peer& peer = peer_of(self, peer_id);
-            return peer.connection != nullptr ? py::none() : checked(self.await_link(peer));
+            return peer.connection != nullptr ? py::none() : steal_or_raise(self.await_link(peer));
           },
           py::arg("peer_id"),
           "Return None if there is a link, else a future that ends as the first attempt to make one does.")
@@ -293,8 +277,8 @@ void register_bandwidth(py::module_& module);
           "send_many",
           [](NodeHost& self, const std::string& peer_id, std::string_view type, const py::list& payloads,
              Py_ssize_t next, std::size_t priority, bool compress, bool waits) {
-            const py::object futures = checked(self.send_many(peer_of(self, peer_id), type, payloads.ptr(), next,
-                                                              options_of(priority, compress, waits)));
+            const py::object futures = steal_or_raise(self.send_many(peer_of(self, peer_id), type, payloads.ptr(), next,
+                                                                     options_of(priority, compress, waits)));
             return py::make_tuple(futures, next);
           },
           py::arg("peer_id"), py::arg("type"), py::arg("payloads"), py::arg("next"), py::arg("priority"),
@@ -335,7 +319,8 @@ void register_bandwidth(py::module_& module);
           py::arg("peer_id"), py::arg("awaited"),
           "Start or stop expecting a response that arrives as a one-way message.")
       .def(
-          "room", [](NodeHost& self, const std::string& peer_id) { return checked(self.room(peer_of(self, peer_id))); },
+          "room",
+          [](NodeHost& self, const std::string& peer_id) { return steal_or_raise(self.room(peer_of(self, peer_id))); },
           py::arg("peer_id"), "Return a future that is done when the peer's send queue has shrunk.")
       .def(
           "remove_peer",
@@ -369,7 +354,7 @@ void register_bandwidth(py::module_& module);
           "leave",
           [](NodeHost& self) {
             static_cast<void>(node_of(self));
-            return checked(self.leave());
+            return steal_or_raise(self.leave());
           },
           "Close every link gracefully. Return a future that is done when that has happened.")
       .def(
@@ -377,9 +362,7 @@ void register_bandwidth(py::module_& module);
   register_node_connector(module);
   register_node_protocol(module);
   register_bandwidth(module);
-  if (!register_node_calls(module.ptr(), py::type::of<NodeHost>().ptr())) {
-    throw py::error_already_set();
-  }
+  throw_unless(register_node_calls(module.ptr(), py::type::of<NodeHost>().ptr()));
 }
 
 }  // namespace peercore::bindings

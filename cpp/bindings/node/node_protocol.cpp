@@ -16,11 +16,8 @@ namespace py = pybind11;
 py::tuple knock(NodeHost& host, const std::string& address, const std::string& peer_id, std::string_view request) {
   std::uint64_t number = 0;
   const node::Endpoint to = value_or_raise(node::Endpoint::parse_any(address));
-  PyObject* const future = running(host).knock(to, peer_id, request, number);
-  if (future == nullptr) {
-    throw py::error_already_set();
-  }
-  return py::make_tuple(py::reinterpret_steal<py::object>(future), number);
+  const py::object future = steal_or_raise(running(host).knock(to, peer_id, request, number));
+  return py::make_tuple(future, number);
 }
 
 void respond_to_knock(NodeHost& host, std::uint64_t number, const py::bytes& response) {

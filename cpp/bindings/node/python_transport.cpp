@@ -133,9 +133,7 @@ std::unique_ptr<net::ByteStream> stream_of(NodeHost& host, const py::object& med
   }
   const py::object callback = medium.attr("_serve");
   Wakeup wakeup{Ref::share(callback.ptr()), Ref::steal(PyContext_CopyCurrent()), Ref::steal(driver.new_future())};
-  if (!wakeup.context || !wakeup.future) {
-    throw py::error_already_set();
-  }
+  throw_unless(wakeup.context && wakeup.future);
   return std::make_unique<PythonStream>(driver, medium.attr("_buffers").cast<std::shared_ptr<StreamBuffers>>(),
                                         std::move(wakeup));
 }
@@ -237,11 +235,7 @@ void PythonTransport::finish_dial(std::uint64_t number, Result<std::unique_ptr<n
           [](NodeHost& self, const py::object& medium, const std::string& scheme, const std::string& peer_id) {
             auto stream = stream_of(running(self), medium, scheme, Role::connected);
             check(node::check_peer_id(peer_id));
-            PyObject* const future = self.dial_over(std::move(stream), scheme, peer_id);
-            if (future == nullptr) {
-              throw py::error_already_set();
-            }
-            return py::reinterpret_steal<py::object>(future);
+            return steal_or_raise(self.dial_over(std::move(stream), scheme, peer_id));
           },
           py::arg("medium"), py::arg("scheme"), py::arg("peer_id"), "As `dial`, on an open stream.")
       .def(

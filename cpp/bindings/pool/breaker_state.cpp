@@ -55,9 +55,7 @@ class BreakerState {
 
   [[nodiscard]] Seconds now() const {
     Seconds reading{0.0};
-    if (!read_clock(object_, reading)) {
-      throw py::error_already_set();
-    }
+    throw_unless(read_clock(object_, reading));
     return reading;
   }
 

@@ -156,9 +156,7 @@ py::object prepare_exchange(const PeerHandle& self, const py::str& method, const
   if (built == Built::unusual) {
     throw py::value_error("paths, parameters and header fields must be valid Unicode text");
   }
-  if (built == Built::failed) {
-    throw py::error_already_set();
-  }
+  throw_unless(built != Built::failed);
   py::object made = make_exchange(self, std::move(request), std::move(target), connect_s, total_s, lease);
   Exchange& exchange = exchange_of(made.ptr());
   exchange.body = Ref::share(body.ptr());

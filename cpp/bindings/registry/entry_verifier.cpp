@@ -94,9 +94,7 @@ class SignedFields {
     expect(PyUnicode_Check(value.ptr()), field, "a str", value);
     Py_ssize_t size = 0;
     const char* bytes = PyUnicode_AsUTF8AndSize(value.ptr(), &size);
-    if (bytes == nullptr) {
-      throw py::error_already_set();
-    }
+    throw_unless(bytes != nullptr);
     held_.push_back(Ref::share(value.ptr()));
     return {bytes, static_cast<std::size_t>(size)};
   }

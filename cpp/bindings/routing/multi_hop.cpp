@@ -331,11 +331,7 @@ HopForwarding* forwarding_of(PyObject* object) {
       [](const py::object& text) {
         static PyObject* const payload = PyUnicode_InternFromString("payload");
         const ByteView view(text.ptr());
-        PyObject* const found = view.ok() ? read_json_around(view.bytes(), payload) : nullptr;
-        if (found == nullptr) {
-          throw py::error_already_set();
-        }
-        return py::reinterpret_steal<py::object>(found);
+        return steal_or_raise(view.ok() ? read_json_around(view.bytes(), payload) : nullptr);
       },
       py::arg("text"), "What read_json_body gives, but `payload` is left as it came: its JSON text, in bytes.");
   module.def(
@@ -460,9 +456,7 @@ HopForwarding* forwarding_of(PyObject* object) {
       .def(
           "version", [](Self& self) { return self.core().version(); },
           "Return a number that changes whenever the storage file would.");
-  if (!prepare_datetime() || !register_hop_router(module.ptr())) {
-    throw py::error_already_set();
-  }
+  throw_unless(prepare_datetime() && register_hop_router(module.ptr()));
   register_route_learning(module);
 }
 
