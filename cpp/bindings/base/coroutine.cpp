@@ -28,7 +28,7 @@ struct Coroutine {
   PyObject* origin;
   PyObject* weak_references;
   Coroutine* next_free;
-  std::size_t given;  // the later arguments of `call` are null
+  std::size_t argument_count;  // the later arguments of `call` are null
   State state;
   bool pooled;  // only its method has to be released before reuse
 
@@ -36,7 +36,7 @@ struct Coroutine {
   [[nodiscard]] bool resumes() const noexcept { return call.self != nullptr; }
 
   [[gnu::always_inline]] void drop_call() {
-    const std::size_t count = given;
+    const std::size_t count = argument_count;
     Py_CLEAR(call.self);
 #pragma GCC unroll 8
     for (std::size_t i = 0; i < kMaxArguments; ++i) {
@@ -241,7 +241,7 @@ PyGetSetDef coroutine_getters[] = {
   return PYGEN_ERROR;
 }
 
-PySendResult finish(Coroutine* self, PySendResult outcome) {
+PySendResult end_step(Coroutine* self, PySendResult outcome) {
   if (outcome == PYGEN_NEXT) {
     PEERCORE_ASSERT(self->state == State::running && self->inner != nullptr);
     self->state = State::suspended;
@@ -288,7 +288,7 @@ PySendResult resume(Coroutine* self, PySendResult outcome, PyObject** result) {
 PySendResult step_inner(Coroutine* self, PyObject* value, PyObject** result) {
   self->state = State::running;
   const PySendResult outcome = send_to(self->inner, value, result);
-  return finish(self, self->resumes() ? resume(self, outcome, result) : outcome);
+  return end_step(self, self->resumes() ? resume(self, outcome, result) : outcome);
 }
 
 // The operation's first step has not given the result.
@@ -298,13 +298,13 @@ PySendResult step_inner(Coroutine* self, PyObject* value, PyObject** result) {
   if (step == Step::raised) [[unlikely]] {
     add_frame(self);
     self->drop_call();
-    return finish(self, PYGEN_ERROR);
+    return end_step(self, PYGEN_ERROR);
   }
   self->inner = step == Step::await ? std::exchange(*result, nullptr) : call_function(method, self->call);
   if (step != Step::await || method.operation->resume == nullptr) {
     self->drop_call();
   }
-  const PySendResult outcome = self->inner != nullptr ? step_inner(self, Py_None, result) : finish(self, PYGEN_ERROR);
+  const PySendResult outcome = self->inner != nullptr ? step_inner(self, Py_None, result) : end_step(self, PYGEN_ERROR);
   if (outcome == PYGEN_NEXT) {
     leave_pool(self);
     PyObject_GC_Track(self);
@@ -382,7 +382,7 @@ PyObject* throw_into_inner(Coroutine* self, PyObject* const* args, Py_ssize_t co
   } else if (PyErr_Occurred() == nullptr) {
     raise_thrown(args, count);
   }
-  outcome = finish(self, self->resumes() ? resume(self, outcome, &result) : outcome);
+  outcome = end_step(self, self->resumes() ? resume(self, outcome, &result) : outcome);
   return outcome == PYGEN_RETURN ? stop_iteration(result) : result;
 }
 
@@ -396,7 +396,7 @@ PyObject* method_throw(PyObject* object, PyObject* const* args, Py_ssize_t count
       raise_thrown(args, count);
       add_frame(self);
       self->drop_call();
-      finish(self, PYGEN_ERROR);
+      end_step(self, PYGEN_ERROR);
       return nullptr;
     case State::suspended:
       return throw_into_inner(self, args, count);
@@ -438,7 +438,7 @@ PyObject* method_close(PyObject* object, PyObject* /*unused*/) {
     }
   }
   self->drop_call();
-  finish(self, PYGEN_RETURN);
+  end_step(self, PYGEN_RETURN);
   return closed ? Py_NewRef(Py_None) : nullptr;
 }
 
@@ -458,14 +458,14 @@ PyObject* method_await(PyObject* object, PyObject* /*unused*/) {
   return module ? PyObject_CallMethod(module.get(), "steps_of", "O", object) : nullptr;
 }
 
-// ---- life
+// ---- lifetime
 
-// One that was never started warns; one that its operation has to finish is closed. Others leave it to `inner`.
+// A coroutine that never started warns, and one whose operation resumes is closed. Otherwise `inner` finalizes itself.
 bool needs_finalizer(const Coroutine* self) noexcept {
   return self->state == State::created || (self->state == State::suspended && self->resumes());
 }
 
-// Called by the collector too, for one that was suspended in a cycle.
+// Called by the collector too, for a coroutine that was suspended in a cycle.
 void coroutine_finalize(PyObject* object) {
   Coroutine* self = as_coroutine(object);
   leave_pool(self);
@@ -498,7 +498,7 @@ void recycle(Coroutine* self) noexcept { self->next_free = std::exchange(first_f
   }
 }
 
-// Most finish in their first step and hold nothing but their method.
+// Most coroutines finish in their first step and hold nothing but their method.
 void coroutine_dealloc(PyObject* object) {
   Coroutine* self = as_coroutine(object);
   if (self->state != State::done || !self->pooled || self->weak_references != nullptr) [[unlikely]] {
@@ -516,7 +516,7 @@ PyMethodDef methods[] = {
     {"close", method_close, METH_NOARGS, "close(): end the coroutine without running it further."},
     {"__await__", method_await, METH_NOARGS | METH_COEXIST, "Return an iterator that runs the coroutine."}};
 
-[[gnu::cold]] [[gnu::noinline]] PyObject* note_origin(Coroutine* self, int depth) {
+[[gnu::cold]] [[gnu::noinline]] PyObject* record_origin(Coroutine* self, int depth) {
   leave_pool(self);
   self->origin = collect_origin(depth);
   return reinterpret_cast<PyObject*>(self);
@@ -535,7 +535,7 @@ template <bool Gaps>
                                              std::span<PyObject* const> arguments) {
   Py_INCREF(&method);
   self->method = &method;
-  self->given = arguments.size();
+  self->argument_count = arguments.size();
   self->call.self = Py_NewRef(instance);
 #pragma GCC unroll 8
   for (std::size_t i = 0; i < kMaxArguments; ++i) {
@@ -545,11 +545,11 @@ template <bool Gaps>
     self->call.arguments[i] = Gaps ? Py_XNewRef(arguments[i]) : Py_NewRef(arguments[i]);
   }
   self->state = State::created;
-  if (method.operation->expect != nullptr) [[unlikely]] {
-    method.operation->expect(self->call);
+  if (method.operation->prefetch != nullptr) [[unlikely]] {
+    method.operation->prefetch(self->call);
   }
   const int depth = origin_tracking_depth();
-  return depth > 0 ? note_origin(self, depth) : reinterpret_cast<PyObject*>(self);
+  return depth > 0 ? record_origin(self, depth) : reinterpret_cast<PyObject*>(self);
 }
 
 Coroutine* reuse() noexcept {

@@ -30,15 +30,17 @@ struct LoopFuture {
   PyObject* loop;
   PyObject* wakeups;
   PyObject* value;
-  PyObject* callback;  // the first one and its context: most have no other
+  PyObject* callback;  // the first callback and its context: most futures have no other
   PyObject* context;
-  PyObject* more;  // list of (callback, context), or null
+  PyObject* more_callbacks;  // list of (callback, context), or null
   PyObject* source;
   State state;
   char blocking;
   bool direct;
 
-  auto references() noexcept { return std::array{&loop, &wakeups, &value, &callback, &context, &more, &source}; }
+  auto references() noexcept {
+    return std::array{&loop, &wakeups, &value, &callback, &context, &more_callbacks, &source};
+  }
 };
 
 LoopFuture* as_future(PyObject* object) noexcept { return reinterpret_cast<LoopFuture*>(object); }
@@ -72,12 +74,12 @@ void complete(LoopFuture* self, State state, PyObject* value) noexcept {
   const Ref source = Ref::steal(std::exchange(self->source, nullptr));
   const Ref callback = Ref::steal(std::exchange(self->callback, nullptr));
   const Ref context = Ref::steal(std::exchange(self->context, nullptr));
-  const Ref more = Ref::steal(std::exchange(self->more, nullptr));
+  const Ref more_callbacks = Ref::steal(std::exchange(self->more_callbacks, nullptr));
   if (callback) {
     wake(self, callback.get(), context.get());
   }
-  for (Py_ssize_t i = 0; more && i < PyList_GET_SIZE(more.get()); ++i) {
-    PyObject* pair = PyList_GET_ITEM(more.get(), i);
+  for (Py_ssize_t i = 0; more_callbacks && i < PyList_GET_SIZE(more_callbacks.get()); ++i) {
+    PyObject* pair = PyList_GET_ITEM(more_callbacks.get(), i);
     wake(self, PyTuple_GET_ITEM(pair, 0), PyTuple_GET_ITEM(pair, 1));
   }
 }
@@ -85,12 +87,12 @@ void complete(LoopFuture* self, State state, PyObject* value) noexcept {
 PyObject* cancelled_error(LoopFuture* self) {
   static PyObject* cancelled = nullptr;
   PyObject* type = import_cached(cancelled, "asyncio.exceptions", "CancelledError");
-  const bool plain = self->value == nullptr || self->value == Py_None;
-  return type == nullptr ? nullptr : plain ? PyObject_CallNoArgs(type) : PyObject_CallOneArg(type, self->value);
+  const bool no_message = self->value == nullptr || self->value == Py_None;
+  return type == nullptr ? nullptr : no_message ? PyObject_CallNoArgs(type) : PyObject_CallOneArg(type, self->value);
 }
 
-// Null with the error set, or with nothing set when there is none.
-PyObject* failure(LoopFuture* self) {
+// Returns the exception of a failed future. Null for a finished one, and with an error set for any other.
+PyObject* retrieve_exception(LoopFuture* self) {
   switch (self->state) {
     case State::pending:
       return raise_invalid_state("Result is not set.");
@@ -115,14 +117,14 @@ PyObject* method_result(PyObject* object, PyObject* /*unused*/) {
   if (self->state == State::finished) [[likely]] {
     return Py_NewRef(self->value);
   }
-  if (const Ref error = Ref::steal(failure(self))) {
+  if (const Ref error = Ref::steal(retrieve_exception(self))) {
     PyErr_SetObject(PyExceptionInstance_Class(error.get()), error.get());
   }
   return nullptr;
 }
 
 PyObject* method_exception(PyObject* object, PyObject* /*unused*/) {
-  PyObject* error = failure(as_future(object));
+  PyObject* error = retrieve_exception(as_future(object));
   return error != nullptr || PyErr_Occurred() != nullptr ? error : Py_NewRef(Py_None);
 }
 
@@ -146,8 +148,8 @@ PyObject* method_cancel(PyObject* object, PyObject* args, PyObject* kwargs) {
   }
   const Ref source = Ref::steal(std::exchange(self->source, nullptr));
   complete(self, State::cancelled, Py_NewRef(message));
-  const Ref told = source ? Ref::steal(PyObject_CallMethod(source.get(), "cancel", nullptr)) : Ref::share(Py_True);
-  return told ? Py_NewRef(Py_True) : nullptr;
+  const Ref result = source ? Ref::steal(PyObject_CallMethod(source.get(), "cancel", nullptr)) : Ref::share(Py_True);
+  return result ? Py_NewRef(Py_True) : nullptr;
 }
 
 PyObject* method_set_result(PyObject* object, PyObject* value) {
@@ -189,13 +191,13 @@ PyObject* method_add_done_callback(PyObject* object, PyObject* const* args, Py_s
   }
   if (self->state != State::pending) {
     wake(self, callback, context.get());
-  } else if (self->callback == nullptr && self->more == nullptr) [[likely]] {
+  } else if (self->callback == nullptr && self->more_callbacks == nullptr) [[likely]] {
     self->callback = Py_NewRef(callback);
     self->context = context.release();
   } else {
-    self->more = self->more != nullptr ? self->more : PyList_New(0);
+    self->more_callbacks = self->more_callbacks != nullptr ? self->more_callbacks : PyList_New(0);
     const Ref pair = Ref::steal(PyTuple_Pack(2, callback, context.get()));
-    if (self->more == nullptr || !pair || PyList_Append(self->more, pair.get()) < 0) {
+    if (self->more_callbacks == nullptr || !pair || PyList_Append(self->more_callbacks, pair.get()) < 0) {
       return nullptr;
     }
   }
@@ -216,11 +218,11 @@ PyObject* method_remove_done_callback(PyObject* object, PyObject* callback) {
       ++removed;
     }
   }
-  const Ref more = Ref::share(self->more);  // comparing may run code that completes the future
-  for (Py_ssize_t i = more ? PyList_GET_SIZE(more.get()) : 0; i-- > 0;) {
-    const Ref known = Ref::share(PyTuple_GET_ITEM(PyList_GET_ITEM(more.get(), i), 0));
+  const Ref more_callbacks = Ref::share(self->more_callbacks);  // comparing may run code that completes the future
+  for (Py_ssize_t i = more_callbacks ? PyList_GET_SIZE(more_callbacks.get()) : 0; i-- > 0;) {
+    const Ref known = Ref::share(PyTuple_GET_ITEM(PyList_GET_ITEM(more_callbacks.get(), i), 0));
     const int same = PyObject_RichCompareBool(known.get(), callback, Py_EQ);
-    if (same < 0 || (same == 1 && PyList_SetSlice(more.get(), i, i + 1, nullptr) < 0)) {
+    if (same < 0 || (same == 1 && PyList_SetSlice(more_callbacks.get(), i, i + 1, nullptr) < 0)) {
       return nullptr;
     }
     removed += same;
@@ -258,7 +260,7 @@ PyObject* future_repr(PyObject* object) {
   return PyUnicode_FromFormat("<LoopFuture %s>", kStates.at(static_cast<std::size_t>(self->state)));
 }
 
-// ---- life
+// ---- lifetime
 
 // As in asyncio, an exception that was never retrieved goes to the loop's exception handler.
 void future_finalize(PyObject* object) {
@@ -270,9 +272,9 @@ void future_finalize(PyObject* object) {
   const SavedError saved;
   const Ref context = Ref::steal(Py_BuildValue("{sssOsO}", "message", "LoopFuture exception was never retrieved",
                                                "exception", self->value, "future", object));
-  const Ref told =
+  const Ref result =
       context ? Ref::steal(PyObject_CallMethod(self->loop, "call_exception_handler", "O", context.get())) : Ref();
-  if (!told) {
+  if (!result) {
     PyErr_WriteUnraisable(object);
   }
 }

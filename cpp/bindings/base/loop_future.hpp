@@ -15,7 +15,7 @@ namespace peercore::bindings {
 /// or null with a Python error set.
 [[nodiscard]] PyObject* new_loop_future(PyObject* loop, PyObject* wakeups, bool direct);
 
-/// Completes it, unless it is done already: it may have been cancelled.
+/// Completes the future, unless it is done already: it may have been cancelled.
 void set_future_result(PyObject* future, PyObject* value) noexcept;
 void set_future_exception(PyObject* future, PyObject* exception) noexcept;
 /// From now on `cancel()` of the future calls `cancel()` of `source` as well, until it is done.
@@ -25,10 +25,10 @@ void set_future_source(PyObject* future, PyObject* source) noexcept;
 [[nodiscard]] PyObject* source_of(PyObject* future) noexcept;
 
 [[nodiscard]] bool is_future_done(PyObject* future) noexcept;
-/// Its event loop, borrowed.
+/// The future's event loop, borrowed.
 [[nodiscard]] PyObject* loop_of(PyObject* future) noexcept;
 
-/// Marks it as awaited, as a Task asks of whatever it is given, and returns a new reference: what a coroutine yields.
+/// Marks the future as awaited, which a Task requires, and returns a new reference for the coroutine to yield.
 [[nodiscard]] PyObject* yield_future(PyObject* future) noexcept;
 
 }  // namespace peercore::bindings

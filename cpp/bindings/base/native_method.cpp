@@ -26,12 +26,13 @@ std::size_t parameter_index(const NativeMethod& self, PyObject* keyword) {
 }
 
 // The usual case: self is an instance of the service class itself, which derives from the native type directly.
-bool is_service(const NativeMethod& self, PyObject* object) noexcept {
+bool is_direct_subclass(const NativeMethod& self, PyObject* object) noexcept {
   return Py_TYPE(object)->tp_base == self.self_type;
 }
 
 // Lays borrowed arguments out by parameter. False when the call does not fit; the Python function then says why.
-bool place(const NativeMethod& self, PyObject* const* args, Py_ssize_t count, PyObject* keywords, NativeCall& call) {
+bool bind_arguments(const NativeMethod& self, PyObject* const* args, Py_ssize_t count, PyObject* keywords,
+                    NativeCall& call) {
   if (count < 1 || count - 1 > self.operation->positional) {
     return false;
   }
@@ -50,17 +51,17 @@ bool place(const NativeMethod& self, PyObject* const* args, Py_ssize_t count, Py
       return false;
     }
   }
-  return is_service(self, call.self) || PyObject_TypeCheck(call.self, self.self_type);
+  return is_direct_subclass(self, call.self) || PyObject_TypeCheck(call.self, self.self_type);
 }
 
 [[gnu::noinline]] PyObject* call_generic(PyObject* object, PyObject* const* args, std::size_t flags,
                                          PyObject* keywords) {
   NativeMethod* self = as_method(object);
   NativeCall call;
-  if (!place(*self, args, PyVectorcall_NARGS(flags), keywords, call)) [[unlikely]] {
+  if (!bind_arguments(*self, args, PyVectorcall_NARGS(flags), keywords, call)) [[unlikely]] {
     return PyObject_Vectorcall(self->function, args, flags, keywords);
   }
-  if (self->operation->plain) {
+  if (self->operation->synchronous) {
     PyObject* result = nullptr;
     const Step step = self->operation->run(call, &result);
     PEERCORE_ASSERT(step != Step::await && call.state == nullptr);
@@ -73,7 +74,8 @@ bool place(const NativeMethod& self, PyObject* const* args, Py_ssize_t count, Py
 [[gnu::flatten]] PyObject* call_async(PyObject* object, PyObject* const* args, std::size_t flags, PyObject* keywords) {
   NativeMethod& self = *as_method(object);
   const auto count = static_cast<std::size_t>(PyVectorcall_NARGS(flags));
-  if (keywords != nullptr || count - self.fewest > self.optional || !is_service(self, *args)) [[unlikely]] {
+  if (keywords != nullptr || count - self.min_count > self.optional_count || !is_direct_subclass(self, *args))
+      [[unlikely]] {
     return call_generic(object, args, flags, keywords);
   }
   return new_coroutine(self, *args, {args + 1, count - 1});
@@ -116,7 +118,7 @@ PyObject* method_reduce(PyObject* object, PyObject* /*unused*/) {
   return PyObject_GetAttrString(as_method(object)->function, "__qualname__");
 }
 
-// ---- life
+// ---- construction
 
 const KnownOperation* find_operation(PyObject* name) {
   for (KnownOperation& known : operations()) {
@@ -146,11 +148,11 @@ PyObject* method_new(PyTypeObject* type, PyObject* args, PyObject* kwargs) {
     return nullptr;
   }
   NativeMethod* self = as_method(object.get());
-  self->vectorcall = operation->plain ? call_generic : call_async;
+  self->vectorcall = operation->synchronous ? call_generic : call_async;
   self->self_type = *found->self_type;
   self->operation = operation;
-  self->fewest = static_cast<std::size_t>(operation->required) + 1;
-  self->optional = static_cast<std::size_t>(operation->positional - operation->required);
+  self->min_count = static_cast<std::size_t>(operation->required) + 1;
+  self->optional_count = static_cast<std::size_t>(operation->positional - operation->required);
   self->function = Py_NewRef(function);
   for (std::size_t i = 0; i < kMaxArguments && operation->parameters[i] != nullptr; ++i) {
     self->parameters[i] = PyUnicode_InternFromString(operation->parameters[i]);

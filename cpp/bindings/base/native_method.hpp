@@ -45,23 +45,23 @@ struct NativeOperation {
   /// Does the work. Must not run the event loop.
   Step (*run)(NativeCall& call, PyObject** result);
   /// Called when the coroutine is made, or null. May start loading memory; must have no effect.
-  void (*expect)(NativeCall& call) = nullptr;
+  void (*prefetch)(NativeCall& call) = nullptr;
   /// Parameter names after self; the first `required` have no default, the first `positional` may be given by position.
   const char* parameters[kMaxArguments] = {};
   int required = 0;
   int positional = 0;
-  /// A plain `def` method: the call does the work and gives its result, with no coroutine.
-  bool plain = false;
-  /// What follows when the thing that `run` gave to await has ended, or null: then its result is the coroutine's.
-  /// `value` is that result, borrowed, or null with the Python error set; an error that is not an Exception must
-  /// propagate. May give another thing to await.
+  /// A `def` method: the call does the work and returns its result, with no coroutine.
+  bool synchronous = false;
+  /// Continues the operation when the awaited iterator has ended, and may await another. Null: the iterator's result
+  /// is the coroutine's. `value` is that result, borrowed, or null with the Python error set; an error that is not an
+  /// Exception must propagate.
   Step (*resume)(NativeCall& call, PyObject* value, PyObject** result) = nullptr;
-  /// Called when the coroutine suspends for the first time, or null. Only beside `resume`.
+  /// Called when the coroutine suspends for the first time, or null. It needs `resume`.
   void (*suspended)(NativeCall& call) = nullptr;
 };
 
-/// The descriptor that stands in a class for an `async def` method: calling it makes a native coroutine. (Or for a
-/// plain one, which it just calls.)
+/// The descriptor that stands in a class for an `async def` method: calling it makes a native coroutine. For a `def`
+/// method it runs the operation at once.
 ///
 /// It keeps the Python coroutine function that it decorates and shows that function's code, defaults, annotations and
 /// names, which is all that inspect and asyncio ask of a coroutine function. The function also runs when the operation
@@ -70,9 +70,9 @@ struct NativeMethod {
   PyObject_HEAD
   vectorcallfunc vectorcall;
   const NativeOperation* operation;
-  PyTypeObject* self_type;  // the operation's
-  std::size_t fewest;       // arguments of a call by position, with self
-  std::size_t optional;     // further ones that it may have
+  PyTypeObject* self_type;     // the operation's
+  std::size_t min_count;       // arguments of a call by position, with self
+  std::size_t optional_count;  // further ones that it may have
   PyObject* function;
   PyObject* dict;
   PyObject* parameters[kMaxArguments];  // interned names; null past the last
@@ -93,7 +93,7 @@ struct NativeMethod {
 struct KnownOperation {
   const NativeOperation* operation;
   PyTypeObject* const* self_type;  ///< any other self goes to the Python function
-  bool used;                       ///< a class has a method that does it
+  bool used;                       ///< a class has a method with this operation
 };
 [[nodiscard]] std::vector<KnownOperation>& operations();
 

@@ -79,11 +79,11 @@ void report(const Wakeup& wakeup) {
   const Ref context = message ? Ref::steal(Py_BuildValue("{sOsOsO}", "message", message.get(), "exception",
                                                          exception.get(), "future", wakeup.future.get()))
                               : Ref();
-  const Ref told =
+  const Ref reported =
       context
           ? Ref::steal(PyObject_CallMethodOneArg(loop_of(wakeup.future.get()), call_exception_handler_, context.get()))
           : Ref();
-  if (!told) {
+  if (!reported) {
     PyErr_WriteUnraisable(wakeup.callback.get());
   }
 }

@@ -121,7 +121,7 @@ constexpr NativeOperation kPost{
     .parameters = {"peer_id", "message_type", "*payloads"},
     .required = 3,
     .positional = 3,
-    .plain = true,
+    .synchronous = true,
 };
 constexpr NativeOperation kRequest{
     .name = "node.request",

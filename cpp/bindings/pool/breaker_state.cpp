@@ -114,12 +114,12 @@ class Admission {
 };
 
 py::object admit(const py::object& breaker) {
-  pool::CircuitBreaker* plain = or_raise(plain_breaker_of(breaker.ptr()));
-  if (plain == nullptr) {
+  pool::CircuitBreaker* pristine = or_raise(pristine_breaker_of(breaker.ptr()));
+  if (pristine == nullptr) {
     return py::reinterpret_borrow<py::object>(Py_NotImplemented);
   }
-  const auto before = plain->state();
-  std::optional<pool::Permit> permit = plain->admit(SystemClock().monotonic());
+  const auto before = pristine->state();
+  std::optional<pool::Permit> permit = pristine->admit(SystemClock().monotonic());
   py::object admission = permit ? py::cast(Admission(breaker, std::move(*permit))) : py::none();
   or_raise(log_breaker_change(breaker.ptr(), before));
   return admission;

@@ -90,10 +90,10 @@ CircuitBreakerObject* breaker_object(PyObject* object) noexcept {
   return PyObject_TypeCheck(object, python_type<CircuitBreakerObject>) != 0 ? as_breaker(object) : nullptr;
 }
 
-pool::CircuitBreaker* plain_breaker_of(PyObject* object) {
+pool::CircuitBreaker* pristine_breaker_of(PyObject* object) {
   CircuitBreakerObject* self = breaker_object(object);
-  const bool plain = self != nullptr && self->clock == nullptr && guard_.pristine(Py_TYPE(object), self->dict);
-  return plain ? &self->breaker : nullptr;
+  const bool pristine = self != nullptr && self->clock == nullptr && guard_.pristine(Py_TYPE(object), self->dict);
+  return pristine ? &self->breaker : nullptr;
 }
 
 bool read_clock(CircuitBreakerObject* self, Seconds& now) {

@@ -32,7 +32,7 @@ struct CircuitBreakerObject {
 
 /// The breaker, for code that bypasses the Python methods. Null also when `can_execute` or a `record_*` method is
 /// overridden, or the object has its own clock. Its times are readings of SystemClock::monotonic.
-[[nodiscard]] pool::CircuitBreaker* plain_breaker_of(PyObject* object);
+[[nodiscard]] pool::CircuitBreaker* pristine_breaker_of(PyObject* object);
 
 /// False with a Python error set, if a clock callable raised.
 [[nodiscard]] bool read_clock(CircuitBreakerObject* self, Seconds& now);

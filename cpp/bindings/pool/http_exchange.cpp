@@ -18,9 +18,9 @@ std::optional<Seconds> deadline(Seconds now, double timeout) {
   return timeout > 0.0 && std::isfinite(timeout) ? std::optional(now + Seconds{timeout}) : std::nullopt;
 }
 
-void settle_neutral(Exchange& self) {
+void abandon_permit(Exchange& self) {
   if (self.call != nullptr) {
-    settle(*self.call, pool::Outcome::neutral);
+    return_permit(*self.call, pool::Outcome::neutral);
   }
 }
 
@@ -151,20 +151,20 @@ void Exchange::wake_on_own_loop() noexcept {
   }
 }
 
-PyObject* Exchange::progress(bool anything) { return wait_in(future, anything); }
+PyObject* Exchange::progress(bool at_once) { return wait_in(future, at_once); }
 
 PyObject* Exchange::drained() {
   return drain && !is_future_done(drain.get()) ? Py_NewRef(drain.get()) : wait_in(drain, false);
 }
 
-PyObject* Exchange::wait_in(Ref& place, bool at_once) {
+PyObject* Exchange::wait_in(Ref& waiter, bool at_once) {
   // The next iteration of the loop lets the Tasks of several responses send together. A lone one gains nothing by it.
   const bool direct = call != nullptr && (peer_->step_directly || driver_->in_flight() == 1);
   Ref made = Ref::steal(driver_->new_future(direct));
   if (!made) {
     return nullptr;
   }
-  place = Ref::share(made.get());
+  waiter = Ref::share(made.get());
   if (at_once || http_.done()) {
     wake();
   }
@@ -202,7 +202,7 @@ int Exchange::traverse(visitproc visit, void* arg) const {
 }
 
 void ExchangeObject::clear() const {
-  settle_neutral(*exchange);
+  abandon_permit(*exchange);
   exchange->call.reset();
   exchange->continuation = Ref();
   exchange->future = Ref();
@@ -211,7 +211,7 @@ void ExchangeObject::clear() const {
 }
 
 void ExchangeObject::destroy() const {
-  settle_neutral(*exchange);
+  abandon_permit(*exchange);
   delete exchange;
 }
 
@@ -292,7 +292,7 @@ PyObject* method_throw(PyObject* object, PyObject* const* args, Py_ssize_t count
   }
   const Ref keep = Ref::share(object);
   self.cancel();
-  settle_neutral(self);
+  abandon_permit(self);
   return raise_thrown(args, count);
 }
 
@@ -301,7 +301,7 @@ PyObject* method_close(PyObject* object, PyObject* /*unused*/) {
   const Ref keep = Ref::share(object);
   const Ref inner = std::move(self.continuation);
   self.cancel();
-  settle_neutral(self);
+  abandon_permit(self);
   const Ref closed = inner ? Ref::steal(PyObject_CallMethod(inner.get(), "close", nullptr)) : Ref::share(Py_None);
   return closed ? Py_NewRef(Py_None) : nullptr;
 }
@@ -316,7 +316,7 @@ PyObject* method_cancel(PyObject* object, PyObject* /*unused*/) {
   const Ref keep = Ref::share(object);
   Exchange& self = exchange_of(object);
   self.cancel();
-  settle_neutral(self);
+  abandon_permit(self);
   const Wakeup dropped = std::move(self.submission);
   self.wake();  // another Task may be reading the response
   Py_RETURN_NONE;

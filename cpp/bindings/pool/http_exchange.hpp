@@ -17,8 +17,8 @@ namespace peercore::bindings {
 /// A call of `PooledConnectionManager.request`, `get`, `post` or `submit` on the fast path.
 struct PoolCall {
   Ref manager;
-  Ref entry;                     ///< the peer's in `HttpPool._natives`
-  pool::Permit permit;           ///< the circuit breaker's
+  Ref entry;                     ///< the peer's tuple in `HttpPool._natives`
+  pool::Permit permit;           ///< from the peer's circuit breaker
   std::array<Ref, 5> arguments;  ///< method, path, headers, params, timeout: Python may have to continue
 };
 
@@ -41,8 +41,8 @@ class Exchange final : private net::HttpExchange::Observer {
   [[nodiscard]] bool ready() const noexcept {
     return http_.done() || (http_.request.streaming && http_.head_arrived());
   }
-  /// A future that is done at the next progress, or now if there is something already. Null with a Python error set.
-  [[nodiscard]] PyObject* progress(bool anything);
+  /// A future that is done at the next progress, or now with `at_once`. Null with a Python error set.
+  [[nodiscard]] PyObject* progress(bool at_once);
   /// A future that is done the next time that all of an upload so far has been sent, or when the exchange is over. Null
   /// with a Python error set.
   [[nodiscard]] PyObject* drained();
@@ -68,7 +68,7 @@ class Exchange final : private net::HttpExchange::Observer {
   Ref continuation;                ///< the Python coroutine that took over
   Ref future;                      ///< what the awaiting Task waits for
   Ref drain;                       ///< what the source of an upload waits for
-  Wakeup submission;               ///< or what is called with the future of its result
+  Wakeup submission;               ///< the callback and the future of `submit`
   bool chunked = false;            ///< an upload of unknown length
   Ref body;                        ///< the bytes that `HttpRequest::body` views
   Ref lease;                       ///< owns the HttpLease of `http`
@@ -84,7 +84,7 @@ class Exchange final : private net::HttpExchange::Observer {
   char* room_for_body(std::size_t size) noexcept override;
   /// `wake`, in the next iteration of its own loop. For other threads.
   void wake_on_own_loop() noexcept;
-  [[nodiscard]] PyObject* wait_in(Ref& place, bool at_once);
+  [[nodiscard]] PyObject* wait_in(Ref& waiter, bool at_once);
   void release() noexcept;
 
   PyObject* self_;
@@ -121,6 +121,6 @@ struct ExchangeObject {
 /// The coroutine that continues a call where the fast path ends. New reference, or null with an error set.
 [[nodiscard]] PyObject* continue_call(PyObject* exchange);
 /// Returns the call's permit to its breaker, as a success or as neutral. Later calls do nothing.
-void settle(PoolCall& call, pool::Outcome outcome);
+void return_permit(PoolCall& call, pool::Outcome outcome);
 
 }  // namespace peercore::bindings

@@ -51,7 +51,7 @@ PyMemberDef members[] = {
 
 // ---- one call
 
-struct Call {
+struct RequestCall {
   PyObject* peer_id;
   PyObject* method;
   PyObject* path;
@@ -115,7 +115,7 @@ Ref copy_of_pairs(PyObject* given) {
   return copy;
 }
 
-Step begin(PyObject* pool, const Call& call, PyObject** result) {
+Step begin(PyObject* pool, const RequestCall& call, PyObject** result) {
   Ref entry = Ref::share(PyDict_GetItemWithError(as_pool(pool)->natives, call.peer_id));
   if (!entry && PyErr_Occurred() == nullptr) [[unlikely]] {  // perhaps the peer's first request
     entry = Ref::steal(PyObject_CallMethodOneArg(pool, find_native_, call.peer_id));
@@ -125,7 +125,7 @@ Step begin(PyObject* pool, const Call& call, PyObject** result) {
     return PyErr_Occurred() != nullptr ? Step::raised : Step::delegate;
   }
   const std::shared_ptr<HttpPeer>& peer = peer_of(field_of(entry.get(), Field::native));
-  pool::CircuitBreaker* breaker = plain_breaker_of(field_of(entry.get(), Field::breaker));
+  pool::CircuitBreaker* breaker = pristine_breaker_of(field_of(entry.get(), Field::breaker));
   const char* method = PyUnicode_Check(call.method) ? PyUnicode_AsUTF8(call.method) : nullptr;
   double connect_s = 0.0, total_s = 0.0;
   net::HttpRequest request;
@@ -160,7 +160,7 @@ Step begin(PyObject* pool, const Call& call, PyObject** result) {
                       Ref::share(call.timeout)};
   *result = new_exchange(peer, std::move(request), std::move(target), connect_s, total_s);
   if (*result == nullptr) {
-    settle(*state, pool::Outcome::neutral);
+    return_permit(*state, pool::Outcome::neutral);
     return Step::raised;
   }
   exchange_of(*result).call = std::move(state);
@@ -244,7 +244,7 @@ constexpr NativeOperation kSubmit{
     .parameters = {"peer_id", "method", "path", "json", "headers", "params", "timeout"},
     .required = 3,
     .positional = 3,
-    .plain = true,
+    .synchronous = true,
 };
 constexpr NativeOperation kGet{
     .name = "http_pool.get",
@@ -301,7 +301,7 @@ PyMethodDef functions[] = {
 
 }  // namespace
 
-void settle(PoolCall& call, pool::Outcome outcome) {
+void return_permit(PoolCall& call, pool::Outcome outcome) {
   if (call.permit) {  // only a failure needs the time, and Python records those
     breaker_object(field_of(call.entry.get(), Field::breaker))->breaker.settle(std::move(call.permit), outcome, {});
   }
@@ -322,7 +322,7 @@ Step finish_call(Exchange& exchange, PyObject** result) {
     PyErr_Clear();  // raised again, and accounted for, in Python
     return Step::delegate;
   }
-  settle(call, pool::Outcome::success);
+  return_permit(call, pool::Outcome::success);
   const Ref took = Ref::steal(PyFloat_FromDouble(exchange.elapsed().count() * 1e3));
   PyObject* metrics = field_of(call.entry.get(), Field::metrics);
   const Ref recorded = took ? Ref::steal(PyObject_CallMethodOneArg(metrics, record_success_, took.get())) : Ref();

@@ -55,7 +55,7 @@ std::nullptr_t refuse(RateLimiterObject* self, const LimitRequest& request, cons
 
 // Starts loading the bucket of a key that will be checked soon. A str that was hashed before is the only one whose hash
 // can be had without running code.
-[[gnu::always_inline]] inline void expect(RateLimiterObject* self, PyObject* key) noexcept {
+[[gnu::always_inline]] inline void prefetch_bucket(RateLimiterObject* self, PyObject* key) noexcept {
   if (PyUnicode_CheckExact(key) && cached_str_hash(key) != -1) [[likely]] {
     // The key's head is loaded already, but its end may be in the next cache line. A wrong address does no harm.
     peercore::prefetch(ascii_of(key).data() + ascii_of(key).size());
@@ -103,7 +103,7 @@ PyObject* allow_keys(RateLimiterObject* self, PyObject* keys, double cost) {
   Ref results = Ref::steal(PyList_New(count));
   for (Py_ssize_t i = 0; results && i < count; ++i) {
     if (i + kAhead < count) {
-      expect(self, PyTuple_GET_ITEM(sequence.get(), i + kAhead));
+      prefetch_bucket(self, PyTuple_GET_ITEM(sequence.get(), i + kAhead));
     }
     LimitRequest request;
     request.cost = cost;
@@ -160,15 +160,15 @@ constexpr auto kRunAllow = by_store<run_allow<allow_key>, run_allow<allow_shared
 constexpr auto kRunCheckMany = by_store<run_allow<allow_keys>, run_allow<allow_keys>>;
 
 // Loads the bucket into the cache between the call and the await.
-void expect_key(NativeCall& call) {
+void prefetch_key(NativeCall& call) {
   const auto [key] = call.first<1>();
-  expect(as_limiter(call.self), key);
+  prefetch_bucket(as_limiter(call.self), key);
 }
 
 constexpr NativeOperation kCheck{
     .name = "rate_limiter.check_rate_limit",
     .run = Guarded<kRunCheck, Step::raised>::call,
-    .expect = expect_key,
+    .prefetch = prefetch_key,
     .parameters = {"key", "config", "cost"},
     .required = 1,
     .positional = 2,
@@ -176,7 +176,7 @@ constexpr NativeOperation kCheck{
 constexpr NativeOperation kAllow{
     .name = "rate_limiter.allow",
     .run = Guarded<kRunAllow, Step::raised>::call,
-    .expect = expect_key,
+    .prefetch = prefetch_key,
     .parameters = {"key", "cost"},
     .required = 1,
     .positional = 2,
@@ -192,29 +192,30 @@ constexpr NativeOperation kCheckMany{
 // ---- the same without a coroutine
 
 // Orders (name[, second[, third]]) given by position or keyword; `names` ends with null.
-bool place(PyObject* const* args, Py_ssize_t count, PyObject* keywords, const char* const* names, PyObject** placed) {
-  Py_ssize_t known = 0;
-  while (names[known] != nullptr) {
-    ++known;
+bool bind_arguments(PyObject* const* args, Py_ssize_t count, PyObject* keywords, const char* const* names,
+                    PyObject** bound) {
+  Py_ssize_t parameter_count = 0;
+  while (names[parameter_count] != nullptr) {
+    ++parameter_count;
   }
-  if (count > known) {
-    PyErr_Format(PyExc_TypeError, "takes at most %zd arguments (%zd given)", known, count);
+  if (count > parameter_count) {
+    PyErr_Format(PyExc_TypeError, "takes at most %zd arguments (%zd given)", parameter_count, count);
     return false;
   }
-  std::copy_n(args, count, placed);
+  std::copy_n(args, count, bound);
   const Py_ssize_t named = keywords != nullptr ? PyTuple_GET_SIZE(keywords) : 0;
   for (Py_ssize_t i = 0; i < named; ++i) {
     PyObject* keyword = PyTuple_GET_ITEM(keywords, i);
-    const auto* found = std::find_if(names, names + known, [keyword](const char* name) {
+    const auto* found = std::find_if(names, names + parameter_count, [keyword](const char* name) {
       return PyUnicode_CompareWithASCIIString(keyword, name) == 0;
     });
-    if (found == names + known || placed[found - names] != nullptr) {
+    if (found == names + parameter_count || bound[found - names] != nullptr) {
       PyErr_Format(PyExc_TypeError, "unexpected or repeated argument %R", keyword);
       return false;
     }
-    placed[found - names] = args[count + i];
+    bound[found - names] = args[count + i];
   }
-  if (placed[0] == nullptr) {
+  if (bound[0] == nullptr) {
     PyErr_Format(PyExc_TypeError, "missing required argument '%s'", names[0]);
     return false;
   }
@@ -231,7 +232,7 @@ PyObject* call_now(PyObject* self, PyObject* const* args, Py_ssize_t count, PyOb
   }
   NativeCall call{.self = self};
   PyObject* result = nullptr;
-  const bool fits = place(args, count, keywords, Operation.parameters, call.arguments.data());
+  const bool fits = bind_arguments(args, count, keywords, Operation.parameters, call.arguments.data());
   return fits && Run(call, &result) == Step::returned ? result : nullptr;
 }
 

@@ -43,7 +43,7 @@ Ref current_time(const AgentStore& self, ZonedTime& time) {
 
 // -- the log
 
-bool take_heartbeat(const AgentStore& self, const ChangeLog::Record& record) {
+bool apply_heartbeat(const AgentStore& self, const ChangeLog::Record& record) {
   const Ref id = Ref::steal(PyUnicode_DecodeUTF8(record.id.data(), std::ssize(record.id), "replace"));
   const Ref time = Ref::steal(make_datetime({std::clamp(record.value, kEarliestUs, kLatestUs)}));
   if (!id || !time || PyDict_SetItem(self.heard, id.get(), time.get()) < 0) {
@@ -53,14 +53,14 @@ bool take_heartbeat(const AgentStore& self, const ChangeLog::Record& record) {
   return agent ? PyObject_SetAttr(agent.get(), last_heartbeat_name_, time.get()) == 0 : PyErr_Occurred() == nullptr;
 }
 
-bool take_news(const AgentStore& self) {
+bool read_new_records(const AgentStore& self) {
   if (!self.state->log || !self.state->log->has_news()) {
     return true;
   }
   std::string buffer;  // of this call, since an agent's `__setattr__` or a finalizer may read the log again
   for (const ChangeLog::Record& record : self.state->log->read(buffer)) {
     if (record.kind == ChangeLog::Kind::heartbeat) {
-      if (!take_heartbeat(self, record)) {
+      if (!apply_heartbeat(self, record)) {
         PyErr_WriteUnraisable(nullptr);  // the other records were read too, and must not be lost
       }
       continue;
@@ -76,7 +76,7 @@ bool take_news(const AgentStore& self) {
 }
 
 // Brings the agents up to date, and waits until no other thread is changing them. The GIL then keeps the others out.
-bool settle(PyObject* object) {
+bool synchronize(PyObject* object) {
   AgentStore& self = as_store(object);
   const auto is_locked = [&] { return PyList_GET_SIZE(self.lock_entries) != 0; };
   if (self.follows != 0) {
@@ -84,7 +84,7 @@ bool settle(PyObject* object) {
       self.state->next_file_check = now + kFileInterval;
       self.file_is_due = 1;
     }
-    if (!is_locked() && !take_news(self)) {
+    if (!is_locked() && !read_new_records(self)) {
       return false;
     }
   }
@@ -126,14 +126,16 @@ PyObject* append(PyObject* object, PyObject* arguments) {
 
 PyObject* read_log(PyObject* object, PyObject* /*unused*/) {
   const AgentStore& self = as_store(object);
-  return take_news(self) ? PyLong_FromUnsignedLongLong(self.state->log ? self.state->log->position() : 0) : nullptr;
+  return read_new_records(self) ? PyLong_FromUnsignedLongLong(self.state->log ? self.state->log->position() : 0)
+                                : nullptr;
 }
 
 // -- the agents
 
-// Null without an error if there is none.
+// Null, with no error set, for an unknown id.
 Ref find_agent(PyObject* object, PyObject* id) {
-  return Ref::share(settle(object) ? PyDict_GetItemWithError(as_store(object).state->index.agents(), id) : nullptr);
+  return Ref::share(synchronize(object) ? PyDict_GetItemWithError(as_store(object).state->index.agents(), id)
+                                        : nullptr);
 }
 
 PyObject* get(PyObject* object, PyObject* id) {
@@ -176,7 +178,7 @@ PyObject* heartbeat(PyObject* object, PyObject* id) {
 }
 
 PyObject* all(PyObject* object, PyObject* /*unused*/) {
-  return settle(object) ? as_store(object).state->index.list_all() : nullptr;
+  return synchronize(object) ? as_store(object).state->index.list_all() : nullptr;
 }
 
 bool read_seconds(PyObject* number, double& seconds) {
@@ -191,7 +193,7 @@ PyObject* select(PyObject* object, PyObject* const* arguments, Py_ssize_t count)
   const auto [alive, timeout, max_clock_skew, capability] = unpack<4>(arguments, count);
   const AgentStore& self = as_store(object);
   ZonedTime now;
-  if (!check_count("select", count, 3, 4) || !settle(object) || !current_time(self, now)) {
+  if (!check_count("select", count, 3, 4) || !synchronize(object) || !current_time(self, now)) {
     return nullptr;
   }
   AgentQuery query{.now_us = now.us, .by_seconds_of_the_day = self.v1_2 != 0, .alive = alive == Py_True};

@@ -39,7 +39,7 @@ constexpr NativeOperation kMerge{
     .parameters = {"entry"},
     .required = 1,
     .positional = 1,
-    .plain = true,
+    .synchronous = true,
 };
 
 int set_table(PyObject* self, PyObject* value, void*) {

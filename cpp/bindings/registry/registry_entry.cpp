@@ -31,7 +31,7 @@ void free_values(PyObject** values) {
 }
 
 // From a core entry to Python values: what a plain dataclass would hold.
-bool unfold(EntryObject& entry) {
+bool ensure_values(EntryObject& entry) {
   if (entry.values != nullptr) {
     return true;
   }
@@ -113,7 +113,7 @@ int set_field(PyObject* self, PyObject* value, void* closure) {
   if (entry.table != nullptr) {
     return entry.table->set_field(entry, field, value != nullptr ? value : Py_None) ? 0 : -1;
   }
-  if (!unfold(entry)) {
+  if (!ensure_values(entry)) {
     return -1;
   }
   Py_XINCREF(value);
@@ -123,7 +123,7 @@ int set_field(PyObject* self, PyObject* value, void* closure) {
 
 }  // namespace
 
-bool EntryObject::init() { return unfold(*this); }
+bool EntryObject::init() { return ensure_values(*this); }
 
 int EntryObject::traverse(visitproc visit, void* arg) const {
   for (std::size_t i = 0; values != nullptr && i < kEntryFields; ++i) {
@@ -228,7 +228,7 @@ PyObject* entry_to_wire(EntryObject& entry, bool with_key) {
   }
   EntryReader reader(NaiveTime::as_utc);
   if (entry.table == nullptr && (!core_view(entry) || !parts_agree(entry, *core_view(entry), reader))) {
-    if (!unfold(entry)) {
+    if (!ensure_values(entry)) {
       return nullptr;
     }
     if (reader.read_values(entry.values) != registry::Refusal::none) {

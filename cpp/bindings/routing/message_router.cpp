@@ -156,7 +156,7 @@ Ref id_of(PyObject* message) {
 }
 
 // Whether a message goes straight to `target`, so that there are no recipients to choose.
-bool is_plain_direct(const RouterObject& router, PyObject* strategy, PyObject* target) {
+bool goes_straight_to_target(const RouterObject& router, PyObject* strategy, PyObject* target) {
   if (router.v1_2 || (strategy != direct_ && strategy != nullptr) || target == nullptr ||
       !PyUnicode_CheckExact(target) || PyUnicode_GET_LENGTH(target) == 0) {
     return false;
@@ -192,7 +192,7 @@ Step run_route(NativeCall& call, PyObject** result) {
   if (!id) {
     return Step::raised;
   }
-  const bool direct = is_plain_direct(router, strategy, target);
+  const bool direct = goes_straight_to_target(router, strategy, target);
   call.state = new_result(Ref::share(id.get()), direct ? target : Py_None).release();
   PyObject* const pending = call.state;
   switch (pending != nullptr ? router.state->begin_message(id.get()) : RouterState::Begin::raised) {

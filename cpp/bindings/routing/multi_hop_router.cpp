@@ -85,7 +85,7 @@ struct Delivery {
   Ref id_and_type{};
 };
 
-Delivery plain_delivery(PyObject* self, HopForwarding& native, PyObject* data, PyObject* id) {
+Delivery direct_delivery(PyObject* self, HopForwarding& native, PyObject* data, PyObject* id) {
   PyObject* const payload = items_named(data, std::array{payload_name_})[0];
   if (id == nullptr || routing::split_id(utf8_of(id)).confirmed || payload == nullptr || !PyDict_CheckExact(payload) ||
       as_router(self)->handling >= std::max<std::int64_t>(native.core().config().max_queue_size, 1)) {
@@ -101,7 +101,7 @@ Delivery plain_delivery(PyObject* self, HopForwarding& native, PyObject* data, P
   if (handlers && PyDict_CheckExact(handlers.get())) {
     delivery.handler = Ref::share(PyDict_GetItemWithError(handlers.get(), type));
   }
-  PyErr_Clear();  // Python meets it again
+  PyErr_Clear();  // the Python method raises the error again
   return delivery.handler.get() != Py_None ? std::move(delivery) : Delivery{};
 }
 
@@ -132,7 +132,7 @@ Step finish_delivery(NativeCall& call, PyObject* value, PyObject** result) {
   const auto [given_sender, data] = call.first<2>();
   PyObject* const destination = destination_of(parts.forward);
   const bool is_own = destination != nullptr && same_text(utf8_of(destination), native.core().own_id());
-  Delivery delivery = is_own ? plain_delivery(call.self, native, data, parts.id) : Delivery{};
+  Delivery delivery = is_own ? direct_delivery(call.self, native, data, parts.id) : Delivery{};
   if (destination == nullptr || (is_own && !delivery.handler)) {
     return Step::delegate;
   }

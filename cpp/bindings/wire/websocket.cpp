@@ -11,7 +11,7 @@ namespace {
 using wire::websocket::Opcode;
 using wire::websocket::Role;
 
-WebSocketStream*& held(PyObject* object) noexcept { return reinterpret_cast<StreamObject*>(object)->stream; }
+WebSocketStream*& stream_field(PyObject* object) noexcept { return reinterpret_cast<StreamObject*>(object)->stream; }
 
 int init(PyObject* object, PyObject* args, PyObject* kwargs) {
   static const char* names[] = {"loop", "buffer", "max_message_bytes", "server", nullptr};
@@ -22,7 +22,7 @@ int init(PyObject* object, PyObject* args, PyObject* kwargs) {
       0) {
     return -1;
   }
-  if (bytes < 1 || held(object) != nullptr) {
+  if (bytes < 1 || stream_field(object) != nullptr) {
     PyErr_SetString(PyExc_ValueError, "max_message_bytes must be at least 1, and __init__() is called once");
     return -1;
   }
@@ -32,7 +32,7 @@ int init(PyObject* object, PyObject* args, PyObject* kwargs) {
   if (!made->buffer_ok()) {
     return -1;
   }
-  held(object) = made.release();
+  stream_field(object) = made.release();
   return 0;
 }
 
@@ -123,7 +123,7 @@ PyMethodDef methods[] = {
 
 }  // namespace
 
-WebSocketStream* stream_of(PyObject* owner) noexcept { return held(owner); }
+WebSocketStream* stream_of(PyObject* owner) noexcept { return stream_field(owner); }
 
 bool register_websocket(PyObject* module) {
   return intern_stream_names() && make_receive_type() &&

@@ -53,7 +53,7 @@ PyObject* value_of(Receive* self, PyObject* message) {
   return text == nullptr ? nullptr : read_json(text, static_cast<std::size_t>(size));
 }
 
-PySendResult take_or_wait(Receive* self, WebSocketStream& stream, PyObject** result) {
+PySendResult pop_or_wait(Receive* self, WebSocketStream& stream, PyObject** result) {
   PEERCORE_ASSERT(self->stage != Stage::waiting && self->steps == nullptr);
   if (stream.has_message()) {
     finish(self);
@@ -85,10 +85,10 @@ PySendResult step(PyObject* object, PyObject* value, PyObject** result) {
     }
     Py_CLEAR(*result);
   }
-  return take_or_wait(self, *stream_of(self->owner), result);
+  return pop_or_wait(self, *stream_of(self->owner), result);
 }
 
-void give_up(Receive* self) {
+void abandon(Receive* self) {
   if (self->stage == Stage::waiting) {
     const SavedError saved;
     stream_of(self->owner)->forget(self->future);
@@ -96,18 +96,18 @@ void give_up(Receive* self) {
   finish(self);
 }
 
-void Receive::destroy() { give_up(this); }
+void Receive::destroy() { abandon(this); }
 
 PyObject* throw_in(PyObject* object, PyObject* const* args, Py_ssize_t count) {
   if (!check_count("throw", count, 1, 3)) {
     return nullptr;
   }
-  give_up(as_receive(object));
+  abandon(as_receive(object));
   return raise_thrown(args, count);
 }
 
 PyObject* close(PyObject* object, PyObject* /*unused*/) {
-  give_up(as_receive(object));
+  abandon(as_receive(object));
   Py_RETURN_NONE;
 }
 

@@ -14,7 +14,8 @@ _Method = TypeVar("_Method", bound=Callable[..., Any])
 def native(operation: str) -> Callable[[_Method], _Method]:
     """Decorator: the function, plain or async, is performed by the native `operation`.
 
-    Its own body is the definition, and runs where the native operation does not apply.
+    The function supplies the signature and the docstring. Its body runs only for calls that the operation does not
+    handle, so it merely raises where the operation handles every valid call.
     """
     return cast("Callable[[_Method], _Method]", functools.partial(_core.NativeMethod, operation))
 
