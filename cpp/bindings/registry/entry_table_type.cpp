@@ -57,22 +57,6 @@ std::unique_ptr<EntryTable> make_table(const py::dict& given) try {
   throw py::type_error(error.what());
 }
 
-// Entries can reference their registry, so the collector has to see them.
-void support_gc(PyHeapTypeObject* heap_type) {
-  PyTypeObject& type = heap_type->ht_type;
-  type.tp_flags |= Py_TPFLAGS_HAVE_GC;
-  type.tp_traverse = [](PyObject* self, visitproc visit, void* arg) {
-    Py_VISIT(Py_TYPE(self));
-    return py::detail::is_holder_constructed(self) ? py::handle(self).cast<EntryTable&>().traverse(visit, arg) : 0;
-  };
-  type.tp_clear = [](PyObject* self) {
-    if (py::detail::is_holder_constructed(self)) {
-      py::handle(self).cast<EntryTable&>().clear();
-    }
-    return 0;
-  };
-}
-
 [[noreturn]] void throw_key_error(py::handle id) {
   PyErr_SetObject(PyExc_KeyError, id.ptr());
   throw py::error_already_set();
@@ -337,7 +321,8 @@ EntryTable* table_of(PyObject* object) {
 }
 
 [[gnu::cold]] void register_entry_table(py::module_& module) {
-  py::class_<EntryTable> type(module, "EntryTable", py::custom_type_setup(support_gc), py::is_final());
+  // Entries can reference their registry, so the collector has to see them.
+  py::class_<EntryTable> type(module, "EntryTable", py::custom_type_setup(&enable_gc<EntryTable>), py::is_final());
   type.def(py::init(&make_table));
   bind_queries(type);
   bind_changes(type);
