@@ -29,10 +29,10 @@ class KeyRing {
   /// The Python object of a key: a new str, or the kept object. New reference, or null with a Python error set.
   [[nodiscard]] PyObject* to_object(const KeyView& key) const;
 
-  /// Notes that a key has left its table. The object itself is dropped by the next `settle`, outside the table.
+  /// Notes that a key has left its table. The object itself is dropped by `drop_forgotten`, outside the table.
   void forget(const KeyView& key);
   /// Drops what `forget` noted. May run Python code (`__del__`); do not call it while the table is being changed.
-  void settle() {
+  void drop_forgotten() {
     if (!leaving_.empty()) [[unlikely]] {
       drop_leaving();
     }

@@ -46,7 +46,7 @@ void read_system_clock(RateLimiterObject* self, LimitRequest& request) {
 std::nullptr_t refuse(RateLimiterObject* self, const LimitRequest& request, const Error& error) {
   if (!self->state->table.peek(request.key)) {
     self->state->ring.forget(request.key);
-    self->state->ring.settle();
+    self->state->ring.drop_forgotten();
   }
   return raise(error);
 }
@@ -69,7 +69,7 @@ PyObject* admit(RateLimiterObject* self, const LimitRequest& request) {
   if (!admitted) {
     return refuse(self, request, admitted.error());
   }
-  self->state->ring.settle();
+  self->state->ring.drop_forgotten();
   return Py_NewRef(admitted.value() ? Py_True : Py_False);
 }
 
@@ -255,7 +255,7 @@ PyObject* take(PyObject* object, PyObject* const* args, Py_ssize_t count) {
   if (!wait) {
     return refuse(self, request, wait.error());
   }
-  self->state->ring.settle();
+  self->state->ring.drop_forgotten();
   return PyFloat_FromDouble(wait.value().count());
 }
 
@@ -307,7 +307,7 @@ PyObject* check_key(RateLimiterObject* self, PyObject* key, PyObject* config, do
   if (!decision) {
     return refuse(self, request, decision.error());
   }
-  self->state->ring.settle();
+  self->state->ring.drop_forgotten();
   return make_result(self, request, decision.value());
 }
 

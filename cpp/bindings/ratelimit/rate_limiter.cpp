@@ -111,7 +111,7 @@ void bucket_put(py::handle object, py::handle key, py::handle config, double tok
   KeyView view;
   throw_unless(self.state->ring.resolve(key.ptr(), view));
   Result<bool> put = self.state->table.put(view, bucket, resolved.native, now);
-  self.state->ring.settle();
+  self.state->ring.drop_forgotten();
   value_or_raise(std::move(put));
 }
 
@@ -126,7 +126,7 @@ bool bucket_delete(py::handle object, py::handle key) {
   }
   const KeyView view = known_key(checked_cast<RateLimiterObject>(object), key);
   const bool erased = table_of(object).erase(view);
-  checked_cast<RateLimiterObject>(object).state->ring.settle();
+  checked_cast<RateLimiterObject>(object).state->ring.drop_forgotten();
   return erased;
 }
 
@@ -135,7 +135,7 @@ void bucket_clear(py::handle object) {
     throw_unless(shared->locked([](SharedTable& table) { table.clear(); }));
   }
   table_of(object).clear();
-  checked_cast<RateLimiterObject>(object).state->ring.settle();
+  checked_cast<RateLimiterObject>(object).state->ring.drop_forgotten();
 }
 
 std::optional<std::uint32_t> sweep(py::handle object, std::uint32_t from, std::uint32_t max_slots, double idle_s) {
@@ -147,7 +147,7 @@ std::optional<std::uint32_t> sweep(py::handle object, std::uint32_t from, std::u
   } else {
     sweep_table(table_of(object));
   }
-  checked_cast<RateLimiterObject>(object).state->ring.settle();
+  checked_cast<RateLimiterObject>(object).state->ring.drop_forgotten();
   return next;
 }
 

@@ -30,7 +30,7 @@ RouterState::~RouterState() {
   sent_.each([this](const MessageId& id, Seconds /*sent_at*/) { release(id); });
 }
 
-// Freeing a str runs no Python code. Other objects may, so they are freed by `settle`, outside the table.
+// Freeing a str runs no Python code. Other objects may, so `drop_forgotten` frees them outside the table.
 void RouterState::release(const MessageId& id) {
   if (id.text != nullptr) {
     Py_DECREF(id.text);
@@ -68,7 +68,7 @@ RouterState::Begin RouterState::begin_message(PyObject* id) {
   if (is_new) {
     Py_XINCREF(key.text);
   }
-  object_keys_.settle();
+  object_keys_.drop_forgotten();
   return is_new ? Begin::begun : Begin::duplicate;
 }
 
@@ -80,7 +80,7 @@ void RouterState::end_message(PyObject* id, bool delivered) {
   if (MessageId key; to_message_id(id, false, key)) {
     sent_.end(key, hash(key), delivered);
   }
-  object_keys_.settle();
+  object_keys_.drop_forgotten();
 }
 
 PyObject* RouterState::sent_ages() const {
