@@ -416,9 +416,8 @@ class Node(_core.NodeCalls):
             The address is invalid.
         """
         check_text(address=address, peer_id=peer_id or "")
-        found: str = await self._runtime.require_core().dial(
-            self._connector.transports.check(address.strip()), peer_id or ""
-        )
+        core = self._runtime.require_core()
+        found: str = await core.dial(self._connector.transports.check(address.strip()), peer_id or "")
         return found
 
     # -- sending

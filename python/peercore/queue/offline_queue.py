@@ -195,10 +195,8 @@ class PersistentOfflineQueue(QueueInspection):
             True if the message will be retried. False if this was its last attempt, or if it is not pending.
         """
         message_id, error, jitter = codec.known_id(message_id), codec.reason(error), random.random()
-        return (
-            await self._write(lambda engine: engine.mark_failed(message_id, error, self._now_us(), jitter=jitter))
-            == "retry"
-        )
+        verdict = await self._write(lambda engine: engine.mark_failed(message_id, error, self._now_us(), jitter=jitter))
+        return verdict == "retry"
 
     async def get_messages_for_retry(
         self, *, limit: int | None = RETRY_LIMIT, include_offline: bool = False

@@ -124,9 +124,8 @@ class StunAddress(_ServerClient):
             if each._published and (each is not first or each._published != f"quic://{each.outside}"):
                 self._host.remove_address(each._published)
                 each._published = ""
-        if (
-            first and (address := f"quic://{first.outside}") not in self._connector.addresses
-        ):  # as the listener's own may be
+        # Without a NAT, the listener has published this address already.
+        if first and (address := f"quic://{first.outside}") not in self._connector.addresses:
             self._host.add_address(address)
             first._published = address
 

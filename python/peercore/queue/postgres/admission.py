@@ -238,10 +238,8 @@ class _Quota:
             if self._db.options.on_full != "drop_oldest":
                 break
             self._leased = self._leased or await self._count_leased()
-            if still_full := self._leased.exceeded(
-                recipient, size
-            ):  # drop nothing for a message that is refused anyway
-                return still_full
+            if still_full := self._leased.exceeded(recipient, size):
+                return still_full  # drop nothing for a message that is refused anyway
             if not await self._delete("dropped_oldest", f"{condition} ORDER BY id LIMIT 1", *values):
                 break
         return full
