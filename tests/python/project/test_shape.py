@@ -193,7 +193,8 @@ def imports_within(package: str) -> dict[str, set[str]]:
         return name if name in paths else module_of(name.rpartition(".")[0] or "__init__")
 
     def imported(path: Path) -> set[str]:
-        names = {"peercore.mesh.mesh" if each == "peercore.Mesh" else each for each in imported_names(path)}
+        homes = {"peercore.Mesh": "peercore.mesh.mesh", "peercore.Node": "peercore.node.node"}
+        names = {homes.get(each, each) for each in imported_names(path)}
         return {module_of(each.removeprefix(prefix)) for each in names if f"{each}.".startswith(prefix)}
 
     return {name: imported(path) for name, path in paths.items()}
@@ -208,9 +209,30 @@ def circle_in(imports: dict[str, set[str]]) -> list[str]:
     return []
 
 
-@pytest.mark.parametrize("package", ["mesh", "members", "groups"])
+PACKAGES = sorted(path.parent.name for path in ROOT.glob("python/peercore/*/__init__.py"))
+# The imports that close a circle which has no honest cut. All are only for annotations.
+CIRCLES = {
+    # A middleware that is given only an EndpointRateLimiter's inner limiter must find its owner's limits for paths.
+    "ratelimit": [("limiter", "endpoint")],
+    # Released signatures name each other: `Endpoint(host)` and `Host.quic_endpoints`, and the methods of `Endpoint`
+    # that a `Connection` calls with itself.
+    "transports": [("host", "quic.endpoint"), ("quic.connection", "quic.endpoint")],
+}
+
+
+@pytest.mark.parametrize("package", PACKAGES)
 def test_no_imports_form_a_circle(package: str) -> None:
-    assert circle_in(imports_within(package)) == []
+    imports = imports_within(package)
+    for module, imported in CIRCLES.get(package, ()):
+        assert circle_in(imports)
+        imports[module].remove(imported)
+    assert circle_in(imports) == []
+
+
+def test_the_manual_maps_every_package() -> None:
+    page = (ROOT / "docs/internals/layout.md").read_text(encoding="utf-8")
+    table = page.partition("## The package's folders")[2].partition("\n## ")[0]
+    assert sorted(re.findall(r"`(\w+)/`", table)) == PACKAGES
 
 
 def test_a_circle_through_an_annotation_is_found() -> None:
