@@ -78,8 +78,9 @@ class Protocols:
 class BaseProtocol:
     """A protocol that does not know its `Node`. The node's own protocols derive from it, and so does `Protocol`."""
 
-    def __init__(self, protocols: Protocols) -> None:
-        self.__protocols, self.__runtime, self.__handlers = protocols, protocols.runtime, protocols.handlers
+    def __init__(self, protocols: Protocols | None) -> None:
+        if protocols is not None:  # a unit test may give a `Protocol` a fake node, which has none
+            self.__protocols, self.__runtime, self.__handlers = protocols, protocols.runtime, protocols.handlers
         self.__claims: dict[str, tuple[Handler, bool]] = {}
         self.__timers: dict[Timer, asyncio.TimerHandle] = {}
         self.__tasks = TaskGroup()

@@ -35,9 +35,10 @@ class Protocol(BaseProtocol):
     """
 
     def __init__(self, node: Node) -> None:
-        if not hasattr(node, "_protocols") and hasattr(getattr(node, "node", None), "_protocols"):
+        protocols = getattr(node, "_protocols", None)
+        if protocols is None and hasattr(getattr(node, "node", None), "_protocols"):
             raise TypeError(f"{type(self).__name__} runs on a Node: give it the `.node` of the {type(node).__name__}")
-        super().__init__(node._protocols)
+        super().__init__(protocols)
         self.node = node
 
     def on_type_claimed(self, message_type: str, owner: Protocol | None) -> None:

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+from unittest import mock
 
 import httpx
 import pytest
@@ -191,3 +192,13 @@ async def test_a_send_hook_can_add_an_unknown_peer_and_never_gets_an_empty_id():
         hooked.add_send_hook(lambda peer_id: alice.add_peer(peer_id, bob.addresses))
         assert await alice.request(bob.peer_id, "echo", 7) == 7
         assert await alice.dial(bob.addresses[0]) == bob.peer_id
+
+
+def test_a_protocol_can_be_tested_with_a_fake_node():
+    class Greeter(Protocol):
+        def on_link(self, peer_id, up):
+            self.node.post(peer_id, "hello", [up])
+
+    node = mock.Mock(spec=["post"])
+    Greeter(node).on_link("peer", True)
+    node.post.assert_called_once_with("peer", "hello", [True])
