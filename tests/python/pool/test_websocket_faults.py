@@ -191,7 +191,7 @@ async def test_messages_to_unknown_ids_leave_nothing(monkeypatch):
         assert await pool.send_message(f"x{number}", {}) is False
         await pool.disconnect(f"y{number}")
     assert (len(pool._message_queues), len(pool._message_counters)) == (0, 0)
-    assert list(pool._peers) == ["p", *pool._states]
+    assert list(pool._peers_by_id) == ["p", *pool._states]
     assert list(pool._states) == [f"y{number}" for number in range(90, 100)]
     asked = make_pool(queue_unknown_peers=True)
     for number in range(100):
@@ -439,7 +439,7 @@ def test_stop_leaves_nothing_and_the_pool_goes_on_afterwards():
         assert websocket.closed == 1
         maps = ["connections", "states", "configs", "circuit_breakers", "metrics", "message_queues", "heartbeat_tasks"]
         maps += ["reconnect_tasks", "message_handlers", "message_counters", "links_to_close", "background_tasks"]
-        assert pool._peers == pool._peer_table.unregistered == {}
+        assert pool._peers_by_id == pool._peer_table.unregistered == {}
         assert [name for name in maps if getattr(pool, f"_{name}")] == []
         assert await pool.get_metrics() == {}
 

@@ -138,7 +138,7 @@ async def test_a_handler_that_waits_for_ever_does_not_keep_the_pool_from_stoppin
         await pool.connect("p")
         await begun.wait()
         await asyncio.wait_for(pool.stop(), 5)
-        assert pool._peers == {}
+        assert pool._peers_by_id == {}
 
 
 def test_a_handler_is_served_on_the_next_loop_too():
@@ -336,7 +336,7 @@ async def test_short_connections_that_bring_messages_back_off_but_go_on():
     async with pool_of(lambda each: send_numbers(each, [1]), interval=0.001, max_reconnect_attempts=2) as pool:
         await pool.connect("p")
         await until(lambda: pool._metrics["p"].reconnections >= 5)
-        assert pool._peers["p"].redial.delays >= 5
+        assert pool._peers_by_id["p"].redial.delays >= 5
         assert await pool.get_circuit_states() == {"p": "closed"}
 
 
@@ -352,7 +352,7 @@ async def test_a_connection_that_lasts_ends_the_back_off_and_is_a_success(monkey
     async with pool_of(admit_the_third, interval=0.001) as pool:
         await pool.connect("p")
         await until(lambda: len(visits) == 3 and pool._circuit_breakers["p"].failure_count == 0)
-        redial = pool._peers["p"].redial
+        redial = pool._peers_by_id["p"].redial
         assert (redial.delays, redial.attempts) == (0, 0)
 
 

@@ -1,7 +1,9 @@
 """v1.2's private maps are views of the peers, and a peer that is gone leaves nothing behind."""
 
 import asyncio
+import copy
 import gc
+import pickle
 import weakref
 from unittest import mock
 
@@ -23,7 +25,7 @@ MAPS = pytest.mark.parametrize(
 
 def held_ids(pool):
     table = pool._peer_table
-    return {*table.by_id, *table.with_state, *table.with_socket, *table.unregistered}
+    return {*table.by_id, *table.with_config, *table.with_state, *table.with_socket, *table.unregistered}
 
 
 @MAPS
@@ -48,6 +50,56 @@ def test_a_deleted_entry_leaves_nothing(name):
     del getattr(pool, name)["a"]
     getattr(pool, name).pop("b", None)
     assert not held_ids(pool)
+
+
+COPIES = pytest.mark.parametrize("clone", [copy.copy, copy.deepcopy, lambda each: pickle.loads(pickle.dumps(each))])
+
+
+@COPIES
+async def test_a_copy_of_a_map_keeps_its_entries(clone):
+    pool = make_pool()
+    await connected(pool)
+    states, metrics = clone(pool._states), clone(pool._metrics)
+    await pool.stop()
+    assert states == {"p": WebSocketState.CONNECTED}
+    assert metrics["p"].connections_established == 1
+
+
+@COPIES
+def test_the_maps_of_a_copied_pool_follow_its_peers(clone):
+    pool = WebSocketConnectionPool()
+    pool.register_peer("a", "ws://127.0.0.1:1/")
+    other = clone(pool)
+    other.register_peer("b", "ws://127.0.0.1:1/")
+    assert list(other._configs) == ["a", "b"]
+    assert list(pool._configs) == list(pool.snapshot())
+
+
+def test_the_maps_follow_a_pool_that_is_initialized_again():
+    pool = make_pool()
+    pool.__init__()  # as each call of a singleton's class does
+    config = pool.register_peer("a", "ws://127.0.0.1:1/")
+    assert pool._configs == {"a": config}
+
+
+async def test_a_list_can_be_assigned_as_a_queue():
+    pool = make_pool()
+    pool._message_queues["p"] = pool._message_queues["unknown"] = [{"n": 1}]
+    await pool.send_message("p", {"n": 2})
+    assert (await connected(pool)).sent == [{"n": 1}, {"n": 2}]
+    await pool.stop()
+    assert not held_ids(pool)
+
+
+async def test_a_subclass_can_keep_its_own_peers():
+    class Room(WebSocketConnectionPool):
+        def __init__(self):
+            super().__init__()
+            self._peers = {}
+
+    async with Room() as room:
+        await connected(room)
+        assert await room.broadcast({}) == {"p": True}
 
 
 def patch_entries(pool, name, entries):

@@ -129,18 +129,8 @@ class WebSocketConnectionPool:
         )
         self._peer_table = table = PeerTable(self._options)
         # A peer can be unregistered and registered anew during any await, so public calls look it up again after one.
-        self._peers = table.by_id
-        # v1.2's private maps, which its callers read and write.
-        self._connections = FieldView(table, "websocket", table.with_socket)
-        self._states = FieldView(table, "state", table.with_state)
-        self._configs = FieldView(table, "config")
-        self._circuit_breakers = FieldView(table, "breaker")
-        self._metrics = FieldView(table, "metrics")
-        self._message_queues = QueuesView(table, "queue", create=Peer.ensure_queue)
-        self._message_handlers = FieldView(table, "handler")
-        self._message_counters = FieldView(table, "rate", create=Peer.ensure_rate)
-        self._heartbeat_tasks = FieldView(table, "heartbeat_task")
-        self._reconnect_tasks = FieldView(table, "reconnect_task")
+        self._peers_by_id = table.by_id
+        self._create_views(table)
         self._links_to_close: list[Link] = []  # their own loop is closed
         self._background_tasks = TaskGroup()
         self.default_reconnect_interval = default_reconnect_interval
@@ -148,9 +138,27 @@ class WebSocketConnectionPool:
         self.default_heartbeat_interval = default_heartbeat_interval
         self._cleanup_task: asyncio.Task[None] | None = None
 
+    def _create_views(self, table: PeerTable) -> None:
+        """Create v1.2's private maps, which its callers read and write."""
+        self._connections = FieldView(table, "websocket", table.with_socket)
+        self._states = FieldView(table, "state", table.with_state)
+        self._configs = FieldView(table, "config", table.with_config)
+        self._circuit_breakers = FieldView(table, "breaker")
+        self._metrics = FieldView(table, "metrics")
+        self._message_queues = QueuesView(table, "queue", create=Peer.ensure_queue)
+        self._message_handlers = FieldView(table, "handler")
+        self._message_counters = FieldView(table, "rate", create=Peer.ensure_rate)
+        self._heartbeat_tasks = FieldView(table, "heartbeat_task")
+        self._reconnect_tasks = FieldView(table, "reconnect_task")
+
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        vars(self).update(state)
+        self._create_views(self._peer_table)  # copies of the views are plain dicts
+
     def __setattr__(self, name: str, value: Any) -> None:
         """Apply an assignment to one of v1.2's maps to the peers."""
-        if isinstance(value, Mapping) and isinstance(view := getattr(self, name, None), FieldView):
+        is_own_view = isinstance(value, FieldView) and value.table is self._peer_table
+        if isinstance(value, Mapping) and not is_own_view and isinstance(view := getattr(self, name, None), FieldView):
             value = view.replaced_by(value)
         super().__setattr__(name, value)
 
@@ -177,7 +185,7 @@ class WebSocketConnectionPool:
         Running handlers of the connections that `connect` opened get 10 s to finish, and are then cancelled. You can
         start and use the pool again afterwards.
         """
-        peers = list(self._peers.values())
+        peers = list(self._peers_by_id.values())
         tasks = [task for peer in peers for task in (peer.heartbeat_task, peer.reconnect_task)]
         awaited = cancel(self._cleanup_task, *tasks)
         self._cleanup_task = None
@@ -253,13 +261,14 @@ class WebSocketConnectionPool:
 
         The call needs no running event loop. An open socket is closed as soon as its own loop runs again.
         """
-        if (peer := self._peers.get(peer_id)) is not None:
+        if (peer := self._peers_by_id.get(peer_id)) is not None:
             self._forget(peer)
         logger.info("Unregistered WebSocket peer %s", peer_id, extra={"peer_id": peer_id})
 
     def _forget(self, peer: Peer) -> None:
         self._detach(peer)
         peer.unregister()
+        self._peer_table.with_config.pop(peer.id, None)
         self._peer_table.evict(peer)
 
     # -- state and metrics
@@ -269,11 +278,11 @@ class WebSocketConnectionPool:
 
         The result is None for an unknown peer, and also for a registered peer before its first connection.
         """
-        return None if (peer := self._peers.get(peer_id)) is None else peer.state
+        return None if (peer := self._peers_by_id.get(peer_id)) is None else peer.state
 
     def is_connected(self, peer_id: str) -> bool:
         """Return whether the peer is connected, so that messages to it are sent instead of queued."""
-        return (peer := self._peers.get(peer_id)) is not None and peer.state is CONNECTED
+        return (peer := self._peers_by_id.get(peer_id)) is not None and peer.state is CONNECTED
 
     def get_connected_peers(self) -> list[str]:
         """Return the ids of the connected peers."""
@@ -288,9 +297,9 @@ class WebSocketConnectionPool:
         as text, and ``avg_latency_ms`` is rounded to two decimals.
         """
         if peer_id:
-            peer = self._peers.get(peer_id)
+            peer = self._peers_by_id.get(peer_id)
             return websocket_metrics(peer_id, peer.metrics, peer.state) if peer and peer.metrics else {}
-        peers = list(self._peers.values())
+        peers = list(self._peers_by_id.values())
         return {peer.id: websocket_metrics(peer.id, metrics, peer.state) for peer in peers if (metrics := peer.metrics)}
 
     def snapshot(self) -> dict[str, dict[str, Any]]:
@@ -306,14 +315,14 @@ class WebSocketConnectionPool:
                 "queued": 0 if (queue := peer.queue) is None else queue.waiting,
                 **breaker_figures(breaker),
             }
-            for peer in list(self._peers.values())
+            for peer in list(self._peers_by_id.values())
             # Each field is read once, because peers come and go on the loop while a health check asks in a thread.
             if (metrics := peer.metrics) is not None and (breaker := peer.breaker) is not None
         }
 
     async def get_circuit_states(self) -> dict[str, str]:
         """Return the state of each peer's circuit breaker by peer id: ``"closed"``, ``"open"`` or ``"half_open"``."""
-        return states_of({peer.id: breaker for peer in list(self._peers.values()) if (breaker := peer.breaker)})
+        return states_of({peer.id: breaker for peer in list(self._peers_by_id.values()) if (breaker := peer.breaker)})
 
     def __repr__(self) -> str:
         connected = len(self.get_connected_peers())
@@ -335,7 +344,7 @@ class WebSocketConnectionPool:
             messages were sent. It is also False if the peer's circuit breaker refuses the connection, and the socket is
             then neither accepted nor closed.
         """
-        peer = self._peers.get(peer_id)
+        peer = self._peers_by_id.get(peer_id)
         breaker, metrics = (None, None) if peer is None else (peer.breaker, peer.metrics)
         if breaker is not None and not await breaker.can_execute():
             if metrics is not None:
@@ -387,7 +396,7 @@ class WebSocketConnectionPool:
         aiohttp.ClientError
             The first attempt failed, or `disconnect` was called during it. The pool does not retry a first attempt.
         """
-        peer = self._peers.get(peer_id)
+        peer = self._peers_by_id.get(peer_id)
         if peer is None or peer.config is None:
             raise PeerNotRegisteredError(f"Peer {peer_id} not registered")
         if ssl is not None and scheme_of(peer.config.endpoint_url) == "ws":
@@ -524,7 +533,7 @@ class WebSocketConnectionPool:
         except BaseException as error:
             await _record_failure(breaker, metrics, error)
             raise
-        peer = self._peers.get(peer_id)
+        peer = self._peers_by_id.get(peer_id)
         if peer is None or not peer.wants_connection_to(config.endpoint_url):
             connection.abort()
             await breaker.record_completion()
@@ -619,10 +628,10 @@ class WebSocketConnectionPool:
         window, priority, sent = None, LIVE, False
         try:
             while not sent:  # after a failure, another connection may have replaced the failed one
-                peer = self._peers.get(peer_id)
+                peer = self._peers_by_id.get(peer_id)
                 if peer is not None and peer.queue is not None:
                     await peer.queue.wait_for_flush(priority)
-                    peer = self._peers.get(peer_id)
+                    peer = self._peers_by_id.get(peer_id)
                 if peer is None or (link := peer.live_link()) is None:
                     self._enqueue(peer_id, peer, message)
                     break
@@ -652,7 +661,7 @@ class WebSocketConnectionPool:
             await self._on_lost(peer, link, error)
             return False
         link.last_traffic = self._options.clock()
-        if (metrics := self._peers.get(peer.id, peer).metrics) is not None:
+        if (metrics := self._peers_by_id.get(peer.id, peer).metrics) is not None:
             metrics.record_message()
         return True
 
@@ -700,7 +709,7 @@ class WebSocketConnectionPool:
         dict or None
             The message. The result is None if the peer is not connected, or if its socket has closed or failed.
         """
-        peer = self._peers.get(peer_id)
+        peer = self._peers_by_id.get(peer_id)
         if peer is None or (link := peer.link_to_read() if peer.unread_links else peer.live_link()) is None:
             return None
         websocket = link.websocket
@@ -716,7 +725,7 @@ class WebSocketConnectionPool:
                 _log_error(logging.INFO, "WebSocket of %s ended", peer_id, error)
                 failure = error
                 break
-            peer = self._peers.get(peer_id, peer)
+            peer = self._peers_by_id.get(peer_id, peer)
             peer.record_received(link, data)
             if peer.handler is not None:
                 await peer.handler(data)
@@ -745,7 +754,7 @@ class WebSocketConnectionPool:
 
     async def _heartbeat_loop(self, peer_id: str) -> None:
         """Ping a peer every `heartbeat_interval` seconds for as long as its present connection lasts."""
-        if (peer := self._peers.get(peer_id)) is None or (link := peer.live_link()) is None:
+        if (peer := self._peers_by_id.get(peer_id)) is None or (link := peer.live_link()) is None:
             return
         while peer.heartbeat_interval > 0:
             await asyncio.sleep(peer.heartbeat_interval)

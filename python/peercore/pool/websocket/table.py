@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import copy
 from collections import OrderedDict
 from collections.abc import Callable, Iterator, Mapping, MutableMapping
 from typing import Any
@@ -21,6 +20,7 @@ class PeerTable:
     def __init__(self, options: WebSocketPoolOptions) -> None:
         self.options = options
         self.by_id: dict[str, Peer] = {}
+        self.with_config: dict[str, Peer] = {}  # v1.2's server counts these
         # v1.2 lists peers in the order of their first state, and broadcasts in the order of their connections.
         self.with_state: dict[str, Peer] = {}
         self.with_socket: dict[str, Peer] = {}
@@ -39,7 +39,7 @@ class PeerTable:
         if (peer := self.by_id.get(peer_id)) is None or peer.config is None:
             self.unregistered.pop(peer_id, None)
             self.by_id.pop(peer_id, None)  # metrics are listed in the order of registration
-            peer = self.by_id[peer_id] = peer or Peer(peer_id, self.options)
+            peer = self.by_id[peer_id] = self.with_config[peer_id] = peer or Peer(peer_id, self.options)
         return peer
 
     def set_state(self, peer: Peer, state: WebSocketState) -> None:
@@ -85,11 +85,11 @@ class FieldView(MutableMapping[str, Any]):
         index: dict[str, Peer] | None = None,
         create: Callable[[Peer], Any] | None = None,
     ) -> None:
-        self._table, self._field, self._index, self._create = table, field, index, create
+        self.table, self._field, self._index, self._create = table, field, index, create
 
     def get(self, peer_id: Any, default: Any = None) -> Any:
         """Return an entry or `default`, and create none."""
-        value = getattr(self._table.by_id.get(peer_id), self._field, None)
+        value = getattr(self.table.by_id.get(peer_id), self._field, None)
         return default if value is None else value
 
     def __contains__(self, peer_id: object) -> bool:
@@ -97,19 +97,19 @@ class FieldView(MutableMapping[str, Any]):
 
     def __getitem__(self, peer_id: str) -> Any:
         if self._create is not None:
-            return self._create(self._table.ensure(peer_id))
+            return self._create(self.table.ensure(peer_id))
         if (value := self.get(peer_id)) is None:
             raise KeyError(peer_id)
         return value
 
     def __setitem__(self, peer_id: str, value: Any) -> None:
-        peer = self._table.ensure(peer_id)
+        peer = self.table.ensure(peer_id)
         setattr(peer, self._field, value)
         if self._index is not None:
             self._index[peer_id] = peer
             if value is None:
                 del self._index[peer_id]
-        self._table.remove_if_empty(peer)
+        self.table.remove_if_empty(peer)
 
     def __delitem__(self, peer_id: str) -> None:
         self.pop(peer_id)
@@ -127,8 +127,11 @@ class FieldView(MutableMapping[str, Any]):
 
     def copy(self) -> dict[str, Any]:
         """Return the entries as a dict. Any thread may call this."""
-        peers = list((self._table.by_id if self._index is None else self._index).values())
+        peers = list((self.table.by_id if self._index is None else self._index).values())
         return {peer.id: value for peer in peers if (value := getattr(peer, self._field)) is not None}
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return dict, (self.copy(),)  # a copy must not include the peers' sockets and tasks
 
     def __iter__(self) -> Iterator[str]:
         return iter(self.copy())
@@ -144,10 +147,11 @@ class FieldView(MutableMapping[str, Any]):
 
         This view keeps the old entries apart from the pool, as a replaced dict would, so that a patch can be undone.
         """
-        view, old, new = copy.copy(self), self.copy(), dict(entries)
+        view = type(self)(self.table, self._field, self._index, self._create)
+        old, new = self.copy(), dict(entries)
         view.clear()
         view.update(new)
-        self._table, self._index = PeerTable(self._table.options), None
+        self.table, self._index = PeerTable(self.table.options), None
         self.update(old)
         return view
 
@@ -155,7 +159,13 @@ class FieldView(MutableMapping[str, Any]):
 class QueuesView(FieldView):
     """v1.2's `_message_queues`, which also counts the dropped messages."""
 
+    def __setitem__(self, peer_id: str, value: Any) -> None:
+        if isinstance(value, list):  # v1.2's queues are lists
+            self[peer_id][:] = value
+        else:
+            super().__setitem__(peer_id, value)
+
     @property
     def dropped(self) -> int:
         """The number of messages that were dropped from a full queue, or with their peer."""
-        return self._table.dropped_messages + sum(int(queue.dropped) for queue in self.values())
+        return self.table.dropped_messages + sum(int(queue.dropped) for queue in self.values())
