@@ -108,7 +108,7 @@ Listen = Annotated[
     Texts,
     _several(
         "ADDRESS",
-        "An address to listen on. Default: a free port on 127.0.0.1. An address that other hosts can reach "
+        "An address to listen on. Default: a free port on 127.0.0.1. An address that other machines can reach "
         "needs --allow or --network-key.",
         ADDRESSES,
     ),
@@ -118,7 +118,7 @@ Allowed = Annotated[
     _several(
         "ID",
         "The peer id of a node that may call the agent. Default: every node that has the network key or, "
-        "without --network-key, only this user's processes on this host.",
+        "without --network-key, only this user's processes on this machine.",
         PEER_IDS,
     ),
 ]
@@ -190,7 +190,7 @@ def serve(
 def connect(target: Target, identity: KeyFile = None, bootstrap: Seeds = None, network_key: NetworkKey = None) -> None:
     """Act as a stdio MCP server that forwards to an agent.
 
-    Put this command into the configuration file of an MCP host, such as an editor. The command reconnects whenever it
+    Put this command into an MCP client's configuration file, such as an editor's. The command reconnects whenever it
     loses the agent. It exits when its input has ended and every request has a response.
     """
     from peercore.agents.bridge import Bridge

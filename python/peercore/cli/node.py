@@ -178,7 +178,7 @@ def relay(
         option(
             "ADDRESS",
             "An address to listen on, as tcp://HOST:PORT or unix:///PATH. Can be repeated. Default: a free port "
-            "on 127.0.0.1, which other hosts cannot reach.",
+            "on 127.0.0.1, which other machines cannot reach.",
             ADDRESSES,
         ),
     ] = None,
@@ -226,9 +226,9 @@ def check(
         ),
     ] = None,
 ) -> None:
-    """Find out whether this host is behind a NAT.
+    """Find out whether this machine is behind a NAT.
 
-    The command prints this host's public address as relays or STUN servers see it, and says whether direct links should
+    The command prints this machine's public address as relays or STUN servers see it, and whether direct links should
     work.
     """
     stun, relays = [read_stun(each) for each in servers if _is_stun(each)], list(filterfalse(_is_stun, servers))

@@ -61,7 +61,7 @@ Listen = Annotated[
     option(
         "ADDRESS",
         "An address to listen on, such as tcp://0.0.0.0:7400. Can be repeated. Default: a free port on "
-        "127.0.0.1, which other hosts cannot reach.",
+        "127.0.0.1, which other machines cannot reach.",
         ADDRESSES,
     ),
 ]
@@ -138,7 +138,7 @@ def dialling_node(identity: Path | None, network_key: Path | None, **options: An
 def listening_node(
     identity: Path | None, network_key: Path | None, listen: list[str] | None, relays: list[str] | None, **options: Any
 ) -> Node:
-    """Return a node that others can dial, by default from this host alone."""
+    """Return a node that others can dial, by default from this machine alone."""
     return Node(listen=listen or LOOPBACK, **node_arguments(identity, network_key, relays), **options)
 
 

@@ -39,7 +39,7 @@ as a line of JSON, and responds to a request with the request's own payload.
 """
 _EPILOG = f"""\
 Relays learn of each other by gossip, so --join needs the address of only one relay. A relay announces the first address
-on which it listens, with the host's own address in place of 0.0.0.0. The other relays must be able to dial that
+on which it listens, with the machine's own address in place of 0.0.0.0. The other relays must be able to dial that
 address.
 
 {exit_codes("The message was not confirmed, or too few relays were found.")}

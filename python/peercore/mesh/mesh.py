@@ -84,7 +84,7 @@ _EVERYWHERE = _Everywhere("tcp://0.0.0.0:0")
 class Mesh(Participant):
     """One member of a mesh, which is a team of processes that know each other by name.
 
-    Use it with ``async with``, or call `start` and `stop`. Only members get a link to it. docs/advanced/members.md
+    Use it with ``async with``, or call `start` and `stop`. Only members get a link to it. docs/mesh/tutorial.md
     shows how to use it.
 
     Parameters
@@ -98,10 +98,10 @@ class Mesh(Participant):
         A ticket from `invite`, with which this member joins a mesh. Once the folder belongs to that mesh, the ticket
         only supplies addresses of other members.
     name
-        This member's name, if the folder is new and the ticket sets no name. The default is the host's name.
+        This member's name, if the folder is new and the ticket sets no name. The default is the machine's name.
     listen
         The address or addresses to listen on, as for a `Node`. By default the member listens on all interfaces, also on
-        IPv6 where the host has it. With None, the member only dials. By default, or if the first address has port 0,
+        IPv6 where that exists. With None, the member only dials. By default, or if the first address has port 0,
         the member takes the port that it had last time. With the extra ``quic``, the member also listens on QUIC at the
         port of each TCP address, unless you list a QUIC address yourself.
     advertise
@@ -328,7 +328,7 @@ class Mesh(Participant):
         return self.agents.a2a_factory(config)
 
     async def load_config(self, path: str | os.PathLike[str]) -> list[str]:
-        """Serve the entries of an MCP host's configuration file as agents.
+        """Serve the entries of an MCP client's configuration file as agents.
 
         While the mesh runs, it follows changes to the file.
 

@@ -1,6 +1,6 @@
 """What is measured: the metrics of each kind of component, and which of its figures each one shows.
 
-`docs/reference/metrics.md` has the same as a table, which a test compares with this one.
+`docs/site/metrics.py` makes the manual's tables from these definitions.
 """
 
 from __future__ import annotations

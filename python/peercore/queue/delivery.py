@@ -47,7 +47,7 @@ class DeliveryWorker:
     the end of the outage. On a full disk the worker keeps delivering, and records the results when there is room again.
 
     The worker runs on the event loop that called `start`. After `stop`, you can start it again on any loop.
-    docs/services/queues.md shows how to use it.
+    docs/services/queue.md shows how to use it.
 
     Parameters
     ----------

@@ -127,7 +127,7 @@ def up(
         Texts,
         option(
             "FILE",
-            "Offer the servers that an MCP host's configuration file lists. --roots and --no-roots do not apply "
+            "Offer the servers that an MCP client's configuration file lists. --roots and --no-roots do not apply "
             "to these servers. Can be repeated.",
         ),
     ] = None,
@@ -438,7 +438,7 @@ def connect(
 ) -> None:
     """Act as a stdio MCP server for the whole mesh or for one agent.
 
-    Put this command into the configuration file of an MCP host, such as an editor. The command reconnects whenever it
+    Put this command into an MCP client's configuration file, such as an editor's. The command reconnects whenever it
     loses an agent. It exits when its input has ended and every request has a response.
     """
     from peercore.agents.bridge import Bridge

@@ -60,7 +60,7 @@ Name = Annotated[
     Text,
     option(
         "TEXT",
-        "The name of this member, if its folder is new and the ticket sets no name. Default: the host's name.",
+        "The name of this member, if its folder is new and the ticket sets no name. Default: the machine's name.",
         checked_by(check_name),
     ),
 ]

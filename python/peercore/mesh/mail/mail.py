@@ -113,7 +113,7 @@ class Mail(Protocol):
         return handler
 
     def get_stats(self) -> dict[str, int]:
-        """Return the counters of mail (docs/reference/metrics.md), and how many messages are `waiting` here."""
+        """Return the counters of mail (see `metrics.components`), and how many messages are `waiting` here."""
         return {**self._counts, "waiting": sum(len(route.box.backlog.mails) for route in list(self._routes.values()))}
 
     def newest_due(self, receiver: str) -> str | None:

@@ -65,7 +65,7 @@ class Waker(Protocol):
             self.claim(REQUEST_TYPE, self._on_request)
 
     def get_stats(self) -> dict[str, int]:
-        """Return the counters of pushes (docs/reference/metrics.md), and how many `subscriptions` this hub has."""
+        """Return the counters of pushes (see `metrics.components`), and how many `subscriptions` this hub has."""
         return {**self._counts, "subscriptions": len(self._subscribers)}
 
     async def __aenter__(self: _Self) -> _Self:

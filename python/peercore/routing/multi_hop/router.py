@@ -61,7 +61,7 @@ _CONFIRMATION = "multi_hop_confirmation"
 class MultiHopRouter(_core.HopRouter):
     """Sends messages to peers that only other peers can reach, and forwards the messages of other nodes.
 
-    docs/services/routers.md shows how to use it.
+    docs/advanced/multi_hop_router.md shows how to use it.
 
     Parameters
     ----------
