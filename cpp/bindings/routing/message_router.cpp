@@ -1,5 +1,5 @@
 // peercore._core.MessageRouter. The duplicate check around a message and the send to one peer are only here; choosing
-// the recipients is only in peercore.routing.delivery.
+// the recipients is only in peercore.routing.router.
 
 #include <array>
 #include <cstddef>
