@@ -1,5 +1,6 @@
 #include "base/loop_future.hpp"
 
+#include <algorithm>
 #include <array>
 #include <cstddef>
 #include <utility>
@@ -207,8 +208,9 @@ PyObject* method_add_done_callback(PyObject* object, PyObject* const* args, Py_s
 PyObject* method_remove_done_callback(PyObject* object, PyObject* callback) {
   LoopFuture* self = as_future(object);
   long removed = 0;
-  if (self->callback != nullptr) {
-    const int same = PyObject_RichCompareBool(self->callback, callback, Py_EQ);
+  // Comparing may run code that completes the future, or removes callbacks.
+  if (const Ref first = Ref::share(self->callback)) {
+    const int same = PyObject_RichCompareBool(first.get(), callback, Py_EQ);
     if (same < 0) {
       return nullptr;
     }
@@ -218,7 +220,7 @@ PyObject* method_remove_done_callback(PyObject* object, PyObject* callback) {
       ++removed;
     }
   }
-  const Ref more_callbacks = Ref::share(self->more_callbacks);  // comparing may run code that completes the future
+  const Ref more_callbacks = Ref::share(self->more_callbacks);
   for (Py_ssize_t i = more_callbacks ? PyList_GET_SIZE(more_callbacks.get()) : 0; i-- > 0;) {
     const Ref known = Ref::share(PyTuple_GET_ITEM(PyList_GET_ITEM(more_callbacks.get(), i), 0));
     const int same = PyObject_RichCompareBool(known.get(), callback, Py_EQ);
@@ -226,6 +228,7 @@ PyObject* method_remove_done_callback(PyObject* object, PyObject* callback) {
       return nullptr;
     }
     removed += same;
+    i = std::min(i, PyList_GET_SIZE(more_callbacks.get()));
   }
   return PyLong_FromLong(removed);
 }

@@ -115,6 +115,23 @@ async def test_callbacks_see_their_context_and_can_be_removed() -> None:
     assert seen == [("first", "given", True), ("second", "current", True), ("late", "current", True)]
 
 
+async def test_a_comparison_may_remove_callbacks() -> None:
+    future = new_future()
+
+    class RemovesItself:
+        __hash__ = object.__hash__
+
+        def __eq__(self, other: object) -> bool:
+            if not isinstance(other, RemovesItself):
+                future.remove_done_callback(self)
+            return NotImplemented
+
+    for callback in [RemovesItself()] + [RemovesItself()] * 63:
+        future.add_done_callback(callback)
+    assert future.remove_done_callback(print) == 0
+    assert future.remove_done_callback(callback) == 0
+
+
 def test_an_interrupt_ends_the_run_and_loses_nobody() -> None:
     with closing(asyncio.new_event_loop()) as loop:
         seen: list[int] = []
