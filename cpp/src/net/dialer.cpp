@@ -23,6 +23,11 @@ std::string DialTarget::text() const {
   return wire::http::host_text(host) + ":" + std::to_string(port);
 }
 
+// State of a Dial  Waits for       Next, unless it fails or reaches its deadline
+// resolving        `query_`        racing
+// racing           `attempts_`     handshaking with the first that connects, or `finish` without TLS
+// handshaking      `handshaking_`  `finish`
+
 class Dial::Attempt final : private Poller::Handler {
  public:
   Attempt(Dial& dial, std::size_t index) noexcept : dial_(dial), index_(index) {}

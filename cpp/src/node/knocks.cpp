@@ -18,6 +18,11 @@ Error too_large_for_a_knock(std::size_t bytes) {
 }  // namespace
 
 /// One side of a knock. Each side sends one message and receives one; then the side that knocked closes.
+// State       Shown by         Next
+// dialling    no `stream_`     handshake at `begin`
+// handshake   no `peer_`       exchanging
+// exchanging  `peer_`          received, once the other side's message is whole
+// received    `has_message_`   An outgoing knock ends. An incoming one sends the response, and ends with its stream.
 class Knocks::Knock final : private net::ByteStream::Watcher, private net::TimerHeap::Handler {
  public:
   using Role = crypto::LinkHandshake::Role;

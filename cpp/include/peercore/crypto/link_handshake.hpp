@@ -24,6 +24,12 @@ struct LinkPeer {
 
 /// One side of the link handshake (docs/internals/formats/wire_format.md), without I/O. Timeouts are the caller's.
 ///
+///   Messages so far  Next message
+///   0                The initiator sends its ephemeral key.
+///   1                The responder sends its keys and its identity.
+///   2                The initiator sends its static key and its identity.
+///   3                None: the handshake is `finished`.
+///
 /// Not thread-safe. Uses about 3 KB and buffers at most one message. Costs 250 us, plus 150 for an unknown identity.
 class LinkHandshake {
  public:

@@ -13,8 +13,12 @@
 
 namespace peercore::queue {
 
-/// `other` stands for any text but v1.2's three: such rows are counted in the total and left alone.
-enum class Status : std::uint8_t { pending, delivered, failed, other };
+enum class Status : std::uint8_t {
+  pending,    ///< Waits, or is leased. It becomes `delivered`, or `failed` with its last attempt.
+  delivered,  ///< Kept until a cleanup.
+  failed,     ///< A dead letter. `replay` makes it `pending`, and `mark_delivered` makes it `delivered`.
+  other,      ///< Any text but v1.2's three. Such rows are counted in the total and left alone.
+};
 
 /// What `priority` and `max_retries` hold. v1.2 hands them to SQLite as given, so 1.5, infinity and "high" occur.
 using Scalar = std::variant<std::int64_t, double, std::string>;

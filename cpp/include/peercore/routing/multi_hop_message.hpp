@@ -26,7 +26,13 @@ struct HashedId {
 };
 
 /// v1.2's MessageStatus.
-enum class HopStatus : std::uint8_t { pending, forwarding, delivered, failed, expired };
+enum class HopStatus : std::uint8_t {
+  pending,     ///< Waits for its next hop. An attempt makes it `forwarding`.
+  forwarding,  ///< Waits for the hop's response, or for a confirmation. A retry makes it `pending` again.
+  delivered,   ///< Final, as are the next two.
+  failed,      ///< Refused, or out of attempts.
+  expired,
+};
 
 /// What only native peers send along. v1.2 nodes ignore it and do not pass it on.
 struct HopExtension {

@@ -49,14 +49,14 @@ class Inflate final : public ContentCoding {
   Inflate(const Inflate&) = delete;
   Inflate& operator=(const Inflate&) = delete;
   ~Inflate() override {
-    if (ready_) {
+    if (state_ != State::undetected) {
       inflateEnd(&stream_);
     }
   }
 
   Result<void> feed(std::string_view in, std::string& out) override {
-    if (!ready_) {
-      if (Result<void> begun = begin(in); !begun || !ready_) {
+    if (state_ == State::undetected) {
+      if (Result<void> begun = begin(in); !begun || state_ == State::undetected) {
         return begun;
       }
     }
@@ -69,11 +69,19 @@ class Inflate final : public ContentCoding {
 
   Result<void> finish() const override {
     const bool one_stray_byte = later_member_ && stream_.total_in == 1;
-    const bool whole = ended_ || (format_ == Format::gzip && (last_block_ended_ || flushed_ || one_stray_byte));
+    const bool whole =
+        state_ == State::ended || (format_ == Format::gzip && (state_ == State::trailer || flushed_ || one_stray_byte));
     return whole ? Result<void>() : broken("the compressed body is cut off");
   }
 
  private:
+  enum class State : std::uint8_t {
+    undetected,  ///< zlib is not set up yet. The first bytes choose its format, and lead to `blocks`.
+    blocks,      ///< Inside a member. The end of its last block leads to `trailer`.
+    trailer,     ///< Only the checksum is to come. Then `ended`.
+    ended,       ///< A member is complete. More input leads to `blocks`.
+  };
+
   static constexpr std::string_view kPadding{"\r\n \t\0", 5};
   // Flags in z_stream::data_type. Below them it counts the unused bits of the last byte.
   static constexpr unsigned kLastBlock = 64;
@@ -98,7 +106,7 @@ class Inflate final : public ContentCoding {
     if (inflateInit2(&stream_, window_bits) != Z_OK) {
       return Errc::out_of_memory;
     }
-    ready_ = true;
+    state_ = State::blocks;
     return {};
   }
 
@@ -115,36 +123,39 @@ class Inflate final : public ContentCoding {
 
   Result<void> inflate_part(std::string_view in, std::string& out) {
     for (bool more = false; more || !in.empty();) {
-      if (ended_ && format_ == Format::gzip && kPadding.find(in.front()) != std::string_view::npos) {
+      if (state_ == State::ended && format_ == Format::gzip && kPadding.find(in.front()) != std::string_view::npos) {
         in.remove_prefix(1);
         continue;
       }
-      if (ended_) {  // members follow each other (RFC 1952 §2.2)
+      if (state_ == State::ended) {  // members follow each other (RFC 1952 §2.2)
         inflateReset(&stream_);
         later_member_ = true;
-        last_block_ended_ = false;
+        state_ = State::blocks;
       }
       stream_.next_in = reinterpret_cast<Bytef*>(const_cast<char*>(in.data()));
       stream_.avail_in = static_cast<uInt>(in.size());
       stream_.next_out = reinterpret_cast<Bytef*>(piece_.data());
       stream_.avail_out = static_cast<uInt>(piece_.size());
-      const int state = ::inflate(&stream_, Z_BLOCK);
-      if (state == Z_MEM_ERROR) {
+      const int code = ::inflate(&stream_, Z_BLOCK);
+      if (code == Z_MEM_ERROR) {
         return Errc::out_of_memory;
       }
-      if (state != Z_OK && state != Z_STREAM_END && state != Z_BUF_ERROR) {
+      if (code != Z_OK && code != Z_STREAM_END && code != Z_BUF_ERROR) {
         return broken("the compressed body is broken");
       }
       const std::size_t made = piece_.size() - stream_.avail_out;
       PEERCORE_RETURN_IF_ERROR(budget_.made(made, out.size()));
       out.append(piece_.data(), made);
-      ended_ = state == Z_STREAM_END;
       const auto position = static_cast<unsigned>(stream_.data_type);
       const bool block_ended = (position & kBlockEnded) != 0;
-      last_block_ended_ = last_block_ended_ || (block_ended && (position & kLastBlock) != 0);
+      if (code == Z_STREAM_END) {
+        state_ = State::ended;
+      } else if (block_ended && (position & kLastBlock) != 0) {
+        state_ = State::trailer;
+      }
       flushed_ = (position == kBlockEnded && stream_.total_out > 0) || (flushed_ && stream_.avail_in == in.size());
       in.remove_prefix(in.size() - stream_.avail_in);
-      more = !ended_ && (block_ended || stream_.avail_out == 0);
+      more = state_ != State::ended && (block_ended || stream_.avail_out == 0);
     }
     return {};
   }
@@ -152,12 +163,10 @@ class Inflate final : public ContentCoding {
   Format format_;
   Budget budget_;
   z_stream stream_{};
-  bool ready_ = false;
-  bool ended_ = false;
+  State state_ = State::undetected;
   bool later_member_ = false;
-  bool last_block_ended_ = false;  // only the checksum is to come
-  bool flushed_ = false;           // the input so far ends exactly with a block
-  std::string held_;               // a first byte that does not tell yet whether zlib's header is there
+  bool flushed_ = false;  // the input so far ends exactly with a block
+  std::string held_;      // a first byte that does not tell yet whether zlib's header is there
   std::array<char, kPiece> piece_;
 };
 
