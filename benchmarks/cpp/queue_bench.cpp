@@ -106,7 +106,7 @@ void enqueue(benchmark::State& state, JournalMode journal, std::int64_t waiting)
   std::int64_t handed_over = 0;
   bool all_stored = true;
   while (all_stored && state.KeepRunningBatch(waiting)) {
-    engine.begin_turn();
+    engine.begin_burst();
     for (std::int64_t number = 0; number < waiting; ++number) {
       engine.write(
           [message = messages.next()](queue::Queue& rules) -> Result<Response> {
@@ -115,7 +115,7 @@ void enqueue(benchmark::State& state, JournalMode journal, std::int64_t waiting)
           },
           answers, 0);
     }
-    engine.end_turn();
+    engine.end_burst();
     handed_over += waiting;
     all_stored = answers->wait_for(handed_over);
   }

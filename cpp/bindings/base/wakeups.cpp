@@ -14,7 +14,7 @@ PyObject *call_soon_ = nullptr, *call_exception_handler_ = nullptr;
 
 using Batch = std::vector<Wakeup>;
 
-// A turn is one run of the loop's reader callback, from `begin_turn` to `end_turn`.
+// Whether `LoopIo` is between its calls of `begin_turn` and `end_turn`.
 enum class Turn : unsigned char {
   none,      // the first wakeup in `waiting` schedules the batch
   active,    // the first wakeup in `waiting` leads to `deferred`

@@ -88,7 +88,7 @@ py::tuple QueueCalls::submit(const std::shared_ptr<storage::QueueEngine>& engine
   const py::object future = steal_or_raise(io_.new_future());
   if (std::find(batching_.begin(), batching_.end(), engine) == batching_.end()) {
     batching_.push_back(engine);
-    engine->begin_turn();
+    engine->begin_burst();
     io_.want_batch();
   }
   const std::uint64_t ticket = ++last_ticket;
@@ -123,7 +123,7 @@ void QueueCalls::after_batch() noexcept {
     if (io_.io().forked()) {
       net::leak_in_child(engine);  // its lock may be held by a thread that the child does not have
     } else {
-      engine->end_turn();
+      engine->end_burst();
     }
   }
 }

@@ -20,7 +20,7 @@ GroupCommit::Outcome GroupCommit::run(std::deque<JobPtr> batch,
   Outcome outcome;
   if (auto begun = connection_.begin(); !begun) {
     for (JobPtr& job : batch) {
-      if (job->take()) {
+      if (job->try_start()) {
         outcome.completions.push_back({std::move(job), begun.error()});
       } else {
         ++outcome.withdrawn;
@@ -63,7 +63,7 @@ bool GroupCommit::perform_all(std::deque<JobPtr> batch, Outcome& outcome, bool b
       outcome.parked.push_back(std::move(job));
       continue;
     }
-    if (!job->take()) {
+    if (!job->try_start()) {
       ++outcome.withdrawn;
       continue;
     }

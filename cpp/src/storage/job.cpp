@@ -14,13 +14,13 @@ bool Job::withdraw() noexcept {
 }
 
 bool Job::put_back() noexcept {
-  State expected = State::taken;
+  State expected = State::started;
   return state_.compare_exchange_strong(expected, State::waiting);
 }
 
-bool Job::take() noexcept {
+bool Job::try_start() noexcept {
   State expected = State::waiting;
-  return state_.compare_exchange_strong(expected, State::taken);
+  return state_.compare_exchange_strong(expected, State::started);
 }
 
 void deliver_responses(std::vector<Completion> completions) {

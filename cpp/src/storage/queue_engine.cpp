@@ -15,12 +15,12 @@ using std::chrono::steady_clock;
 
 /// How often the writer retries parked jobs, since another process may have removed messages from the full queue.
 constexpr std::chrono::milliseconds kBlockedRetryInterval{50};
-/// How long the writer spins before it sleeps until the end of a turn.
-constexpr std::chrono::microseconds kSpinDuringTurn{50};
+/// How long the writer spins before it sleeps until the end of a burst.
+constexpr std::chrono::microseconds kSpinDuringBurst{50};
 /// How long the writer spins after a transaction. A caller that enqueues one message after another has its next one
 /// ready by then, and waking a thread would take half as long.
 constexpr std::chrono::microseconds kSpinAfterCommit{100};
-/// During a turn, the writer is woken for the first queued job and then once for this many.
+/// During a burst, the writer is woken for the first queued job and then once for this many.
 constexpr std::size_t kWakeEvery = 32;
 
 void respond_and_flush(Job& job, Result<Response> response) {
@@ -87,15 +87,15 @@ JobPtr QueueEngine::compact(std::shared_ptr<CompletionSink> sink, std::uint64_t 
   return write(Work(), std::move(sink), ticket);
 }
 
-void QueueEngine::begin_turn() {
+void QueueEngine::begin_burst() {
   const MutexLock lock(mutex_);
-  ++open_turns_;
+  ++open_bursts_;
 }
 
-void QueueEngine::end_turn() {
+void QueueEngine::end_burst() {
   const MutexLock lock(mutex_);
-  PEERCORE_ASSERT(open_turns_ > 0);
-  if (--open_turns_ == 0 && writer_awaits_jobs_) {
+  PEERCORE_ASSERT(open_bursts_ > 0);
+  if (--open_bursts_ == 0 && writer_awaits_jobs_) {
     wake_writer_.notify_one();
   }
 }
@@ -243,14 +243,14 @@ void QueueEngine::pop_writes(std::deque<JobPtr>& batch, std::size_t max_jobs) {
   writes_empty_ = writes_.empty();
 }
 
-// Adds newly queued jobs to the open transaction, and waits for them during a turn. Returns false if it should commit.
+// Adds newly queued jobs to the open transaction, and waits for them during a burst. Returns false if it should commit.
 bool QueueEngine::extend_batch(std::deque<JobPtr>& batch, std::size_t done, steady_clock::time_point until) {
   if (done >= options_.max_batch) {
     return false;
   }
-  spin_during_turn();
+  spin_during_burst();
   const MutexLock lock(mutex_);
-  while (writes_.empty() && open_turns_ > 0 && state_ == State::open && steady_clock::now() < until) {
+  while (writes_.empty() && open_bursts_ > 0 && state_ == State::open && steady_clock::now() < until) {
     writer_awaits_jobs_ = true;
     wake_writer_.wait_until(mutex_, until);
   }
@@ -259,10 +259,10 @@ bool QueueEngine::extend_batch(std::deque<JobPtr>& batch, std::size_t done, stea
   return !batch.empty();
 }
 
-// A turn with a single job ends within microseconds, which is sooner than a thread can sleep and be woken.
-void QueueEngine::spin_during_turn() {
-  const auto until = steady_clock::now() + kSpinDuringTurn;
-  while (open_turns_ > 0 && writes_empty_ && steady_clock::now() < until) {
+// A burst with a single job ends within microseconds, which is sooner than a thread can sleep and be woken.
+void QueueEngine::spin_during_burst() {
+  const auto until = steady_clock::now() + kSpinDuringBurst;
+  while (open_bursts_ > 0 && writes_empty_ && steady_clock::now() < until) {
     std::this_thread::yield();
   }
 }
@@ -332,7 +332,7 @@ void QueueEngine::record_outcome(const GroupCommit::Outcome& outcome) {
 void QueueEngine::shut_down() {
   std::vector<Completion> completions;
   for (JobPtr& job : std::exchange(parked_, {})) {
-    if (job->take()) {
+    if (job->try_start()) {
       completions.push_back({std::move(job), Errc::queue_full});
     }
   }
@@ -388,7 +388,7 @@ void QueueEngine::read_loop() {
       ++busy_threads_;
     }
     const bool was_open = connection.is_open();
-    if (job->take()) {
+    if (job->try_start()) {
       Result<Response> response = read_one(connection, *job);
       record_unreadable(connection);
       respond_and_flush(*job, std::move(response));

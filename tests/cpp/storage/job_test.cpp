@@ -22,29 +22,29 @@ JobPtr job_for(const std::shared_ptr<Inbox>& inbox, std::uint64_t ticket, bool b
 TEST(Job, IsTakenOrWithdrawnNotBoth) {
   const auto inbox = std::make_shared<Inbox>();
   const JobPtr taken = job_for(inbox, 1);
-  EXPECT_TRUE(taken->take());
-  EXPECT_FALSE(taken->take());
+  EXPECT_TRUE(taken->try_start());
+  EXPECT_FALSE(taken->try_start());
   EXPECT_FALSE(taken->withdraw());
   const JobPtr withdrawn = job_for(inbox, 2);
   EXPECT_TRUE(withdrawn->withdraw());
   EXPECT_FALSE(withdrawn->withdraw());
-  EXPECT_FALSE(withdrawn->take());
+  EXPECT_FALSE(withdrawn->try_start());
 }
 
 TEST(Job, PutBackItCanBeWithdrawnAgain) {
   const JobPtr job = job_for(std::make_shared<Inbox>(), 1, true);
   EXPECT_TRUE(job->block_when_full());
-  ASSERT_TRUE(job->take());
+  ASSERT_TRUE(job->try_start());
   ASSERT_TRUE(job->put_back());
   EXPECT_TRUE(job->withdraw());
 }
 
 TEST(Job, IsNotPutBackForSomebodyWhoWantedToWithdrawIt) {
   const JobPtr job = job_for(std::make_shared<Inbox>(), 1, true);
-  ASSERT_TRUE(job->take());
+  ASSERT_TRUE(job->try_start());
   EXPECT_FALSE(job->withdraw());
   EXPECT_FALSE(job->put_back());
-  EXPECT_FALSE(job->take());
+  EXPECT_FALSE(job->try_start());
 }
 
 TEST(Job, WaitsForTheFirstTimeOnce) {
@@ -59,7 +59,7 @@ TEST(Job, OneOfTwoThreadsWins) {
     const JobPtr job = job_for(inbox, 1);
     std::atomic<int> winners{0};
     std::thread other([&] { winners += job->withdraw() ? 1 : 0; });
-    winners += job->take() ? 1 : 0;
+    winners += job->try_start() ? 1 : 0;
     other.join();
     EXPECT_EQ(winners, 1);
   }

@@ -154,10 +154,10 @@ TEST_P(SharedFile, ManyThreadsOnOneEngine) {
       const auto inbox = std::make_shared<Inbox>();
       for (std::uint64_t i = 0; i < kEach; ++i) {
         const std::string id = std::to_string(thread) + "-" + std::to_string(i);
-        client.engine->begin_turn();
+        client.engine->begin_burst();
         const auto job = client.engine->write(enqueue(id), inbox, 2 * i);
         const auto read = client.engine->read(find(id), inbox, 2 * i + 1);
-        client.engine->end_turn();
+        client.engine->end_burst();
         if (i % 16 == 3 && job->withdraw()) {
           continue;
         }

@@ -116,20 +116,20 @@ TEST_F(QueueEngineTest, AnOpenTurnIsWaitedFor) {
   EngineClient client(block_when_full);
   ASSERT_TRUE(client.do_write(enqueue("first")));
   const auto before = client.engine->counters().commits;
-  client.engine->begin_turn();
+  client.engine->begin_burst();
   std::uint64_t last = 0;
   for (int i = 0; i < 20; ++i) {
     last = client.write(enqueue("m" + std::to_string(i)));
     std::this_thread::yield();
   }
-  client.engine->end_turn();
+  client.engine->end_burst();
   ASSERT_TRUE(client.wait(last));
   EXPECT_EQ(client.engine->counters().commits - before, 1U);
 }
 
 TEST_F(QueueEngineTest, ATurnThatDoesNotEndHoldsNobodyUp) {
   EngineClient client(options());
-  client.engine->begin_turn();
+  client.engine->begin_burst();
   EXPECT_TRUE(client.do_write(enqueue("m")));
 }
 

@@ -23,7 +23,7 @@ struct EngineOptions {
   bool private_file = true;
   /// Max rows in one transaction, so that it holds the lock for tens of milliseconds only.
   std::size_t max_batch = 2048;
-  /// How long an open transaction waits for the other jobs of a turn (see `QueueEngine::begin_turn`).
+  /// How long an open transaction waits for the other jobs of a burst (see `QueueEngine::begin_burst`).
   std::chrono::microseconds gather{2000};
   /// Bytes of page cache of the writer and of each reader.
   std::size_t cache_bytes = std::size_t{16} << 20U;

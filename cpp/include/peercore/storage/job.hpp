@@ -50,7 +50,7 @@ class Job {
 
   // -- for the engine
   /// Begins the work, unless it was withdrawn.
-  [[nodiscard]] bool take() noexcept;
+  [[nodiscard]] bool try_start() noexcept;
   /// Returns it to the wait queue, to be run again. False if `withdraw` was called meanwhile.
   [[nodiscard]] bool put_back() noexcept;
   /// True the first time it is asked.
@@ -62,8 +62,8 @@ class Job {
 
  private:
   enum class State : std::uint8_t {
-    waiting,    ///< Queued. `take` leads to `taken`, and `withdraw` to `withdrawn`.
-    taken,      ///< Running or done. `put_back` leads to `waiting`, and `withdraw` to `unwanted`.
+    waiting,    ///< Queued. `try_start` leads to `started`, and `withdraw` to `withdrawn`.
+    started,    ///< Running or done. `put_back` leads to `waiting`, and `withdraw` to `unwanted`.
     unwanted,   ///< Withdrawn too late. It gets a response, but cannot be put back.
     withdrawn,  ///< It never runs, and gets no response.
   };

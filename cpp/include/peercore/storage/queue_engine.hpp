@@ -55,10 +55,10 @@ class QueueEngine {
   /// VACUUM: gives the space of deleted rows back to the file system. Runs between transactions.
   JobPtr compact(std::shared_ptr<CompletionSink> sink, std::uint64_t ticket);
 
-  /// A turn is the calls that an event loop makes in one iteration. An open transaction waits for all turns to end, up
+  /// A burst is the calls that an event loop makes in one iteration. An open transaction waits for all bursts to end, up
   /// to EngineOptions::gather, so that their jobs share one fsync.
-  void begin_turn();
-  void end_turn();
+  void begin_burst();
+  void end_burst();
 
   /// Accepts nothing more, finishes what was accepted, closes the files, then completes `ticket`; also when it was
   /// called before.
@@ -98,7 +98,7 @@ class QueueEngine {
   void mark_thread_idle(bool was_open, const QueueConnection& connection);
   void close_if_paused(QueueConnection& connection) PEERCORE_REQUIRES(mutex_);
   bool extend_batch(std::deque<JobPtr>& batch, std::size_t done, std::chrono::steady_clock::time_point until);
-  void spin_during_turn();
+  void spin_during_burst();
   void spin_after_commit();
   void pop_writes(std::deque<JobPtr>& batch, std::size_t max_jobs) PEERCORE_REQUIRES(mutex_);
   void run_batch(std::deque<JobPtr> batch);
@@ -135,7 +135,7 @@ class QueueEngine {
   std::vector<std::thread> reader_threads_ PEERCORE_GUARDED_BY(mutex_);
   std::atomic<bool> index_wanted_{false};  ///< a reader asks the writer to create the index for listings
   // These two change only under the lock. They are atomic so that the writer can spin on them without it.
-  std::atomic<std::size_t> open_turns_{0};
+  std::atomic<std::size_t> open_bursts_{0};
   std::atomic<bool> writes_empty_{true};
 
   // Only the writer's thread uses these.
