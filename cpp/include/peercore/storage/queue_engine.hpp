@@ -55,8 +55,8 @@ class QueueEngine {
   /// VACUUM: gives the space of deleted rows back to the file system. Runs between transactions.
   JobPtr compact(std::shared_ptr<CompletionSink> sink, std::uint64_t ticket);
 
-  /// A burst is the calls that an event loop makes in one iteration. An open transaction waits for all bursts to end, up
-  /// to EngineOptions::gather, so that their jobs share one fsync.
+  /// A burst is the calls that an event loop makes in one iteration. An open transaction waits for all bursts to end,
+  /// up to EngineOptions::gather, so that their jobs share one fsync.
   void begin_burst();
   void end_burst();
 
