@@ -24,6 +24,12 @@ Tail copy(std::string_view payload) {
   return {{memory.get(), payload.size()}, std::shared_ptr<char[]>(std::move(memory))};
 }
 
+void borrow(ByteQueue& queue, const Tail& tail, std::size_t writable) {
+  const std::string_view start = tail.bytes.substr(0, writable);
+  queue.append(start);
+  queue.append(tail.bytes.substr(start.size()), tail.owner);
+}
+
 }  // namespace
 
 std::uint64_t OutgoingLane::push(const MessageHead& head, bool awaited, Compress compress) {
@@ -39,13 +45,15 @@ std::uint64_t OutgoingLane::push(const MessageHead& head, bool awaited, Compress
     const Tail copied = payload.size() >= kLargePayload ? copy(payload) : Tail{};  // first, as it may throw
     std::array<char, kMaxHeadBytes> bytes;
     queue_.append({bytes.data(), static_cast<std::size_t>(head.write(bytes.data()) - bytes.data())});
+    // `withdraw` overwrites three bytes of the body. An empty type can leave only two before the payload.
+    const std::size_t writable = head.message().type.empty() ? 1 : 0;
     if (copied.owner != nullptr) {
-      queue_.append(copied.bytes, copied.owner);
+      borrow(queue_, copied, writable);
     } else {
       queue_.append(payload);
     }
     if (tail != nullptr) {
-      queue_.append(tail->bytes, tail->owner);
+      borrow(queue_, *tail, writable);
     }
   }
   queue_.mark();

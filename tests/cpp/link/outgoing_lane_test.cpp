@@ -127,6 +127,19 @@ TEST_F(OutgoingLaneTest, ATailIsNotCopied) {
   EXPECT_EQ(owner.use_count(), 2);
 }
 
+TEST_F(OutgoingLaneTest, ALargeMessageWithoutATypeCanBeWithdrawn) {
+  const std::string payload(std::size_t{1} << 20U, 'p');
+  const Message message{MessageKind::one_way, 0, "", payload};
+  const MessageHead head(message, std::nullopt);
+  const std::uint64_t end = lane.push(head, false);
+  ASSERT_EQ(lane.resume(0, 0, end), Violation::none);
+  take(100);
+  lane.withdraw({.end = end, .body_bytes = head.body_bytes()});
+  ASSERT_EQ(lane.resume(0, 0, end), Violation::none);
+  EXPECT_EQ(take(100).substr(end - head.body_bytes(), 4),
+            (std::string{static_cast<char>(MessageKind::failure), 0, 0, 'p'}));
+}
+
 TEST_F(OutgoingLaneTest, AFloodOfSmallMessagesIsTakenWhereItLies) {
   constexpr std::size_t kMost = 16'372;
   for (int i = 0; i < 1000; ++i) {
