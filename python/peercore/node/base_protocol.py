@@ -51,7 +51,7 @@ class Protocols:
     def __init__(self, runtime: Runtime, handlers: Handlers, queues: SendQueues) -> None:
         self.runtime, self.handlers, self.queues = runtime, handlers, queues
         self.attached: list[BaseProtocol] = []
-        self.link_callbacks: list[Callable[[str, bool], object]] = []  # from `Node.on_link`
+        self.link_callbacks: list[Callable[[str, bool], object]] = []  # the callbacks of `Node.on_link`
         self.linked: set[str] = set()  # the peers whose link was last reported as open
 
     def assign(self, message_type: str, handler: Handler, together: bool, owner: BaseProtocol | None = None) -> None:
@@ -85,7 +85,8 @@ class BaseProtocol:
         self.__timers: dict[Timer, asyncio.TimerHandle] = {}
         self.__tasks = TaskGroup()
         self._undo_at_stop: list[Callable[[], object]] = []
-        self.__running = self.__started = False  # in every state but idle; only in the state started
+        self.__running = False  # the protocol is not idle
+        self.__started = False  # the protocol is in the state started
         self._after_on_stop: list[Callable[[], object]] = []
 
     # -- for subclasses to override

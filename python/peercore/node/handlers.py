@@ -94,7 +94,7 @@ class Handlers:
             self._owners[message_type] = owner
         if self._awaiting_handler and self.core is not None and self.core.running:
             waiting, self._awaiting_handler = self._awaiting_handler, []
-            self.core.deliver_again(waiting)  # those that still have no handler come back
+            self.core.deliver_again(waiting)  # messages that still have no handler come back
             self._update_backpressure()
 
     def release(self, owner: object) -> None:
@@ -333,7 +333,7 @@ class Handlers:
         logger.error("The handler of %s failed", message, exc_info=error, extra=_log_fields(message))
 
     def _fail(self, message: _core.Message, error: Exception) -> None:
-        if not isinstance(error, VersionMismatch):  # which `Protocol.claim_replaced` has logged, within a limit
+        if not isinstance(error, VersionMismatch):  # `Protocol.claim_replaced` has logged the mismatch
             self._record_failure(message, error)
         self._send_response(message, _failure_text(error), failed=True)
 

@@ -233,7 +233,7 @@ class HttpPeers:
             if refusal.status == 422 and not wrap and not isinstance(payload, dict):
                 peer.needs_objects = True
                 return await self._post(peer_id, peer, message_type, payload)
-            if peer.is_node and refusal.status == 500:  # its handler has run
+            if peer.is_node and refusal.status == 500:  # the peer's handler has run
                 refusal.temporary = False
             raise
         self.counts["http_sent"] += 1

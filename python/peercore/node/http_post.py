@@ -67,13 +67,13 @@ async def post(pool: PooledConnectionManager, peer_id: str, message: dict[str, A
         # A redirect may turn the POST into a GET, whose 200 would pass for a delivery.
         response = await pool.request_full(peer_id, "POST", PATH, data=body, headers=_HEADERS, allow_redirects=False)
         status, content = response.status, response.content
-    except Exception as error:  # of the network, of HTTP, or of the circuit breaker: the pool has many
+    except Exception as error:  # the pool's errors of the network, HTTP and the circuit breaker share no base
         failure: Any = error
         if not isinstance(error, (await import_errors()).ServerError) or failure.status in _GATEWAY_ERRORS:
             raise LinkLost(f"the peer {peer_id} does not respond: {str(error) or type(error).__name__}") from error
         status, content = failure.status, failure.body
         if breaker := pool._circuit_breakers.get(peer_id):  # a peer that refuses messages is up
-            from peercore.pool.config import CircuitState  # which the pool has imported by now
+            from peercore.pool.config import CircuitState  # the pool has imported the module by now
 
             breaker.state, breaker.failure_count = CircuitState.CLOSED, 0
     try:

@@ -30,8 +30,8 @@ _STALE_S = 300.0
 _MIN_WINDOW_BYTES = 32_000
 _MAX_WINDOW_BYTES = 4 << 20  # more than a link's credit for a lane, so the link never runs dry
 _WINDOW_S = 0.25
-_UNWATCHED_BYTES = 16_000  # for so few, or a small part of a wide window, an acknowledgement is not worth a wake-up
-_MAX_FLOWS = 1000  # beyond which idle ones are forgotten
+_UNWATCHED_BYTES = 16_000  # fewer bytes, or a small part of a wide window, are not worth awaiting their acknowledgement
+_MAX_FLOWS = 1000  # idle flows are forgotten beyond this number
 
 
 @dataclass(slots=True)
@@ -42,16 +42,16 @@ class _Flow:
     trips of data at any rate, and it is small again after a pause, in which the line may have become slow.
     """
 
-    high_water: int  # of `size`
+    high_water: int  # the limit of `size`
     waiting: dict[Hashable, deque[list[Any]]] = field(default_factory=dict)  # by key, each message as its pieces
-    pieces: deque[Any] = field(default_factory=deque)  # of the messages whose turn has come
-    size: int = 0  # of both
-    task: asyncio.Task[None] | None = None  # it waits for room in the node's queue
+    pieces: deque[Any] = field(default_factory=deque)  # the pieces of the messages whose turn has come
+    size: int = 0  # the bytes in `waiting` and `pieces`
+    task: asyncio.Task[None] | None = None  # the task that waits for room in the node's queue
     drained: asyncio.Event | None = None
     in_flight: int = 0  # the bytes in the node's queue whose acknowledgement is awaited
-    unwatched: int = 0  # the bytes that were queued after those
-    acknowledged: deque[tuple[float, int]] = field(default_factory=deque)  # until when they widen the window, and bytes
-    widening: int = 0  # the sum of those bytes
+    unwatched: int = 0  # the bytes that were queued after those in flight
+    acknowledged: deque[tuple[float, int]] = field(default_factory=deque)  # when each widening ends, and its bytes
+    widening: int = 0  # the sum of the bytes in `acknowledged`
     is_in_burst: bool = False  # messages were waiting at the last acknowledgement
     round_trip: float = 0.0  # the shortest of this burst, since a longer one includes the burst's own queue
 

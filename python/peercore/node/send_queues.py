@@ -40,7 +40,7 @@ class SendQueues:
     def __init__(self, blocking: bool = True, max_bytes: int = 0) -> None:
         self._blocking = blocking
         self.max_bytes = max_bytes
-        self.waiters: dict[str, WaitQueue] = {}  # by `key_of`; only queues that have any
+        self.waiters: dict[str, WaitQueue] = {}  # by `key_of`; a queue without waiters has no entry
         self.posting: Counter[str] = Counter()
         self._tasks: dict[asyncio.Task[bool], str] = {}  # the loop holds tasks only weakly
 
@@ -144,7 +144,7 @@ class Batch:
             return self._futures[0] if len(self._futures) == 1 else queues.in_background(peer_id, self._finish(None))
         waiter = queues.add(peer_id)
         task = queues.in_background(peer_id, self._finish(waiter))
-        task.add_done_callback(lambda _: queues.remove(peer_id, waiter))  # it may be cancelled before it starts
+        task.add_done_callback(lambda _: queues.remove(peer_id, waiter))  # the task may never start
         return task
 
     def _attempt(self, waits: bool = True) -> bool | None:

@@ -24,7 +24,7 @@ from peercore.outbox.sender import Undeliverable
 _CONCURRENCY = 1000  # each absent peer occupies one send
 _MAX_ATTEMPTS = 1_000_000  # in effect no limit: a message ends by expiry or by a final refusal
 _PROBE_INTERVAL_S = 5.0  # between checks whether a peer is back; the queue's back-off grows to five minutes
-_CLEANUP_S = 3600.0  # or delivered and expired messages would fill the disk
+_CLEANUP_S = 3600.0  # without a cleanup, delivered and expired messages would fill the disk
 _CBOR = "peercore cbor"
 _COMPRESS = "compress"
 _STORED_PRIORITIES = (1, 3, 5, 7, 9)  # from critical to background
@@ -39,7 +39,7 @@ class Spill:
     """
 
     def __init__(self, own_id: str, queue: Any, send: Send) -> None:
-        from peercore.queue.delivery import DeliveryWorker  # and sqlite3, which a node needs for nothing else
+        from peercore.queue.delivery import DeliveryWorker  # this imports sqlite3, which only a spill needs
 
         self._own_id = own_id
         self._queue = queue
@@ -114,7 +114,7 @@ class Spill:
                 message_id=message_id,
             )
         except BaseException as error:
-            if not isinstance(error, asyncio.CancelledError):  # which may come when the message is on disk already
+            if not isinstance(error, asyncio.CancelledError):  # a cancelled call may have stored the message
                 self._backlog[peer_id] -= 1
                 if message_id in self._last.get(peer_id, ()):
                     self._last[peer_id] = previous

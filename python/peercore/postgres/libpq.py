@@ -109,7 +109,7 @@ def read_url(rest: str) -> Parameters:
     _translate_tls(given)
     hosts = _hosts(given)
     if all(host.name and not host.name.startswith("/") for host in hosts):
-        given.pop("requirepeer", None)  # it concerns Unix sockets only
+        given.pop("requirepeer", None)  # the setting concerns Unix sockets only
     for name, choices in _CHOICES.items():
         if name in given and given[name] not in choices:
             allowed = f"; it may be {' or '.join(choices)}" if choices else ""
@@ -172,7 +172,7 @@ def _service(name: str) -> dict[str, str]:
         services = configparser.ConfigParser(interpolation=None, strict=False, delimiters="=")
         try:
             services.read(path, encoding="utf-8")
-        except (configparser.Error, UnicodeError):  # its text quotes the line
+        except (configparser.Error, UnicodeError):  # the error's text quotes the line
             raise ValueError(f"{path} is not a file of PostgreSQL services") from None
         if name in services:
             return {key: value for key, value in services[name].items() if value}

@@ -220,7 +220,7 @@ class Session:
         probe = await self._server.login(backend.host, timeout=timeout)
         try:
             found = await wait_for(probe.execute(_IS_WORKING.format(process)), 2.0 if backend.is_pooled else timeout)
-            await wait_for(probe.execute("COMMIT"), timeout)  # or a pooler would close its connection
+            await wait_for(probe.execute("COMMIT"), timeout)  # a pooler closes a connection left in a transaction
         except asyncio.TimeoutError:
             if not backend.is_pooled:
                 raise

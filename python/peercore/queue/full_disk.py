@@ -44,7 +44,7 @@ class FullDiskStore:
         self._retries: dict[str, tuple[int, float]] = {}  # message id -> failures, and when it is due
         self._backoff_end = 0.0  # monotonic; until then the file's claims would ignore a back-off that it lacks
         self._rows: dict[str, deque[int]] = {}  # by recipient, in the order of delivery
-        self._ids: dict[int, str] = {}  # of the rows that were read
+        self._ids: dict[int, str] = {}  # the message ids of the rows that were read
 
     async def claim(self, owner: str, request: ClaimRequest) -> Claim:
         if not (self._postponed and await self.flush()) and self._backoff_end <= time.monotonic():

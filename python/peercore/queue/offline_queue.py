@@ -148,7 +148,7 @@ class PersistentOfflineQueue(QueueInspection):
             stored = await future
         except asyncio.CancelledError:
             if not self._withdraw(engine, ticket):
-                self._notify(recipient_id, False)  # it may be stored
+                self._notify(recipient_id, False)  # the message may have been stored
             raise
         self._initialized = True
         if self._watchers:

@@ -376,7 +376,7 @@ class MessageQueue:
             lanes = deque(sorted(store.lease_due(owner), key=lambda lane: lane.head.position))
             now, last, retry = store.now(), store.last_position, store.next_retry()
         next_epoch = None if retry is None else to_epoch(retry.message.next_retry_at)
-        in_processor = asyncio.current_task() is self._retry_task  # which must not wake itself
+        in_processor = asyncio.current_task() is self._retry_task  # the processor must not wake itself
 
         def begin_if_due(lane: Lane) -> MessageEntry | None:
             with store.lock:
@@ -551,7 +551,7 @@ class MessageQueue:
 
     @_queue.setter
     def _queue(self, messages: Iterable[QueuedMessage]) -> None:
-        messages = list(messages)  # it may be a view of this queue
+        messages = list(messages)  # the argument may be a view of this queue
         with self._store.lock:
             self._queue.clear()
             self._queue.extend(messages)

@@ -154,7 +154,7 @@ def test_what_has_gone_on_is_recorded_after_a_stop_at_the_wrong_moment(tmp_path:
             message_id = await a.send_message("b", {})
             a._forwarding.take_one(message_id)
             a._forwarding.settle("b", [message_id], ["accepted"])
-            a._submitter.flush()
+            a._submitter.report_outcomes()
             await a.stop()
             await start_again(nodes, "a")
             await a.send_message("b", {})

@@ -158,7 +158,7 @@ class HolePunch(BaseProtocol):
         try:
             with RelayClient() as relay:
                 seen = await wait_for(relay.observe(address), _SIGNAL_TIMEOUT_S)
-                if seen.outside.ip.is_loopback:  # which no peer dials
+                if seen.outside.ip.is_loopback:  # no peer dials a loopback address
                     if peer_id in self._retries:
                         self._retries[peer_id] = 0, math.inf
                     return

@@ -116,7 +116,7 @@ def cancel(*tasks: asyncio.Task[Any] | None) -> list[asyncio.Task[Any]]:
         if task is None or task.done():
             continue
         if (loop := task.get_loop()) is not running_loop():
-            with contextlib.suppress(RuntimeError):  # its loop is closed
+            with contextlib.suppress(RuntimeError):  # the task's loop is closed
                 loop.call_soon_threadsafe(task.cancel)
         elif task is not asyncio.current_task(loop):
             task.cancel()

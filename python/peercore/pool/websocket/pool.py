@@ -494,7 +494,7 @@ class WebSocketConnectionPool:
             if link.loop is running_loop():
                 task = (start_eagerly if eagerly else asyncio.create_task)(link.close(timeout))
                 return None if task.done() else self._background_tasks.keep(task)
-            with suppress(RuntimeError):  # its loop is closed
+            with suppress(RuntimeError):  # the link's loop is closed
                 link.loop.call_soon_threadsafe(lambda: self._background_tasks.spawn(link.close(timeout)))
                 return None
         self._links_to_close.append(link)

@@ -26,7 +26,7 @@ class PeerTable:
         self.with_socket: dict[str, Peer] = {}
         # Least recently used first. A dict would search past its deleted keys for the first.
         self.unregistered: OrderedDict[str, Peer] = OrderedDict()
-        self.dropped_messages = 0  # of the queues that are gone
+        self.dropped_messages = 0  # the messages that removed queues have dropped
 
     def ensure(self, peer_id: str) -> Peer:
         """Return the peer with this id, and add it if it is new."""

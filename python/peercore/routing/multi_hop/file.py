@@ -120,7 +120,7 @@ class HopFile:
         try:
             await asyncio.shield(writing)
         except asyncio.CancelledError:
-            await asyncio.wait([writing])  # or the next save would begin while this one goes on
+            await asyncio.wait([writing])  # the next save must not begin while this one goes on
             raise
         except OSError as error:
             if error.errno != self._errno:

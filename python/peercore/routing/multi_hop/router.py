@@ -154,7 +154,7 @@ class MultiHopRouter(_core.HopRouter):
         self._dispatcher = HopDispatcher(self._forwarding)
         self._backlog = None if chosen.queue is None else Backlog(chosen.queue, self._forwarding, self._dispatcher)
         self._submitter = HopSubmitter(self._forwarding, self._signatures, self._backlog, self._trace)
-        self._sender = HopSender(self._forwarding, self._dispatcher, self._trace, self._submitter.flush)
+        self._sender = HopSender(self._forwarding, self._dispatcher, self._trace, self._submitter.report_outcomes)
         self._file: HopFile | None = None
         self._learner: RouteLearner | None = None
         if chosen.learn_routes is not None:
@@ -190,7 +190,7 @@ class MultiHopRouter(_core.HopRouter):
         else:
             http = HopTransport(Endpoints(self._options))
             self._sender.transport = http if node is None else HopLinks(node, self._receiver(over_link=True), http)
-        self._dispatcher.start(self._serve_hop, self._submitter.flush)
+        self._dispatcher.start(self._serve_hop, self._submitter.report_outcomes)
         if self._learner is not None:
             self._dispatcher.spawn(self._learner.run(self._dispatcher))
         if self._file is not None and not self._options.save_on_stop_only:
@@ -231,7 +231,7 @@ class MultiHopRouter(_core.HopRouter):
     async def _shut_down(self) -> None:
         await self._dispatcher.stop()
         await self._sender.close()
-        self._submitter.flush()
+        self._submitter.report_outcomes()
         self._submitter.fail_confirmations()
         if self._backlog is not None:
             await self._backlog.flush()
@@ -443,7 +443,7 @@ class MultiHopRouter(_core.HopRouter):
         return outcome
 
     def _after_receive(self) -> None:
-        self._submitter.flush()
+        self._submitter.report_outcomes()
         self._wake()
 
     async def _process_incoming(self, sender: Any, data: Any, over_link: bool) -> str:
@@ -550,7 +550,7 @@ class MultiHopRouter(_core.HopRouter):
         """Start sending what is due. Also called by the native methods."""
         may_start = not self._dispatcher.running and _METHODS.overridden(self, "_send_to_peer")
         if may_start and asyncio._get_running_loop() is not None:
-            self._dispatcher.start(self._serve_hop, self._submitter.flush)  # an override needs no `start`
+            self._dispatcher.start(self._serve_hop, self._submitter.report_outcomes)  # an override needs no `start`
             if self._file is not None and not self._file.loaded:
                 self._dispatcher.spawn(self._file.load()).add_done_callback(lambda _: self._dispatcher.wake())
         self._dispatcher.wake()

@@ -17,16 +17,20 @@ ACCEPTED = ("accepted", "accepted_ex")
 
 
 class HopSender:
-    """Owns the router's transport. It calls `flush` whenever messages may have left the queue."""
+    """Owns the router's transport. It calls `report_outcomes` whenever messages may have left the queue."""
 
     def __init__(
-        self, forwarding: _core.HopForwarding, dispatcher: HopDispatcher, trace: HopTrace, flush: Callable[[], None]
+        self,
+        forwarding: _core.HopForwarding,
+        dispatcher: HopDispatcher,
+        trace: HopTrace,
+        report_outcomes: Callable[[], None],
     ) -> None:
         self.transport: HopTransport | HopLinks | PrivateHops | None = None
         self._forwarding = forwarding
         self._dispatcher = dispatcher
         self._trace = trace
-        self._flush = flush
+        self._report_outcomes = report_outcomes
 
     async def close(self) -> None:
         """Close the transport. Every hop is unreachable until there is a new one."""
@@ -56,7 +60,7 @@ class HopSender:
         """Send a message through `override`, or else the transport. Return whether the next hop accepted it."""
         claimed = self._forwarding.take_one(message_id)
         if claimed is None:
-            self._flush()
+            self._report_outcomes()
             return False
         hop, text = claimed
         try:
@@ -79,5 +83,5 @@ class HopSender:
         if self._trace.size:
             for message_id, response in zip(ids, responses, strict=False):
                 self._trace.record(message_id, response, hop)
-        self._flush()
+        self._report_outcomes()
         self._dispatcher.wake()

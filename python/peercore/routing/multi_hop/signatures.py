@@ -61,7 +61,7 @@ class Signatures:
         try:
             verdict = self._verifier(sender, text, signature)
             return bool(await verdict if inspect.isawaitable(verdict) else verdict)
-        except KeyError:  # it does not know the sender
+        except KeyError:  # the sender is unknown
             return False
         except Exception:
             logger.exception("The verifier failed")

@@ -38,7 +38,7 @@ class HopSubmitter:
             self._signatures.sign(self._forwarding, message_id)
             if self._backlog is not None:
                 await self._backlog.store(message_id)
-                self.flush()
+                self.report_outcomes()
         except BaseException as error:
             self._forwarding.withdraw(message_id)
             self._confirmations.pop(message_id, None)
@@ -48,7 +48,7 @@ class HopSubmitter:
             raise
         return message_id, None
 
-    def flush(self) -> None:
+    def report_outcomes(self) -> None:
         """Sign the confirmations that this node sends, resolve those that it awaits, and update the backlog."""
         for message_id in self._forwarding.unsigned_confirmations():
             self._signatures.sign(self._forwarding, message_id)
