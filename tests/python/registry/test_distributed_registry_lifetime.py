@@ -38,7 +38,7 @@ def test_an_entry_whose_list_was_replaced_can_be_freed():
         del registry._entries["x"], entry
         print(registry.find_by_capability("new"))
     """
-    assert run_code(code, environ={"PYTHONMALLOC": "debug"}) == "[]\n"  # reading freed memory crashes
+    assert run_code(code, environ={"PYTHONMALLOC": "malloc_debug"}) == "[]\n"  # reading freed memory crashes
 
 
 def test_held_lists_stay_live_while_other_entries_go():
