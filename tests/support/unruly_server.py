@@ -17,7 +17,8 @@ tools, lists = ["second"], 0
 def say(**message):
     if "text_ids" in options and "id" in message:
         message["id"] = str(message["id"])
-    print(json.dumps(message), flush=True)
+    with suppress(BrokenPipeError):  # a node may be killed while it asks for the tools
+        print(json.dumps(message), flush=True)
 
 
 def save(*_):
