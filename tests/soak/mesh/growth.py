@@ -47,7 +47,7 @@ BOUNDED = {
     "mesh.db:settings": 6,
     "mesh.db:sqlite_sequence": 1,
     "groups/groups.db:peers": 11,
-    "jobs.db:age_clocks": 1,  # an upgraded member writes each of these three when it first needs it
+    "jobs.db:age_clocks": 1,  # a member writes each of these three when it first needs it
     "mail/mail.db:age_clocks": 1,
     "spaces/spaces.db:age_clocks": 1,
 }

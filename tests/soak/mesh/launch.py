@@ -11,13 +11,11 @@ from pathlib import Path
 
 
 def _use_release(folder: str) -> None:
-    """Import release 0.7.0, and lend it the one attribute of a later one that the soak's own code reads."""
     sys.path.insert(0, folder)
     import peercore
 
     if not Path(peercore.__file__).is_relative_to(folder):
         sys.exit(f"{peercore.__file__} was imported in place of the release in {folder}")
-    peercore.Mesh.is_removed = False  # the soak removes no member of that release
 
 
 if __name__ == "__main__":

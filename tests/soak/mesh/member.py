@@ -43,7 +43,7 @@ _BACKLOGS = "mail_waiting", "groups_pending", "groups_backlog_bytes", "groups_co
 class Part:
     """Who a member is. life: how often it was started before. ticket: None for the founder. pace: messages a second.
 
-    tasks_url: for the `SHARERS`. release: the folder of release 0.7.0, until the member is upgraded.
+    tasks_url: for the `SHARERS`. release: the folder of the last release, until the member is upgraded.
     """
 
     name: str
@@ -80,7 +80,7 @@ class Member:
         self._changes: dict[str, str] = {}  # the map of the latest writes, as `on_change` has reported it
         self._generators = 0  # that are open
         mesh.tasks.serve(Work, concurrency=2, grace=2)
-        if seat.name in WITH_CHILDREN and not part.release:
+        if seat.name in WITH_CHILDREN:
             mesh.tasks.serve(ChildWork, processes=True, grace=2)
         mesh.on(MAIL, lambda message: tell(ARRIVED, MAIL, checked(message.payload, message.sender)))
         mesh.groups.on_message(lambda message: tell(ARRIVED, GROUP, checked(message.payload)))
@@ -89,7 +89,6 @@ class Member:
             mesh.register_agent("vault", self._echo, allow=[FOUNDER])
             tool = [sys.executable, "-m", "tests.soak.tool", f"/proc/{os.getpid()}/fd/1"]
             mesh.register_agent(f"{part.name}-tools", tool)
-        if part.name != VISITOR and not part.release:
             mesh.register_agent("echo-stream", self._yield_items)
             mesh.register_agent("vault-stream", self._yield_items, allow=[FOUNDER])
 

@@ -2,7 +2,7 @@
 
 The time is divided into rounds of load and faults. After each round the mesh comes to rest: all that is owed has to
 arrive, all copies have to agree, and the members are measured. Exit code 1 if a promise is broken or something grows.
-Half of the members begin on release 0.7.0, and the first round upgrades them.
+Half of the members begin on the last release, and the first round upgrades them.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ from tests.soak.process import Process
 
 _LINES = 30
 _WITH_A_START = KILL, RESTART, REPLACE, TAKEOVER, UPGRADE
-_RELEASE = Path(__file__).parents[3] / "build/released/0.7.0"
+_RELEASE = Path(__file__).parents[3] / "build/released/0.8.0"
 _NO_MALLOC_CACHES = "GLIBC_TUNABLES=glibc.malloc.tcache_count=0"
 """The freed blocks that glibc keeps for each thread would count as used."""
 
@@ -162,7 +162,7 @@ def main() -> int:
     parser.add_argument("--report", type=Path, default=Path("build/soak/mesh/report.json"), help="logs go beside it")
     week = Week(options := parser.parse_args())
     if not (_RELEASE / "peercore").is_dir():
-        sys.exit(f"The soak of the mesh needs release 0.7.0 in {_RELEASE}: run `make released`.")
+        sys.exit(f"The soak of the mesh needs the last release in {_RELEASE}: run `make released`.")
     options.report.parent.mkdir(parents=True, exist_ok=True)
     print(f"Seed {options.seed}.", flush=True)
     for number in (signal.SIGTERM, signal.SIGHUP):

@@ -141,7 +141,7 @@ class Traffic:
         agent = "vault" if self._dice.random() < 0.05 else "echo"
         may = agent == "echo" or self._part.name == FOUNDER
         try:
-            if Id.read(message["id"]).number % _STREAM_EVERY == 0 and self._can_stream(to):
+            if Id.read(message["id"]).number % _STREAM_EVERY == 0:
                 result = await self._stream(f"{to}:{agent}-stream", message)
             else:
                 result = await self._mesh.call(f"{to}:{agent}", "echo", message, timeout=_CALL_TIMEOUT_S)
@@ -150,10 +150,6 @@ class Traffic:
         assert may, "the call was allowed"
         assert result == message["id"], result
         return (ACCEPTED,)
-
-    def _can_stream(self, to: str) -> bool:
-        """Release 0.7.0 has no streams, and states no version."""
-        return not self._part.release and (to not in self._mesh.members or self._mesh.members[to].version is not None)
 
     async def _stream(self, target: str, message: Message) -> str:
         """The items come once and in order, and only an error may keep any back. Now and then it leaves the loop."""

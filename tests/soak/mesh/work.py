@@ -11,7 +11,7 @@ from peercore.errors import TaskFailed
 from peercore.tasks import Task
 from tests.soak.journal import WRONG, tell
 from tests.soak.mesh.jobs import CRASHING, DONE, ENDED, RUNNING
-from tests.soak.mesh.ways import TASK, Id, way_of_jobs
+from tests.soak.mesh.ways import Id, way_of_jobs
 
 
 class Work(Task):
@@ -24,8 +24,7 @@ class Work(Task):
     async def process(self) -> str:
         parent, sender = os.getppid(), Id.read(self.id).sender
         self._tell(RUNNING)
-        # 0.7.0 has no `submitter`, and does not pass on who has submitted a shared job.
-        if way_of_jobs(sender) == TASK and getattr(self, "submitter", sender) != sender:
+        if self.submitter != sender:
             self._tell(WRONG, f"is said to be from {self.submitter}")
         await self.progress(0.5)
         await asyncio.sleep(self.seconds)
