@@ -118,7 +118,7 @@ class P2PNode:
         Raises
         ------
         ValueError
-            An address or a seed is invalid. Or other hosts could reach the node, and neither ``allow`` nor
+            An address or a seed is invalid. Or other machines could reach the node, and neither ``allow`` nor
             ``network_key`` says who may call.
         OSError, ImportError
             `Node.start` has failed.
@@ -133,7 +133,7 @@ class P2PNode:
         exposed = [public_form(address) for address in listen if not is_local(address)] + self._exposing_options
         if exposed and not self._is_guarded:
             raise ValueError(
-                f"other hosts could reach this node through {exposed[0]}, and a tool is code execution: "
+                f"other machines could reach this node through {exposed[0]}, and a tool is code execution: "
                 "say who may call with allow= or network_key="
             )
         seeds = read_seeds(self._seeds)

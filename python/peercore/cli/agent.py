@@ -169,7 +169,7 @@ def serve(
 
     program, servers = program_in(command[0], "COMMAND"), stun_and_turn(stun, turn, listen or [])
     if not allow and network_key is None and (relays or not all(map(is_local, listen or ()))):
-        complain("agent serve", "other hosts could reach this node: say who may call with --allow PEER_ID (allow=)")
+        complain("agent serve", "other machines could reach this node: say who may call with --allow PEER_ID (allow=)")
         raise typer.Exit(2)
     logging.basicConfig(format=f"{PROGRAM} agent serve: %(message)s")
 
@@ -259,7 +259,7 @@ def _guest(path: Path | None, seeds: list[str] | None, network_key: Path | None)
     from peercore.agents import P2PNode
 
     if not seeds:
-        raise typer.BadParameter("give the address of a node of the mesh", param_hint="--bootstrap")
+        raise typer.BadParameter("give the address of a running node", param_hint="--bootstrap")
     node = P2PNode(Identity.create(), None, seeds, allow=(), network_key=network_key_in(network_key))
     if path is not None:
         with reported():
@@ -324,7 +324,7 @@ async def bridge_stdio(node: AbstractAsyncContextManager[object], bridge: Bridge
     if bridge.unanswered:  # this error is no failure if it is the reader that has left, as behind `| head`
         raise BrokenPipeError(f"terminated before {bridge.unanswered} of the requests had a response")
     if unwritten:
-        raise BrokenPipeError("terminated before the host had read all messages")
+        raise BrokenPipeError("terminated before the client had read all messages")
 
 
 def _read_input(bridge: Bridge, loop: asyncio.AbstractEventLoop) -> None:

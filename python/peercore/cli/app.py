@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import importlib
-from collections.abc import Sequence
-from contextlib import suppress
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
 from typing import Annotated, Any
 
 import typer
@@ -200,13 +200,25 @@ def load_part(name: str, words: Sequence[str] = ()) -> Any:
     return command
 
 
+@contextmanager
+def _advising(name: str) -> Iterator[None]:
+    """Add the advice to a usage error, which is what a mesh's user meets who gives a ticket or a member's name."""
+    try:
+        yield
+    except Exception as error:
+        # Only usage errors have a context. Their class is click's or typer's own, depending on typer's version.
+        if hasattr(error, "ctx") and (advice := _mesh_advice(name)):
+            typer.echo(f"{advice}\n", err=True)
+        raise
+
+
 def _run_part(context: typer.Context) -> None:
     name = str(context.info_name)
     with reported(name, ImportError):
         with loading(owns_process=bool(context.obj)):
             command = load_part(name, context.args)
         # Not by calling it: typer would end the program when stdout breaks, and with the code of a failed check.
-        with command.make_context(f"{PROGRAM} {name}", context.args) as inner:
+        with _advising(name), command.make_context(f"{PROGRAM} {name}", context.args) as inner:
             command.invoke(inner)
 
 

@@ -94,7 +94,7 @@ async def _serve(node: Node, queue: PersistentOfflineQueue, is_temporary: bool, 
     end = termination(is_server=True)
     async with node, queue, Mailbox(node, queue, **options):
         if is_temporary:
-            warning = "without --identity the mailbox's id changes at each start, and the mail that waits is lost"
+            warning = "without --identity the mailbox's id changes at each start, and waiting messages are lost"
             typer.echo(f"Warning: {warning}", err=True)
         print_json({"peer_id": node.peer_id, "addresses": node.addresses})
         await end.wait()

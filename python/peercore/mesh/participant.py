@@ -506,7 +506,10 @@ class Participant:
         self._membership.announce()
         contacts = contacts_for(self._membership, self._own_id, self.members.values() if is_for_fleet else ())
         if not any(contacts.values()):
-            raise ValueError("nobody could use the ticket: this member has no address. Let it listen, or add a hub")
+            raise ValueError(
+                "nobody could use the ticket: this member has no address. "
+                "It must be running (`mesh up`), and must either listen or have a hub"
+            )
         return contacts
 
 

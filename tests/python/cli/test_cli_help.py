@@ -49,3 +49,24 @@ def test_a_command_below_the_mesh_names_an_alternative_that_exists(command, help
         else:
             words, _, flag = named.removeprefix("peercore ").partition(" --")
             assert f"  --{flag}" in help_of(*words.split())
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "agent ls",
+        "agent call server:time tools/list",
+        "topic pub news 1 --join peercore1_ticket",
+        "mailbox serve --home server",
+        "mailbox ls",
+        "queue ls --home server",
+    ],
+)
+def test_a_usage_error_has_the_advice_only_below_the_mesh(line, capsys):
+    words = line.split()
+    with pytest.raises(SystemExit) as ended:
+        cli.main(words)
+    said = capsys.readouterr().err
+    assert ended.value.code == 2
+    assert "Error: " in said
+    assert ("With a mesh, use `" in said) == (words[0] in BELOW_THE_MESH)

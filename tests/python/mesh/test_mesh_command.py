@@ -285,3 +285,10 @@ async def test_a_tool_is_called_by_its_name_and_agents_are_listed_as_json(meshes
     assert await output_of("call echo double") == '"double"\n'
     code, output, _ = await run("call tools triple")
     assert (code, "triple" in output) == (1, True)
+
+
+async def test_an_admin_that_has_never_run_is_told_to_start_before_it_invites(meshes):
+    server = await meshes.found(hub=True)
+    code, output, errors = await run(f"invite --join {await server.invite('ops', admin=True)}")
+    assert (code, output) == (1, "")
+    assert "must be running (`mesh up`)" in errors
