@@ -19,6 +19,8 @@ _SECRET_OPTION = re.compile(
     r"(?i)([?&,;](?:\w*password|pass|pwd|auth|oauth_client_secret|scram_\w+_key)=)[^&]*(?:&[^&=]+(?![^&]))*"
 )
 """Also as other clients spell it, and with the rest of a password that has an unescaped ``&``."""
+_TICKET = re.compile(r"^(\W*peercore\d+_)[^:/]+$")
+"""A mesh's ticket, given by mistake where the layers below the mesh take an address."""
 
 
 class Url(NamedTuple):
@@ -61,7 +63,7 @@ def without_credentials(text: str) -> str:
 
     Everything up to the last ``@`` goes, since a password may have been written with ``/`` or ``#`` unescaped.
     """
-    text = _SECRET_OPTION.sub(r"\1***", text)
+    text = _SECRET_OPTION.sub(r"\1***", _TICKET.sub(r"\1***", text))
     return re.sub(r"(?s)^(\s*[\w+.-]+://(?!/)|(?!\s*[\w+.-]+://)).*@", r"\1", text)
 
 

@@ -70,3 +70,12 @@ def test_a_usage_error_has_the_advice_only_below_the_mesh(line, capsys):
     assert ended.value.code == 2
     assert "Error: " in said
     assert ("With a mesh, use `" in said) == (words[0] in BELOW_THE_MESH)
+
+
+@pytest.mark.parametrize("line", ["topic pub a 1 --join", "agent ls --bootstrap", "node ping", "dht get a --bootstrap"])
+def test_a_ticket_in_place_of_an_address_is_not_shown(line, capsys):
+    with pytest.raises(SystemExit):
+        cli.main([*line.split(), "peercore1_secret\nsecret"])
+    said = capsys.readouterr().err
+    assert "peercore1_***" in said
+    assert "secret" not in said
