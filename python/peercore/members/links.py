@@ -63,11 +63,12 @@ class Links:
     def on_link(self, peer_id: str, up: bool) -> None:
         """As `Protocol.on_link`."""
         (self.linked.add if up else self.linked.discard)(peer_id)
+        was_in_contact = self._view.core.is_in_contact(peer_id)  # as a neighbour, or on the way to being one
         self._view.decider().on_link(peer_id, up)
         self._unrefused.pop(peer_id, None)
         if not up and (entry := self._view.entries.get(peer_id)):
             self.on_entry(entry)
-            if peer_id in self._view.neighbours:
+            if was_in_contact or entry.status == "suspect":
                 # A broken link proves nothing. Only a refusal at each address suggests that the process has ended.
                 addresses = self._unrefused[peer_id] = self._telling_addresses(entry)
                 self._protocol.spawn(self._redial(entry, addresses))

@@ -196,3 +196,19 @@ async def test_a_members_name_leads_to_itself_when_an_earlier_run_seems_alive(te
     job.members._index("job", "earlier", SimpleNamespace(peer_id="earlier", status="alive", is_living=True))
     assert job.members["job"].peer_id == job.node.peer_id
     job.members._index("job", "earlier", None)
+
+
+@pytest.mark.parametrize("pause_s", [0.0, 0.04, 0.08])
+@pytest.mark.parametrize("victim", ["seed", "other"])
+@simulated
+async def test_a_kill_is_noticed_at_each_step_of_the_greeting_on_a_new_link(team, victim, pause_s):
+    mesh = {"seed": (seed := await start(team, "seed")), "other": await start(team, "other", seed)}
+    await asyncio.sleep(5)
+    peer_id, (survivor,) = mesh.pop(victim).own.peer_id, mesh.values()
+    with team.slow(victim, delay_s=0.02):
+        team.network.reset(victim)
+        await until(lambda: peer_id not in survivor.node.links)
+        await until(lambda: peer_id in survivor.node.links)
+        await asyncio.sleep(pause_s)
+        await team.kill(victim)
+        await until(lambda: survivor.get(peer_id).is_gone, within=4)
