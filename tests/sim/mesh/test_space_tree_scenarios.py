@@ -204,3 +204,23 @@ async def test_two_sites_that_only_one_holder_connects(team):
         await holders.spread("m1", "east", 4)
         await holders.spread("m13", "west", 4)
         await holders.assert_sync("m2", "sync")
+
+
+@simulated
+async def test_a_newcomer_gets_the_events_that_only_a_distant_holder_has_kept(team):
+    members = list((await Holders.start(team)).members.values())
+    pairs = itertools.combinations(members, 2)
+    keeper, newcomer = next((one, other) for one, other in pairs if other.node.peer_id not in one.node.links)
+    pruners = [each for each in members if each not in (keeper, newcomer)]
+    await (await pruners[0].space("log", keep=4)).append("lost")
+    await asyncio.sleep(6)
+    for member in pruners:
+        await member.space("log", keep=4)
+    await (await keeper.space("log")).append("kept")
+    await asyncio.sleep(25)
+    space = await newcomer.space("log")
+    await until(lambda: [event.kind for event in space.history()] == ["kept"], 25)
+    await asyncio.sleep(35)
+    counts = count_messages()
+    await asyncio.sleep(15)
+    assert not counts, "the search for the lost event ends"

@@ -101,6 +101,11 @@ class Events:
             self._pruning.cancel()
         self._pruning = None if keep is None else self._frame.spawn(self._keep_pruning(keep))
 
+    @property
+    def sought(self) -> int:
+        """The number of events in gaps, unless this copy prunes and so is not meant to be whole."""
+        return 0 if self._pruning else self._log.missing
+
     def save_clock(self, *, is_last: bool = False) -> None:
         """Store a step of the wall clock. At the end of a run, also store how old the events have become."""
         if self._log.tips:

@@ -36,6 +36,7 @@ _RUN_BYTES = 8
 _REVIEW_DELAY_S, _RELEASE_DELAY_S = 0.05, 10.0
 _MANY_SPACES, _RECORD_DELAY_S = 32, 0.25
 _GREETING_S, _DIAL_S = 0.5, 5.0
+_ASKED_AT_ONCE = 4
 
 
 def count_held(entry: Entry) -> int:
@@ -121,6 +122,16 @@ class Partners(Protocol):
         """Try now to reach those that ought to be partners."""
         missing = self._wanted(replica) - replica.exchange.partners
         await self._greet_all(missing, replica, _GREETING_S if missing <= self._unreachable else _DIAL_S)
+
+    def seek_events(self, replica: Replica) -> None:
+        """Greet a few more holders, which may have kept what all partners have pruned. Their digests start a pull."""
+        if not (sought := replica.events.sought):
+            replica.asked_for.clear()
+            return
+        unasked = [each for each in replica.holders if replica.asked_for.get(each) != sought]
+        for peer_id in unasked[:_ASKED_AT_ONCE]:
+            replica.asked_for[peer_id] = sought
+            self.spawn(self._greet(peer_id, replica))
 
     def _write_record(self) -> None:
         self._is_record_due = False
@@ -255,4 +266,5 @@ def _tags_in(section: bytes) -> set[bytes]:
 
 def _drop(peer_id: str, replica: Replica) -> None:
     replica.holders.discard(peer_id)
+    replica.asked_for.pop(peer_id, None)
     replica.exchange.set_partner(peer_id, False)

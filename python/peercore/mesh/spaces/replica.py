@@ -69,6 +69,7 @@ class Replica:
         self._connect, self._roster, self._own_id = shared.connect, shared.roster, shared.identity.peer_id
         self._members = shared.members
         self.holders: set[str] = set()
+        self.asked_for: dict[str, int] = {}  # by holder, `Events.sought` when it was last greeted for those events
         self.is_open, self.refusal = True, self._find_refusal()
         self._thread, self.check_loop = threading.get_ident(), shared.protocol.node._runtime.check_loop
         self.state = state.State(_Frame(shared, self, 0), shared.unheard)

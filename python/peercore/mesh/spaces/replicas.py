@@ -167,6 +167,7 @@ class Replicas(Protocol):
     async def _maintain(self) -> None:
         for replica in self._by_tag.values():
             replica.events.save_clock()
+            self.partners.seek_events(replica)
         await self.store.renew_reserve()
 
     def _on_member(self, member: Member) -> None:
