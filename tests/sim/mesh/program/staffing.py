@@ -8,6 +8,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 from tests.sim.mesh.judge.admissions import Act, Ticket, judge_act
+from tests.sim.mesh.judge.faults import DISK_RETRY_S, FULL_DISK, hits
 from tests.sim.mesh.judge.records import now
 from tests.sim.mesh.program.app import App, Step
 from tests.sim.mesh.program.host import Host
@@ -131,10 +132,12 @@ class Staffing:
             admin = await self._admin_for(host.seat)
 
     def _is_out_anyway(self, old: App, admin: App) -> bool:
-        """An earlier attempt may have worked, but one admin alone may still lose what it could not save."""
+        """An earlier attempt may have worked, but the members may still lose what none of them could save."""
         if old.void_at < math.inf or not old.host.folder:
             return old.peer_id not in admin.mesh.members
-        return all(old.peer_id in self._rules.learned[host.app] for host in self._program.team())
+        team = self._program.team()
+        could_save = any(host.folder and not hits(host, [FULL_DISK], now() - DISK_RETRY_S, now()) for host in team)
+        return could_save and all(old.peer_id in self._rules.learned[host.app] for host in team)
 
     def _give_up(self, host: Host, since: float) -> None:
         host.removed_at = min(host.removed_at, since)
