@@ -118,7 +118,7 @@ class Joiner:
         self._left_must_wait = True
         self._greetings = 0
         self._started_at = clock.monotonic()
-        self._callers: set[str] = set()  # they have dialled this node, and have yet to become neighbours
+        self._expected: set[str] = set()  # linked peers whose greeting may yet come, mostly since they have dialled
 
     # -- seeds
 
@@ -230,7 +230,7 @@ class Joiner:
         is_back = entry is not None and entry.status in ("suspect", "dead")
         if not up:
             self._linked.discard(peer_id)
-            self._callers.discard(peer_id)
+            self._expected.discard(peer_id)
         elif is_back or self._protocol.address_in_use(peer_id):
             self._linked.add(peer_id)
             if self._view.core.is_in_contact(peer_id):
@@ -239,7 +239,7 @@ class Joiner:
                 self._peers.pop(peer_id, None)
                 self._protocol.call_later(0, self.tick)
         else:
-            self._callers.add(peer_id)
+            self._expected.add(peer_id)
 
     def on_response(self, peer_id: str) -> None:
         """The peer has a membership."""
@@ -247,8 +247,11 @@ class Joiner:
 
     def on_outcome(self, peer_id: str, is_neighbour: bool) -> None:
         """A greeting or a neighbourhood has ended."""
+        if is_neighbour or peer_id not in self._links.linked:
+            self._expected.discard(peer_id)
+        elif peer_id in self._first:  # the link may have delivered a `bye` that was meant for this node's last run
+            self._expected.add(peer_id)
         self._first.discard(peer_id)
-        self._callers.discard(peer_id)
         if is_neighbour and peer_id in self._peers:
             self._peers[peer_id].attempts = 1
         if outcome := self._outcomes.pop(peer_id, None):
@@ -261,7 +264,7 @@ class Joiner:
         """Return whether a way in is being tried for the first time, and may yet succeed."""
         self.tick(with_absent=self._greetings < _MAX_HASTY_GREETINGS)
         now = clock.monotonic()
-        if self._callers and now < self._started_at + _RESPONSE_S:  # their dials may have returned before the start
+        if self._expected and now < self._started_at + _RESPONSE_S:  # their dials may have returned before the start
             return True
         is_awaited = (now < self._unanswered.get(peer_id, now) + _RESPONSE_S for peer_id in self._first)
         return any(is_awaited) or not all(first.done() for _, first in self._seeds.values())

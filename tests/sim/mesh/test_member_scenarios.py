@@ -212,3 +212,18 @@ async def test_a_kill_is_noticed_at_each_step_of_the_greeting_on_a_new_link(team
         await asyncio.sleep(pause_s)
         await team.kill(victim)
         await until(lambda: survivor.get(peer_id).is_gone, within=4)
+
+
+@simulated
+async def test_a_start_lists_all_although_a_farewell_to_its_last_run_arrives(team):
+    ann = await team.start("ann", create=True)
+    await team.join(ann, "bob")
+    await team.join(ann, "cal", listen=None)
+    await asyncio.sleep(5)
+    await team.kill("bob", loses_power=True)
+    await team.restart("cal")
+    await asyncio.sleep(12)
+    with team.slow("bob", delay_s=0.03):
+        bob = await team.restart("bob")
+    assert [each.status for each in bob.members.values()] == ["alive"] * 3
+    assert bob._membership.neighbours, "or the list is complete only by chance"
