@@ -448,6 +448,8 @@ class Participant:
         runs = self._runs_of(name, seen)
         named = roster.tickets_of_runs(name) if revoke else []
         if not (runs or named):
+            # Whoever repeats a removal that could not be saved would take `UnknownPeer` for its success.
+            await self._save_roster(f"{name!r:.70} is no member")
             raise UnknownPeer(f"the mesh has no member {name!r:.70}")
         tickets = [each for peer_id in runs for each in roster.tickets_of(peer_id)] if revoke else []
         known = await self._gather(runs[-1] if runs else None, [*tickets, *named], force)
@@ -489,12 +491,16 @@ class Participant:
             await self._sync.load()
         await self._sync.compare_again()
 
-    async def _enact(self, removals: list[Removal]) -> None:
-        self._roster.add(removals)
+    async def _save_roster(self, state: str) -> None:
         try:
             await self._sync.save()
         except OSError as error:
-            raise OSError(f"the change is in force while this member runs, but not yet saved: {error}") from error
+            raise OSError(f"{state} while this member runs, but the list is not yet saved: {error}") from error
+
+    async def _enact(self, removals: list[Removal]) -> None:
+        self._roster.add(removals)
+        try:
+            await self._save_roster("the change is in force")
         finally:
             if not await self._sync.spread(_SPREAD_S) and len(self.members) > 1:
                 logger.warning(

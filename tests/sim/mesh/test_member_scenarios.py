@@ -8,6 +8,7 @@ from agent_mesh import Probe
 
 from peercore import Identity, Node
 from peercore.agents.directory import PROPAGATION_S
+from peercore.errors import UnknownPeer
 from peercore.members import Members, records
 from peercore.mesh.door import Door
 from tests.sim.mesh.scenario import simulated, until
@@ -227,3 +228,19 @@ async def test_a_start_lists_all_although_a_farewell_to_its_last_run_arrives(tea
         bob = await team.restart("bob")
     assert [each.status for each in bob.members.values()] == ["alive"] * 3
     assert bob._membership.neighbours, "or the list is complete only by chance"
+
+
+@simulated
+async def test_a_repeated_removal_fails_until_it_is_saved(team):
+    ann = await team.start("ann", create=True)
+    await team.join(ann, "bob")
+    await team.kill("bob")
+    team.disk("ann").is_full = True
+    for _ in range(2):
+        with pytest.raises(OSError, match="not yet saved"):
+            await ann.remove("bob")
+    team.disk("ann").is_full = False
+    with pytest.raises(UnknownPeer):
+        await ann.remove("bob")
+    await team.kill("ann", loses_power=True)
+    assert "bob" not in (await team.restart("ann")).members

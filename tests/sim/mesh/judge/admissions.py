@@ -72,7 +72,8 @@ def judge_act(act: Act) -> Iterator[Finding]:
 
 def judge_forbidden(act: Act) -> Iterator[Finding]:
     """Judge an act to which its member has no right."""
-    has_lost_target = isinstance(act.error, UnknownPeer) and act.argument not in act.app.mesh.members
+    found_nobody = isinstance(act.error, UnknownPeer) or (is_of_a_full_disk(act) and "is no member" in str(act.error))
+    has_lost_target = found_nobody and act.argument not in act.app.mesh.members
     if not has_lost_target:
         yield "admin-rights", isinstance(act.error, NotPermitted) or (act.error and is_own_doing(act)), act
 
