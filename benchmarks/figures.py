@@ -39,13 +39,13 @@ START, END = "<!-- figures -->", "<!-- /figures -->"
 class Service(NamedTuple):
     """A row of the README's table.
 
-    libraries: how the names of the other libraries that do this work begin.
-    library_row: the row in which they are measured, if that is not the headline's.
+    alternatives: how the names of the libraries, or of our own tuned Python, that do this work begin.
+    their_row: the row in which they are measured, if that is not the headline's.
     """
 
     headline: Headline
-    libraries: tuple[str, ...] = ()
-    library_row: str = ""
+    alternatives: tuple[str, ...] = ()
+    their_row: str = ""
 
 
 def _bar(label: str, new_label: str) -> Headline:
@@ -53,13 +53,15 @@ def _bar(label: str, new_label: str) -> Headline:
 
 
 TABLE = (
-    Service(_bar("find_by_capability among 10,000", "Registry: a search among 10,000 agents")),
+    Service(_bar("find_by_capability among 10,000", "Registry: a search among 10,000 agents"), ("dict index",)),
     Service(_bar("route_message to a peer", "Router: a message to a peer")),
     Service(
         _bar("check_rate_limit", "Rate limiter: a check"), ("rust-py-rate-limit", "aiolimiter"), "allow, warm cache"
     ),
     Service(_bar("HTTP get, 50 in flight", "Pool: a GET, 50 in flight"), ("aiohttp", "aiosonic", "wreq")),
-    Service(_bar("durable enqueue, 100 at once", "Queue: a durable enqueue, 100 at once"), ("persist-queue",)),
+    Service(
+        _bar("durable enqueue, 100 at once", "Queue: a durable enqueue, 100 at once"), ("persist-queue", "group commit")
+    ),
 )
 
 
@@ -102,21 +104,21 @@ def _other_side(row: Row) -> str:
     return f"{figure(row.theirs, row.unit)} ({times(row.ratio.median)}×)"
 
 
-def _fastest_library(report: Report, service: Service) -> str:
-    name = service.library_row or service.headline.row
-    rows = [row for row in report.rows if row.name == name and row.opponent.startswith(service.libraries)]
+def _fastest_alternative(report: Report, service: Service) -> str:
+    name = service.their_row or service.headline.row
+    rows = [row for row in report.rows if row.name == name and row.opponent.startswith(service.alternatives)]
     if not rows:
         return "none measured"
     fastest = min(rows, key=lambda row: row.ratio.median if row.ratio else 0)  # so an absent library is an error
-    other_call = f" beside `{name.partition(',')[0]}`" if service.library_row else ""
+    other_call = f" beside `{name.partition(',')[0]}`" if service.their_row else ""
     return f"{fastest.opponent}, {_other_side(fastest)}{other_call}"
 
 
 def _table(report: Report) -> str:
-    lines = [("Work", "peercore", "Baseline of v1.2", "Fastest other library"), ("---",) * 4]
+    lines = [("Work", "peercore", "Baseline of v1.2", "Fastest alternative"), ("---",) * 4]
     for service in TABLE:
         (row,) = _rows(report, [service.headline])
-        lines.append((row.name, figure(row.ours, row.unit), _other_side(row), _fastest_library(report, service)))
+        lines.append((row.name, figure(row.ours, row.unit), _other_side(row), _fastest_alternative(report, service)))
     return "\n".join(f"| {' | '.join(line)} |" for line in lines)
 
 

@@ -272,5 +272,5 @@ def test_every_part_runs_in_a_checkout(component: str) -> None:
     skipped_parts = [row for row in report["rows"] if row["absent"] == "not installed" and not row["unit"]]
     assert not skipped_parts
     headlines = {stem(each.row) for each in BARS if each.component == component}
-    headlines |= {stem(each.library_row) for each in TABLE if each.library_row and each.headline.component == component}
+    headlines |= {stem(each.their_row) for each in TABLE if each.their_row and each.headline.component == component}
     assert headlines <= {stem(row["name"]) for row in report["rows"]}

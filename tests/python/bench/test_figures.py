@@ -51,7 +51,7 @@ def test_a_new_report_changes_its_rows_everywhere(copy: Path) -> None:
     assert " | baseline | 2.4 µs | 480 ns | 5.0× (4.9–5.2) |" in measurements
 
 
-def test_the_readme_names_the_fastest_library(copy: Path) -> None:
+def test_the_readme_names_the_fastest_alternative(copy: Path) -> None:
     rows = json.loads(texts(ROOT)[0])["rows"]
     faster = {"theirs": 6.0, "ratio": {"median": 0.5, "low": 0.4, "high": 0.6}}
     update(copy, report(copy, rows=[row | faster if row["opponent"] == "aiosonic" else row for row in rows]))
