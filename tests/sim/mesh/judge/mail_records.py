@@ -24,11 +24,13 @@ _ENVELOPE_BYTES = 3000
 
 
 def _has_handled(run: Run) -> bool:
-    return run.outcome in (RETURNED, RAISED) and not was_postponed(run)
+    # What a member without a folder sends to itself has no next start to wait for, so a failure at a stop is final.
+    cannot_wait = run.operation.app is run.app and not run.app.host.folder
+    return run.outcome in (RETURNED, RAISED) and (cannot_wait or not was_postponed(run))
 
 
 def _counts_as_crash(run: Run) -> bool:
-    return run.outcome == KILLED or (run.outcome == RAISED and was_postponed(run))
+    return run.outcome == KILLED or (run.outcome == RAISED and not _has_handled(run))
 
 
 class Message(Operation):
