@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import sqlite3
+import sys
+import warnings
 from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -125,6 +127,9 @@ class Database:
         return error
 
     def _connect(self, is_exclusive: bool, timeout: float) -> None:
+        if (3, 12) <= sys.version_info < (3, 12, 4):
+            # These take `?1` for a named parameter. A filter set at the import would not last into a user's pytest.
+            warnings.filterwarnings("ignore", r"Binding \d+ \('\?\d", DeprecationWarning, r"peercore\.")
         if self.path is not None:
             check_log(self.path)
             make_file_for_owner(self.path, 0o600)
