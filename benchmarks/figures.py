@@ -110,7 +110,8 @@ def _fastest_alternative(report: Report, service: Service) -> str:
     if not rows:
         return "none measured"
     fastest = min(rows, key=lambda row: row.ratio.median if row.ratio else 0)  # so an absent library is an error
-    other_call = f" beside `{name.partition(',')[0]}`" if service.their_row else ""
+    call, ours = name.partition(",")[0], figure(fastest.ours, fastest.unit)
+    other_call = f" beside our `{call}` at {ours}" if service.their_row else ""
     return f"{fastest.opponent}, {_other_side(fastest)}{other_call}"
 
 
