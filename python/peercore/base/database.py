@@ -128,7 +128,8 @@ class Database:
 
     def _connect(self, is_exclusive: bool, timeout: float) -> None:
         if (3, 12) <= sys.version_info < (3, 12, 4):
-            # These take `?1` for a named parameter. A filter set at the import would not last into a user's pytest.
+            # In these versions, sqlite3 mistakes `?1` for a named parameter. The filter is set for each connection,
+            # because pytest discards the filters that were set during an import.
             warnings.filterwarnings("ignore", r"Binding \d+ \('\?\d", DeprecationWarning, r"peercore\.")
         if self.path is not None:
             check_log(self.path)
