@@ -25,6 +25,7 @@ from peercore.node.errors import (
     VersionMismatch,
     WrongPeerError,
 )
+from peercore.outbox.errors import DoNotRetry, RetryLater
 from peercore.outbox.sender import Undeliverable
 from peercore.overlay import OverlayError
 from peercore.queue.errors import MessageIdConflict, NoQueue, PayloadTooLarge, QueueFull, SchemaVersionError
@@ -36,6 +37,7 @@ __all__ = [
     "BacklogFull",
     "BootstrapError",
     "CborError",
+    "DoNotRetry",
     "EventsPruned",
     "GroupError",
     "HandshakeError",
@@ -60,6 +62,7 @@ __all__ = [
     "RateLimitExceeded",
     "RequestFailed",
     "RetainedFull",
+    "RetryLater",
     "RpcError",
     "SchemaVersionError",
     "SendQueueFull",

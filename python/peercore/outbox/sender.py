@@ -13,6 +13,7 @@ from collections.abc import Callable
 from typing import Any
 
 from peercore.base.loop_thread import user_errors
+from peercore.outbox.errors import DoNotRetry
 from peercore.outbox.store import Message, SendResult
 
 _MAX_ERROR_LENGTH = 1000
@@ -20,7 +21,7 @@ _DELIVERED = SendResult()
 _ASYNCIO_FOLDER = os.path.dirname(asyncio.__file__) + os.sep
 
 
-class Undeliverable(Exception):
+class Undeliverable(DoNotRetry):
     """A send function raises this exception when no retry can succeed. The message then becomes a dead letter."""
 
 
@@ -124,7 +125,7 @@ class Sender:
                 raise
             text = _describe(str, error)
             text = _storable(f"{type(error).__name__}: {text}" if text else type(error).__name__)
-            return SendResult(text, error, isinstance(error, Undeliverable), cancelled)
+            return SendResult(text, error, isinstance(error, DoNotRetry), cancelled)
 
     async def _run_in_thread(
         self, arguments: tuple[Any, ...], on_start: Callable[[], None] | None
