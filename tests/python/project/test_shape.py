@@ -14,7 +14,7 @@ from peercore.onion.circuits import Kind
 from peercore.registry import shared_log
 
 ROOT = Path(__file__).resolve().parents[3]
-CORE = (ROOT / "cpp/include", ROOT / "cpp/src")
+CORE = ("cpp/include/peercore", "cpp/src")
 # Components that touch the outside world. Every other one decides: time and input come in as arguments.
 PERFORMERS = {"base", "net", "storage", "node"}
 OUTSIDE_WORLD = re.compile(r"asio|sqlite|<thread>|(steady|system|high_resolution)_clock::now")
@@ -28,6 +28,8 @@ MAX_FILES = 45
 
 def files(*folders: str, suffixes: str) -> list[Path]:
     """Return the files under the given folders of the repository whose suffix is one of the space-separated ones."""
+    for folder in folders:
+        assert (ROOT / folder).is_dir(), f"{folder} does not exist, so a search of it would always pass"
     found = [path for folder in folders for path in sorted((ROOT / folder).rglob("*"))]
     return [path for path in found if path.suffix in suffixes.split() and path.is_file()]
 
@@ -57,7 +59,7 @@ def test_core_does_not_know_python() -> None:
 
 def test_deciders_reach_for_no_clock_thread_socket_or_database() -> None:
     deciders = [name for name in components() if name not in PERFORMERS]
-    folders = [f"{base.relative_to(ROOT)}/{name}" for base in CORE for name in deciders]
+    folders = [f"{base}/{name}" for base in CORE for name in deciders]
     assert deciders
     assert matches(OUTSIDE_WORLD, files(*folders, suffixes=".hpp .cpp")) == []
 

@@ -1,23 +1,22 @@
 """Lists what programs can rely on: public names with their parameters, and the commands with their flags.
 
-Run with a release installed, it prints that release's `surface.lines`, given the modules that its documents name:
+Only the modules and classes in docs/reference/api.md are public. Run this at a release's commit to record them:
 
-    python tests/python/release/surface.py peercore.cbor … > tests/data/release_X/surface.lines
+    python tests/python/release/surface.py > tests/data/release_X/surface.lines
 """
 
 import contextlib
 import enum
-import importlib
 import inspect
 import io
 import json
+import pkgutil
 import re
-import sys
 from pathlib import Path
 
-import peercore
 from peercore import cli
 
+API_REFERENCE = Path(__file__).parents[3] / "docs/reference/api.md"
 PLAIN = (str, int, float, bool, type(None))
 
 
@@ -43,18 +42,40 @@ def _default(parameter):
     return repr(parameter.default) if is_plain or type(parameter.default) in PLAIN else "..."
 
 
-def names(module):
-    """Yield `module:name` and the value of everything public in a module; classes also where pickles look for them."""
+def public_names():
+    """Return everything that the API reference makes public, as a dict from `module:name` to the value."""
+    listed = re.findall(r"^\| \[`(peercore[\w.]+)`\]", API_REFERENCE.read_text("utf-8"), re.MULTILINE)
+    found = {}
+    for dotted_name in sorted(["peercore", *listed]):
+        value = pkgutil.resolve_name(dotted_name)
+        if inspect.ismodule(value):
+            for name in _exported_names(value):
+                found.update(_with_members(dotted_name, name, getattr(value, name)))
+        else:
+            module_name, _, name = dotted_name.rpartition(".")
+            found.update(_with_members(module_name, name, value))
+
+    # A pickle refers to a class by the module that defines it. That path must stay, even if the module is internal.
+    for value in list(found.values()):
+        if inspect.isclass(value) and _is_ours(value):
+            found.setdefault(f"{value.__module__}:{value.__qualname__}", None)
+    return found
+
+
+def _exported_names(module):
+    if hasattr(module, "__all__"):
+        return sorted(module.__all__)
     own = [name for name, value in vars(module).items() if getattr(value, "__module__", None) == module.__name__]
-    for name in sorted(getattr(module, "__all__", [name for name in own if not name.startswith("_")])):
-        value = getattr(module, name)
-        yield f"{module.__name__}:{name}", value
-        if inspect.isclass(value):
-            if _is_ours(value) and value.__module__ != module.__name__:
-                yield f"{value.__module__}:{value.__qualname__}", None
-            members = {each for kind in value.__mro__ if _is_ours(kind) for each in vars(kind)}
-            for each in sorted(each for each in members if not each.startswith("_")):
-                yield f"{module.__name__}:{name}.{each}", getattr(value, each)
+    return sorted(name for name in own if not name.startswith("_"))
+
+
+def _with_members(module_name, name, value):
+    """Yield `module:name` with its value. For a class, also yield the public attributes."""
+    yield f"{module_name}:{name}", value
+    if inspect.isclass(value):
+        members = {each for kind in value.__mro__ if _is_ours(kind) for each in vars(kind)}
+        for each in sorted(each for each in members if not each.startswith("_")):
+            yield f"{module_name}:{name}.{each}", getattr(value, each)
 
 
 def _is_ours(kind):
@@ -85,11 +106,7 @@ def commands(words=()):
 
 
 if __name__ == "__main__":
-    package = Path(peercore.__file__).parent
-    listing = [path for path in package.rglob("*.py") if "\n__all__ = " in path.read_text("utf-8")]
-    modules = {".".join(path.relative_to(package.parent).with_suffix("").parts) for path in listing}
-    for module in sorted({name.removesuffix(".__init__") for name in modules} | set(sys.argv[1:])):
-        for name, value in names(importlib.import_module(module)):
-            print(name, json.dumps(describe(value)))
+    for name, value in public_names().items():
+        print(name, json.dumps(describe(value)))
     for words in commands():
         print("$", json.dumps([words, flags(words)]))

@@ -63,6 +63,12 @@ def test_the_comparison_tells_a_break_from_an_addition(changed, found):
     assert list(breaks(surface.describe(lambda a, b=1: None), surface.describe(changed))) == found
 
 
+def test_a_release_records_only_what_the_api_reference_lists():
+    names = surface.public_names()
+    assert {"peercore:Mesh.send", "peercore.cbor:dumps", "peercore.mesh.member_list:Member"} <= names.keys()
+    assert [name for name in names if "JobStore" in name or ":MemberList" in name] == []
+
+
 @pytest.fixture(params=sorted(DATA.glob("release_*")), ids=lambda folder: folder.name)
 def lines(request):
     split = (line.split(" ", 1) for line in (request.param / "surface.lines").read_text("utf-8").splitlines())
