@@ -13,11 +13,12 @@ from waiting import SAFETY_S, until
 
 import peercore
 
-OLD, LAST, NEW = "0.7.0", "0.8.0", peercore.__version__
+OLD = "0.7.0"
+LAST = "0.9.0"
+NEW = peercore.__version__
 MIXED = [(NEW, OLD), (OLD, NEW), (NEW, LAST), (LAST, NEW)]
 _BUILT = Path(__file__).parents[3] / "build/released"
 _PROGRAM = Path(__file__).with_name("team_member.py")
-_ENVIRONMENTS = {each: {**os.environ, "PYTHONPATH": str(_BUILT / each)} for each in (OLD, LAST)} | {NEW: None}
 _NOT_UNDERSTOOD = re.compile("invalid|unknown|malformed|damaged|no handler|version|Traceback", re.IGNORECASE)
 
 
@@ -119,6 +120,7 @@ class Team:
         await asyncio.wait_for(asyncio.gather(*(process.wait() for process in self.processes)), SAFETY_S)
 
     async def _spawn(self, release, *words, stderr=PIPE):
-        options = {"stdin": PIPE, "stdout": PIPE, "stderr": stderr, "env": _ENVIRONMENTS[release], "limit": 2**24}
+        environment = None if release == NEW else {**os.environ, "PYTHONPATH": str(_BUILT / release)}
+        options = {"stdin": PIPE, "stdout": PIPE, "stderr": stderr, "env": environment, "limit": 2**24}
         self.processes.append(await asyncio.create_subprocess_exec(sys.executable, *words, **options))
         return self.processes[-1]

@@ -1,4 +1,4 @@
-"""A space with so many holders that those of this release form a tree, which those of the last one know nothing of."""
+"""A space with so many holders that those of this release form a tree, which those of 0.8.0 know nothing of."""
 
 import pytest
 
@@ -11,10 +11,11 @@ CONTENT = f"[{SPACE}.counter('writes').value, len({SPACE}.history())]"
 WRITE = f"{SPACE}.counter('writes').add() or await {SPACE}.append('note', bytes({{}}))"
 
 
-async def test_news_and_syncs_reach_the_holders_of_both_releases(team):
+@pytest.mark.parametrize("old", ["0.8.0", LAST])
+async def test_news_and_syncs_reach_the_holders_of_both_releases(team, old):
     members = {"m0": await team.start(NEW, "m0", create=True)}
     for number in range(1, 11):
-        members[f"m{number}"] = await team.join(LAST if number % 3 == 1 else NEW, f"m{number}", members["m0"])
+        members[f"m{number}"] = await team.join(old if number % 3 == 1 else NEW, f"m{number}", members["m0"])
     for member in members.values():
         await member.ask(SPACE)
     for member in members.values():
