@@ -108,7 +108,8 @@ struct LimitRequest {
 
 [[gnu::always_inline]] inline PyObject* make_result(const RateLimiterObject* self, const LimitRequest& request,
                                                     const ratelimit::Decision& decision, double window_start_epoch) {
-  const auto remaining = decision.admitted ? static_cast<long>(std::max(decision.bucket.tokens, 0.0)) : 0L;
+  const double available = ratelimit::remaining(decision.bucket, request.config.native, self->state->table.rules());
+  const auto remaining = decision.admitted ? static_cast<long>(available) : 0L;
   const double reset_at = window_start_epoch + request.config.native.window.count();
   InfoValues values;
   values.remaining = Ref::steal(PyLong_FromLong(remaining));

@@ -105,8 +105,9 @@ py::object check_local(py::handle object, py::handle key, py::handle config, py:
   return steal_or_raise(check_key(&checked_cast<RateLimiterObject>(object), key.ptr(), config.ptr(), tokens));
 }
 
-// For acquire(): a waiter was cancelled before it could use its tokens.
-void give_back(py::handle object, py::handle key, py::handle cost) {
+// Calls `credit(table, key, config, cost)` on the shared table if there is one, and otherwise on the process's own.
+template <class Credit>
+void credit_bucket(py::handle object, py::handle key, py::handle cost, Credit credit) {
   RateLimiterObject& self = checked_cast<RateLimiterObject>(object);
   LimitRequest request;
   throw_unless(read_cost(cost.ptr(), request.cost) && read_limit(&self, key.ptr(), nullptr, request));
@@ -114,11 +115,20 @@ void give_back(py::handle object, py::handle key, py::handle cost) {
     SharedTable::Digest digest = 0;
     throw_unless(shared->digest(key.ptr(), digest));
     throw_unless(
-        shared->locked([&](SharedTable& table) { table.give_back(digest, request.config.native, request.cost); }));
+        shared->locked([&](SharedTable& table) { credit(table, digest, request.config.native, request.cost); }));
   } else {
     throw_unless(self.state->ring.resolve_known(key.ptr(), request.key));
-    self.state->table.give_back(request.key, request.config.native, request.cost);
+    credit(self.state->table, request.key, request.config.native, request.cost);
   }
+}
+
+// For acquire(): a waiter was cancelled before it could use its tokens.
+void give_back(py::handle object, py::handle key, py::handle cost) {
+  credit_bucket(object, key, cost, [](auto& table, const auto&... arguments) { table.give_back(arguments...); });
+}
+
+void refund_local(py::handle object, py::handle key, py::handle cost) {
+  credit_bucket(object, key, cost, [](auto& table, const auto&... arguments) { table.refund(arguments...); });
 }
 
 }  // namespace
@@ -191,6 +201,7 @@ PyObject* take_shared(RateLimiterObject* self, PyObject* key, double cost) {
       "Leave the async checks to their Python bodies.");
   def_method<RateLimiterObject>("_check_local", &check_local, "Takes key, config, cost: check_now without the server.");
   def_method<RateLimiterObject>("_give_back", &give_back, "Takes key and cost, and undoes a _take.");
+  def_method<RateLimiterObject>("_refund_local", &refund_local, "Takes key and cost: refund without the server.");
   def_method<RateLimiterObject>(
       "_remote_request", &remote_request,
       "Takes key, config, cost, waits. Return the config, and (rate, burst, window, window limit, slack, cost).");

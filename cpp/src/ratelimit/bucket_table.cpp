@@ -90,8 +90,14 @@ void BucketTable::give_back(const KeyView& key, const BucketConfig& config, doub
   if (slot == KeyTable<Bucket>::kNone) {
     return;  // evicted meanwhile: the next request finds a full bucket anyway
   }
-  return_tokens(table_.value(slot), config, cost);
+  return_tokens(table_.value(slot), config, rules_, cost);
   counters_.allowed -= std::min<std::uint64_t>(counters_.allowed, 1);
+}
+
+void BucketTable::refund(const KeyView& key, const BucketConfig& config, double cost) noexcept {
+  if (const Slot slot = table_.find(key); slot != KeyTable<Bucket>::kNone) {
+    credit_tokens(table_.value(slot), config, cost);
+  }
 }
 
 std::optional<Bucket> BucketTable::peek(const KeyView& key) const noexcept {
@@ -104,7 +110,7 @@ Result<bool> BucketTable::put(const KeyView& key, Bucket bucket, const BucketCon
   if (!slot) {
     return slot.error();
   }
-  update_full_at(bucket, config);
+  update_full_at(bucket, config, rules_);
   table_.value(slot.value()) = bucket;
   return true;
 }

@@ -133,9 +133,17 @@ Result<Seconds> SharedTable::take(Digest key, const BucketConfig& config, Second
 void SharedTable::give_back(Digest key, const BucketConfig& config, double cost) noexcept {
   if (const Slot slot = find(key); slot != kNone) {
     Bucket bucket = value(slot);
-    return_tokens(bucket, config, cost);
+    return_tokens(bucket, config, rules_, cost);
     write(slot, key, bucket);
     counters_->allowed -= std::min<std::uint64_t>(counters_->allowed, 1);
+  }
+}
+
+void SharedTable::refund(Digest key, const BucketConfig& config, double cost) noexcept {
+  if (const Slot slot = find(key); slot != kNone) {
+    Bucket bucket = value(slot);
+    credit_tokens(bucket, config, cost);
+    write(slot, key, bucket);
   }
 }
 
@@ -145,7 +153,7 @@ std::optional<Bucket> SharedTable::peek(Digest key) const noexcept {
 }
 
 void SharedTable::put(Digest key, Bucket bucket, const BucketConfig& config, Seconds now) noexcept {
-  update_full_at(bucket, config);
+  update_full_at(bucket, config, rules_);
   store(find(key), key, bucket, now);
 }
 

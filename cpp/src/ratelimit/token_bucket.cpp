@@ -74,10 +74,17 @@ Seconds wait_after_refusal(const Bucket& bucket, const BucketConfig& config, con
   return std::max(wait_for(bucket, config, rules, cost), kLeast);
 }
 
-void return_tokens(Bucket& bucket, const BucketConfig& config, double cost) noexcept {
-  bucket.tokens = std::min(bucket.tokens + cost, config.burst);
+void credit_tokens(Bucket& bucket, const BucketConfig& config, double cost) noexcept {
+  if (bucket.tokens < config.burst) {
+    bucket.tokens = std::min(bucket.tokens + cost, config.burst);
+  }
   bucket.request_count -= std::min(bucket.request_count, static_cast<std::uint32_t>(cost));
-  update_full_at(bucket, config);
+}
+
+void return_tokens(Bucket& bucket, const BucketConfig& config, const Rules& rules, double cost) noexcept {
+  credit_tokens(bucket, config, cost);
+  bucket.tokens = std::min(bucket.tokens, config.burst);  // the config may have shrunk since the admission
+  update_full_at(bucket, config, rules);
 }
 
 double round_up_to_tenth(Seconds wait) noexcept {

@@ -5,6 +5,7 @@ draft-ietf-httpapi-ratelimit-headers-10. Header names and values are bytes, as A
 
 In the standard family ``q`` and ``w`` are the sustained rate and its window; ``r`` the whole tokens in the bucket, so
 at most the burst; ``t`` the seconds until it is full again, or when refused the same number as Retry-After.
+An enforced window also caps ``r``. If the burst covers the window's whole quota, ``t`` counts to the window's end.
 """
 
 from __future__ import annotations
@@ -39,12 +40,14 @@ class Policy(NamedTuple):
 
     name: "default" or the path with a limit of its own. window_s: seconds in which `limit` requests are allowed.
     burst, refill_rate: capacity of the bucket and its tokens per second; None when the limiter does not tell.
+    reset_s: seconds until the window ends, if the window limits the client and the burst does not.
     """
 
     name: str
     window_s: int
     burst: int | None = None
     refill_rate: float | None = None
+    reset_s: float | None = None
 
 
 def _number(value: float) -> bytes:
@@ -85,6 +88,8 @@ def _structured_string(text: str) -> bytes:
 def _seconds_to_reset(info: Info, policy: Policy) -> int | None:
     if "retry_after" in info:
         return retry_after_seconds(info["retry_after"])
+    if policy.reset_s is not None:
+        return retry_after_seconds(policy.reset_s)
     if policy.burst is None or not policy.refill_rate or policy.refill_rate < 0:
         return None
     missing: int = max(0, policy.burst - info["remaining"])

@@ -56,7 +56,7 @@ class TokenBucketRateLimiter(_core.RateLimiter):
         The limits for keys that have no configuration of their own. The default is ``RateLimitConfig()``.
     cleanup_interval
         The seconds between cleanups while the limiter is started. A cleanup drops each full bucket that has been idle
-        for twice as long.
+        for twice as long, unless it has requests in an enforced window that is still open.
     max_buckets
         How many buckets the limiter keeps. Beyond that it evicts full buckets first, and then the least recently used.
         None sets no limit.
@@ -65,7 +65,8 @@ class TokenBucketRateLimiter(_core.RateLimiter):
     integer_retry_after
         Report ``retry_after`` as v1.2 did, as a whole number that is up to one second too long.
     enforce_window
-        Also deny more than ``requests_per_minute`` requests in one window.
+        Also deny more than ``requests_per_minute`` requests in one window of ``window_seconds``. A key's window
+        begins with its first request.
     max_waiters
         How many callers may wait in `acquire`.
     compat
@@ -212,7 +213,8 @@ class TokenBucketRateLimiter(_core.RateLimiter):
         tuple
             The pair ``(allowed, info)``. The dict ``info`` has the keys ``limit`` (requests per minute), ``remaining``
             (whole tokens), ``reset_at`` (seconds since the epoch) and ``window`` (seconds). After a denial it also has
-            ``retry_after``, in seconds that are rounded up to a tenth.
+            ``retry_after``, in seconds that are rounded up to a tenth. With ``enforce_window``, ``remaining`` is at
+            most what the current window still allows.
 
         Raises
         ------
@@ -243,12 +245,16 @@ class TokenBucketRateLimiter(_core.RateLimiter):
     async def acquire(self, key: Hashable, cost: int = 1) -> None:
         """Wait until the key's bucket has `cost` tokens, and take them.
 
-        Callers are served in the order of their calls, and they may wait on different event loops. While callers wait
-        for a key, `allow` and `check_rate_limit` deny all requests for that key. A cancelled caller gives back any
-        tokens that it was granted.
+        Within one process, the callers of this limiter are served first come, first served, even on different event
+        loops. While they wait for a key, its `allow` and `check_rate_limit` deny all requests for that key. A cancelled
+        caller gives back any tokens that it was granted.
 
-        `set_config` and `reset` affect waiting callers at once. A direct change to a configuration object or a bucket
-        affects them within a second. It can take longer if callers wait for more than 1000 keys.
+        There is no order between processes, or between limiter objects, that share a store. Their requests can overtake
+        a waiting caller, so a steady stream of small costs can starve a large one.
+
+        This limiter's `set_config`, `refund` and `reset` affect waiting callers at once. Any other change to a
+        configuration object or a bucket affects them within a second. It can take longer if callers wait for more than
+        1000 keys.
 
         Raises
         ------
@@ -261,6 +267,37 @@ class TokenBucketRateLimiter(_core.RateLimiter):
             await wait_for_remote_tokens(self, self._waiting, key, cost, self.max_waiters, self._remote)
         elif wait := take_or_join(self, self._waiting, key, cost, self.max_waiters, self.get_config):
             await wait
+
+    async def refund(self, key: Hashable, cost: int) -> None:
+        """Return unused tokens to the key's bucket, and wake the callers that wait for them in `acquire`.
+
+        Use it when you take an estimated cost first and learn the real cost later. A refund fills the bucket up to the
+        burst size of ``get_config(key)``, and no further. It also credits the current window, even if the tokens were
+        taken in an earlier one. The counters of `get_stats` do not change.
+
+        While Redis is unreachable, the call credits only this process's fallback bucket, and raises no error.
+
+        Parameters
+        ----------
+        key
+            The key of the bucket. A key without a bucket is ignored.
+        cost
+            How many tokens to return. With 0, the call does nothing.
+
+        Raises
+        ------
+        TypeError, ValueError
+            The key is not hashable, or the cost is not an integer from 0 to 2,147,483,647.
+        """
+        if check_int("cost", cost, minimum=0) == 0:
+            return
+        if self._remote is not None:
+            await self._remote.refund(self, key, cost)
+        else:
+            self._refund_local(key, cost)
+        with self._waiting.lock:  # another thread may have found the bucket empty, and be about to wait
+            if (queue := self._wait_queues.get(key)) is not None:
+                queue.reschedule()
 
     # -- housekeeping
 

@@ -64,15 +64,18 @@ for i = 1, #KEYS do
       tokens, count = tokens - cost, count + cost
     end
   else
-    tokens, count = min(tokens + cost, burst), max(count - cost, 0)
+    tokens = max(tokens, min(tokens + cost, burst))
+    count = max(count - cost, 0)
   end
   local bucket = pack('<dddd', tokens, updated, start, count)
   local life = max(tokens < burst and updated - now + (burst - tokens) / rate or 0, start + window - now, 0)
   if operation == 2 then
     call('DEL', key)
+  elseif operation == 1 then -- the expiry stays, because the tokens may have been taken with a longer window
+    call('SET', key, bucket, 'XX', 'KEEPTTL')
   elseif life > 1e9 then
     call('SET', key, bucket)
-  elseif operation == 0 or stored then
+  else
     call('SET', key, bucket, 'PX', string.format('%d', life * 1000 + 2))
   end
   decisions[i] = (admitted and '\\1' or '\\0') .. bucket

@@ -75,6 +75,13 @@ class RedisStore:
         delay: float = limiter._remote_result(config, cost, decision, True)
         return delay
 
+    async def refund(self, limiter: _core.RateLimiter, key: Any, cost: int) -> None:
+        """Return tokens to the server's bucket, or to the local fallback bucket during an outage."""
+        # The last number is the cost of a check, which is infinite while the key has waiters.
+        _, (*limits, _) = limiter._remote_request(key, None, cost, False)
+        if await self._submit(key, GIVE_BACK, (*limits, cost)) is None:
+            limiter._refund_local(key, cost)
+
     async def reset(self, key: Any) -> None:
         """Drop the bucket of `key`, or all for None. Raises ConnectionError."""
         try:
@@ -121,5 +128,5 @@ class RedisStore:
             return None
         now = time.time()
         if self._on_error == "allow":
-            return True, burst - cost, now, now, 0.0
+            return True, burst - cost, now, now, cost
         return False, min(cost, burst) - rate * _RETRY_AFTER_S, now, now, 0.0

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 import weakref
 from collections.abc import Awaitable, Mapping
 from types import MappingProxyType
@@ -115,10 +116,18 @@ class Target:
         if config is None and hasattr(self.core, "get_config"):
             config = self.core.get_config(key)
         # The rate is per minute whatever the reporting window says, unless the window is enforced.
-        window_s = info["window"] if getattr(self.core, "_enforce_window", False) else _MINUTE_S
+        enforced = getattr(self.core, "_enforce_window", False)
+        window_s = info["window"] if enforced else _MINUTE_S
         if config is None:
             return Policy(name, window_s)
+        if enforced and config.burst_size >= info["limit"]:
+            return Policy(name, window_s, reset_s=min(info["reset_at"] - self._now(), window_s))
         return Policy(name, window_s, config.burst_size, config.refill_rate)
+
+    def _now(self) -> float:
+        """Return the time on the limiter's clock, which ``reset_at`` refers to."""
+        clock = getattr(self.core, "_native_options", {}).get("clock") or time.time
+        return clock()
 
 
 def _names_another_route(template: str, router: Any, scope: Mapping[str, Any]) -> bool:

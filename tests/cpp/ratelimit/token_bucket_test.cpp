@@ -107,7 +107,7 @@ TEST(Refill, StaysFiniteAtTheEndsOfTime) {
   for (const double now : {1e300, -1e300, 1.7e308, -1.7e308}) {
     Bucket bucket(0.0, Seconds{-now});
     refill(bucket, config, Seconds{now});
-    update_full_at(bucket, config);
+    update_full_at(bucket, config, {});
     EXPECT_TRUE(std::isfinite(bucket.tokens)) << now;
     EXPECT_GE(bucket.tokens, 0.0);
     EXPECT_LE(bucket.tokens, config.burst);
@@ -295,16 +295,34 @@ TEST(FullAt, IsTheTimeFromWhichANewBucketWouldBeNoBetter) {
   EXPECT_NEAR(bucket.tokens, 100.0, 1e-9);
 }
 
+TEST(FullAt, IsAfterAnEnforcedWindowThatHasRequests) {
+  const Rules rules{.enforce_window = true};
+  const BucketConfig config = per_minute(60, 10);
+  Bucket bucket(config.burst, Seconds{0});
+  ASSERT_TRUE(try_acquire(bucket, config, rules, Seconds{0}, 2));
+  return_tokens(bucket, config, rules, 1);
+  EXPECT_GT(bucket.full_at, config.window);
+  EXPECT_NEAR(bucket.full_at.count(), 60.0, 1e-3);
+  return_tokens(bucket, config, rules, 1);
+  EXPECT_EQ(bucket.full_at, bucket.last_update);
+}
+
+TEST(FullAt, WaitsForARefillThatEndsAfterTheEnforcedWindow) {
+  Bucket bucket(10.0, Seconds{0});
+  ASSERT_TRUE(try_acquire(bucket, per_minute(60, 10), {.enforce_window = true}, Seconds{59}, 10));
+  EXPECT_DOUBLE_EQ(bucket.full_at.count(), 69.0);
+}
+
 TEST(FullAt, FollowsTheConfigAndARefusalToo) {
   Bucket bucket(0.0, Seconds{10});
   ASSERT_FALSE(try_acquire(bucket, per_minute(60, 5), {}, Seconds{10}, 1));
   EXPECT_DOUBLE_EQ(bucket.full_at.count(), 15.0);
   ASSERT_FALSE(try_acquire(bucket, per_minute(60, 50), {}, Seconds{10}, 1));
   EXPECT_DOUBLE_EQ(bucket.full_at.count(), 60.0);
-  update_full_at(bucket, per_minute(0, 5));
+  update_full_at(bucket, per_minute(0, 5), {});
   EXPECT_EQ(bucket.full_at.count(), kInfinity);
   bucket.tokens = 5.0;
-  update_full_at(bucket, per_minute(0, 5));
+  update_full_at(bucket, per_minute(0, 5), {});
   EXPECT_EQ(bucket.full_at, bucket.last_update);
 }
 

@@ -348,6 +348,16 @@ async def test_the_policy_names_the_reporting_window_only_where_it_is_enforced(c
         assert (await ask(app)).headers["ratelimit-policy"] == f'"default";q=60;w={window}'
 
 
+async def test_the_headers_of_a_daily_quota_count_down_to_the_end_of_the_window(clock):
+    limiter = TokenBucketRateLimiter(RateLimitConfig(2, 2, 86_400), clock=clock, enforce_window=True)
+    app = RateLimitMiddleware(hello, limiter, headers="both")
+    assert (await ask(app)).headers["ratelimit"] == '"default";r=1;t=86400'
+    clock.now += 400
+    headers = (await ask(app)).headers
+    assert headers["ratelimit"] == '"default";r=0;t=86000'
+    assert headers["x-ratelimit-remaining"] == "0"
+
+
 async def test_a_change_among_the_templates_applies_to_the_next_check():
     endpoint = EndpointRateLimiter()
 

@@ -49,6 +49,22 @@ async def test_a_bucket_is_one_key_that_expires_once_it_is_full_and_its_window_i
     assert 1900 < command(server, "TTL", prefix + b"refill") <= 2000
 
 
+async def test_a_refund_keeps_the_expiry_of_a_longer_window(server):
+    limiter = limiter_on(server.url, 10, 60, name="a", enforce_window=True)
+    await limiter.check_rate_limit("k", RateLimitConfig(100, 100, 86_400), cost=50)
+    await limiter.refund("k", 1)
+    assert command(server, "TTL", "peercore:rl1:{a}:k") > 86_000
+
+
+@pytest.mark.parametrize(("policy", "allowed"), [("local", 3), ("allow", 10), ("deny", 0)])
+async def test_a_refund_during_an_outage_credits_the_fallback_bucket(server, policy, allowed):
+    limiter = limiter_on(server.url, on_store_error=policy)
+    server.kill()
+    await limiter.allow("a", 10)
+    await limiter.refund("a", 3)
+    assert sum(await limiter.check_many(["a"] * 10)) == allowed
+
+
 async def test_a_bucket_of_version_1_is_read_even_from_a_clock_that_was_ahead(server):
     command(server, "SET", "peercore:rl1:{a}:k", struct.pack("<4d", 3.0, 4e9, 4e9, 7.0))
     limiter = limiter_on(server.url, name="a")

@@ -21,7 +21,7 @@ from waiting import until
 
 from benchmarks import servers
 from peercore.bench.child_environment import without_leak_check
-from peercore.ratelimit import redis_client
+from peercore.ratelimit import redis_client, remote_queue, token_queue
 from peercore.ratelimit.stores import store_url
 from peercore.services.rate_limiter import (
     EndpointRateLimiter,
@@ -32,6 +32,7 @@ from peercore.services.rate_limiter import (
 )
 
 REDIS, CLUSTER = (pytest.param(each, marks=pytest.mark.integration) for each in ("redis", "cluster"))
+DAY_S = 86_400
 SHARED = ["shm", REDIS, CLUSTER]
 KEYS = ["", "a", "A", "a\0", "\0a", "*", "?", "[a]", "{a}", "\r\n", "é", "\ud800", "😀", "ab", "\u6261", "1", "=1"]
 KEYS += ["x" * 100_000, "x" * 100_000 + "y", 1, None, b"1", ("a", 1), ("a", "1"), "('a',1)"]
@@ -66,6 +67,19 @@ def store(request):
 
 
 shared = pytest.mark.parametrize("store", SHARED, indirect=True)
+local = pytest.mark.parametrize("store", ["memory", "shm"], indirect=True)
+
+
+def daily_quota(store, **options):
+    """A limiter for 100 tokens a day, whose burst is too large to matter."""
+    config = RateLimitConfig(100, 1000, DAY_S)
+    return TokenBucketRateLimiter(config, store=store, store_timeout=30, enforce_window=True, **options)
+
+
+async def remaining_after(limiter, cost, config=None):
+    allowed, info = await limiter.check_rate_limit("a", config, cost=cost)
+    assert allowed
+    return info["remaining"]
 
 
 @pytest.mark.integration
@@ -90,6 +104,7 @@ async def test_a_random_trace_gives_what_the_embedded_store_gives(store, options
             *[lambda side: side.check_rate_limit(key, cost=cost)] * 8,
             *[lambda side: side.check_rate_limit(key, config)] * 3,
             lambda side: side.allow(key, cost),
+            *[lambda side: side.refund(key, cost)] * 2,
             lambda side: side.check_many(iter(keys), cost),
             lambda side: side.reset(keys[0] if keys else None),
             lambda side: side.get_stats(),
@@ -129,6 +144,10 @@ async def test_bad_arguments_are_refused_and_take_nothing(store):
         (ValueError, lambda: limiter.check_many([], cost=0)),
         (TypeError, lambda: limiter.check_many("abc")),
         (ValueError, lambda: limiter.acquire("a", 11)),
+        (TypeError, lambda: limiter.refund([], 1)),
+        (TypeError, lambda: limiter.refund("a", 0.0)),
+        (ValueError, lambda: limiter.refund("a", -1)),
+        (ValueError, lambda: limiter.refund("a", 2**31)),
     ]:
         with pytest.raises(error):
             await call()
@@ -163,6 +182,105 @@ async def test_a_cancelled_waiter_lets_the_next_one_go_and_reset_wakes_the_rest(
     assert not last.done()
     await limiter.reset()
     await last
+
+
+@local
+@pytest.mark.parametrize("last_write", ["check", "refund", "assignment"])
+async def test_cleanup_keeps_a_refilled_bucket_until_its_enforced_window_ends(store, last_write):
+    clock = ManualClock()
+    limiter = daily_quota(store, clock=clock)
+    assert await limiter.allow("a", 100)
+    if last_write == "refund":
+        await limiter.refund("a", 1)
+    elif last_write == "assignment":
+        limiter._buckets["a"].tokens = 1000
+    clock.advance(DAY_S)
+    assert await limiter._cleanup_old_buckets() == 0
+    clock.advance(1)
+    assert await limiter._cleanup_old_buckets() == 1
+
+
+@local
+async def test_a_window_that_is_not_enforced_affects_neither_remaining_nor_cleanup(store):
+    clock = ManualClock()
+    limiter = limiter_on(store, clock=clock)
+    assert await remaining_after(limiter, 100, RateLimitConfig(100, 1000, DAY_S)) == 900
+    clock.advance(1200)
+    assert await limiter._cleanup_old_buckets() == 1
+
+
+@local
+async def test_eviction_prefers_a_bucket_whose_enforced_window_has_ended(store):
+    clock = ManualClock()
+    limiter = daily_quota(store, clock=clock, max_buckets=2)
+    assert await limiter.allow("a", 100)
+    await limiter.check_rate_limit("short window", RateLimitConfig())
+    clock.advance(1200)
+    assert await limiter.allow("new")
+    assert not await limiter.allow("a")
+
+
+async def test_remaining_is_the_smaller_of_the_tokens_and_the_rest_of_the_window(store):
+    limiter = daily_quota(store)
+    assert await remaining_after(limiter, 1) == 99
+    assert await remaining_after(limiter, 90) == 9
+    assert await remaining_after(limiter, 1, RateLimitConfig(100, 3, DAY_S)) == 2
+
+
+async def test_a_refund_returns_tokens_up_to_the_burst_and_changes_no_counter(store):
+    limiter = limiter_on(store, 10)
+    await limiter.acquire("a", 8)
+    await limiter.refund("a", 3)
+    await limiter.refund("a", 0)
+    assert await remaining_after(limiter, 1) == 4
+    await limiter.refund("a", 500)
+    assert await remaining_after(limiter, 1, RateLimitConfig(SLOW, 1000)) == 9
+    await limiter.refund("unknown", 5)
+    assert await limiter.get_stats() == {"allowed": 3, "denied": 0, "cleaned": 0, "active_buckets": 1}
+
+
+async def test_a_refund_credits_the_window_up_to_its_quota(store):
+    limiter = daily_quota(store)
+    await limiter.acquire("a", 100)
+    await limiter.refund("a", 30)
+    assert await remaining_after(limiter, 1) == 29
+    await limiter.refund("a", 500)
+    assert await remaining_after(limiter, 1) == 99
+
+
+async def test_a_refund_wakes_only_the_waiters_that_it_pays_for(store, monkeypatch):
+    for module in (token_queue, remote_queue):
+        monkeypatch.setattr(module, "POLL_S", DAY_S)
+    limiter = limiter_on(store, 10)
+    await limiter.acquire("a", 10)
+    first, second = (asyncio.create_task(limiter.acquire("a", 4)) for _ in range(2))
+    await until(lambda: limiter._waiting.count == 2)
+    await limiter.refund("a", 5)
+    await until(first.done)
+    assert not second.done()
+    await asyncio.to_thread(asyncio.run, limiter.refund("a", 4))
+    await until(second.done)
+    assert await remaining_after(limiter, 1) == 0
+
+
+async def test_a_refund_does_not_shrink_a_bucket_that_is_checked_with_a_larger_config(store):
+    clock = ManualClock()
+    limiter = limiter_on(store, 10, 60, clock=clock, enforce_window=True)
+    daily = RateLimitConfig(100, 1000, DAY_S)
+    assert await remaining_after(limiter, 50, daily) == 50
+    await limiter.refund("a", 20)
+    assert await remaining_after(limiter, 1, daily) == 69
+    await limiter.refund("a", 1)
+    clock.advance(1200)
+    assert await limiter._cleanup_old_buckets() == 0
+
+
+@shared
+async def test_a_refund_reaches_the_other_limiters_of_a_store(store):
+    first, second = (limiter_on(store, 10, name="budget") for _ in range(2))
+    await first.acquire("a", 10)
+    await second.refund("a", 3)
+    assert await remaining_after(first, 1) == 2
 
 
 @shared

@@ -70,6 +70,9 @@ class BucketTable {
   /// Undoes a `take` whose caller no longer wants it: the tokens return, as far as the bucket holds them.
   void give_back(const KeyView& key, const BucketConfig& config, double cost) noexcept;
 
+  /// Credits tokens that a request did not use. The request still counts as allowed. Ignores an unknown key.
+  void refund(const KeyView& key, const BucketConfig& config, double cost) noexcept;
+
   /// The bucket's state as last written (not refilled), if the key is known.
   [[nodiscard]] std::optional<Bucket> peek(const KeyView& key) const noexcept;
   /// Writes a bucket, creating it if needed; `full_at` is computed here.

@@ -42,6 +42,7 @@ class SharedTable {
   [[nodiscard]] Decision check(Digest key, const BucketConfig& config, Seconds now, double cost) noexcept;
   [[nodiscard]] Result<Seconds> take(Digest key, const BucketConfig& config, Seconds now, double cost);
   void give_back(Digest key, const BucketConfig& config, double cost) noexcept;
+  void refund(Digest key, const BucketConfig& config, double cost) noexcept;
   [[nodiscard]] std::optional<Bucket> peek(Digest key) const noexcept;
   void put(Digest key, Bucket bucket, const BucketConfig& config, Seconds now) noexcept;
   bool erase(Digest key) noexcept;

@@ -1,5 +1,6 @@
 #pragma once
 
+#include <algorithm>
 #include <cstdint>
 
 #include "peercore/base/clock.hpp"
@@ -45,7 +46,8 @@ struct Bucket {
   double tokens = 0.0;
   Seconds last_update{0.0};
   Seconds window_start{0.0};
-  /// From this time on the bucket is as good as a new one.
+  /// From this time on, dropping the bucket loses nothing: it has refilled, and no request counts against an enforced
+  /// window. The tables call such a bucket full.
   Seconds full_at{0.0};
   std::uint32_t request_count = 0;
 };
@@ -72,11 +74,19 @@ void refill(Bucket& bucket, const BucketConfig& config, Seconds now) noexcept;
 [[nodiscard]] Seconds wait_after_refusal(const Bucket& bucket, const BucketConfig& config, const Rules& rules,
                                          double cost) noexcept;
 
-/// Undoes an admission: the tokens return, as far as the bucket holds them.
-void return_tokens(Bucket& bucket, const BucketConfig& config, double cost) noexcept;
+/// The largest cost that the bucket would admit at its last update. Never negative.
+[[nodiscard]] double remaining(const Bucket& bucket, const BucketConfig& config, const Rules& rules) noexcept;
+
+/// Adds `cost` tokens, up to the burst, and subtracts them from the current window's count.
+/// The tokens may have been taken under another config, with a larger burst or a longer window. This function therefore
+/// never removes tokens, and leaves `full_at` for the next check to recompute.
+void credit_tokens(Bucket& bucket, const BucketConfig& config, double cost) noexcept;
+
+/// Undoes an admission under `config`: the tokens return, as far as the bucket holds them.
+void return_tokens(Bucket& bucket, const BucketConfig& config, const Rules& rules, double cost) noexcept;
 
 /// Recomputes `full_at` after a change of tokens, time or config.
-void update_full_at(Bucket& bucket, const BucketConfig& config) noexcept;
+void update_full_at(Bucket& bucket, const BucketConfig& config, const Rules& rules) noexcept;
 
 /// `wait` rounded up to whole tenths of a second, the form in which v1.2's callers are told to come back.
 [[nodiscard]] double round_up_to_tenth(Seconds wait) noexcept;
@@ -101,10 +111,22 @@ inline void refill(Bucket& bucket, const BucketConfig& config, Seconds now) noex
   }
 }
 
-inline void update_full_at(Bucket& bucket, const BucketConfig& config) noexcept {
+inline void update_full_at(Bucket& bucket, const BucketConfig& config, const Rules& rules) noexcept {
   const double missing = config.burst - bucket.tokens;
   // Division by a zero rate gives infinity, which is right: it never fills again.
   bucket.full_at = missing > 0.0 ? bucket.last_update + Seconds{missing / config.refill_rate} : bucket.last_update;
+  if (rules.enforce_window && bucket.request_count > 0) {
+    constexpr Seconds kPastTheEnd{1e-6};  // a window includes its last instant
+    bucket.full_at = std::max(bucket.full_at, bucket.window_start + config.window + kPastTheEnd);
+  }
+}
+
+inline double remaining(const Bucket& bucket, const BucketConfig& config, const Rules& rules) noexcept {
+  double available = bucket.tokens;
+  if (rules.enforce_window) {
+    available = std::min(available, config.window_limit - bucket.request_count);
+  }
+  return std::max(available, 0.0);
 }
 
 inline bool try_acquire(Bucket& bucket, const BucketConfig& config, const Rules& rules, Seconds now,
@@ -116,7 +138,7 @@ inline bool try_acquire(Bucket& bucket, const BucketConfig& config, const Rules&
     bucket.tokens -= cost;
     bucket.request_count += static_cast<std::uint32_t>(cost);
   }
-  update_full_at(bucket, config);  // on refusal too: the config may be another one than last time
+  update_full_at(bucket, config, rules);  // on refusal too: the config may be another one than last time
   return enough && in_window;
 }
 
