@@ -5,6 +5,7 @@
 #include <cstdint>
 #include <functional>
 #include <memory>
+#include <optional>
 #include <string>
 #include <string_view>
 #include <utility>
@@ -61,6 +62,17 @@ class HttpPeer {
   [[nodiscard]] const std::vector<std::pair<std::string, std::string>>& default_fields() const noexcept {
     return default_fields_;
   }
+  /// The `headers` and `read_timeout` of `register_peer`. Only the fast path applies them. Python applies them to its
+  /// own requests, because it must drop the headers after a redirect to another origin.
+  struct Defaults {
+    std::vector<std::pair<std::string, std::string>> headers;
+    std::optional<Seconds> read_timeout;
+  };
+  [[nodiscard]] const Defaults& defaults() const noexcept { return defaults_; }
+  void set_defaults(Defaults defaults) {
+    defaults_ = std::move(defaults);
+    plain_requests_ = {};  // they contain the previous headers
+  }
   [[nodiscard]] PlainRequests& plain_requests() noexcept { return plain_requests_; }
   [[nodiscard]] const net::HttpOriginSettings& settings() const noexcept { return settings_; }
 
@@ -110,6 +122,7 @@ class HttpPeer {
   wire::http::Url url_;
   net::HttpOriginSettings settings_;
   std::vector<std::pair<std::string, std::string>> default_fields_;
+  Defaults defaults_;
   PlainRequests plain_requests_;
   std::shared_ptr<Origins> origins_ = std::make_shared<Origins>();
 };

@@ -136,6 +136,11 @@ std::optional<Seconds> optional_timeout(double seconds) {
   return seconds > 0.0 ? std::optional(Seconds{seconds}) : std::nullopt;
 }
 
+void set_peer_defaults(const PeerHandle& self, std::vector<std::pair<std::string, std::string>> headers,
+                       double read_timeout) {
+  self.peer->set_defaults({.headers = std::move(headers), .read_timeout = optional_timeout(read_timeout)});
+}
+
 py::object prepare_exchange(const PeerHandle& self, const py::str& method, const py::str& path, py::handle params,
                             py::handle headers, const py::bytes& body, std::optional<std::int64_t> length, bool upload,
                             bool streaming, bool idempotent, bool decode, bool redirected, py::handle lease,
@@ -262,6 +267,8 @@ const std::shared_ptr<HttpPeer>& peer_of(PyObject* object) { return py::handle(o
            "Return an exchange that holds one of max_connections until it is cancelled.")
       .def("redirect", &resolve_location, "target"_a, "location"_a,
            "Return the origin (None for the same one), target and userinfo of a Location.")
+      .def("set_defaults", &set_peer_defaults, "headers"_a, "read_timeout"_a,
+           "Set the default headers and the read timeout of requests on the fast path.")
       .def("counters", &counters_of, "Return `connections` and `latency` of the pool's snapshot.")
       .def(
           "take_over", [](Self self, Self earlier) { self.peer->take_over(*earlier.peer); }, "earlier"_a,

@@ -137,7 +137,8 @@ Step begin(PyObject* pool, const RequestCall& call, PyObject** result) {
     PyErr_Clear();
     return Step::delegate;
   }
-  const RequestArguments arguments{.params = call.params, .headers = call.headers, .json = call.json};
+  const RequestArguments arguments{
+      .params = call.params, .headers = call.headers, .json = call.json, .add_peer_headers = true};
   std::string target;
   switch (build_request(*peer, method, call.path, arguments, request, target)) {
     case Built::ready:
@@ -163,7 +164,9 @@ Step begin(PyObject* pool, const RequestCall& call, PyObject** result) {
     return_permit(*state, pool::Outcome::neutral);
     return Step::raised;
   }
-  exchange_of(*result).call = std::move(state);
+  Exchange& exchange = exchange_of(*result);
+  exchange.http().deadlines.read_timeout = peer->defaults().read_timeout;
+  exchange.call = std::move(state);
   return Step::await;
 }
 

@@ -68,6 +68,16 @@ bool contains(std::span<const Header> fields, std::string_view name) noexcept {
                      [name](const Header& field) { return equals_ignoring_case(field.name, name); });
 }
 
+// Appends the defaults whose names are not among `fields` yet.
+void add_missing(std::vector<Header>& fields, const std::vector<std::pair<std::string, std::string>>& defaults) {
+  const std::size_t given = fields.size();
+  for (const auto& [name, value] : defaults) {
+    if (!contains(std::span(fields).first(given), name)) {
+      fields.push_back({name, value});
+    }
+  }
+}
+
 bool read_params(PyObject* given, std::vector<QueryParameter>& params) {
   return each_pair(given, [&](PyObject* name, PyObject* value) {
     std::string_view name_text, value_text;
@@ -134,6 +144,9 @@ Built build_request(HttpPeer& peer, std::string_view method, PyObject* path, con
   if (!readable) {
     return Built::unusual;
   }
+  if (arguments.add_peer_headers) {
+    add_missing(fields, peer.defaults().headers);
+  }
   std::string json;
   std::string_view body = arguments.body;
   const bool has_json = arguments.json != nullptr && arguments.json != Py_None;
@@ -146,12 +159,7 @@ Built build_request(HttpPeer& peer, std::string_view method, PyObject* path, con
   if ((has_json || expects_body(method)) && !contains(fields, "content-type")) {
     fields.push_back({"Content-Type", has_json ? "application/json" : "application/octet-stream"});
   }
-  const std::size_t given = fields.size();
-  for (const auto& [name, value] : peer.default_fields()) {
-    if (!contains(std::span(fields).first(given), name)) {
-      fields.push_back({name, value});
-    }
-  }
+  add_missing(fields, peer.default_fields());
   auto quoted = arguments.redirected ? Result<std::string>(std::string(path_text))
                 : has_query          ? wire::http::request_target(peer.url(), path_text, query)
                                      : wire::http::request_target(peer.url(), path_text, params);

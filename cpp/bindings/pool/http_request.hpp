@@ -16,13 +16,15 @@ struct RequestArguments {
   PyObject* json = nullptr;
   std::string_view body = {};
   bool upload = false;
-  bool redirected = false;   ///< the path is a whole target, quoted already: the peer's prefix does not apply
-  std::int64_t length = -1;  ///< of an upload; -1: not known
+  bool redirected = false;        ///< the path is a whole target, quoted already: the peer's prefix does not apply
+  std::int64_t length = -1;       ///< of an upload; -1: not known
+  bool add_peer_headers = false;  ///< add the headers of `HttpPeer::defaults`
 
-  /// Method and path alone describe the request.
+  /// The peer, the method and the path alone describe the request.
   [[nodiscard]] bool is_plain() const noexcept {
     const auto absent = [](PyObject* given) { return given == nullptr || given == Py_None; };
-    return absent(params) && absent(headers) && absent(json) && body.empty() && !upload && !redirected;
+    return add_peer_headers && absent(params) && absent(headers) && absent(json) && body.empty() && !upload &&
+           !redirected;
   }
 };
 

@@ -242,8 +242,14 @@ bool HttpConnection::stale(Seconds now, bool repeatable) {
 }
 
 bool HttpConnection::waits_for_peer() const noexcept {
-  return !reading_paused_ && exchange_->sent_ && exchange_->unsent() == 0 &&
-         (!exchange_->request.upload || exchange_->upload_ended_);
+  if (reading_paused_ || !exchange_->sent_) {
+    return false;
+  }
+  if (exchange_->unsent() > 0) {
+    // A stream without a deadline would wait forever for a peer that begins its response and then freezes.
+    return exchange_->request.streaming && exchange_->head_arrived_;
+  }
+  return !exchange_->request.upload || exchange_->upload_ended_;
 }
 
 // A FIN acknowledges all that the peer had received when it closed. A reset does not, and proves nothing.

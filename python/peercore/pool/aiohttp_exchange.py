@@ -13,7 +13,7 @@ from typing import Any
 
 from peercore import _core
 from peercore.base.url import parse_url
-from peercore.pool.call import MIN_TIMEOUT_S, OWN, Call
+from peercore.pool.call import MIN_TIMEOUT_S, OWN, Call, header_pairs
 from peercore.pool.error_import import import_errors
 from peercore.pool.peer import Peer
 from peercore.pool.response import PooledResponse, RequestInfo
@@ -124,17 +124,37 @@ class AiohttpExchange:
             raise RuntimeError("the connections to this peer were closed")
         options["timeout"] = aiohttp.ClientTimeout(**call.timeouts._replace(total=total)._asdict())
         url, socket_path = _address(peer.config.base_url, call.path)
+        if defaults := call.applicable_defaults(peer.defaults.headers):
+            url = _add_default_headers(options, defaults, url)
         fingerprint = tls.get("fingerprint", b"")
         session = await peer.sessions.get(socket_path, peer.config.keepalive_timeout, fingerprint, peer.cookies.jar)
         return await session.request(call.method, url, trace_request_ctx=self, **options)
 
     def _take_head(self, response: Any, history: tuple[PooledResponse, ...]) -> RequestInfo:
+        from peercore.pool.aiohttp_headers import PrivateValue
+
         self._response = response
         self.status, self.reason, self.minor_version = response.status, response.reason or "", response.version.minor
         self.headers = [(str(name), value) for name, value in response.headers.items()]
         self.content_type = response.headers.get("Content-Type", "")
-        sent = [(str(name), value) for name, value in response.request_info.headers.items()]
-        return RequestInfo(response.method, str(response.url), sent, history)
+        sent = response.request_info.headers.items()
+        shown = [(str(name), value) for name, value in sent if not isinstance(value, PrivateValue)]
+        return RequestInfo(response.method, str(response.url), shown, history)
+
+
+def _add_default_headers(options: dict[str, Any], defaults: list[tuple[str, str]], url: str) -> str:
+    """Add the peer's default headers to aiohttp's `options`, and return the URL to request."""
+    from yarl import URL
+
+    from peercore.pool.aiohttp_headers import private_value
+
+    parsed = URL(url)
+    marked = [(name, private_value(value, parsed)) for name, value in defaults]
+    options["headers"] = [*header_pairs(options.get("headers")), *marked]
+    if any(name.lower() == "authorization" for name, _ in defaults):
+        # The header replaces credentials in the URL, as in the native client. aiohttp rejects having both.
+        return str(parsed.with_user(None))
+    return url
 
 
 def _redirect(response: Any) -> PooledResponse:

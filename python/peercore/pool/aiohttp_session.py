@@ -70,6 +70,8 @@ class Sessions:
 async def _session(socket_path: str, keepalive_timeout: float, fingerprint: bytes, jar: Any) -> AsyncGenerator[Any]:
     import aiohttp
 
+    from peercore.pool.aiohttp_headers import OriginCheckedRequest
+
     async def note_sent(_session: Any, context: Any, _details: Any) -> None:
         context.trace_request_ctx.sent = True
 
@@ -105,6 +107,7 @@ async def _session(socket_path: str, keepalive_timeout: float, fingerprint: byte
         connector=Connector(socket_path, **options) if socket_path else Connector(**options),
         cookie_jar=jar,
         trace_configs=[tracing],
+        request_class=OriginCheckedRequest,
         response_class=Response,
         json_serialize=lambda value: _core.json_body(value).decode(),
     ) as session:

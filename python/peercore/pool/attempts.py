@@ -10,14 +10,13 @@ import itertools
 import json
 import re
 import time
-from collections.abc import AsyncIterator, Callable
-from types import AsyncGeneratorType
+from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from peercore import _core
 from peercore.base import tracing
 from peercore.base.url import ascii_url
-from peercore.base.waiting import end_task
+from peercore.base.waiting import wait_for
 from peercore.pool.aiohttp_exchange import AiohttpExchange, require_aiohttp
 from peercore.pool.body import EMPTY
 from peercore.pool.call import MIN_TIMEOUT_S, Call
@@ -27,12 +26,10 @@ from peercore.pool.peer import OverriddenAdmission, Peer, basic_authorization
 from peercore.pool.refusals import PeerNotRegisteredError
 from peercore.pool.response import FullResponse, Headers, PooledResponse, RequestInfo, body_value
 from peercore.pool.retry import is_retryable, retry_delay
+from peercore.pool.upload import send_with_upload
 
 if TYPE_CHECKING:
     Exchange = _core.HttpExchange | AiohttpExchange
-
-UPLOAD_BUFFER = 1 << 18
-"""Unsent bytes of a body at which reading from its source pauses."""
 
 REDIRECTS = frozenset({301, 302, 303, 307, 308})
 CREDENTIALS = frozenset({"authorization", "cookie", "proxy-authorization"})
@@ -66,7 +63,7 @@ async def perform(
             error: Exception
             try:
                 taken_over, first = first, None
-                exchange, info = await attempt(peer, call, taken_over, ends)
+                exchange, info = await _start_attempt(peer, call, taken_over, ends)
                 await _prepare_to_raise(call, exchange)
                 value = await result_of(call, exchange, info)
             except Exception as failed:
@@ -178,15 +175,43 @@ def _public_error(peer: Peer, error: Exception) -> Exception:
     return PeerNotRegisteredError(f"Peer {peer.peer_id} not registered") if peer.closed else error
 
 
+def _start_attempt(
+    peer: Peer, call: Call, first: _core.HttpExchange | None, ends: float | None
+) -> Awaitable[tuple[Exchange, RequestInfo]]:
+    """Return an `attempt` under the call's total timeout. `ends` is the deadline of all attempts."""
+    uses_peer_timeout = "timeout" not in call.given
+    if call.long_lived and uses_peer_timeout:
+        return _open_long_lived_stream(peer, call, ends)
+    attempt_ends = _end(call, ends, 0.0 if first is None else first.elapsed)
+    limited_by_peer_timeout = uses_peer_timeout and attempt_ends != ends
+    call.cut_after = call.timeouts.total if limited_by_peer_timeout else None
+    return attempt(peer, call, first, attempt_ends)
+
+
+async def _open_long_lived_stream(peer: Peer, call: Call, ends: float | None) -> tuple[Exchange, RequestInfo]:
+    """Make an attempt in which the total timeout applies only until the response's headers have arrived."""
+    opening = asyncio.create_task(attempt(peer, call, None, ends))
+    try:
+        return await wait_for(opening, call.timeouts.total)
+    except BaseException:
+        opening.add_done_callback(_discard_response)  # it may have arrived just as the caller was cancelled
+        raise
+
+
+def _discard_response(opening: asyncio.Task[tuple[Exchange, RequestInfo]]) -> None:
+    if not opening.cancelled() and opening.exception() is None:
+        exchange, _ = opening.result()
+        exchange.cancel()
+
+
 async def attempt(
-    peer: Peer, call: Call, first: _core.HttpExchange | None = None, ends: float | None = None
+    peer: Peer, call: Call, first: _core.HttpExchange | None, ends: float | None
 ) -> tuple[Exchange, RequestInfo]:
     """Send the request once and follow its redirects. Return the last exchange and its request.
 
     The exchange may have failed, and is still open if the caller reads the body. `first` is the outcome of sending the
-    request, if that was done already. `ends` is the deadline of all attempts, on the monotonic clock.
+    request, if that was done already. `ends` is the deadline for the whole response, on the monotonic clock.
     """
-    ends = _end(call, ends, 0.0 if first is None else first.elapsed)
     native = await _connections(peer, call)
     if call.foreign:
         foreign = AiohttpExchange()
@@ -231,9 +256,10 @@ async def _send_and_follow(
     if hop.cookies:
         await require_aiohttp(frozenset({"cookies"}))
         await peer.cookies.open_jar()
+    if first is not None:
+        call.sent = first.sent
     while True:
         exchange, first = await hop.send(ends) if first is None else first, None
-        call.sent = call.sent or exchange.sent
         info = hop.info(exchange)
         try:
             if exchange.sets_cookie and not hop.target.ignores_cookies:
@@ -268,6 +294,9 @@ class _Hop:
         self.own = self.target = target
         self.method, self.path, self.params = call.method, call.path, call.params
         self.headers, self.body, self.cookies = call.headers, call.body, call.given.get("cookies")
+        # These are read for each attempt, because registering the peer again can change its URL and its API key.
+        # They stay out of `headers`, which responses and errors expose.
+        self.default_headers = call.applicable_defaults(peer.defaults.headers)
         self.history: tuple[PooledResponse, ...] = ()
 
     def info(self, exchange: _core.HttpExchange) -> RequestInfo:
@@ -275,15 +304,26 @@ class _Hop:
 
     async def send(self, ends: float | None) -> _core.HttpExchange:
         """Return the exchange once it has its response, or has failed."""
-        exchange = self._exchange(self.headers, ends)
+        headers = self._headers_to_send()
+        exchange = self._exchange(headers, ends)
         if self.cookies or self.peer.cookies.jar:  # they depend on the URL as it is sent
             url = self.target.origin + exchange.target
-            exchange = self._exchange(self.peer.cookies.added_to(self.headers, url, self.cookies), ends)
-        if self.body.pieces is None:
-            await exchange
-        else:
-            self.call.uploading = await _send_with_upload(exchange, aiter(self.body.pieces), self.body.length)
+            exchange = self._exchange(self.peer.cookies.added_to(headers, url, self.cookies), ends)
+        try:
+            if self.body.pieces is None:
+                await exchange
+            else:
+                self.call.uploading = await send_with_upload(exchange, aiter(self.body.pieces), self.body.length)
+        finally:  # a timeout may cancel this wait, and must not make a POST look unsent
+            self.call.sent = self.call.sent or exchange.sent
         return exchange
+
+    def _headers_to_send(self) -> list[tuple[str, str]]:
+        """Add the default headers. They replace those that the pool derived from the body, such as Content-Type."""
+        if not self.default_headers:
+            return self.headers
+        replaced = {name.lower() for name, _ in self.default_headers}
+        return [(name, value) for name, value in self.headers if name.lower() not in replaced] + self.default_headers
 
     def _exchange(self, headers: list[tuple[str, str]], ends: float | None) -> _core.HttpExchange:
         call, body = self.call, self.body
@@ -347,6 +387,7 @@ class _Hop:
                 text = f"refused the redirect to {location}: without TLS the peer's spki_pins cannot be checked"
                 raise (await import_errors()).InvalidRedirect(text, location)
             self.target, self.cookies = target, None
+            self.default_headers = []
             self._drop_headers(CREDENTIALS.__contains__)
         if userinfo:
             self._drop_headers("authorization".__eq__)
@@ -354,6 +395,7 @@ class _Hop:
 
     def _drop_headers(self, is_dropped: Callable[[str], bool]) -> None:
         self.headers = [(name, value) for name, value in self.headers if not is_dropped(name.lower())]
+        self.default_headers = [(name, value) for name, value in self.default_headers if not is_dropped(name.lower())]
 
 
 def _end(call: Call, ends: float | None, spent: float) -> float | None:
@@ -368,69 +410,6 @@ def _left(ends: float | None) -> float | None:
     return None if ends is None else max(ends - time.monotonic(), MIN_TIMEOUT_S)
 
 
-async def _send_with_upload(
-    exchange: _core.HttpExchange, pieces: AsyncIterator[bytes], length: int | None
-) -> asyncio.Task[None]:
-    """Send a request with a streamed body; wait for the response, or only its head if the caller reads the body.
-
-    Return the task that sends the body. It may outlast the head: an echo server reads no further until its response is
-    read. Raises what `_feed` raises until then.
-    """
-    exchange.start()
-    uploading = asyncio.create_task(_upload(exchange, pieces, length))
-    try:
-        await exchange
-    except BaseException:  # cancelled
-        await end_task(uploading)
-        raise
-    if exchange.complete:
-        await uploading
-    return uploading
-
-
-async def _upload(exchange: _core.HttpExchange, pieces: AsyncIterator[bytes], length: int | None) -> None:
-    """Send the body, but stop when the exchange ends: its source may block for long and not notice."""
-    feeding = asyncio.ensure_future(_feed(exchange, pieces, length))
-    try:
-        try:
-            while not (feeding.done() or exchange.complete):
-                await asyncio.wait((feeding, exchange.drained()), return_when=asyncio.FIRST_COMPLETED)
-            if feeding.done():
-                await feeding
-        finally:
-            feeding.cancel()
-            await asyncio.gather(feeding, return_exceptions=True)
-    except BaseException:
-        exchange.cancel()
-        raise
-
-
-async def _feed(exchange: _core.HttpExchange, pieces: AsyncIterator[bytes], length: int | None) -> None:
-    """Send the body piece by piece, with backpressure. A generator is closed, so that it can clean up.
-
-    Raises ValueError if the body does not have the declared length.
-    """
-    sent = 0
-    try:
-        async for piece in pieces:
-            sent += len(piece)
-            if length is not None and sent > length:
-                raise ValueError(f"the body has more than the {length} bytes that were announced")
-            exchange.feed(piece)
-            if sent == length:
-                break  # the response may arrive before the source notices its end
-            while exchange.buffered > UPLOAD_BUFFER and not exchange.complete:
-                await exchange.drained()
-            if exchange.complete:
-                return
-        if length is not None and sent < length:
-            raise ValueError(f"the body has {sent} bytes, not the {length} that were announced")
-        exchange.end_upload()
-    finally:
-        if isinstance(pieces, AsyncGeneratorType):
-            await pieces.aclose()
-
-
 async def result_of(call: Call, exchange: Exchange, info: RequestInfo) -> Any:
     """Return the decoded body, an open response, a FullResponse or a `_Refusal`, as the call asks.
 
@@ -440,7 +419,7 @@ async def result_of(call: Call, exchange: Exchange, info: RequestInfo) -> Any:
     if exchange.failed:
         raise (await import_errors()).failure_of(exchange, info)
     status, check = exchange.status, call.raise_for_status
-    response = PooledResponse(exchange, info, call.uploading) if check or not call.read_response else None
+    response = PooledResponse._for_call(call, exchange, info) if check or not call.read_response else None
     if response is not None and check and not call.only_connect:
         try:
             if callable(check):

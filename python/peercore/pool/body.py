@@ -36,6 +36,11 @@ class Body(NamedTuple):
         """Whether it can be sent only once."""
         return self.pieces is not None and getattr(self.pieces, "consumed", True)
 
+    @property
+    def is_multipart(self) -> bool:
+        """Whether it has several parts, like a form with files."""
+        return any(name.lower() == "content-type" and value.startswith("multipart/") for name, value in self.headers)
+
 
 EMPTY = Body()
 

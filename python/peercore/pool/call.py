@@ -65,7 +65,19 @@ class Timeouts(NamedTuple):
 class Call:
     """What one request asks for. `headers`: pairs in the caller's order, names as given.
 
-    uploading: the task that sends a streamed body. sent: the peer may have acted on some attempt."""
+    Attributes
+    ----------
+    own_header_names
+        The lower-case names of the headers that take precedence over the peer's default headers.
+    long_lived
+        The caller streams the response from a peer that has a ``read_timeout``.
+    cut_after
+        The peer's ``total_timeout``, if that is the limit that would end the latest attempt.
+    uploading
+        The task that sends a streamed body.
+    sent
+        The peer may have acted on some attempt.
+    """
 
     method: str
     path: str
@@ -81,6 +93,9 @@ class Call:
     decode: bool
     deadline: float | None
     idempotent: bool
+    own_header_names: set[str]
+    long_lived: bool
+    cut_after: float | None = None
     whole: bool = False
     lease: _core.HttpLease | None = None
     only_connect: bool = False
@@ -92,8 +107,20 @@ class Call:
     def add_headers(self, fields: list[tuple[str, str]]) -> None:
         """Send these header fields too. The caller's own object stays as it is."""
         self.headers += fields
+        self.own_header_names.update(name.lower() for name, _ in fields)
         if self.foreign:
-            self.given["headers"] = _headers(self.given.get("headers")) + fields
+            self.given["headers"] = header_pairs(self.given.get("headers")) + fields
+
+    def applicable_defaults(self, defaults: tuple[tuple[str, str], ...]) -> list[tuple[str, str]]:
+        """Return those of the peer's default headers that this call does not override."""
+        if not defaults:
+            return []
+        overridden = set(self.own_header_names)
+        if self.given.get("auth") is not None:
+            overridden.add("authorization")
+        if self.body.is_multipart:  # its content type carries the boundary between the parts
+            overridden.add("content-type")
+        return [(name, value) for name, value in defaults if name.lower() not in overridden]
 
 
 def read_call(
@@ -113,7 +140,7 @@ def read_call(
         raise TypeError(f"request() got an unexpected keyword argument {unknown[0]!r}")
     method = _text("method", method).upper()
     _text("path", path)
-    headers = _headers(options.get("headers"))
+    headers = header_pairs(options.get("headers"))
     body = body_of(options.get("data"), options.get("json"))
     given = {name.lower(): value for name, value in headers}
     of_body = (("Content-Type", body.content_type),) if body.content_type else body.headers
@@ -141,6 +168,8 @@ def read_call(
         decode=options.get("auto_decompress") not in (False, 0),
         deadline=_seconds("deadline", options.get("deadline")),
         idempotent=repeatable,
+        own_header_names=set(given),
+        long_lived=not read_response and defaults.sock_read is not None,
         given=options,
         foreign=frozenset(name for name, value in options.items() if name in AIOHTTP_ONLY and _has_effect(name, value)),
     )
@@ -169,7 +198,8 @@ def _ssl(options: dict[str, Any]) -> Any:
     return given[0] if given else True
 
 
-def _headers(given: Any) -> list[tuple[str, str]]:
+def header_pairs(given: Any) -> list[tuple[str, str]]:
+    """Return a mapping or an iterable of headers as a new list. Raises TypeError unless all are strings."""
     if given is None:
         return []
     pairs = given.items() if isinstance(given, Mapping) else given
@@ -207,14 +237,17 @@ def _text(what: str, value: Any) -> str:
 
 
 def _timeouts(options: dict[str, Any], defaults: Timeouts) -> Timeouts:
-    """`timeout=` is seconds in all, or an aiohttp ClientTimeout, or None for no timeout."""
+    """Read `timeout=`, which is the total in seconds, an aiohttp ClientTimeout, or None for no timeout.
+
+    It replaces the peer's timeouts, except for ``read_timeout``, which only a ``sock_read`` replaces.
+    """
     if "timeout" not in options:
         return defaults
     given = options["timeout"]
     if hasattr(given, "total") and hasattr(given, "sock_connect"):
-        fields = (given.total, given.connect, given.sock_connect, given.sock_read)
+        fields = (given.total, given.connect, given.sock_connect, given.sock_read or defaults.sock_read)
         return Timeouts(*[seconds if seconds and seconds > 0 else None for seconds in fields])
-    return Timeouts(_seconds("timeout", given) or None)
+    return Timeouts(_seconds("timeout", given) or None, sock_read=defaults.sock_read)
 
 
 def _seconds(name: str, value: Any) -> float | None:

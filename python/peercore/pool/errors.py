@@ -117,7 +117,7 @@ class PoolSaturated(ConnectionTimeoutError):  # type: ignore[misc]
 
 
 class PeerReadTimeout(_SocketTimeout):  # type: ignore[misc]
-    """The peer was silent for longer than `ClientTimeout.sock_read`."""
+    """The peer was silent for longer than its ``read_timeout``, or than the call's ``ClientTimeout.sock_read``."""
 
 
 class PeerDisconnected(base.ServerDisconnectedError):

@@ -27,6 +27,7 @@ from peercore.pool.config import CircuitState, ConnectionMetrics, PeerConnection
 from peercore.pool.connection import PeerConnection
 from peercore.pool.options import DEFAULT_MAX_ANSWER_BYTES, HttpPoolOptions
 from peercore.pool.peer import Peer
+from peercore.pool.peer_defaults import NO_DEFAULTS, PeerDefaults, read_defaults
 from peercore.pool.pool_metrics import breaker_figures, http_metrics
 from peercore.pool.refusals import ConnectionPoolError, PeerNotRegisteredError
 from peercore.pool.response import FullResponse
@@ -210,6 +211,12 @@ class PooledConnectionManager(_core.HttpPool):
             certificate. ``ca_file``, ``client_cert`` and ``client_key`` are paths of PEM files. ``spki_pins`` lists the
             SHA-256 digests of accepted public keys, as bytes or in hex.
 
+            ``headers`` sets default headers. A call's own header of the same name wins, and a redirect to another
+            origin drops them.
+
+            ``read_timeout`` is the number of seconds for which the peer may be silent. If it is set, ``total_timeout``
+            does not cover a streamed body, and cancelling `PooledResponse.iter_chunks` releases the response.
+
         Returns
         -------
         PeerConnectionPool
@@ -217,8 +224,9 @@ class PooledConnectionManager(_core.HttpPool):
 
         Raises
         ------
-        TypeError
-            A keyword is unknown, and the pool does not have `ignore_unknown_options`.
+        TypeError, ValueError
+            A keyword is unknown, or ``headers`` or ``read_timeout`` is invalid. A pool with `ignore_unknown_options`
+            ignores such a keyword.
         """
         defaults = (self.default_max_connections, self.default_max_keepalive, self.default_keepalive_timeout)
         arguments = (base_url, kwargs, defaults)
@@ -226,6 +234,7 @@ class PooledConnectionManager(_core.HttpPool):
         if peer is not None and peer.is_as_registered(arguments) and self._pools.get(peer_id) is peer.config:
             return peer.config
         tls: dict[str, Any] = {}
+        has_peer_defaults = False
         config = PeerConnectionPool(peer_id, base_url.rstrip("/"), *defaults)
         for name, value in kwargs.items():
             if name in _CONFIG:
@@ -233,10 +242,15 @@ class PooledConnectionManager(_core.HttpPool):
                     setattr(config, name, value)
             elif name in _TLS:
                 tls[name] = value
+            elif name in PeerDefaults._fields:
+                has_peer_defaults = True
             elif not self._options.ignore_unknown_options:
                 raise TypeError(f"register_peer() got an unexpected keyword argument {name!r}")
         if tls:
             tls = client_tls(tls)
+        peer_defaults = NO_DEFAULTS
+        if has_peer_defaults:
+            peer_defaults = read_defaults(kwargs, ignore_invalid=bool(self._options.ignore_unknown_options))
         with self._peers_lock:
             before, peer = self._pools.get(peer_id), self._peers.get(peer_id)
             breaker = self._circuit_breakers.get(peer_id) if peer is None else peer.breaker
@@ -255,12 +269,12 @@ class PooledConnectionManager(_core.HttpPool):
             elif before is not None:
                 self._keepalive_given_for.discard(peer_id)
             if peer is not None:
-                peer.reconfigure(config, tls, keepalive_given)
+                peer.reconfigure(config, tls, keepalive_given, peer_defaults)
                 # Other keywords can be mutable or name files, and v1.2's side has something to do at every call.
                 peer.note_registration(arguments if kwargs.keys() <= _CONFIG and not self._options.v1_2 else None)
                 self._publish(peer)
-            elif tls:  # its files may be gone by the first request
-                self._make_peer(peer_id, config, tls)
+            elif tls or has_peer_defaults:  # only a Peer stores these, and TLS files may be gone by the first request
+                self._make_peer(peer_id, config, tls, peer_defaults)
         return config
 
     def _find_peer(self, peer_id: str) -> Peer | None:
@@ -269,15 +283,16 @@ class PooledConnectionManager(_core.HttpPool):
             return peer
         with self._peers_lock:
             if (peer := self._peers.get(peer_id)) is None and (config := self._pools.get(peer_id)) is not None:
-                peer = self._make_peer(peer_id, config, {})
+                peer = self._make_peer(peer_id, config, {}, NO_DEFAULTS)
             return peer
 
-    def _make_peer(self, peer_id: str, config: PeerConnectionPool, tls: dict[str, Any]) -> Peer:
+    def _make_peer(self, peer_id: str, config: PeerConnectionPool, tls: dict[str, Any], defaults: PeerDefaults) -> Peer:
         # Callers may have emptied v1.2's two tables, which does not unregister a peer.
         breaker = self._circuit_breakers.get(peer_id) or breaker_for(config, self._options.compat)
         metrics = self._metrics.get(peer_id) or ConnectionMetrics()
         keepalive_given = peer_id in self._keepalive_given_for
-        peer = self._peers[peer_id] = Peer(peer_id, config, breaker, metrics, self._options, tls, keepalive_given)
+        peer = Peer(peer_id, config, breaker, metrics, self._options, tls, keepalive_given, defaults)
+        self._peers[peer_id] = peer
         self._publish(peer)
         return peer
 
@@ -349,7 +364,7 @@ class PooledConnectionManager(_core.HttpPool):
             The last attempt failed. For a status of 500 or more, the error is a `ServerError`. For a 429 with
             ``Retry-After``, it is a `TooManyRequests`.
         asyncio.TimeoutError
-            The last attempt took longer than ``total_timeout``, or the ``deadline`` has passed.
+            The last attempt exceeded ``total_timeout`` or ``read_timeout``, or the ``deadline`` has passed.
         json.JSONDecodeError, UnicodeDecodeError
             The body does not match its content type.
         """

@@ -18,6 +18,7 @@ from peercore.pool.call import Call, Timeouts
 from peercore.pool.config import ConnectionMetrics, PeerConnectionPool
 from peercore.pool.cookies import Cookies
 from peercore.pool.options import HttpPoolOptions
+from peercore.pool.peer_defaults import NO_DEFAULTS, PeerDefaults
 from peercore.pool.refusals import CircuitBreakerOpenError
 from peercore.pool.tls import file_version, tls_settings
 
@@ -37,12 +38,14 @@ class Peer:
         options: HttpPoolOptions,
         tls: dict[str, Any],
         keepalive_given: bool,
+        defaults: PeerDefaults,
     ) -> None:
         self.peer_id = peer_id
         self.config = config
         self.breaker = breaker
         self.metrics = metrics
         self.options = options
+        self.defaults = defaults
         self.closed = False
         self.through_aiohttp = 0  # attempts
         self.shared_slots: set[_core.HttpExchange] = set()  # reserved for connections of a variant
@@ -63,7 +66,13 @@ class Peer:
     def _connect(self) -> _core.HttpPeer:
         """Return the connections for the present settings. Those are noted, because callers can change `config`."""
         self.base_url, self._limits = self.config.base_url, self._limits_of(self.config)
-        return self._connect_to(self.base_url, self._tls)
+        native = self._connect_to(self.base_url, self._tls)
+        if self.defaults != NO_DEFAULTS:
+            self._configure_fast_path(native)
+        return native
+
+    def _configure_fast_path(self, native: _core.HttpPeer) -> None:
+        native.set_defaults(self.defaults.headers, self.defaults.read_timeout or 0.0)
 
     def _connect_to(self, url: str, tls: dict[str, Any]) -> _core.HttpPeer:
         config, options = self.config, self.options
@@ -112,7 +121,9 @@ class Peer:
 
     def timeouts(self) -> Timeouts:
         """Return the configured timeouts; 0 is none, as in aiohttp."""
-        return Timeouts(self.config.total_timeout or None, self.config.connect_timeout or None)
+        total = self.config.total_timeout or None
+        connect = self.config.connect_timeout or None
+        return Timeouts(total, connect, None, self.defaults.read_timeout)
 
     def reserve(self, call: Call, total: float | None) -> _core.HttpExchange:
         """Return an exchange that waits for one of `max_connections`, and holds it until it is cancelled."""
@@ -165,10 +176,16 @@ class Peer:
 
     # -- lifetime
 
-    def reconfigure(self, config: PeerConnectionPool, tls: dict[str, Any], keepalive_given: bool) -> None:
+    def reconfigure(
+        self, config: PeerConnectionPool, tls: dict[str, Any], keepalive_given: bool, defaults: PeerDefaults
+    ) -> None:
         """Apply new settings. Connections that were made with other settings finish their requests and close."""
         old, self.config, self._keepalive_given = self.native, config, keepalive_given
+        defaults_changed = defaults != self.defaults
+        self.defaults = defaults
         if old is not None and self._connections_fit(config, tls):
+            if defaults_changed:
+                self._configure_fast_path(old)
             return
         self._tls, self._ca_versions, new = tls, {}, None
         while self._variants:

@@ -22,6 +22,8 @@ from peercore.pool.error_import import import_errors
 if TYPE_CHECKING:
     from http.cookies import SimpleCookie
 
+    from peercore.pool.call import Call
+
 
 class Headers(dict[str, str]):
     """The headers of a request or response, as a dict that ignores the case of names.
@@ -242,6 +244,15 @@ class PooledResponse(_ResponseHead):
         self.version = HttpVersion(1, exchange.minor_version)
         self.headers = Headers(exchange.headers)
         self._body: bytes | None = None
+        self._releases_on_cancel = False
+
+    @classmethod
+    def _for_call(cls, call: Call, exchange: Any, request_info: RequestInfo) -> PooledResponse:
+        """Return the final response of a call. It keeps no reference to the call, whose body may be large."""
+        response = cls(exchange, request_info, call.uploading)
+        response._releases_on_cancel = call.long_lived
+        response._source.total_timeout = call.cut_after
+        return response
 
     @property
     def content_type(self) -> str:
@@ -263,14 +274,30 @@ class PooledResponse(_ResponseHead):
 
         If the request's body is still being sent and its source raises an exception, the iteration raises it too.
 
+        If the peer has a ``read_timeout``, cancelling, closing or abandoning the iteration releases the response. To
+        read a body in several steps, keep one iterator or use `content`.
+
         Raises
         ------
         aiohttp.ClientConnectionError
             The response was released before its end.
+        asyncio.TimeoutError
+            The peer was silent for its ``read_timeout``, or the request's total time ran out.
         RuntimeError
             Another task is already waiting for a part.
         """
+        if self._releases_on_cancel:
+            return self._iter_chunks_or_release()
         return self.content.iter_any()
+
+    async def _iter_chunks_or_release(self) -> AsyncIterator[bytes]:
+        """Without a total timeout, an abandoned stream could occupy its connection forever."""
+        try:
+            while part := await self.content.readany():
+                yield part
+        except (asyncio.CancelledError, GeneratorExit):  # the latter if the reader is cancelled between two parts
+            self.release()
+            raise
 
     async def read(self) -> bytes:
         """Return the whole decoded body. A repeated call returns the same bytes."""
@@ -354,6 +381,7 @@ class _Source:
 
     def __init__(self, exchange: Any, uploading: asyncio.Task[None] | None) -> None:
         self.cut = False  # released before its end
+        self.total_timeout: float | None = None  # the peer's setting, if it limits this body
         self._exchange = exchange
         self._uploading = uploading  # sends the rest of the request's body
         self._loop = asyncio.get_running_loop()
@@ -367,13 +395,23 @@ class _Source:
                 return part
             if exchange.complete:
                 if exchange.failed:
-                    raise (await import_errors()).failure_of(exchange)
+                    raise await self._failure()
                 if self._uploading is not None:
                     await asyncio.wait((self._uploading,))
                     self._uploading.result()
                 return b""
             await exchange.progress()
         raise (await import_errors()).ClientConnectionError("the response was released before its end")
+
+    async def _failure(self) -> Exception:
+        error: Exception = (await import_errors()).failure_of(self._exchange)
+        ran_out_of_time = type(error) is asyncio.TimeoutError  # its subclasses report other timeouts
+        if ran_out_of_time and self.total_timeout is not None:
+            return asyncio.TimeoutError(
+                f"the response was still streaming after total_timeout ({self.total_timeout:g} s); "
+                "pass read_timeout= to register_peer() to limit only the peer's silence"
+            )
+        return error
 
     def __del__(self) -> None:
         """Release it later: this may run in any thread, at any point."""

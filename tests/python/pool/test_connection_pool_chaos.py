@@ -27,7 +27,7 @@ MAX_CONNECTIONS = 16
 LOOPS = [asyncio.new_event_loop, uvloop.new_event_loop]
 SOAK_REQUESTS = 1_000_000
 """Of the long version, its four parts together."""
-AWAITS = {"_pause", "_send_with_upload", "attempt", "get", "post"}
+AWAITS = {"_pause", "send_with_upload", "attempt", "get", "post"}
 """Functions of the pool and of its callers that often have to wait; Tasks are cancelled in all of them."""
 
 
@@ -195,7 +195,7 @@ def hasty(monkeypatch: pytest.MonkeyPatch) -> None:
     """The next attempt follows after hundredths of a second, and a body that is sent in pieces has to wait."""
     pause = attempts._pause
     monkeypatch.setattr(attempts, "_pause", lambda peer, seconds: pause(peer, seconds / 100))
-    monkeypatch.setattr(attempts, "UPLOAD_BUFFER", 0)
+    monkeypatch.setattr("peercore.pool.upload.UPLOAD_BUFFER", 0)
 
 
 @pytest.mark.integration

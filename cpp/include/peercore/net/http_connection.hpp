@@ -50,7 +50,8 @@ class HttpConnection final : private Poller::Handler {
   /// that can be resent is not worth the system call. For any other request, a connection that the peer may be about to
   /// close is stale too.
   [[nodiscard]] bool stale(Seconds now, bool repeatable);
-  /// Whether the request is sent completely and the response is being read.
+  /// Whether silence counts toward the read timeout: the response is being read, and the request is either sent
+  /// completely or blocked by a peer that has begun to stream its response.
   [[nodiscard]] bool waits_for_peer() const noexcept;
   /// Whether the peer cannot have received any of the request: nothing was written, or the peer had closed its side
   /// before the first byte arrived.
