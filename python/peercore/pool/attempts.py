@@ -34,6 +34,7 @@ if TYPE_CHECKING:
 REDIRECTS = frozenset({301, 302, 303, 307, 308})
 CREDENTIALS = frozenset({"authorization", "cookie", "proxy-authorization"})
 """Fields that another origin does not get."""
+CLIENT_ERROR = 400
 TOO_MANY_REQUESTS = 429
 SERVER_ERROR = 500
 
@@ -63,7 +64,9 @@ async def perform(
             error: Exception
             try:
                 taken_over, first = first, None
+                call.status = 0
                 exchange, info = await _start_attempt(peer, call, taken_over, ends)
+                call.status = exchange.status
                 await _prepare_to_raise(call, exchange)
                 value = await result_of(call, exchange, info)
             except Exception as failed:
@@ -99,12 +102,20 @@ async def perform_traced(peer: Peer, call: Call) -> Any:
     attributes = {"http.request.method": call.method, "peer.service": str(peer.peer_id)}
     with tracing.span(call.method, "CLIENT", attributes) as context:
         call.add_headers([field for field in tracing.as_fields(context).items() if field[0] not in given])
-        return await perform(peer, call)
+        span = tracing.current_span()
+        try:
+            result = await perform(peer, call)
+        finally:
+            if call.status:
+                span.set_attribute("http.response.status_code", call.status)
+        if call.status >= CLIENT_ERROR:  # returned to the caller, but an error by OpenTelemetry's conventions
+            tracing.fail(span, str(call.status))
+        return result
 
 
 async def _prepare_to_raise(call: Call, exchange: Exchange) -> None:
     """Import the exceptions if this response may need one, now or once its caller has it."""
-    min_status = SERVER_ERROR if call.read_response and not call.raise_for_status else 400
+    min_status = SERVER_ERROR if call.read_response and not call.raise_for_status else CLIENT_ERROR
     if exchange.failed or exchange.status >= min_status:
         try:
             await import_errors()
@@ -131,15 +142,22 @@ def _next_delay(peer: Peer, call: Call, error: Exception, retries: int, ends: fl
     options = peer.options
     if retries + 1 >= peer.config.max_retries or not is_retryable(error, options):
         return None
-    # A limiter may get a file again from its start, but not through aiohttp, which has closed the file.
-    rewinds = isinstance(error, TooManyRequests) and not call.body.consumed and not call.foreign
-    if call.body.pieces is not None and not rewinds:
+    if not _can_resend_body(call, rate_limited=isinstance(error, TooManyRequests)):
         return None
     if call.sent and not (call.idempotent or options.retry_non_idempotent):
         return None
     retry_after = error.headers.get("retry-after") if isinstance(error, (ServerError, TooManyRequests)) else None
     delay = retry_delay(retries, options.retry_jitter or 0.0, retry_after)
     return None if delay is None or (ends is not None and time.monotonic() + delay >= ends) else delay
+
+
+def _can_resend_body(call: Call, *, rate_limited: bool) -> bool:
+    """Return whether the body allows a retry. `retry_non_idempotent` does not extend to uploads."""
+    if call.body.pieces is None:
+        return True
+    if call.foreign or call.body.consumed:  # aiohttp closes a file after sending it
+        return False
+    return rate_limited or (call.idempotent and call.body.rewindable)
 
 
 async def _settle(admission: _core.Admission | OverriddenAdmission, outcome: str) -> None:
@@ -420,6 +438,9 @@ async def result_of(call: Call, exchange: Exchange, info: RequestInfo) -> Any:
         raise (await import_errors()).failure_of(exchange, info)
     status, check = exchange.status, call.raise_for_status
     response = PooledResponse._for_call(call, exchange, info) if check or not call.read_response else None
+    may_raise = status >= (CLIENT_ERROR if check else SERVER_ERROR)
+    if response is not None and may_raise:
+        await response._buffer_error_body()
     if response is not None and check and not call.only_connect:
         try:
             if callable(check):
@@ -433,7 +454,12 @@ async def result_of(call: Call, exchange: Exchange, info: RequestInfo) -> Any:
             return _Refusal(error)
     if not call.read_response and status < SERVER_ERROR:
         return response
-    content = b"" if not call.read_response else exchange.take() if response is None else await response.read()
+    if response is None:
+        content = exchange.take()
+    elif call.read_response:
+        content = await response.read()
+    else:
+        content = response._error_body()
     if status >= SERVER_ERROR:
         exchange.cancel()
         errors = await import_errors()

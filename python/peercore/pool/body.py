@@ -13,6 +13,7 @@ from collections.abc import AsyncIterable, AsyncIterator, Iterable, Mapping
 from typing import Any, NamedTuple
 
 from peercore import _core
+from peercore.pool.error_import import import_errors
 from peercore.wire.json_text import json_text
 
 CHUNK = 1 << 16
@@ -20,7 +21,7 @@ CHUNK = 1 << 16
 
 
 class Body(NamedTuple):
-    """A request body. `pieces` is None when `data` is all of it; a streamed one is retried only after a 429.
+    """A request body. `pieces` is None when `data` is all of it.
 
     length: bytes in all, or None if unknown. headers: what an aiohttp payload says of itself.
     """
@@ -35,6 +36,13 @@ class Body(NamedTuple):
     def consumed(self) -> bool:
         """Whether it can be sent only once."""
         return self.pieces is not None and getattr(self.pieces, "consumed", True)
+
+    @property
+    def rewindable(self) -> bool:
+        """Whether a streamed body is certain to restart from its beginning, even after an interrupted attempt."""
+        if isinstance(self.pieces, _PayloadPieces):
+            return self.pieces.rewindable
+        return isinstance(self.pieces, _FilePieces) and not self.pieces.consumed
 
     @property
     def is_multipart(self) -> bool:
@@ -139,26 +147,41 @@ def _bytes_left(file: Any) -> int | None:
     return int(max(0, end - here))
 
 
+def _is_seekable(file: Any) -> bool:
+    try:
+        file.seek(file.tell())  # `seekable()` is also true for a text file on which `next()` has disabled `tell()`
+    except Exception:  # file-like objects refuse in many ways, and can still be sent once
+        return False
+    return True
+
+
 class _FilePieces:
-    """A file, read off the loop: a disk may be slow. One of known length can be sent again."""
+    """A file, read off the loop: a disk may be slow. A seekable one can be sent again."""
 
     def __init__(self, file: Any, length: int | None) -> None:
-        self.consumed = length is None
+        # The length of a text file is unknown even if it is seekable, because the text is encoded again.
+        is_seekable_text = isinstance(file, io.TextIOWrapper) and _is_seekable(file)
+        self.consumed = length is None and not is_seekable_text
         self._file = file
         self._start = 0 if self.consumed else file.tell()
-        self._lock = threading.Lock()  # a read for the request before a redirect may still run
+        self._lock = threading.Lock()  # a read for the previous attempt may still run
 
     async def __aiter__(self) -> AsyncIterator[bytes]:
         position = self._start
-        while data := await asyncio.to_thread(self._read, position):
-            position += len(data)
+        while True:
+            data, position = await asyncio.to_thread(self._read, position)
+            if not data:
+                return
             yield data.encode() if isinstance(data, str) else data
 
-    def _read(self, position: int) -> Any:
+    def _read(self, position: int) -> tuple[Any, int]:
+        """Return the piece at `position`, and the position of the next one."""
         with self._lock:
-            if not self.consumed:
-                self._file.seek(position)
-            return self._file.read(CHUNK)
+            if self.consumed:
+                return self._file.read(CHUNK), 0
+            self._file.seek(position)
+            data = self._file.read(CHUNK)
+            return data, self._file.tell()
 
 
 async def _each(pieces: Iterable[Any]) -> AsyncIterator[bytes]:
@@ -179,31 +202,64 @@ def _payload(payload: Any) -> Body:
     return Body(pieces=_PayloadPieces(payload), length=payload.size, headers=headers)
 
 
+def _is_rewindable(payload: Any) -> bool:
+    """Return whether an aiohttp payload consists only of bytes and of files that aiohttp rewinds.
+
+    Its `consumed` attribute is not enough: that may turn true only after a retry has sent a truncated body.
+    """
+    if _is_aiohttps(payload, "MultipartWriter"):
+        return all(_is_rewindable(part) for part, *_ in payload)
+    if _is_aiohttps(payload, "IOBasePayload"):
+        keeps_file_open = hasattr(payload, "consumed")  # since aiohttp 3.12
+        return keeps_file_open and _is_seekable(payload._value)
+    return _is_aiohttps(payload, "BytesPayload")
+
+
 class _PayloadPieces:
     """aiohttp's payloads push bytes into a writer; requests here pull them."""
 
     def __init__(self, payload: Any) -> None:
+        self.rewindable = _is_rewindable(payload)
         self._payload = payload
+        self._abandoned_write: asyncio.Future[Any] | None = None
 
     @property
     def consumed(self) -> bool:
-        return bool(getattr(self._payload, "consumed", True))
+        return bool(getattr(self._payload, "consumed", not self.rewindable))
 
     async def __aiter__(self) -> AsyncIterator[bytes]:
+        if self._abandoned_write is not None:
+            await asyncio.wait([self._abandoned_write])
         pieces: asyncio.Queue[bytes | None] = asyncio.Queue(maxsize=4)
-        writing = asyncio.ensure_future(_write(self._payload, pieces))
+        writer = _Writer(pieces)
+        writing = asyncio.ensure_future(_write(self._payload, writer, pieces))
         try:
             while (piece := await pieces.get()) is not None:
+                await self._check_rewound()
                 yield piece
             await writing
+            await self._check_rewound()
         finally:
-            writing.cancel()
-            await asyncio.gather(writing, return_exceptions=True)
+            ended = asyncio.gather(writing, return_exceptions=True)
+            if self.rewindable:
+                # Cancelling would not stop a thread that is reading the file. That read could move the file's
+                # position during the next attempt, so the next attempt waits for it.
+                writer.abandon()
+                self._abandoned_write = ended
+            else:
+                writing.cancel()
+                await ended
+
+    async def _check_rewound(self) -> None:
+        """Abort a repeated upload if seeking back has failed. aiohttp would send only the rest of the file."""
+        is_repeat = self._abandoned_write is not None
+        if is_repeat and self.consumed:
+            raise (await import_errors()).BodyIsGone("a file in the request's body could not be rewound")
 
 
-async def _write(payload: Any, pieces: asyncio.Queue[bytes | None]) -> None:
+async def _write(payload: Any, writer: _Writer, pieces: asyncio.Queue[bytes | None]) -> None:
     try:
-        await payload.write(_Writer(pieces))
+        await payload.write(writer)
     except Exception:
         await pieces.put(None)
         raise
@@ -215,8 +271,17 @@ class _Writer:
 
     def __init__(self, pieces: asyncio.Queue[bytes | None]) -> None:
         self._pieces = pieces
+        self._abandoned = False
+
+    def abandon(self) -> None:
+        """Unblock the payload, and stop it at its next write."""
+        self._abandoned = True
+        while not self._pieces.empty():
+            self._pieces.get_nowait()
 
     async def write(self, piece: Any) -> None:
+        if self._abandoned:
+            raise ConnectionResetError("the request has ended")
         if piece:
             await self._pieces.put(bytes(piece))
 

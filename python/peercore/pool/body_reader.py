@@ -80,6 +80,11 @@ class BodyReader:
         async for part in self.iter_any():
             yield part, False
 
+    def _peek(self, arrived: bytes, limit: int | None) -> bytes:
+        """Buffer the bytes that have `arrived`, and return up to `limit` unread bytes without consuming them."""
+        self._buffer += arrived
+        return bytes(memoryview(self._buffer)[:limit])
+
     async def _fill(self, size: int) -> bool:
         while len(self._buffer) < size and not self._ended:
             part = await self._next_part()

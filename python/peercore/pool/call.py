@@ -77,6 +77,8 @@ class Call:
         The task that sends a streamed body.
     sent
         The peer may have acted on some attempt.
+    status
+        The status of the latest attempt's response, or 0 if it got none.
     """
 
     method: str
@@ -103,6 +105,7 @@ class Call:
     foreign: frozenset[str] = frozenset()
     uploading: asyncio.Task[None] | None = None
     sent: bool = False
+    status: int = 0
 
     def add_headers(self, fields: list[tuple[str, str]]) -> None:
         """Send these header fields too. The caller's own object stays as it is."""
@@ -150,9 +153,7 @@ def read_call(
     check = options.get("raise_for_status")
     if body.pieces is not None and body.length is None and given.get("content-length", "").isdecimal():
         body = body._replace(length=int(given["content-length"]))
-    repeatable = body.pieces is None and (
-        method in IDEMPOTENT or "idempotency-key" in given or bool(options.get("retry", False))
-    )
+    idempotent = method in IDEMPOTENT or "idempotency-key" in given or bool(options.get("retry", False))
     return Call(
         method=method,
         path=path,
@@ -167,7 +168,7 @@ def read_call(
         ssl=_ssl(options),
         decode=options.get("auto_decompress") not in (False, 0),
         deadline=_seconds("deadline", options.get("deadline")),
-        idempotent=repeatable,
+        idempotent=idempotent,
         own_header_names=set(given),
         long_lived=not read_response and defaults.sock_read is not None,
         given=options,

@@ -185,7 +185,18 @@ class _ResponseError(_Text):
 
 
 class StatusError(_ResponseError, base.ClientResponseError):
-    """The peer responded with a status of 400 or more, and the caller asked for an exception."""
+    """The peer responded with a status of 400 or more, and the caller asked for an exception.
+
+    Attributes
+    ----------
+    body
+        The response's body as bytes. For a streamed response, it is at most the first 64 KiB.
+    """
+
+    body = b""
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return *super().__reduce__(), {"body": self.body}
 
     def _text(self) -> str:
         return f"{self.status} {self.message}".rstrip()
@@ -220,7 +231,7 @@ class ServerError(_ErrorWithBody, base.ClientError):
     """The peer responded to the last attempt with a status of 500 or more.
 
     The error has the attributes of aiohttp's ``ClientResponseError``, such as ``status``. Its attribute ``body`` has
-    the response's body as bytes.
+    the response's body as bytes. For a streamed response, that is at most the first 64 KiB.
     """
 
     def _text(self) -> str:
@@ -249,7 +260,7 @@ class TooManyRedirects(_ResponseError, base.TooManyRedirects):
 
 
 class BodyIsGone(base.ClientPayloadError):
-    """A redirect needs the request's body to be sent again, but the body's source can be read only once."""
+    """A redirect or a retry needs the request's body again, but the body's source can be read only once."""
 
 
 class InvalidAddress(_Text, _InvalidUrl):  # type: ignore[misc]

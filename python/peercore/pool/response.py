@@ -16,6 +16,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from peercore import _core
+from peercore.base.waiting import wait_for
 from peercore.pool.body_reader import BodyReader
 from peercore.pool.error_import import import_errors
 
@@ -23,6 +24,10 @@ if TYPE_CHECKING:
     from http.cookies import SimpleCookie
 
     from peercore.pool.call import Call
+
+# A streamed error response may be endless or stall, so only its beginning goes into the exception.
+_ERROR_BODY_BYTES = 64 << 10
+_ERROR_BODY_TIMEOUT_S = 1.0
 
 
 class Headers(dict[str, str]):
@@ -244,12 +249,14 @@ class PooledResponse(_ResponseHead):
         self.version = HttpVersion(1, exchange.minor_version)
         self.headers = Headers(exchange.headers)
         self._body: bytes | None = None
+        self._streamed = True
         self._releases_on_cancel = False
 
     @classmethod
     def _for_call(cls, call: Call, exchange: Any, request_info: RequestInfo) -> PooledResponse:
         """Return the final response of a call. It keeps no reference to the call, whose body may be large."""
         response = cls(exchange, request_info, call.uploading)
+        response._streamed = not call.read_response
         response._releases_on_cancel = call.long_lived
         response._source.total_timeout = call.cut_after
         return response
@@ -356,13 +363,35 @@ class PooledResponse(_ResponseHead):
     def raise_for_status(self) -> None:
         """If the status is 400 or more, release the response and raise `StatusError`.
 
-        With aiohttp installed, that error is an ``aiohttp.ClientResponseError``.
+        With aiohttp installed, that error is an ``aiohttp.ClientResponseError``. This method cannot wait, so the
+        error's ``body`` has only what has arrived. Pass ``raise_for_status=True`` to the request to wait for the body.
         """
         if self.status >= 400:
+            body = self._error_body()
             self.release()
             from peercore.pool.errors import StatusError
 
-            raise StatusError(self.status, self.reason, self.headers, self.request_info)
+            error = StatusError(self.status, self.reason, self.headers, self.request_info)
+            error.body = body
+            raise error
+
+    async def _buffer_error_body(self) -> None:
+        """Wait briefly for the beginning of the body, without consuming it."""
+        if self.closed:
+            return
+        try:
+            with suppress(Exception):  # a stalled or broken body must not hide the status
+                await wait_for(self.content._fill(_ERROR_BODY_BYTES), _ERROR_BODY_TIMEOUT_S)
+        except BaseException:
+            self.release()
+            raise
+
+    def _error_body(self) -> bytes:
+        """Return the body for a status error, as far as it has arrived. The caller can still read it."""
+        if self._body is not None:
+            return self._body
+        limit = _ERROR_BODY_BYTES if self._streamed else None
+        return self.content._peek(self._exchange.take(), limit)
 
     async def __aenter__(self) -> PooledResponse:
         return self

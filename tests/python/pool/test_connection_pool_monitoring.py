@@ -126,7 +126,11 @@ async def test_a_request_continues_the_callers_trace(spans: list[Any], options: 
             f"00-{order.context.trace_id:032x}-{span.context.span_id:016x}"
         )
         assert (request.headers["x-own"], span.parent.span_id) == ("1", order.context.span_id)
-        assert dict(span.attributes) == {"http.request.method": "POST", "peer.service": PEER}
+        assert dict(span.attributes) == {
+            "http.request.method": "POST",
+            "peer.service": PEER,
+            "http.response.status_code": 200,
+        }
     assert (own.headers["traceparent"], own.head.lower().count(b"traceparent")) == (PARENT, 1)
     assert headers == {"X-Own": "1"}
 
@@ -156,3 +160,27 @@ async def test_without_a_provider_a_request_stays_on_the_fast_path(monkeypatch: 
         async with manager_for(server.url) as manager:
             assert await manager.get(PEER, "/") == OK
     assert "traceparent" not in server.requests[0].headers
+
+
+@pytest.mark.parametrize("options", [{}, {"read_response": False}, {"raise_for_status": True}, {"max_line_size": 9999}])
+@pytest.mark.parametrize("status", [200, 399, 400, 503])
+async def test_a_span_has_the_status_and_fails_from_400(spans: list[Any], status: int, options: Any) -> None:
+    with ScriptedServer(BY_PATH) as server:
+        async with manager_for(server.url) as manager:
+            await outcome(manager.get(PEER, f"/{status}", **options))
+    (span,) = spans
+    assert span.attributes["http.response.status_code"] == status
+    assert span.status.is_ok == (status < 400)
+    assert span.attributes.get("error.type") == (None if status < 400 else str(status))
+
+
+@pytest.mark.parametrize(("last_response", "status"), [(answer(), 200), (b"", None)])
+async def test_a_span_describes_the_last_attempt(
+    spans: list[Any], delays: Delays, last_response: bytes, status: int | None
+) -> None:
+    with ScriptedServer([respond(lambda _: answer(status=500))], [respond(lambda _: last_response)]) as server:
+        async with manager_for(server.url, max_retries=2) as manager:
+            await outcome(manager.get(PEER, "/"))
+    (span,) = spans
+    assert span.attributes.get("http.response.status_code") == status
+    assert span.status.is_ok == (status == 200)
