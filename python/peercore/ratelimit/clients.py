@@ -10,6 +10,7 @@ import functools
 import hashlib
 import ipaddress
 from collections.abc import Iterable, MutableMapping
+from contextlib import suppress
 from typing import Any
 
 Scope = MutableMapping[str, Any]
@@ -64,6 +65,19 @@ def _client_id(host: str, ipv6_prefix: int) -> str:
     if address in _NAT64:  # all IPv4 clients of a translator are in this one network
         return str(ipaddress.IPv4Address(address.packed[-4:]))
     return str(ipaddress.IPv6Network((int(address), ipv6_prefix), strict=False))
+
+
+def begins_with_address(text: str) -> bool:
+    """Return whether `text` is an IP address, or an IP address followed by a separator and anything else."""
+    text = text.removeprefix("[")
+    # A colon may be the separator or a part of an IPv6 address, so every possible end is tried.
+    for end in range(1, min(len(text), _MAX_ADDRESS_LENGTH) + 1):
+        at_separator = end == len(text) or not text[end].isalnum()
+        if at_separator:
+            with suppress(ValueError):
+                ipaddress.ip_address(text[:end])
+                return True
+    return False
 
 
 def checked_prefix(ipv6_prefix: int, v1_2: bool) -> int:

@@ -1,17 +1,22 @@
-"""Logs denied requests so that a client can neither flood nor forge the log."""
+"""Logs denied requests so that a client can neither flood nor forge the log, and its API key stays out of it."""
 
 from __future__ import annotations
 
+import hashlib
 import logging
 import time
 from collections.abc import Callable
 
 from peercore.base.log_throttle import LogThrottle
 from peercore.base.logs import get_logger
+from peercore.ratelimit.clients import begins_with_address
 
 logger = get_logger("services.rate_limiter")
 
 _MAX_SHOWN = 200
+_MAX_CLEAR_LENGTH = 20
+"""Most user names are at most this long, and most API keys are longer."""
+_DIGEST_LENGTH = 16
 
 
 def printable(text: object, limit: int = _MAX_SHOWN) -> str:
@@ -24,6 +29,17 @@ def printable(text: object, limit: int = _MAX_SHOWN) -> str:
     return shown if len(full) <= limit else f"{shown}... ({len(full)} characters)"
 
 
+def _digest_if_secret(identity: object) -> str | None:
+    """Return a digest of a `key_func` result that may be a credential, or None if the result can be logged."""
+    if isinstance(identity, bytes):
+        identity = identity.decode("latin-1")  # as Starlette decodes headers
+    text = identity if isinstance(identity, str) else repr(identity)
+    if len(text) <= _MAX_CLEAR_LENGTH or begins_with_address(text):
+        return None
+    digest = hashlib.sha256(text.encode("utf-8", "surrogatepass")).hexdigest()
+    return f"sha256:{digest[:_DIGEST_LENGTH]}"
+
+
 class DenialLog:
     """Writes at most `lines` warnings per `period_s` seconds, and then how many were left out. Thread-safe."""
 
@@ -34,8 +50,12 @@ class DenialLog:
     def __reduce__(self) -> tuple[type[DenialLog], tuple[int, float]]:
         return type(self), (self._lines, self._period_s)  # a copy of a middleware counts its own lines
 
-    def denied(self, key: object) -> None:
-        """Log that the bucket `key` refused a request, or count it."""
+    def denied(self, key: object, identity: object = None, path: str | None = None) -> None:
+        """Log that the bucket `key` refused a request, or count it.
+
+        If a `key_func` made the key, `identity` is its result and `path` is the path that was appended to it, if any.
+        An identity that may be a credential is logged as a digest.
+        """
         if not logger.isEnabledFor(logging.WARNING) or (suppressed := self._throttle.admit()) is None:
             return
         if suppressed:
@@ -45,5 +65,7 @@ class DenialLog:
                 self._period_s,
                 extra={"count": suppressed},
             )
+        if digest := _digest_if_secret(identity):
+            key = digest if path is None else f"{digest}:{path}"
         client = printable(key)
         logger.warning("Rate limit exceeded for %s", client, extra={"client": client})

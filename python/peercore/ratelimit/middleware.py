@@ -59,7 +59,8 @@ class RateLimitMiddleware:
     key_func
         A plain or async function that takes a Starlette ``Request`` and returns the key of the bucket. The function
         cannot read the request's body. If the path has a limit of its own, the path is appended to the key. The default
-        key is ``<client>:<path>``. A key of more than 512 characters is shortened with a digest.
+        key is ``<client>:<path>``. A key of more than 512 characters is shortened with a digest. The log shows only
+        a digest of a result that has more than 20 characters, unless the result begins with an IP address.
     exclude_paths
         The paths and templates that are never limited. You may write them with or without the root path. The default is
         ``/health``, ``/docs`` and ``/openapi.json``.
@@ -169,9 +170,10 @@ class RateLimitMiddleware:
         path, rule = target.locate(scope, self._router, self._by_route)
         config = target.config(rule)
         if self.key_func is _DEFAULT_KEY_FUNC:
+            identity = None
             key: Any = f"{client_id(client_host(scope), self._ipv6_prefix)}:{path}"
         else:
-            key = await self._own_key(scope)
+            key = identity = await self._own_key(scope)
             if rule in target.paths:
                 key = extended_key(key.removesuffix(f":{paths[0]}") if isinstance(key, str) else key, path)
             elif not target.is_default(config):  # from an overridden get_limit
@@ -182,6 +184,7 @@ class RateLimitMiddleware:
             key = bounded_key(key)
         allowed, info = await target.check(scope, key, config)
         if not allowed:
+            self._denials.denied(key, identity, path if rule in target.paths else None)
             return await self._refuse(key, rule, info, scope, receive, send)
         if self.include_headers:
             send = self._with_headers(info, key, rule, send)
@@ -243,8 +246,7 @@ class RateLimitMiddleware:
         return send_with_limit
 
     async def _refuse(self, key: Any, path: str, info: wire.Info, scope: Scope, receive: Receive, send: Send) -> None:
-        """Log the refusal and respond: 429, the header fields, a JSON body."""
-        self._denials.denied(key)
+        """Respond with status 429, the rate limit headers and a JSON body."""
         if self._integer_retry_after:
             info = {**info, "retry_after": wire.retry_after_seconds(info["retry_after"])}
         detail = wire.denial_detail(info, with_limit=True)

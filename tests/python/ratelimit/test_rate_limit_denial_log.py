@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+import hashlib
 import logging
 import threading
 
 import pytest
-from asgi_client import ManualClock
+from asgi_client import ManualClock, ask, hello
 
 from peercore.ratelimit.denial_log import DenialLog, printable
+from peercore.services.rate_limiter import EndpointRateLimiter, RateLimitMiddleware
 
 LOGGER = "services.rate_limiter"
+API_KEY = "made-up-0123456789abcdefghijklmnop"
 
 
 @pytest.fixture
@@ -85,3 +88,75 @@ def test_threads_write_no_more_than_one(lines):
     for thread in threads:
         thread.join()
     assert len(lines()) == 10
+
+
+def digest(text):
+    return "sha256:" + hashlib.sha256(text.encode("utf-8", "surrogatepass")).hexdigest()[:16]
+
+
+async def logged_client(caplog, identity, path="/"):
+    """Exceed a limit with a `key_func` that returns `identity`, and return the client that the log names."""
+    limits = EndpointRateLimiter(1, 1, clock=ManualClock())
+    limits.set_limit("/chat/completions", 1)
+    app = RateLimitMiddleware(hello, limits, key_func=lambda request: identity)
+    assert [(await ask(app, path)).status for _ in range(2)] == [200, 429]
+    (record,) = caplog.records
+    assert record.getMessage() == f"Rate limit exceeded for {record.client}"
+    return record.client
+
+
+@pytest.mark.parametrize(
+    "identity",
+    [
+        "k" * 21,
+        "\udcff" * 21,
+        pytest.param(API_KEY * 20, id="longer than a bucket key"),
+        f"{API_KEY}:10.0.0.1",
+        f"10.0.0.1{API_KEY}",
+        f"999.0.0.1:{API_KEY}",
+        f"abc::{API_KEY}",
+        f"1234:{API_KEY}",
+    ],
+)
+async def test_a_long_result_of_key_func_is_logged_as_a_digest(caplog, identity):
+    assert await logged_client(caplog, identity) == digest(identity)
+
+
+@pytest.mark.parametrize(("identity", "text"), [(API_KEY.encode(), API_KEY), ((1, API_KEY), f"(1, '{API_KEY}')")])
+async def test_an_api_key_in_another_type_is_logged_as_a_digest(caplog, identity, text):
+    assert await logged_client(caplog, identity) == digest(text)
+
+
+@pytest.mark.parametrize(
+    "identity",
+    [
+        "k" * 20,
+        "192.0.2.1:/providers/translate",
+        "192.0.2.1_providers_translate",
+        "2001:db8:1:2:3:4:5:abcd",
+        "2001:db8:1:2:3:4:5:6:add",
+        "2001:db8::/64:/providers",
+        "[2001:db8::1]:443/providers",
+        "::ffff:192.0.2.1:/providers",
+    ],
+)
+async def test_short_results_and_addresses_are_logged_in_clear(caplog, identity):
+    assert await logged_client(caplog, identity) == identity
+
+
+@pytest.mark.parametrize(("identity", "shown"), [("alice", "alice"), (API_KEY, digest(API_KEY))])
+async def test_an_appended_path_stays_readable_and_does_not_count_towards_the_length(caplog, identity, shown):
+    assert await logged_client(caplog, identity, "/chat/completions") == f"{shown}:/chat/completions"
+
+
+async def test_the_bucket_of_an_api_key_is_not_renamed():
+    limits = EndpointRateLimiter()
+    await ask(RateLimitMiddleware(hello, limits, key_func=lambda request: API_KEY))
+    assert list(limits._rate_limiter._buckets) == [API_KEY]
+
+
+async def test_a_default_key_without_an_address_is_logged_in_clear(lines):
+    app = RateLimitMiddleware(hello, EndpointRateLimiter(1, 1, clock=ManualClock()))
+    for _ in range(2):
+        await ask(app, "/providers/translate", client=None)
+    assert lines() == ["Rate limit exceeded for unknown:/providers/translate"]
