@@ -6,7 +6,9 @@ import ipaddress
 import os
 import re
 import socket
+import ssl
 from contextlib import suppress
+from functools import partial
 from types import ModuleType
 from typing import Any
 from urllib.parse import unquote
@@ -42,6 +44,40 @@ _OBJECTS = re.compile(
 _FILES = ("ssl_ca_certs", "ssl_ca_path", "ssl_certfile", "ssl_keyfile")
 _SENTINEL_PORT = 26379
 _MAX_SENTINELS = 16
+_NAME_MISMATCH_CODES = (62, 64)
+"""OpenSSL's X509_V_ERR_HOSTNAME_MISMATCH and X509_V_ERR_IP_ADDRESS_MISMATCH."""
+
+
+class _ClusterNodeConnection(redis.SSLConnection):
+    """A TLS connection to a cluster node whose certificate names either the node itself or the URL's host.
+
+    By default a cluster redirects to IP addresses, but its nodes often share a certificate for the cluster's host name.
+    The ssl module verifies one name per handshake, so a name mismatch leads to a second, fully verified handshake.
+    """
+
+    def __init__(self, url_host: str, **options: Any) -> None:
+        super().__init__(**options)
+        self._url_host = url_host
+        self._expected_name = self.host
+
+    def _connect(self) -> Any:
+        for name in (self.host, self._url_host):
+            self._expected_name = name
+            try:
+                return super()._connect()  # type: ignore[no-untyped-call]
+            except ssl.SSLCertVerificationError as error:
+                if error.verify_code not in _NAME_MISMATCH_CODES:
+                    raise
+        raise ConnectionError(f"certificate verify failed: it names neither {self.host!r} nor {self._url_host!r}")
+
+    def _wrap_socket_with_ssl(self, sock: socket.socket) -> Any:
+        # redis-py has no option for the name to verify: it uses `host`. The socket is already connected to the node.
+        node_host = self.host
+        self.host = self._expected_name
+        try:
+            return super()._wrap_socket_with_ssl(sock)  # type: ignore[no-untyped-call]
+        finally:
+            self.host = node_host
 
 
 class RedisUrl:
@@ -154,7 +190,13 @@ class RedisUrl:
         return self._make(redis.connection, address, options)
 
     def _make(self, library: ModuleType, address: Address, options: dict[str, Any]) -> Any:
-        connection = getattr(library, self._class)(host=address[0], port=address[1], **options)
+        host, port = address
+        connection_class = getattr(library, self._class)
+        # A URL with sentinels names no data server, so its `address` is a placeholder that must not be trusted.
+        is_other_node = not self.sentinels and host != self.address[0]
+        if is_other_node and connection_class is redis.SSLConnection:
+            connection_class = partial(_ClusterNodeConnection, self.address[0])
+        connection = connection_class(host=host, port=port, **options)
         for name in _FILES:
             if name in options and not os.path.exists(options[name]):  # the ssl module would not say which
                 raise FileNotFoundError(f"?{name}= names {os.path.abspath(options[name])}, which does not exist")
