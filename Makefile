@@ -68,7 +68,6 @@ keep = mkdir -p $(@D); cat >$@.$$$$; if cmp -s $@.$$$$ $@; then rm $@.$$$$; else
 configure = @cmake -S . -B $(1) -G Ninja --log-level=WARNING -DPEERCORE_PYTHON=OFF $(2)
 with_sanitizer = -DCMAKE_CXX_COMPILER=clang++-$(CLANG) -DCMAKE_BUILD_TYPE=RelWithDebInfo -DPEERCORE_SANITIZE=$(1)
 build = @bash -c 'source .ci/common.sh && watched "$$@"' - $(subst /,-,$(1:build/%=%)) cmake --build $(1) $(2)
-CTEST = ctest --no-tests=error --output-on-failure -j $(JOBS) --test-dir
 # Of each simulation only the first block of seeds is quick, and of the crash images those of the default journal mode.
 SLOW_CTESTS := '^sim\..*/[1-9][0-9]*$$|QueueCrash.*/Wal$$'
 INTEGRATION_CTESTS := '^(sim|fuzz)\.|QueueCrash|QueueFault|ThatRaces|_NOT_BUILT'
@@ -114,15 +113,15 @@ test-changed: test-package deps  ## the tests of what differs from origin/main, 
 
 test-changed-cpp: cpp-tests
 	$(call step,C++ tests without the slow ones)
-	@$(CTEST) build/unit --progress -E $(SLOW_CTESTS)
+	@.ci/ctest build/unit -E $(SLOW_CTESTS)
 
 test-cpp: unit-tests  ## the C++ half of test
 	$(call step,C++ unit tests)
-	@$(CTEST) build/unit --progress -E $(INTEGRATION_CTESTS)
+	@.ci/ctest build/unit -E $(INTEGRATION_CTESTS)
 
 test-python: test-package  ## the Python half of test
 	$(call step,Python tests)
-	@$(VENV_PYTHON) -m pytest $(WORKERS) $(NOT_QUICK:%=--ignore=%) \
+	@$(VENV_PYTHON) -m pytest $(WORKERS) -p tests.plugins.brief_progress $(NOT_QUICK:%=--ignore=%) \
 	  -m "not (integration or slow) and $(ON_EVERY_CHANGE)" $(PYTEST_ARGS)
 
 test-integration:  ## the tests that need servers, namespaces, many processes or real seconds
@@ -131,11 +130,12 @@ test-integration:  ## the tests that need servers, namespaces, many processes or
 
 test-integration-cpp: cpp-tests
 	$(call step,C++ simulations and fuzz regressions)
-	$(CTEST) build/unit --progress -R $(INTEGRATION_CTESTS)
+	.ci/ctest build/unit -R $(INTEGRATION_CTESTS)
 
 test-integration-python: test-package $(STAMPS)/extra-examples deps build/mcp-proxy/bin/mcp-proxy
 	$(call step,Python integration tests)
-	$(VENV_PYTHON) -m pytest $(WORKERS) -p slowest_files -m "(integration or slow) and $(ON_EVERY_CHANGE)" $(PYTEST_ARGS)
+	$(VENV_PYTHON) -m pytest $(WORKERS) -p tests.plugins.slowest_files \
+	  -m "(integration or slow) and $(ON_EVERY_CHANGE)" $(PYTEST_ARGS)
 
 test-releases: test-package deps released  ## the tests beside earlier releases, which it builds
 	$(call step,Tests beside earlier releases)
@@ -172,7 +172,7 @@ sim-lines: test-package $(STAMPS)/extra-coverage  ## the lines of the protocols 
 
 # ctest knows only the two rings of members that it has listed during the build.
 sim-cpp: cpp-tests  ## the C++ tests with thousands of seeds and crash images; takes hours of processor time
-	PEERCORE_SOAK=1 $(CTEST) build/unit -E '^sim\.Rings/'
+	PEERCORE_SOAK=1 .ci/ctest build/unit -E '^sim\.Rings/'
 	PEERCORE_SOAK=1 build/unit/tests/sim/members_sim --gtest_filter='Rings/*' --gtest_brief=1
 
 test-long: test-package deps released  ## the long versions of Python tests
@@ -219,7 +219,7 @@ sanitize-address: | deps-check
 	$(call step,C++ tests under ASAN and UBSAN)
 	$(call configure,build/asan/cpp,$(call with_sanitizer,address))
 	$(call build,build/asan/cpp)
-	$(CTEST) build/asan/cpp -E $(SLOW_CTESTS)
+	.ci/ctest build/asan/cpp -E $(SLOW_CTESTS)
 
 # Only these components know threads. tests/python/project/test_shape.py keeps the others free of them.
 THREADED := base|crypto|dht|net|storage
@@ -227,7 +227,7 @@ sanitize-thread: | deps-check
 	$(call step,C++ tests under TSAN)
 	$(call configure,build/tsan,$(call with_sanitizer,thread))
 	$(call build,build/tsan,--target $(addsuffix _tests,$(subst |, ,$(THREADED))))
-	$(CTEST) build/tsan -R '^($(THREADED))\.'
+	.ci/ctest build/tsan -R '^($(THREADED))\.'
 
 sanitize-python: test-package $(STAMPS)/sanitized-package
 	@.ci/sanitize-python $(PYTEST_ARGS)

@@ -46,5 +46,3 @@ not_kept() { echo "warning: $1 cannot be written, so this result is not kept" >&
 site_packages() { "$1" -c 'import sysconfig; print(sysconfig.get_path("purelib"))'; }
 
 configure() { cmake -G Ninja --log-level=WARNING -S . -B "$@"; }
-
-run_ctest() { ctest --no-tests=error --output-on-failure -j "$JOBS" --test-dir "$@"; }

@@ -55,8 +55,20 @@ def test_no_test_or_marker_is_in_a_file_that_the_targets_do_not_search():
 
 
 def test_the_integration_target_runs_the_cpp_tests_that_the_quick_one_leaves_out(commands):
-    quick, integration = (words for words in commands if "ctest" in words)
+    quick, integration = (words for words in commands if ".ci/ctest" in words)
     assert last_value(quick, "-E") == last_value(integration, "-R")
+
+
+def test_the_cpp_tests_print_a_failure_but_no_line_for_a_pass(tmp_path):
+    tests = [f"add_test(good{number} true)" for number in range(30)]
+    tests.append('add_test(bad sh -c "echo the cause; exit 1")')
+    (tmp_path / "CTestTestfile.cmake").write_text("\n".join(tests))
+    environment = {**os.environ, "JOBS": "2"}
+    done = subprocess.run([ROOT / ".ci/ctest", tmp_path], env=environment, capture_output=True, text=True, check=False)
+    assert done.returncode != 0
+    assert "the cause" in done.stdout
+    assert "1 tests failed out of 31" in done.stdout
+    assert "good" not in done.stdout
 
 
 def test_every_simulation_and_fuzzer_is_built():

@@ -65,7 +65,7 @@ def test_the_comparison_tells_a_break_from_an_addition(changed, found):
 
 def test_a_release_records_only_what_the_api_reference_lists():
     names = surface.public_names()
-    assert {"peercore:Mesh.send", "peercore.cbor:dumps", "peercore.mesh.member_list:Member"} <= names.keys()
+    assert {"peercore:Mesh.send", "peercore.cbor:encode", "peercore.mesh.member_list:Member"} <= names.keys()
     assert [name for name in names if "JobStore" in name or ":MemberList" in name] == []
 
 
