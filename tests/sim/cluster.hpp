@@ -64,6 +64,8 @@ class Cluster {
   void restart(std::size_t node);
   /// A restart with other software.
   void switch_to(std::size_t node, Software software);
+  /// The node neither sends nor receives from now on, as if it had died.
+  void isolate(std::size_t node) { peers_[node].group = peers_.size() + node; }
   /// No messages pass between these two from now on.
   void cut(std::size_t one, std::size_t other) { cut_ = {one, other}; }
   /// Only messages within a group arrive.

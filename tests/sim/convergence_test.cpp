@@ -203,5 +203,28 @@ TEST_P(HalfSwitched, ACutLinkHarmsNoThirdNode) {
 
 INSTANTIATE_TEST_SUITE_P(Seeds, HalfSwitched, ::testing::Range(std::uint64_t{0}, kBlocks));
 
+// ---- a cluster that shrinks
+
+class ScaleDown : public ::testing::TestWithParam<std::uint64_t> {};
+
+TEST_P(ScaleDown, SurvivorsNeverMissEachOthersEntities) {
+  constexpr std::size_t kStopped = 34;  // the seed nodes are among them
+  for (const std::uint64_t seed : seeds_of(GetParam())) {
+    SCOPED_TRACE("PEERCORE_SIM_SEED=" + std::to_string(seed));
+    Conditions conditions = three_hosts(seed % 2 == 1);
+    conditions.nodes = 40;
+    conditions.software = Software::defaults;
+    Cluster cluster(conditions, seed);
+    cluster.run(300 * kSecond);
+    for (std::size_t node = 0; node < kStopped; ++node) {
+      cluster.isolate(node);
+    }
+    EXPECT_TRUE(all_are_found(cluster, 900, [](auto node, auto owner) { return node < kStopped || owner < kStopped; }));
+    EXPECT_THAT(cluster.faults(), IsEmpty());
+  }
+}
+
+INSTANTIATE_TEST_SUITE_P(Seeds, ScaleDown, ::testing::Range(std::uint64_t{0}, kBlocks));
+
 }  // namespace
 }  // namespace peercore::registry::sim

@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <functional>
+#include <iterator>
 #include <unordered_set>
 #include <utility>
 
@@ -81,6 +82,13 @@ bool may_differ_by_restart(const Registry& registry, Slot slot, std::string_view
            now_us < saturating_add(entry.view().registered_at.us, registry.config().expire_after_us);
   }
   return version < entry.version() && entry.view().node_id == peer;
+}
+
+// Removes the node that the random number `drawn` selects, and returns it.
+const std::string* take_random(std::vector<const std::string*>& nodes, std::uint64_t drawn) {
+  const std::string* const node = std::exchange(nodes[drawn % nodes.size()], nodes.back());
+  nodes.pop_back();
+  return node;
 }
 
 }  // namespace
@@ -164,22 +172,84 @@ void Gossip::forget_silent(const Registry& registry, std::int64_t now_us) {
 }
 
 // Draws distinct peers at random. While there are both silent and active peers, one draw in four picks a silent one.
-std::vector<const std::string*> Gossip::choose_peers(std::size_t number, std::int64_t now_us,
+//
+// A dead peer counts as active until `forget_after_us`, and a dead seed for ever. Active peers that have sent nothing
+// for an entry's lifetime are therefore suspects. Only one suspect is drawn, unless the other active peers run out.
+std::vector<const std::string*> Gossip::choose_peers(const Registry& registry, std::size_t number, std::int64_t now_us,
                                                      const Random& random) const {
   PEERCORE_ASSERT(known_.size() == peers_.size());
   constexpr std::uint64_t kSilentOneIn = 4;
-  std::vector<const std::string*> silent, active, chosen;
+  const auto is_suspect = [&](const std::string* node) {
+    return now_us - peers_.find(*node)->second.last_seen_us > registry.config().expire_after_us;
+  };
+  std::vector<const std::string*> silent, active, suspects, chosen;
   for (const std::string& node : known_) {
     (is_silent(node, peers_.find(node)->second, now_us) ? silent : active).push_back(&node);
   }
   for (number = std::min(number, known_.size()); chosen.size() < number;) {
     const std::uint64_t drawn = random();
-    auto& from = active.empty() || (!silent.empty() && drawn % kSilentOneIn == 0) ? silent : active;
-    std::swap(from[drawn / kSilentOneIn % from.size()], from.back());
-    chosen.push_back(from.back());
-    from.pop_back();
+    auto& preferred = active.empty() ? suspects : active;
+    auto& from = preferred.empty() || (!silent.empty() && drawn % kSilentOneIn == 0) ? silent : preferred;
+    chosen.push_back(take_random(from, drawn / kSilentOneIn));
+    if (&from == &active && is_suspect(chosen.back())) {
+      std::copy_if(active.begin(), active.end(), std::back_inserter(suspects), is_suspect);
+      std::erase_if(active, is_suspect);
+    }
   }
   return chosen;
+}
+
+std::vector<const std::string*> Gossip::overdue_peers(const Registry& registry, std::int64_t now_us) const {
+  const std::int64_t lifetime_us = registry.config().expire_after_us;
+  const std::int64_t round_us = lifetime_us / kRoundsPerLifetime;
+  const std::int64_t response_time_us = round_us / 6;
+  // An entry with an older heartbeat expires before the next round could renew it.
+  const std::int64_t expiring_us = now_us + round_us + response_time_us - lifetime_us;
+  // Later news of its owner would have brought the next heartbeat, so in that case only the agent has stopped.
+  const std::int64_t recent_us = expiring_us + round_us;
+
+  std::set<std::string_view> owners;
+  const auto is_expiring = [&](Slot slot) {
+    const crdt::Entry& entry = registry.entry(slot);
+    return entry.status() == crdt::Status::active && entry.last_heartbeat_us() < expiring_us;
+  };
+  for (const Slot slot : entries_to_gossip(registry, now_us, is_expiring)) {
+    const auto peer = peers_.find(registry.entry(slot).view().node_id);
+    if (peer != peers_.end() && peer->second.last_seen_us < recent_us) {
+      owners.insert(peer->first);
+    }
+  }
+  if (owners.empty()) {
+    return {};
+  }
+  const auto is_recent = [&](Slot slot) { return registry.entry(slot).last_heartbeat_us() >= recent_us; };
+  for (const Slot slot : entries_to_gossip(registry, now_us, is_recent)) {
+    owners.erase(registry.entry(slot).view().node_id);
+  }
+  std::vector<const std::string*> overdue;
+  overdue.reserve(owners.size());
+  for (const std::string_view owner : owners) {
+    overdue.push_back(&*known_.find(owner));
+  }
+  return overdue;
+}
+
+void Gossip::add_overdue_peers(const Registry& registry, std::int64_t now_us, const Random& random,
+                               std::vector<const std::string*>& chosen) {
+  // A short gossip interval must multiply neither the scans of all entries nor the digests to dead peers.
+  const std::int64_t scan_interval_us = registry.config().expire_after_us / kRoundsPerLifetime / 2;
+  const bool scanned_lately = now_us >= last_overdue_scan_us_ && now_us - last_overdue_scan_us_ < scan_interval_us;
+  if (scanned_lately || chosen.size() == known_.size()) {
+    return;
+  }
+  last_overdue_scan_us_ = now_us;
+  std::vector<const std::string*> overdue = overdue_peers(registry, now_us);
+  for (const std::string* node : chosen) {
+    std::erase(overdue, node);
+  }
+  for (std::size_t added = 0; added < options_.max_overdue_peers && !overdue.empty(); ++added) {
+    chosen.push_back(take_random(overdue, random()));
+  }
 }
 
 // ---- rounds
@@ -201,8 +271,10 @@ std::vector<Gossip::Effect> Gossip::round(Registry& registry, std::int64_t now_u
   ++rounds_;
   const std::size_t limit = options_.max_gossip_peers == 0 ? known_.size() : options_.max_gossip_peers;
   const std::optional<std::string> sketch = smallest_sketch(registry, now_us);
+  std::vector<const std::string*> nodes = choose_peers(registry, limit, now_us, random);
+  add_overdue_peers(registry, now_us, random, nodes);
   Effects effects;
-  for (const std::string* node : choose_peers(limit, now_us, random)) {
+  for (const std::string* node : nodes) {
     const bool understands = options_.extended_digest && peers_.find(*node)->second.understands_stamps;
     effects.push_back(digest_to(*node, !understands, sketch));
   }
@@ -213,7 +285,7 @@ std::vector<Gossip::Effect> Gossip::round(Registry& registry, std::int64_t now_u
 }
 
 std::vector<Gossip::Effect> Gossip::anti_entropy(Registry& registry, std::int64_t now_us, const Random& random) {
-  const std::vector<const std::string*> nodes = choose_peers(1, now_us, random);
+  const std::vector<const std::string*> nodes = choose_peers(registry, 1, now_us, random);
   const std::string_view node = nodes.empty() ? std::string_view() : std::string_view(*nodes.front());
   return {digest_to(node, true, smallest_sketch(registry, now_us))};
 }

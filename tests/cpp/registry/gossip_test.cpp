@@ -148,6 +148,57 @@ TEST(GossipRound, GoesMostlyToThoseWhoHaveBeenHeard) {
   }
 }
 
+TEST(GossipRound, GoesToAtMostOneSuspectEvenAmongSeeds) {
+  Gossip::Options start = options();
+  for (std::size_t i = 0; i < 30; ++i) {
+    start.bootstrap.push_back(test::numbered("dead seed ", i));
+  }
+  GossipNode self = node_of(start);
+  for (std::size_t i = 0; i < 30; ++i) {
+    self.gossip().note_node(test::numbered("dead ", i), kNow - 121 * kSecond);
+  }
+  self.gossip().note_node("a", kNow);
+  self.gossip().note_node("b", kNow);
+  Numbers numbers(8);
+  for (int round = 0; round < 100; ++round) {
+    std::set<std::string> to;
+    for (const Message& message : self.round(kNow, numbers.function())) {
+      to.insert(message.to);
+    }
+    EXPECT_THAT(to, ElementsAre("a", "b", ::testing::StartsWith("dead")));
+  }
+}
+
+// Gives each of `count` other nodes an agent whose last heartbeat was at `heartbeat_us`.
+void store_agents(GossipNode& self, const char* prefix, std::size_t count, std::int64_t heartbeat_us) {
+  for (std::size_t i = 0; i < count; ++i) {
+    const std::string id = test::numbered(prefix, i);
+    store(self, values(id, 1, test::numbered("owner ", i)));
+    self.registry().set_last_heartbeat(self.registry().find(test::key_of(id)), {heartbeat_us, 0});
+  }
+}
+
+TEST(GossipRound, AlsoGoesToABoundedNumberOfOwnersWhoseEntriesExpireSoon) {
+  GossipNode self = node();
+  Numbers numbers(9);
+  store_agents(self, "agent ", 100, kNow);
+  EXPECT_THAT(self.round(kNow + 70 * kSecond, numbers.function()), SizeIs(3));
+  EXPECT_THAT(self.round(kNow + 90 * kSecond, numbers.function()), SizeIs(3 + 64));
+  EXPECT_THAT(self.round(kNow + 91 * kSecond, numbers.function()), SizeIs(3)) << "they were just asked";
+  EXPECT_THAT(self.round(kNow + 121 * kSecond, numbers.function()), SizeIs(3)) << "the entries have expired";
+}
+
+TEST(GossipRound, AStoppedAgentOfALiveNodeCostsNoDigest) {
+  GossipNode self = node();
+  Numbers numbers(10);
+  store_agents(self, "stopped ", 20, kNow - 90 * kSecond);
+  store_agents(self, "running ", 10, kNow);
+  for (std::size_t i = 10; i < 20; ++i) {
+    self.gossip().note_node(test::numbered("owner ", i), kNow);
+  }
+  EXPECT_THAT(self.round(kNow, numbers.function()), SizeIs(3));
+}
+
 TEST(GossipRound, GoesToAllWhenThereIsNoBound) {
   Gossip::Options all = options();
   all.max_gossip_peers = 0;

@@ -31,6 +31,8 @@ class Gossip {
   struct Options {
     /// Peers that a round goes to; 0: all of them.
     std::size_t max_gossip_peers = 3;
+    /// Overdue peers that a round goes to in addition; see `round`. Owners can be forged, so they need a bound.
+    std::size_t max_overdue_peers = 64;
     /// Send and understand `stamps`.
     bool extended_digest = true;
     /// Peers that are known from the start, and never count as silent.
@@ -86,6 +88,10 @@ class Gossip {
   using Random = std::function<std::uint64_t()>;
 
   /// Returns the digests of one gossip round. `random` gives uniform 64-bit numbers.
+  ///
+  /// When most of a cluster stops at once, random draws do not find the survivors before their entries expire. A round
+  /// therefore also goes to overdue peers: those that own an entry which is about to expire, and from which neither a
+  /// message nor a heartbeat has arrived lately.
   [[nodiscard]] std::vector<Effect> round(Registry& registry, std::int64_t now_us, const Random& random);
   /// Returns a digest for one peer that always has v1.2's list, in case the peer no longer understands `stamps`.
   [[nodiscard]] std::vector<Effect> anti_entropy(Registry& registry, std::int64_t now_us, const Random& random);
@@ -115,8 +121,11 @@ class Gossip {
 
   [[nodiscard]] Peer* find_or_add(std::string_view node, std::size_t limit);
   [[nodiscard]] bool is_silent(const std::string& node, const Peer& peer, std::int64_t now_us) const;
-  [[nodiscard]] std::vector<const std::string*> choose_peers(std::size_t number, std::int64_t now_us,
-                                                             const Random& random) const;
+  [[nodiscard]] std::vector<const std::string*> choose_peers(const Registry& registry, std::size_t number,
+                                                             std::int64_t now_us, const Random& random) const;
+  [[nodiscard]] std::vector<const std::string*> overdue_peers(const Registry& registry, std::int64_t now_us) const;
+  void add_overdue_peers(const Registry& registry, std::int64_t now_us, const Random& random,
+                         std::vector<const std::string*>& chosen);
   [[nodiscard]] Effect digest_to(std::string_view node, bool versions, const std::optional<std::string>& sketch) const;
   [[nodiscard]] std::optional<std::string> smallest_sketch(Registry& registry, std::int64_t now_us) const;
   void on_sketch(Registry& registry, std::string_view from, const Sketch& theirs, std::int64_t now_us,
@@ -131,6 +140,7 @@ class Gossip {
   Peers peers_;  ///< has the same keys as `known_`
   RecentTexts<Peers::value_type> recent_;
   std::uint64_t rounds_ = 0;
+  std::int64_t last_overdue_scan_us_ = 0;
 };
 
 }  // namespace peercore::registry
