@@ -39,7 +39,7 @@ class Task(Enum):
 
     SAVE = "save"
     SAVE_SOON = "save soon"
-    """A save that nobody waits for. In a large registry it keeps a pause after the last save."""
+    """A save that nobody waits for. In a large registry it may pause after the last save."""
     RELOAD = "reload"
     WAIT = "wait"
     """Only waits for earlier tasks."""
@@ -58,11 +58,13 @@ class BackgroundSaves:
     waits for nothing, and the thread does the work after that call.
 
     retries: whether a save that found the disk full is repeated until there is room.
+    pauses: whether a large registry pauses between saves that nobody waits for.
     """
 
-    def __init__(self, table: AgentTable, *, retries: bool) -> None:
+    def __init__(self, table: AgentTable, *, retries: bool, pauses: bool) -> None:
         self._table = table
         self._retries = retries
+        self._pauses = pauses
         self._renew()
         _live[id(self)] = self
         watch = weakref.WeakMethod(self._watch)  # a circle would keep the table in the log until the next collection
@@ -165,7 +167,7 @@ class BackgroundSaves:
             if self._thread is not None:
                 return
             self._thread = threading.Thread(
-                target=self._work, args=(True,), name="peercore registry save", daemon=False
+                target=self._work, args=(self._pauses,), name="peercore registry save", daemon=False
             )
             try:
                 self._thread.start()

@@ -34,7 +34,7 @@ class ServiceRegistry:
     returns when the change is in the file. The exception is a plain method that is called on an event loop's thread,
     because it must not block the loop. The file is then written some milliseconds later, and at the latest when the
     interpreter exits. One such write can cover many changes. With more than 1,000 agents, these writes are up to a
-    second apart. The heartbeat methods never wait for the file.
+    second apart, unless `compat` is set. The heartbeat methods never wait for the file.
 
     A failed save is logged as an error, and ``get_stats()["save_error"]`` shows it until a save succeeds. The registry
     tries again at the next change, and when the interpreter exits. On a full disk, a timer retries too.
@@ -62,7 +62,8 @@ class ServiceRegistry:
     clock
         A function that returns the seconds since the epoch.
     compat
-        ``"v1.2"`` selects v1.2's rule for whether an agent is alive, as described for `ServiceInfo.is_alive`.
+        ``"v1.2"`` selects v1.2's rule for whether an agent is alive, as described for `ServiceInfo.is_alive`. It
+        also removes the pause between saves, because a v1.2 application does not call `flush` before it exits.
 
     Raises
     ------
@@ -101,7 +102,7 @@ class ServiceRegistry:
         for other in others_on(self._table.path):
             other.wait()
         self._table.load()
-        self._saves = BackgroundSaves(self._table, retries=auto_save)
+        self._saves = BackgroundSaves(self._table, retries=auto_save, pauses=not v1_2)
         self.auto_save = auto_save
         self._table.report_unsaved()
 

@@ -81,9 +81,9 @@ def test_a_child_forked_while_the_process_s_registry_is_made_makes_its_own(tmp_p
     )
 
 
-def registry_of(folder, agents):
+def registry_of(folder, agents, **options):
     """A registry that has just saved so many agents."""
-    registry = ServiceRegistry(folder, auto_save=False)
+    registry = ServiceRegistry(folder, auto_save=False, **options)
     for number in range(agents):
         registry.register(str(number), "Zoë: [a, b]" if number == 1500 else "Agent", "http://there", ["chat"])
     registry.auto_save = True
@@ -134,6 +134,13 @@ async def test_a_change_that_nobody_waits_for_is_saved(tmp_path, monkeypatch, ag
     registry = registry_of(tmp_path, agents)
     registry.register("new", "Agent", None, [])
     await until(lambda: saved_count(tmp_path) == agents + 1)
+
+
+async def test_with_compat_there_is_no_pause(tmp_path, monkeypatch):
+    monkeypatch.setattr("peercore.registry.background_saves._PAUSE_S", 3600)
+    registry = registry_of(tmp_path, 1001, compat="v1.2")
+    registry.register("new", "Agent", None, [])
+    await until(lambda: saved_count(tmp_path) == 1002)
 
 
 async def test_the_pause_is_in_proportion_to_the_agents(tmp_path, monkeypatch):
