@@ -83,6 +83,20 @@ TEST_P(ForwardingSim, LossPartitionsAndRestartsLoseNothingThatIsNotReported) {
   }
 }
 
+TEST_P(ForwardingSim, NoMessageIsGivenUpWithinItsRetryWindow) {
+  for (const std::uint64_t seed : seeds_of(GetParam())) {
+    SCOPED_TRACE("PEERCORE_SIM_SEED=" + std::to_string(seed));
+    const Trouble trouble{.lost_requests = 0.3, .restarts = true, .partitions = true, .few_retries = true};
+    HopNetwork network(seed, size_of(seed), trouble);
+    live(network);
+    expect_honest_ends(network);
+    for (const auto& [id, sent] : network.sent()) {
+      const bool window_ended = sent.told_at >= sent.sent_at + HopNetwork::kRetryWindow;
+      EXPECT_TRUE(sent.confirmed || window_ended) << id << ": " << sent.reason;
+    }
+  }
+}
+
 TEST_P(ForwardingSim, LyingHopsCauseNeitherLoopsNorFalseConfirmations) {
   for (const std::uint64_t seed : seeds_of(GetParam())) {
     SCOPED_TRACE("PEERCORE_SIM_SEED=" + std::to_string(seed));

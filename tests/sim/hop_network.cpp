@@ -91,7 +91,8 @@ void HopNetwork::connect(std::size_t nodes) {
 void HopNetwork::start(std::size_t index) {
   Node& node = nodes_[index];
   ForwardingConfig config;
-  config.max_retries = 50;
+  config.max_retries = trouble_.few_retries ? 3 : 50;
+  config.retry_window = Seconds{trouble_.few_retries ? kRetryWindow : 0};
   config.confirm_timeout = Seconds{20};
   config.hash_key = {random_(), random_()};
   node.core = std::make_unique<Forwarding>(node.name, config);
@@ -135,6 +136,7 @@ void HopNetwork::send_one() {
   if (nodes_[from].core->refusal(nodes_[to].name, 1800).empty()) {
     const std::string id(nodes_[from].core->submit(nodes_[to].name, "{}", 1800, true, now()).id);
     sent_[id].to = to;
+    sent_[id].sent_at = now_;
     wake(from, now_);
   }
 }
@@ -241,6 +243,7 @@ void HopNetwork::take_confirmations(Node& node) {
   for (const Confirmation& each : node.core->confirmations()) {
     Sent& sent = sent_.at(each.id);
     sent.told = true;
+    sent.told_at = now_;
     sent.confirmed = each.delivered;
     sent.reason = each.reason;
   }

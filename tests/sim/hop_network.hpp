@@ -20,14 +20,17 @@ struct Trouble {
   double lost_answers = 0;   ///< it does, and its answer is lost
   double liars = 0;          ///< nodes that rewrite ttl, hops, path and sender of what they forward
   double handler_errors = 0;
-  bool restarts = false;    ///< relays lose all they know, some of them for a while
-  bool partitions = false;  ///< links go for a while
+  bool restarts = false;     ///< relays lose all they know, some of them for a while
+  bool partitions = false;   ///< links go for a while
+  bool few_retries = false;  ///< nodes have the default of three sends, and rely on the retry window
 };
 
 /// Nodes in virtual time, connected at random, that send each other messages over the shortest ways. Everything follows
 /// from the seed.
 class HopNetwork {
  public:
+  static constexpr double kRetryWindow = 60;
+
   HopNetwork(std::uint64_t seed, std::size_t nodes, Trouble trouble);
 
   /// Sends a message between two nodes that are neither relays that restart nor liars.
@@ -40,6 +43,8 @@ class HopNetwork {
     bool told = false;
     bool confirmed = false;
     std::string reason;
+    double sent_at = 0;
+    double told_at = 0;
   };
   [[nodiscard]] const std::map<std::string, Sent>& sent() const noexcept { return sent_; }
   [[nodiscard]] std::size_t left_in_queues() const;

@@ -291,6 +291,7 @@ ForwardingConfig config_of(const py::dict& given) {
   read("sign_confirmations", config.sign_confirmations);
   read("v1_2", config.v1_2);
   read_seconds("confirm_timeout", config.confirm_timeout);
+  read_seconds("retry_window", config.retry_window);
   read_seconds("route_max_age", config.route_max_age);
   read_seconds("remember", config.remember);
   config.hash_key = value_or_raise(crypto::random_hash_key());

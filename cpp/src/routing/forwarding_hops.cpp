@@ -23,6 +23,12 @@ std::string_view previous_hop(const HopMessage& message, std::string_view own_id
   return leads_on ? std::string_view(*next) : std::string_view();
 }
 
+bool has_sends_left(const Held& held) noexcept { return held.message.retry_count < held.message.max_retries; }
+
+bool may_retry(const Held& held, Moment now) noexcept {
+  return has_sends_left(held) || (held.retry_until && now.steady < *held.retry_until);
+}
+
 }  // namespace
 
 [[gnu::flatten]] std::string_view Forwarding::next_hop(const HopMessage& message, std::string_view sender,
@@ -128,6 +134,9 @@ Forwarding::Taken Forwarding::start(Held& held, Moment now) {
   message.status = HopStatus::forwarding;
   message.last_attempt_us = now.wall_us;
   ++message.retry_count;
+  if (held.confirm && !held.retry_until && config_.retry_window > Seconds{0.0}) {
+    held.retry_until = now.steady + config_.retry_window;
+  }
   ++version_;
   Taken taken{std::string(message.id), {}};
   taken.wire.reserve(message.payload.size() + 384);
@@ -257,7 +266,7 @@ void Forwarding::accepted(Held& held, std::string_view hop, bool native, Moment 
 
 void Forwarding::failed(Held& held, HopResponse response, Moment now) {
   HopMessage& message = held.message;
-  if (response == HopResponse::refused || message.retry_count >= message.max_retries) {
+  if (response == HopResponse::refused || !may_retry(held, now)) {
     ++counters_.failed;
     finish(held, HopStatus::failed, response == HopResponse::refused ? "refused" : "failed", now);
     return;
@@ -270,6 +279,11 @@ void Forwarding::failed(Held& held, HopResponse response, Moment now) {
   ++version_;
   if (response == HopResponse::declined) {
     held.due = now.steady + backoff_delay(message.retry_count - 1, config_.first_delay, config_.max_delay);
+  }
+  if (held.retry_until && !has_sends_left(held)) {
+    // The last attempt is made when the window ends, and not a whole back-off later.
+    held.due = std::min(held.due, *held.retry_until);
+    held.lane->shorten_rest(*held.retry_until);
   }
   place(held, now);
 }
@@ -316,7 +330,7 @@ void Forwarding::expire(Held& held, Moment now) {
 }
 
 void Forwarding::resend(Held& held, Moment now) {
-  if (held.message.retry_count >= held.message.max_retries) {
+  if (!may_retry(held, now)) {
     ++counters_.failed;
     finish(held, HopStatus::failed, "unconfirmed", now);
     return;

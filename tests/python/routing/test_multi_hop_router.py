@@ -45,6 +45,33 @@ def test_a_message_crosses_several_hops_and_is_confirmed() -> None:
     in_virtual_time(scenario)
 
 
+@pytest.mark.parametrize(
+    ("options", "outage_s", "confirmed"),
+    [
+        ({}, 20, True),
+        ({}, 89, True),
+        ({}, 91, False),
+        ({"confirm_timeout": 100}, 299, True),
+        ({"max_retries": 3}, 20, False),
+        ({"compat": "v1.2"}, 20, False),
+    ],
+)
+def test_a_confirmed_message_waits_three_timeouts_for_its_next_hop(
+    options: dict[str, Any], outage_s: int, confirmed: bool
+) -> None:
+    async def scenario(nodes: Nodes) -> None:
+        a, _, c = await nodes.line(*"abc", **options)
+        got = collector(c)
+        nodes.wires["a"].away.add("b")
+        outcome = await a.send_message_ex("c", {})
+        await asyncio.sleep(outage_s)
+        nodes.wires["a"].away.clear()
+        assert await outcome.confirmation is confirmed
+        assert got == ([{}] if confirmed else [])
+
+    in_virtual_time(scenario)
+
+
 def test_what_is_not_taken_is_logged(caplog: pytest.LogCaptureFixture) -> None:
     async def scenario(nodes: Nodes) -> None:
         a, _ = await nodes.line("a", "b")

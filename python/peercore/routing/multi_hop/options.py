@@ -10,6 +10,7 @@ from typing import Any, Protocol
 from peercore.compat import V1_2, check_compat, side
 
 NO_RETRY_LIMIT = 2**31 - 1
+_DEFAULT_MAX_SENDS = 3
 DEFAULT_MAX_PAYLOAD_BYTES = 4 * 2**20
 _MAX_ONION_PAYLOAD_BYTES = 2_000_000
 """Leaves room in one onion request for the ids that travel with the payload."""
@@ -68,6 +69,19 @@ class HopOptions:
         """Whether Python code has to see every message: the native fast path is off then."""
         return any((self.privacy, self.queue, self.signer, self.verifier, self.last_result, self.trace))
 
+    @property
+    def max_sends(self) -> int:
+        """`max_retries`, or its default."""
+        # In a queue on disk, a message for an unreachable hop waits until it expires, however many attempts that takes.
+        return self.max_retries or (NO_RETRY_LIMIT if self.queue is not None else _DEFAULT_MAX_SENDS)
+
+    @property
+    def retry_window(self) -> float:
+        """The seconds for which `send_message_ex` keeps trying, even beyond `max_sends`. For resolved options."""
+        if self.max_retries is not None or self.v1_2:
+            return 0.0
+        return _DEFAULT_MAX_SENDS * self.confirm_timeout
+
     def resolved(self) -> HopOptions:
         """Return the options that apply. Raises ValueError naming the option."""
         v1_2 = check_compat(self.compat)
@@ -86,8 +100,6 @@ class HopOptions:
             raise ValueError(f"learn_routes must be positive, or None, got {self.learn_routes!r}")
         if self.max_retries is not None and self.max_retries < 1:
             raise ValueError(f"max_retries must be at least 1, got {self.max_retries!r}")
-        # In a queue on disk, a message for an unreachable hop waits until it expires, however many attempts that takes.
-        retries = NO_RETRY_LIMIT if self.queue is not None else 3
         max_payload_bytes = (
             min(self.max_payload_bytes, _MAX_ONION_PAYLOAD_BYTES) if self.privacy else self.max_payload_bytes
         )
@@ -95,7 +107,6 @@ class HopOptions:
         return replace(
             self,
             endpoint=self.endpoint or ("http://localhost:8000" if uses_v1_2_url else None),
-            max_retries=self.max_retries or retries,
             clamp_incoming=not v1_2 if self.clamp_incoming is None else self.clamp_incoming,
             keep_forwarded=v1_2 if self.keep_forwarded is None else self.keep_forwarded,
             save_on_stop_only=v1_2 if self.save_on_stop_only is None else self.save_on_stop_only,
@@ -108,7 +119,8 @@ class HopOptions:
         return {
             "max_queue_size": max_queue_size,
             "default_ttl": default_ttl,
-            "max_retries": self.max_retries,
+            "max_retries": self.max_sends,
+            "retry_window": self.retry_window,
             "confirm_timeout": self.confirm_timeout,
             "route_max_age": self.route_max_age,
             "clamp_incoming": self.clamp_incoming,

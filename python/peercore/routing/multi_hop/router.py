@@ -90,7 +90,8 @@ class MultiHopRouter(_core.HopRouter):
     queue
         A `PersistentOfflineQueue`. With it, a message is on disk before `send_message` returns.
     max_retries
-        How many times a message is sent at most. The default is 3, or no limit if the router has `queue`.
+        How many times a message is sent at most. The default is 3, or no limit if the router has `queue`. With the
+        default and no `compat`, `send_message_ex` keeps trying for at least three times `confirm_timeout`.
     confirm_timeout
         The seconds after which `send_message_ex` sends an unconfirmed message again.
     route_max_age
@@ -166,7 +167,7 @@ class MultiHopRouter(_core.HopRouter):
         if storage_path:  # few routers have a file, and pathlib is slow to import
             from peercore.routing.multi_hop.file import HopFile
 
-            self._file = HopFile(storage_path, self._forwarding, chosen.max_retries or 1)
+            self._file = HopFile(storage_path, self._forwarding, chosen.max_sends)
             self.storage_path = self._file.path
 
     # -- start and stop
@@ -179,7 +180,7 @@ class MultiHopRouter(_core.HopRouter):
                 if self._file is not None:
                     await self._file.load()
                 if self._backlog is not None:
-                    await self._backlog.load(self._options.max_retries or 1)
+                    await self._backlog.load(self._options.max_sends)
                 if not self._stopped:  # `stop` may have been called during the loading
                     self._start_sending()
 
@@ -310,8 +311,12 @@ class MultiHopRouter(_core.HopRouter):
 
         If the message was refused, the outcome says why. You can await the outcome's ``confirmation``, which gives True
         once the destination has the message. Until then the router resends the message, and the destination drops the
-        duplicates. So the message is not lost if a node on its way crashes. If the router is stopped, the confirmation
-        is False at once.
+        duplicates. If the router is stopped, the confirmation is False at once.
+
+        With the default `max_retries` and no `compat`, the router keeps trying for three times `confirm_timeout`, which
+        is 90 s by default. The message survives an outage of the next hop of that length, or of a later hop of two
+        thirds of it. After that time and at least three sends, the next failure makes the confirmation False. With
+        `queue`, the router keeps trying until the message expires.
         """
         confirmation = DeliveryConfirmation()
         message_id, reason = await self._submit(destination, payload, ttl, confirmation)
