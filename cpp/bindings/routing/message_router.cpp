@@ -97,6 +97,10 @@ Ref start_send(const RouterObject& router, PyObject* message, PyObject* next_hop
 Ref finish_send(const RouterObject& router, const SendState& send, PyObject* value) {
   const int arrived = value == nullptr ? -1 : send.to_agent ? 1 : PyObject_IsTrue(value);
   if (arrived < 0 && (router.raise_errors || PyErr_ExceptionMatches(PyExc_Exception) == 0)) {
+    // A cancellation counts as a failure too. If the caller's timeout is shorter than the peer service's, it is the
+    // only sign of a dead peer.
+    const SavedError saved;
+    router.state->record_send(send.peer, false, send.suspended_at);
     return {};
   }
   Ref outcome = arrived < 0 ? take_exception() : Ref::share(arrived == 1 ? Py_True : Py_False);

@@ -26,12 +26,12 @@ void PeerScores::failed(const KeyView& peer, Seconds now) {
 }
 
 std::vector<std::uint32_t> PeerScores::ranked(std::span<const Candidate> candidates, Seconds now) const {
-  std::vector<std::tuple<bool, std::uint32_t, double>> ranks;
+  std::vector<std::tuple<std::uint32_t, bool, double>> ranks;
   ranks.reserve(candidates.size());
   for (const Candidate& candidate : candidates) {
     const auto slot = table_.find(candidate.id);
     const Score score = slot != table_.kNone ? table_.value(slot) : Score{};
-    ranks.emplace_back(!candidate.reachable, recent_failures(score, now), score.latency_s);
+    ranks.emplace_back(recent_failures(score, now), !candidate.reachable, score.latency_s);
   }
   std::vector<std::uint32_t> order(candidates.size());
   std::iota(order.begin(), order.end(), 0U);

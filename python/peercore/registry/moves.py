@@ -17,6 +17,20 @@ LINK_SCHEMES = ("tcp://", "tls://", "unix://", "relay://")
 
 _listed: weakref.WeakKeyDictionary[Node, dict[str, str]] = weakref.WeakKeyDictionary()
 """For each node: peer id -> the address that a registry listed last."""
+_given: weakref.WeakKeyDictionary[Node, dict[str, list[str] | None]] = weakref.WeakKeyDictionary()
+"""For each node: peer id -> the result of `_added_addresses` after the last `add_listed`."""
+
+
+def _added_addresses(node: Node, peer_id: str) -> list[str] | None:
+    """Return a peer's link addresses. Each `add_peer` makes a new list, even if the addresses are the same."""
+    return node._peer_table.added.get(peer_id)
+
+
+def add_listed(node: Node, peer_id: str, address: str) -> None:
+    """Call `node.add_peer` with an address from a registry, so that `follow` and `unfollow` may change it later."""
+    node.add_peer(peer_id, address)
+    _listed.setdefault(node, {})[peer_id] = address
+    _given.setdefault(node, {})[peer_id] = _added_addresses(node, peer_id)
 
 
 def _is_shown_as(address: str | None, shown: str | None) -> bool:
@@ -37,7 +51,7 @@ def follow(node: Node, peer_id: str, address: str) -> bool:
     known = node.peers.get(peer_id)
     if not known or _is_shown_as(before, known):
         try:
-            node.add_peer(peer_id, address)
+            add_listed(node, peer_id, address)
         except ValueError:  # registry entries are untrusted
             return False
     elif known != address and address.startswith(LINK_SCHEMES) and peer_id not in node.links:
@@ -47,9 +61,11 @@ def follow(node: Node, peer_id: str, address: str) -> bool:
 
 
 def unfollow(node: Node, peer_id: str) -> str | None:
-    """Remove a peer from `node` if its address is still the one that `follow` gave it, and return that address."""
+    """Remove a peer from `node` and return its listed address, unless the application has set an address since."""
     address = _listed.get(node, {}).pop(peer_id, None)
-    if not _is_shown_as(address, node.peers.get(peer_id)):
+    given = _given.get(node, {}).pop(peer_id, None)
+    added_by_application = _added_addresses(node, peer_id) is not given
+    if added_by_application or (given is None and not _is_shown_as(address, node.peers.get(peer_id))):
         return None
     node.remove_peer(peer_id)
     return address

@@ -7,6 +7,8 @@ from contextlib import contextmanager, suppress
 from typing import Any
 
 from peercore.registry import moves
+from peercore.routing import stack
+from peercore.routing.added_peers import AddedPeers
 
 
 class _Temporary(str):
@@ -39,7 +41,7 @@ def sync(service: Any, endpoints: Mapping[str, Any], local: Container[str]) -> d
 
 
 @contextmanager
-def introduced(service: Any, peer: str, endpoint: str) -> Iterator[None]:
+def introduced(service: Any, peer: str, endpoint: str, added: AddedPeers) -> Iterator[None]:
     """Let the peer service know a peer that only the registry knows, during a send. With `add_peer` it stays known."""
     peers, own = service.peers, None
     if isinstance(peers, MutableMapping):
@@ -47,9 +49,10 @@ def introduced(service: Any, peer: str, endpoint: str) -> Iterator[None]:
         if isinstance(own, _Temporary) and own != endpoint:  # it has moved while earlier sends are in flight
             own = peers[peer] = _Temporary(endpoint)
     elif peer not in peers and hasattr(service, "add_peer"):
-        service.add_peer(peer, endpoint)
         if _is_node(service):
-            moves.follow(service, peer, endpoint)
+            added.add(service, peer, endpoint)
+        else:
+            service.add_peer(peer, endpoint)
     if not isinstance(own, _Temporary):
         yield
         return
@@ -62,21 +65,22 @@ def introduced(service: Any, peer: str, endpoint: str) -> Iterator[None]:
             del peers[peer]
 
 
-def remember(service: Any, endpoints: Mapping[str, str], copied: dict[str, str]) -> None:
+def remember(service: Any, endpoints: Mapping[str, str], copied: dict[str, str], added: AddedPeers) -> None:
     """Add to `copied` those of the registry's `endpoints` that the peer service has kept."""
     known = known_to(service)
     for peer, endpoint in endpoints.items():
         if known.get(peer) == endpoint and type(known[peer]) is not _Temporary:
             copied[peer] = endpoint
-    if len(copied) > len(known):
-        for peer in copied.keys() - known.keys():
+    if len(copied) > len(known) + len(added.departed):
+        for peer in copied.keys() - known.keys() - added.departed.keys():
             del copied[peer]
+            added.present.discard(peer)
 
 
 def refresh(service: Any, registry: Any, copied: dict[str, str], peer: str) -> None:
     """Replace a copied address with the registry's current one. An address that the user has set since then stays."""
     before = copied.pop(peer)
-    find = getattr(registry, "find_by_id", None) or getattr(registry, "get_entry", None)  # a DistributedRegistry's
+    find = stack.lookup_by_id(registry)
     listed = getattr(find(peer), "endpoint", None) if find else None
     if isinstance(listed, str) and listed not in ("", before) and known_to(service).get(peer) == before:
         if _is_node(service):

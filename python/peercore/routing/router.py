@@ -7,7 +7,7 @@ import inspect
 import math
 import sys
 import time
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Container, Iterable, Mapping
 from datetime import datetime, timedelta, timezone
 from itertools import islice
 from operator import length_hint
@@ -20,6 +20,7 @@ from peercore.base.native import native
 from peercore.base.waiting import wait_for
 from peercore.registry import moves
 from peercore.routing import addresses, stack
+from peercore.routing.added_peers import AddedPeers
 from peercore.routing.delivery import Delivery, Outcome, describe, failed_direct, summarize
 from peercore.routing.options import FIRST, ROUND_ROBIN, RouterOptions
 from peercore.routing.result import RoutingResult, RoutingStrategy, as_strategy
@@ -80,7 +81,7 @@ class MessageRouter(_core.MessageRouter):
         An option is out of range.
     """
 
-    __slots__ = ("_message_handlers", "_options", "_registry", "_round_robins")
+    __slots__ = ("_added_peers", "_message_handlers", "_options", "_registry", "_round_robins")
 
     def __init__(
         self,
@@ -117,6 +118,7 @@ class MessageRouter(_core.MessageRouter):
         self._registry: Any = None
         self._round_robins: dict[str | None, RoundRobin] = {}
         self._message_handlers: dict[str, Any] = {}
+        self._added_peers = AddedPeers(self._registry_peers)
         self.peer_service = peer_service
 
     @property
@@ -130,6 +132,7 @@ class MessageRouter(_core.MessageRouter):
     def peer_service(self, service: Any) -> None:
         self._peer_service = service or stack.find_peer_service()
         self._registry_peers.clear()
+        self._added_peers = AddedPeers(self._registry_peers)
 
     @property
     def registry(self) -> Any:
@@ -285,7 +288,10 @@ class MessageRouter(_core.MessageRouter):
         if not service and target not in self._agents:
             return [], [target], [_NO_SERVICE]
         if not endpoint and target in self._registry_peers:
-            addresses.refresh(service, self.registry, self._registry_peers, target)
+            if target in self._added_peers.departed:
+                self._added_peers.add_returned(service, self.registry, [target], only_live=False)
+            else:
+                addresses.refresh(service, self.registry, self._registry_peers, target)
         (outcome,) = await self._send_to_each(message, {target: endpoint})
         return ([target], [], []) if outcome is True else failed_direct(target, outcome)
 
@@ -294,8 +300,8 @@ class MessageRouter(_core.MessageRouter):
         service = self.peer_service
         if not service:
             return [], [], [_NO_SERVICE]
-        for peer in list(self._registry_peers):
-            addresses.refresh(service, self.registry, self._registry_peers, peer)
+        if self._registry_peers or self._added_peers.present:
+            self._update_registry_peers(service)
         if hasattr(service, "broadcast_message"):
             try:
                 sent = service.broadcast_message(message.get("msg_type", "message"), message)
@@ -357,16 +363,28 @@ class MessageRouter(_core.MessageRouter):
         else:
             local = self._agents
             reachable = {peer for peer in candidates if peer in local or peer in peers} if local else peers
-            order = self._rank(tuple(candidates), reachable)[:_MAX_ANYCAST_ATTEMPTS]
+            order = _ranked_attempts(self._rank(tuple(candidates), reachable), reachable)
         outcomes: dict[str, Outcome] = {}
         for peer in order:
-            (outcomes[peer],) = await self._send_to_each(message, {peer: candidates[peer]})
-            if round_robin:
-                round_robin.record(peer, outcomes[peer] is True)
+            try:
+                (outcomes[peer],) = await self._send_to_each(message, {peer: candidates[peer]})
+            finally:  # a send that the caller's timeout cancels has failed too
+                if round_robin:
+                    round_robin.record(peer, outcomes.get(peer) is True)
             if outcomes[peer] is True:
                 break
         recipients, failed, errors = summarize(outcomes)
         return recipients, failed, ([] if recipients else ["Send failed"]) + notes + errors
+
+    def _update_registry_peers(self, service: Any) -> None:
+        """Follow the departures, returns and moves of the peers whose addresses came from the registry."""
+        added = self._added_peers
+        if added.departed:
+            added.add_returned(service, self.registry, added.departed, only_live=True)
+        if added.present:
+            added.remove_departed(service, self.registry)
+        for peer in self._registry_peers.keys() - added.departed.keys():
+            addresses.refresh(service, self.registry, self._registry_peers, peer)
 
     def _round_robin(self, capability: str | None) -> RoundRobin:
         known = self._round_robins  # the least recently used capability comes first
@@ -397,7 +415,7 @@ class MessageRouter(_core.MessageRouter):
         if unconfirmed:
             if outcomes.count(True) < len(outcomes):
                 outcomes = await self._resend(message, dict(zip(endpoints, outcomes, strict=True)), unconfirmed, tried)
-            addresses.remember(service, unconfirmed, self._registry_peers)
+            addresses.remember(service, unconfirmed, self._registry_peers, self._added_peers)
         return outcomes
 
     async def _resend(
@@ -462,7 +480,7 @@ class MessageRouter(_core.MessageRouter):
     async def _send_introduced(self, peer: str, address: str, sending: Any) -> Outcome:
         """Await the coroutine `sending` while the peer service knows the peer."""
         try:
-            with addresses.introduced(self._peer_service, peer, address):
+            with addresses.introduced(self._peer_service, peer, address, self._added_peers):
                 outcome: Outcome = await sending
         except Exception as error:
             sending.close()
@@ -474,6 +492,21 @@ class MessageRouter(_core.MessageRouter):
     def _next_hop(self, target: str) -> str:
         route = self._route_to(target)
         return target if route is None or target in getattr(self._peer_service, "peers", ()) else route["next_hop"]
+
+
+def _ranked_attempts(ranked: list[str], known: Container[str]) -> list[str]:
+    """Return the best candidates of an anycast, with at least one of the `known` peers if any is a candidate.
+
+    The registry's addresses may all be unreachable from here. They must not use up every attempt just because a
+    working peer has failed once.
+    """
+    attempts = ranked[:_MAX_ANYCAST_ATTEMPTS]
+    for peer in ranked:
+        if peer in known:
+            if peer not in attempts:
+                attempts[-1] = peer
+            break
+    return attempts
 
 
 def _not_a_router(value: object) -> TypeError:

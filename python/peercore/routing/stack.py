@@ -6,6 +6,7 @@ Only modules that are imported already are searched: a module that is not import
 from __future__ import annotations
 
 import sys
+from collections.abc import Callable
 from typing import Any
 
 
@@ -27,6 +28,11 @@ def agents_with(registry: Any, capability: str) -> dict[str, Any]:
         endpoints: dict[str, Any] = registry.find_endpoints(capability)
         return endpoints
     return {agent.entity_id: getattr(agent, "endpoint", None) for agent in find(capability)}
+
+
+def lookup_by_id(registry: Any) -> Callable[[str], Any] | None:
+    """Return the method by which a service registry or a distributed registry finds one agent, if it has one."""
+    return getattr(registry, "find_by_id", None) or getattr(registry, "get_entry", None)
 
 
 def find_registry(*, create: bool = True) -> Any:

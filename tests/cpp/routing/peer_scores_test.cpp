@@ -36,14 +36,15 @@ TEST(PeerScores, KeepsTheOrderOfThoseItKnowsNothingAbout) {
   EXPECT_EQ(order_of(scores, {}), "");
 }
 
-TEST(PeerScores, ReachableThenFewestFailuresThenQuickest) {
+TEST(PeerScores, FewestFailuresThenReachableThenQuickest) {
   PeerScores scores;
   scores.arrived(key_of("a"), kNow, 9.0 * kMillisecond);
   scores.arrived(key_of("b"), kNow, 3.0 * kMillisecond);
   EXPECT_EQ(order_of(scores, {"a", "b"}), "ba");
   scores.failed(key_of("b"), kNow);
   EXPECT_EQ(order_of(scores, {"a", "b"}), "ab");
-  EXPECT_EQ(order_of(scores, {"-x", "b"}), "b-x");
+  EXPECT_EQ(order_of(scores, {"-x", "b"}), "-xb");
+  EXPECT_EQ(order_of(scores, {"-x", "a"}), "a-x");
 }
 
 TEST(PeerScores, FailuresAreForgottenAndMadeGood) {

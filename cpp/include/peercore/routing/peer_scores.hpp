@@ -13,7 +13,7 @@ namespace peercore::routing {
 
 /// How recent sends to each peer went, and the order in which to try anycast candidates.
 ///
-/// Reachable ones first, then those with the fewest recent failures, then the quickest, then in the order given. A peer
+/// Those with the fewest recent failures first, then reachable ones, then the quickest, then in the order given. A peer
 /// that was never timed counts as quick, so that each gets its chance. Times are one clock's, any epoch. Not
 /// thread-safe.
 class PeerScores {
@@ -30,7 +30,7 @@ class PeerScores {
 
   struct Candidate {
     KeyView id;
-    bool reachable = true;
+    bool reachable = true;  ///< false: only the registry has its address
   };
   /// Positions in `candidates`, the best first.
   [[nodiscard]] std::vector<std::uint32_t> ranked(std::span<const Candidate> candidates, Seconds now) const;

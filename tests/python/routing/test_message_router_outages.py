@@ -1,0 +1,166 @@
+"""The message router when agents fail, hang or leave."""
+
+import asyncio
+import contextlib
+import time
+from types import SimpleNamespace
+
+import pytest
+from manual_clock import ManualClock
+from node_pairs import identity
+from router_peers import Peers, hang, refuse, router_for
+from waiting import until
+
+from peercore import Node
+from peercore.routing import added_peers
+from peercore.services.distributed_registry import DistributedRegistry
+from peercore.services.message_router import MessageRouter
+from peercore.services.registry import ServiceRegistry
+
+AGENT = identity(2).peer_id
+NOWHERE = "tcp://127.0.0.1:1"
+
+
+def only_for(peer, failure):
+    async def act(target):
+        if target == peer:
+            await failure(target)
+
+    return act
+
+
+async def anycast(router):
+    return await router.route_message({}, "anycast", capability="cap")
+
+
+async def cancelled_anycast(router):
+    sending = asyncio.create_task(anycast(router))
+    await asyncio.sleep(0)  # lets the send begin
+    with pytest.raises(asyncio.TimeoutError):
+        await asyncio.wait_for(sending, 0)
+
+
+# -- anycast
+
+
+@pytest.mark.parametrize("mode", ["ranked", "round_robin"])
+async def test_anycast_fails_over_when_a_send_raises(mode):
+    router = router_for(Peers("a", "b", act=only_for("a", refuse)), "a", "b", anycast=mode)
+    result = await anycast(router)
+    assert (result.recipients, result.failed_recipients) == (["b"], ["a"])
+    assert result.errors == ["Failed to send to a: ConnectionError: no way to a"]
+
+
+async def test_anycast_avoids_an_agent_at_which_the_caller_timed_out():
+    router = router_for(Peers("a", "b", act=only_for("a", hang)), "a", "b")
+    await cancelled_anycast(router)
+    assert (await asyncio.wait_for(anycast(router), 5)).recipients == ["b"]
+
+
+async def test_a_round_robin_does_not_retry_at_an_agent_at_which_the_caller_timed_out():
+    service = Peers(*"abc", down=("b",), act=only_for("c", hang))
+    router = router_for(service, *"acb", anycast="round_robin")
+    await anycast(router)
+    await cancelled_anycast(router)
+    assert (await asyncio.wait_for(anycast(router), 5)).recipients == ["a"]
+
+
+async def test_anycast_avoids_an_agent_whose_error_reached_the_caller():
+    router = router_for(Peers("a", "b", act=only_for("a", refuse)), "a", "b", raise_transport_errors=True)
+    with pytest.raises(ConnectionError):
+        await anycast(router)
+    assert (await anycast(router)).recipients == ["b"]
+
+
+async def test_anycast_prefers_a_registered_agent_to_failing_peers():
+    router = router_for(Peers(*"abc", down=tuple("abc")), *"abcd")
+    await anycast(router)
+    result = await anycast(router)
+    assert (result.recipients, result.failed_recipients) == (["d"], [])
+
+
+async def test_unreachable_registered_agents_leave_an_attempt_for_a_recovered_peer():
+    service = Peers("a", down=tuple("abcdefgh"))
+    router = router_for(service, *"abcdefgh")
+    await anycast(router)
+    service.down.remove("a")
+    assert (await anycast(router)).recipients == ["a"]
+
+
+# -- broadcast over a node
+
+
+@pytest.fixture
+async def caller(tmp_path):
+    clock = ManualClock(time.time())
+    async with Node(identity(1)) as node:
+        router = MessageRouter(node)
+        router.registry = ServiceRegistry(tmp_path, auto_save=False, clock=clock)
+        yield SimpleNamespace(node=node, router=router, registry=router.registry, clock=clock)
+        await node.stop(0)
+
+
+@contextlib.asynccontextmanager
+async def running_agent(caller):
+    async with Node(identity(2)) as agent:
+        agent.on("message", lambda _: None)
+        caller.registry.register(AGENT, "Agent", agent.addresses[0], ["cap"])
+        yield agent
+    await until(lambda: not caller.node.links)
+
+
+async def peers_after_broadcast_began(caller):
+    sending = asyncio.ensure_future(caller.router.route_message({}, "broadcast"))
+    await asyncio.sleep(0)
+    sending.cancel()
+    await asyncio.wait([sending])
+    return list(caller.node.peers)
+
+
+@pytest.mark.parametrize("how", ["unregistered", "crashed"])
+@pytest.mark.parametrize("strategy", ["broadcast", "direct"])
+async def test_an_agent_that_has_left_is_forgotten_until_it_returns(caller, how, strategy):
+    async with running_agent(caller):
+        assert (await anycast(caller.router)).success
+    if how == "unregistered":
+        caller.registry.unregister(AGENT)
+    else:
+        caller.clock.advance(61)
+    result = await asyncio.wait_for(caller.router.route_message({}, "broadcast"), 5)
+    assert (result.failed_recipients, list(caller.node.peers)) == ([], [])
+    async with running_agent(caller):
+        if strategy == "direct":
+            caller.clock.advance(61)  # a named target needs no heartbeats
+        assert (await caller.router.route_message({}, strategy, AGENT)).recipients == [AGENT]
+
+
+async def test_agents_that_were_never_reached_are_forgotten_and_few_are_watched(caller, monkeypatch):
+    monkeypatch.setattr(added_peers, "MAX_DEPARTED", 2)
+    registry = caller.router.registry = DistributedRegistry("here")
+    for number in range(2, 6):
+        agent = identity(number).peer_id
+        await registry.register_local(agent, "Agent", NOWHERE, ["cap"])
+        await cancelled_anycast(caller.router)
+        assert await peers_after_broadcast_began(caller) == [agent]
+        registry.unregister_local(agent)
+        assert await peers_after_broadcast_began(caller) == []
+    assert len(caller.router._registry_peers) == 2
+
+
+async def test_an_unregistered_agent_gets_broadcasts_while_its_link_is_open(caller):
+    async with running_agent(caller):
+        await anycast(caller.router)
+        caller.registry.unregister(AGENT)
+        assert (await caller.router.route_message({}, "broadcast")).recipients == [AGENT]
+
+
+@pytest.mark.parametrize("added", ["before", "at an old address", "afterwards"])
+async def test_a_peer_that_the_application_added_stays(caller, added):
+    async with running_agent(caller) as agent:
+        if added != "afterwards":
+            caller.node.add_peer(AGENT, agent.addresses[0] if added == "before" else NOWHERE)
+        assert (await anycast(caller.router)).success
+        if added == "afterwards":
+            caller.node.add_peer(AGENT, agent.addresses[0])
+    caller.registry.unregister(AGENT)
+    assert await peers_after_broadcast_began(caller) == [AGENT]
