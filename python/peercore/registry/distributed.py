@@ -19,6 +19,7 @@ from peercore.registry.callbacks import GossipCallback, GossipCallbacks, logger
 from peercore.registry.entry import EXPIRY, RegistryEntry
 from peercore.registry.links import TYPE, LinkGossip
 from peercore.registry.options import Validator, check_bootstrap, resolve_options
+from peercore.registry.own_agents import OwnAgents
 from peercore.registry.own_expiry import ScanningQueries
 from peercore.registry.ownership import Owners
 from peercore.registry.received import plain_digest, plain_message
@@ -58,7 +59,8 @@ class DistributedRegistry(_core.DistributedRegistry):
     node_id, local_registry, gossip_interval, cleanup_interval, anti_entropy_interval, tombstone_ttl
         These have the same meaning as in v1.2. Times are in seconds.
     max_gossip_peers
-        To how many nodes each round of gossip goes. 0 means all nodes.
+        To how many nodes each round of gossip goes. 0 means all nodes. A round also goes to the unresponsive nodes
+        whose agents are about to expire.
     merge_policy
         ``"join"``, or ``"v1.2"`` for v1.2's rule, whose result depends on the order in which entries arrive.
     restart_safe
@@ -172,6 +174,9 @@ class DistributedRegistry(_core.DistributedRegistry):
         self._gate = SignatureGate(validator, require_signatures, owners)
         self._checks = BoundedTaskSet(2 * max_message_entries)
         self._signatures = OwnSignatures(self._table, node_id, identity, validator)
+        self._own_agents = OwnAgents(self._table, node_id, self._signatures)
+        self._copy_on_read = copy_on_read
+        self._v1_2_merge = options["v1_2_merge"]
         self._refusals = RefusalLog(self._table, node_id)
         self._lock = asyncio.Lock()
         self._upkeep = Upkeep()
@@ -201,11 +206,17 @@ class DistributedRegistry(_core.DistributedRegistry):
         if isinstance(given, str):  # it would be a capability for each letter
             raise TypeError(f'capabilities must be a list of str, not str: {given!r:.80}; write ["a", "b"]')
         fields = (entity_id, entity_name, endpoint, list(given))
-        self._signatures.check(fields)
+        if self._signatures.enabled:
+            self._signatures.check(fields)
         entry: RegistryEntry = self._table.register(fields, self._clock())
         if _METHODS.overridden(self, "_update_hlc"):
             self._table.live(entity_id).hlc = self._update_hlc()
-        entry = self._signatures.sign(entry)
+        if self._signatures.enabled:
+            entry = self._signatures.sign(entry)
+        own = self._table.live(entity_id) if self._copy_on_read else entry
+        if self._v1_2_merge and own.node_id != self.node_id:  # v1.2's rule has kept another node's entry
+            own = RegistryEntry(*fields, entry.registered_at, entry.last_heartbeat, node_id=self.node_id)
+        self._own_agents.entries[entity_id] = own
         if self.local_registry is not None:
             self.local_registry.register(*fields)
         return entry
@@ -215,14 +226,16 @@ class DistributedRegistry(_core.DistributedRegistry):
 
         The entry becomes a tombstone, which gossip carries to the other nodes. Queries do not show a tombstone. It
         keeps older copies of the entry from coming back, and is deleted after `tombstone_ttl` seconds. It does not
-        remove a newer registration of the agent at another node.
+        remove a newer registration of the agent at another node. After this call, `update_heartbeat` does not restore
+        the agent, even if the result was False.
 
         If the registry has an `identity`, it signs the tombstone. If your application signs its entries itself, sign
         the entry that `register_local` returned once more after this call. A v2 signature covers the removal, so nodes
         that check it would otherwise keep the agent until it expires.
         """
+        self._own_agents.forget(entity_id)
         gone = self._table.unregister(entity_id, self._clock())
-        if gone:
+        if gone and self._signatures.enabled:
             self._signatures.sign(self._table.stored(entity_id))
         if gone and self.local_registry is not None:
             self.local_registry.unregister(entity_id)
@@ -233,11 +246,37 @@ class DistributedRegistry(_core.DistributedRegistry):
 
         Each heartbeat raises the ``version`` of an unsigned entry. A signed entry keeps its version, because the
         signature covers that field.
+
+        A heartbeat restores an agent that this node registered, if the registry has neither a live entry nor a
+        tombstone for its id. That happens when another node registered the same id and then died.
         """
-        known = self._table.heartbeat(entity_id, self._clock())
-        if known and self.local_registry is not None:
+        if not self._table.heartbeat(entity_id, self._clock()):
+            return self._restore(entity_id)
+        if self.local_registry is not None:
             self.local_registry.heartbeat(entity_id)
-        return bool(known)
+        return True
+
+    def _restore(self, entity_id: str) -> bool:
+        """Register an agent again whose heartbeat found no entry of this node. Return whether that was done."""
+        last = self._own_agents.last_entry(entity_id)
+        if last is None:
+            return False
+        if obstacle := self._own_agents.obstacle(last, self._queries().get(entity_id, self._clock())):
+            self._own_agents.warn(entity_id, f"was ignored: {obstacle}")
+            return False
+        fields = (entity_id, last.entity_name, last.endpoint, list(last.capabilities))
+        if self._v1_2_merge and self._table.contains(entity_id):
+            self._table.remove(entity_id)  # v1.2's rule could prefer the expired entry
+        self._table.register(fields, self._clock())
+        restored = self._table.live(entity_id)
+        if _METHODS.overridden(self, "_update_hlc"):
+            restored.hlc = self._update_hlc()
+        self._signatures.carry_over(last, restored)
+        self._own_agents.entries[entity_id] = restored
+        if self.local_registry is not None and not self.local_registry.heartbeat(entity_id):
+            self.local_registry.register(*fields)
+        self._own_agents.warn(entity_id, "restored its entry, which had expired or been replaced")
+        return True
 
     # -- queries
 
@@ -357,6 +396,7 @@ class DistributedRegistry(_core.DistributedRegistry):
         """
         removed: int = self._queries().cleanup(self._clock())
         if removed:
+            self._own_agents.prune()
             logger.info("Removed %d expired entries", removed, extra={"node_id": self.node_id, "count": removed})
         return removed
 
@@ -391,7 +431,7 @@ class DistributedRegistry(_core.DistributedRegistry):
     # -- v1.2's private methods, which callers use
 
     async def _do_gossip_round(self) -> None:
-        """One round: a digest to up to `max_gossip_peers` known nodes."""
+        """One round: a digest to up to `max_gossip_peers` known nodes, and to those whose entries expire soon."""
         self._gossip_round += 1
         self._signatures.renew()
         if self._links is not None:
@@ -437,12 +477,12 @@ class DistributedRegistry(_core.DistributedRegistry):
 
     @property
     def _entries(self) -> EntriesView:
-        return EntriesView(self._table)
+        return EntriesView(self._table, self._own_agents)
 
     @_entries.setter
     def _entries(self, entries: Mapping[str, RegistryEntry]) -> None:
         kept = dict(entries)
-        view = EntriesView(self._table)
+        view = self._entries
         view.clear()
         view.update(kept)
 

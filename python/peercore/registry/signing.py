@@ -9,6 +9,7 @@ from peercore import _core
 from peercore.registry.callbacks import logger
 from peercore.registry.entry import RegistryEntry
 from peercore.registry.options import Validator
+from peercore.registry.ownership import is_signed
 
 if TYPE_CHECKING:
     from peercore.identity import Identity
@@ -24,6 +25,7 @@ class OwnSignatures:
     def __init__(self, table: _core.EntryTable, node_id: str, identity: Any, validator: Validator | None) -> None:
         self._table = table
         self._node_id = node_id
+        self.enabled = identity is not None
         self._identity: Identity | None = None
         self._signed: dict[str, tuple[RegistryEntry, Any]] = {}  # id -> the entry, and its `_signed_state` then
         if identity is not None:  # registries that sign nothing are spared these imports
@@ -36,10 +38,9 @@ class OwnSignatures:
             self._signer = EntrySignatureValidator(signature_scheme=scheme, compat="native")
 
     def check(self, fields: tuple[str, str, str, list[str]]) -> None:
-        """Raise ValueError or TypeError if an entry of these fields could not be signed."""
-        if self._identity is not None:
-            now = datetime.now(timezone.utc)
-            self._message(RegistryEntry(*fields, registered_at=now, last_heartbeat=now, node_id=self._node_id))
+        """Raise ValueError or TypeError if an entry of these fields could not be signed. Requires `enabled`."""
+        now = datetime.now(timezone.utc)
+        self._message(RegistryEntry(*fields, registered_at=now, last_heartbeat=now, node_id=self._node_id))
 
     def sign(self, entry: RegistryEntry) -> RegistryEntry:
         """Sign the agent of an entry that the table has given out; return what it gives out now."""
@@ -48,6 +49,20 @@ class OwnSignatures:
         self._sign_live(self._table.live(entry.entity_id))
         given_out: RegistryEntry = self._table.stored(entry.entity_id)
         return given_out
+
+    def is_foreign(self, entry: RegistryEntry) -> bool:
+        """Return whether the application has signed the entry, with a key that this registry does not have."""
+        return is_signed(entry) and (self._identity is None or entry.public_key != self._public_key)
+
+    def carry_over(self, old: RegistryEntry, new: RegistryEntry) -> None:
+        """Sign the table's entry `new`, which restores `old`. An application's v1 signature is copied instead."""
+        if not self.is_foreign(old):
+            self.sign(new)
+            return
+        new.version = old.version
+        new.registered_at = old.registered_at
+        new.signature = old.signature
+        new.public_key = old.public_key
 
     def renew(self) -> None:
         """Sign all entries anew that were changed since they were signed: by assignment, or with later stamps."""

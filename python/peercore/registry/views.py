@@ -7,6 +7,7 @@ from typing import Any
 
 from peercore import _core
 from peercore.registry.entry import RegistryEntry
+from peercore.registry.own_agents import OwnAgents
 
 
 class EntriesView(MutableMapping[str, RegistryEntry]):
@@ -16,8 +17,9 @@ class EntriesView(MutableMapping[str, RegistryEntry]):
     ValueError and TypeError for an entry that cannot be stored or whose id is not the key.
     """
 
-    def __init__(self, table: _core.EntryTable) -> None:
+    def __init__(self, table: _core.EntryTable, own_agents: OwnAgents) -> None:
         self._table = table
+        self._own_agents = own_agents
 
     def __getitem__(self, entity_id: str) -> RegistryEntry:
         entry: RegistryEntry = self._table.stored(entity_id)
@@ -25,9 +27,11 @@ class EntriesView(MutableMapping[str, RegistryEntry]):
 
     def __setitem__(self, entity_id: str, entry: RegistryEntry) -> None:
         self._table.put(entity_id, entry)
+        self._own_agents.note_assigned(entity_id)
 
     def __delitem__(self, entity_id: str) -> None:
         self._table.remove(entity_id)
+        self._own_agents.forget(entity_id)  # v1.2 has no other way to unregister an agent
 
     def __contains__(self, entity_id: object) -> bool:
         return self._table.contains(entity_id)

@@ -48,6 +48,7 @@ class RegistryMachine(RuleBasedStateMachine):
         self.models = [Model("here"), Model("there")]
         self.gone = []
         self.held = {}
+        self.registered = {}  # (side, id) -> the entry from which a heartbeat may restore the agent
         here, there = self.registries
         here.add_gossip_callback(lambda _, message: there.on_gossip("here", over_the_wire(message)))
         there.add_gossip_callback(lambda _, message: here.on_gossip("there", over_the_wire(message)))
@@ -71,6 +72,7 @@ class RegistryMachine(RuleBasedStateMachine):
     def register(self, side, entity_id, capabilities):
         registry, known = self.registries[side], self.models[side].items.get(entity_id)
         made = asyncio.run(registry.register_local(entity_id, entity_id.upper(), "http://own", capabilities))
+        self.registered[side, entity_id] = made
         item = Item.of(made)
         assert (item.endpoint, item.capabilities, item.node_id) == ("http://own", capabilities, registry.node_id)
         assert (item.status, item.signature) == ("active", None)
@@ -83,10 +85,27 @@ class RegistryMachine(RuleBasedStateMachine):
     @rule(side=SIDES, entity_id=IDS)
     def heartbeat(self, side, entity_id):
         expected = self.models[side].heartbeat(entity_id, self.now)
-        assert self.registries[side].update_heartbeat(entity_id) is expected
+        restores = not expected and self.may_restore(side, entity_id)
+        assert self.registries[side].update_heartbeat(entity_id) is (expected or restores)
+        if restores:
+            last = self.registered[side, entity_id]
+            made = self.registries[side].get_entry(entity_id)
+            assert (made.endpoint, made.capabilities, made.node_id) == (last.endpoint, last.capabilities, last.node_id)
+            assert made.last_heartbeat == self.now
+            self.registered[side, entity_id] = made
+            self.models[side].items[entity_id] = Item.of(made)
+            self.models[side].made_here.add(entity_id)
+
+    def may_restore(self, side, entity_id):
+        last = self.registered.get((side, entity_id))
+        if last is None or last.status.value != "active" or last.node_id != self.registries[side].node_id:
+            return False
+        item = self.models[side].items.get(entity_id)
+        return item is None or item.is_expired(self.now)
 
     @rule(side=SIDES, entity_id=IDS)
     def unregister(self, side, entity_id):
+        self.registered.pop((side, entity_id), None)
         item = self.models[side].own(entity_id)
         assert self.registries[side].unregister_local(entity_id) is (item is not None)
         if item is not None:
@@ -143,6 +162,8 @@ class RegistryMachine(RuleBasedStateMachine):
         self.models[side].made_here.discard(made.entity_id)
         self.registries[side]._entries[made.entity_id] = made
         assert self.registries[side]._entries[made.entity_id] is made
+        if made.node_id == self.registries[side].node_id:
+            self.registered[side, made.entity_id] = made
 
     @rule(side=SIDES, entity_id=IDS)
     def delete(self, side, entity_id):
@@ -152,6 +173,7 @@ class RegistryMachine(RuleBasedStateMachine):
                 del self.registries[side]._entries[entity_id]
             return
         del self.registries[side]._entries[entity_id]
+        self.registered.pop((side, entity_id), None)
         self.models[side].remove(entity_id)
         self.gone.append((found, Item.of(found)))
         assert Item.of(found).comparable() == item.comparable()

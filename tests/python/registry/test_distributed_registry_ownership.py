@@ -1,13 +1,14 @@
-"""Whose an agent is where signatures are checked: what a node signs of its own, and what strangers cannot do to it."""
+"""Who owns an agent: what a node signs, what strangers cannot change, and when a heartbeat takes an agent back."""
 
 import pytest
 from manual_clock import ManualClock
-from registry_nodes import NOW, NOW_MS, entry, gossip, make, rejected
+from registry_nodes import EXPIRE_AFTER_S, NOW, NOW_MS, entry, gossip, make, rejected
 
 from peercore import Identity
-from peercore.registry import ownership
+from peercore.registry import own_agents, ownership
 from peercore.services.distributed_registry import EntryStatus
 from peercore.services.entry_validator import EntrySignatureValidator
+from peercore.services.registry import ServiceRegistry
 
 OWN, STRANGER = (Identity.from_seed(bytes([number]) * 32) for number in (1, 2))
 SCHEMES = pytest.mark.parametrize("scheme", ["v1", "v2"])
@@ -184,6 +185,17 @@ async def test_without_a_validator_nodes_of_both_schemes_take_what_is_signed():
         assert other.get_entry("x") is not None
 
 
+@SCHEMES
+async def test_a_tombstone_is_signed_before_another_node_can_ask_for_it(scheme):
+    here, there = pair(scheme, identity=OWN)
+    await here.register_local("x", "X", "http://x", [])
+    await talk(here, there)
+    assert there.get_entry("x") is not None
+    here.unregister_local("x")
+    await talk(there)  # a round of `here` would renew the signature
+    assert (there.get_entry("x"), rejected(there)) == (None, {})
+
+
 async def test_a_signature_of_the_application_is_left_alone():
     registry = checking(identity=OWN)
     own = await registry.register_local("x", "X", "http://x", [])
@@ -239,3 +251,129 @@ async def test_the_keys_of_those_heard_of_last_are_remembered(monkeypatch):
     registry.cleanup_expired()
     await arrive(registry, signed(STRANGER, entity_id="b"), signed(STRANGER, entity_id="a"))
     assert (list(registry._entries), rejected(registry)) == (["a"], {"not_owner": 1})
+
+
+# -- a heartbeat restores an agent that this node registered
+
+COMPAT = pytest.mark.parametrize("compat", [None, "v1.2"])
+
+
+async def take_over(registry):
+    """Register "x" at another node, tell `registry`, and return that node."""
+    registry._clock.advance(1)
+    other = make("new", registry._clock)
+    gossip(registry, await other.register_local("x", "X", "http://new", []))
+    return other
+
+
+def expire(registry):
+    registry._clock.advance(EXPIRE_AFTER_S + 1)
+    registry.cleanup_expired()
+
+
+@COMPAT
+@pytest.mark.parametrize("cleaned", [False, True])
+@pytest.mark.parametrize("copy_on_read", [False, True])
+async def test_an_agent_returns_when_its_replacement_has_expired(compat, cleaned, copy_on_read, caplog):
+    registry = make(compat=compat, copy_on_read=copy_on_read)
+    client = make("client", registry._clock, compat=compat)
+    await registry.register_local("x", "X", "http://old", ["sum"])
+    other = await take_over(registry)
+    gossip(client, *other.wire_entries())
+    assert not registry.update_heartbeat("x")
+    assert registry.get_entry("x").endpoint == "http://new"
+    assert "node 'new' has registered the same id" in caplog.text
+
+    registry._clock.advance(EXPIRE_AFTER_S + 1)
+    if cleaned:
+        registry.cleanup_expired()
+    assert registry.update_heartbeat("x")
+    assert "restored its entry" in caplog.text
+    gossip(client, *registry.wire_entries())
+    assert [each.endpoint for each in client.find_by_capability("sum")] == ["http://old"]
+
+
+@COMPAT
+async def test_a_tombstone_prevents_it_until_it_is_deleted(compat):
+    registry = make(compat=compat)
+    await registry.register_local("x", "X", "http://old", [])
+    other = await take_over(registry)
+    other.unregister_local("x")
+    gossip(registry, *other.wire_entries())
+    expire(registry)
+    assert not registry.update_heartbeat("x")
+    registry._clock.advance(registry.tombstone_ttl)
+    registry.cleanup_expired()
+    assert registry.update_heartbeat("x")
+
+
+async def test_unregistering_ends_it_even_if_another_node_has_the_agent():
+    registry = make()
+    await registry.register_local("x", "X", "http://old", [])
+    await take_over(registry)
+    assert not registry.unregister_local("x")
+    expire(registry)
+    assert not registry.update_heartbeat("x")
+
+
+async def test_an_entry_that_the_application_deleted_stays_deleted():
+    registry = make()
+    await registry.register_local("x", "X", "http://old", [])
+    del registry._entries["x"]
+    assert not registry.update_heartbeat("x")
+
+
+async def test_a_registration_that_lost_by_v1_2s_rule_is_restored():
+    registry = make(compat="v1.2")
+    await take_over(registry)
+    registry.get_entry("x").vector_clock.clocks["here"] = 9
+    assert (await registry.register_local("x", "X", "http://old", [])).endpoint == "http://new"
+    registry._clock.advance(EXPIRE_AFTER_S + 1)
+    assert registry.update_heartbeat("x")
+    assert registry.get_entry("x").endpoint == "http://old"
+
+
+async def test_the_agent_returns_with_its_later_changes_also_in_the_local_registry(tmp_path):
+    local = ServiceRegistry(tmp_path, auto_save=False)
+    registry = make(local_registry=local)
+    await registry.register_local("x", "X", "http://old", ["a"])
+    registry.get_entry("x").endpoint = "http://moved"
+    registry.get_entry("x").capabilities.append("b")
+    await take_over(registry)
+    expire(registry)
+    local.unregister("x")
+    assert registry.update_heartbeat("x")
+    for agent in (registry.get_entry("x"), local.find_by_id("x")):
+        assert (agent.endpoint, agent.capabilities) == ("http://moved", ["a", "b"])
+
+
+@pytest.mark.parametrize(("scheme", "identity"), [("v1", OWN), ("v2", OWN), ("v1", None)])
+async def test_a_signed_agent_returns_with_a_valid_signature(scheme, identity):
+    validator = EntrySignatureValidator(signature_scheme=scheme)
+    registry = make(identity=identity)
+    entry = await registry.register_local("x", "X", "http://old", [])
+    if identity is None:
+        validator.sign_entry(entry, OWN)
+    await take_over(registry)
+    expire(registry)
+    assert registry.update_heartbeat("x")
+    assert validator.validate_entry(registry.get_entry("x")).valid
+
+
+async def test_an_application_has_to_renew_its_own_v2_signature(caplog):
+    registry = make()
+    entry = await registry.register_local("x", "X", "http://old", [])
+    EntrySignatureValidator(signature_scheme="v2").sign_entry(entry, OWN)
+    expire(registry)
+    assert not registry.update_heartbeat("x")
+    assert "register and sign it again" in caplog.text
+
+
+async def test_only_the_latest_expired_agents_are_remembered(monkeypatch):
+    monkeypatch.setattr(own_agents, "MAX_EXPIRED", 5)
+    registry = make()
+    for number in range(100):
+        await registry.register_local(str(number), "X", "http://old", [])
+        expire(registry)
+    restored = {number for number in range(100) if registry.update_heartbeat(str(number))}
+    assert set(range(95, 100)) <= restored <= set(range(85, 100))
