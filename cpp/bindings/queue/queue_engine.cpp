@@ -330,10 +330,15 @@ using Class = py::class_<Engine>;
         io, [request, now = instant_of(at)](Queue& queue) { return queue.claim(request, now); }, factory);
   });
   type.def("renew", [](Engine& engine, LoopIo& io, const std::string& owner, const std::vector<std::string>& ids,
-                       double lease_s, const MaybeTime& at, bool alone) {
+                       double lease_s, const MaybeTime& at, const std::string& mark) {
     return engine.write(io, [=, now = instant_of(at)](Queue& queue) {
-      return queue.renew(owner, ids, duration_of(lease_s), now, alone);
+      return queue.renew(owner, ids, duration_of(lease_s), now, mark);
     });
+  });
+  type.def("postpone", [](Engine& engine, LoopIo& io, const std::string& id, const std::string& owner, double delay_s,
+                          const MaybeTime& at) {
+    return engine.write(
+        io, [=, now = instant_of(at)](Queue& queue) { return queue.postpone(id, owner, duration_of(delay_s), now); });
   });
   type.def("release", [](Engine& engine, LoopIo& io, const std::string& owner, const std::vector<std::string>& ids) {
     return engine.write(io, [=](Queue& queue) { return queue.release(owner, ids); });

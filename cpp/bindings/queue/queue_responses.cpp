@@ -196,7 +196,7 @@ struct ResponseConverter {
       next_due_s = std::chrono::duration<double>(instant->time_since_epoch()).count();
     }
     return py::make_tuple((*this)(claim.messages), text_of(claim.cursor), next_due_s, (*this)(claim.unreadable),
-                          (*this)(claim.suspects));
+                          (*this)(claim.suspects), (*this)(claim.repeat_suspects));
   }
 
   py::object operator()(const queue::Stats& stats) const {

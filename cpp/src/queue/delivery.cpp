@@ -42,6 +42,10 @@ Result<Claim> Queue::claim(const ClaimRequest& request, Instant now) {
   if (request.named.empty()) {
     PEERCORE_RETURN_IF_ERROR(claim_next(request, lease, now, claim));
   }
+  // A repeat suspect keeps a mark, in case another message crashes the worker before this one is sent.
+  if (!claim.repeat_suspects.empty()) {
+    PEERCORE_RETURN_IF_ERROR(renew(request.owner, claim.repeat_suspects, request.lease, now, Lease::kSuspect));
+  }
   auto next_due = store_.next_due(text);
   if (!next_due) {
     return next_due.error();
@@ -112,7 +116,7 @@ Result<bool> Queue::claim_recipient(const std::string& recipient, bool at_once, 
     }
     // In order, those behind a suspect are recorded one by one, so a fatal one comes first next time.
     if (!request.in_order || claim.suspects.size() == suspects) {
-      PEERCORE_RETURN_IF_ERROR(note_suspect(message, now, claim));
+      PEERCORE_RETURN_IF_ERROR(note_suspect(message, request.in_order, now, claim));
     }
     PEERCORE_RETURN_IF_ERROR(store_.set_lease(message.row, recipient, lease));
     claim.messages.push_back(std::move(message));
@@ -123,12 +127,15 @@ Result<bool> Queue::claim_recipient(const std::string& recipient, bool at_once, 
 
 // A lease that is still there has run out. Any of the messages that its worker held may have killed it, so that counts
 // against a message only if it was sent alone. The wait for the lease's end stands for the back-off.
-Result<void> Queue::note_suspect(Message& message, Instant now, Claim& claim) {
+Result<void> Queue::note_suspect(Message& message, bool in_order, Instant now, Claim& claim) {
   const auto expired = store_.lease(message.row);
   if (!expired || !expired.value()) {
     return expired ? Result<void>() : expired.error();
   }
   bool& give_up = claim.suspects.emplace_back(message.message_id, false).second;
+  if (!in_order && !expired.value()->mark().empty()) {
+    claim.repeat_suspects.push_back(message.message_id);
+  }
   if (!expired.value()->is_alone()) {
     return {};
   }
@@ -149,7 +156,7 @@ Result<void> Queue::note_suspect(Message& message, Instant now, Claim& claim) {
 }
 
 Result<std::vector<std::string>> Queue::renew(const std::string& owner, const std::vector<std::string>& ids,
-                                              std::chrono::microseconds duration, Instant now, bool alone) {
+                                              std::chrono::microseconds duration, Instant now, std::string_view mark) {
   const std::string until = to_text(now + duration);
   std::vector<std::string> held;
   for (const std::string& id : ids) {
@@ -161,7 +168,7 @@ Result<std::vector<std::string>> Queue::renew(const std::string& owner, const st
       continue;
     }
     const auto& [message, lease] = *state.value();
-    const Lease renewed{alone ? owner + std::string(Lease::kAlone) : lease.owner, until};
+    const Lease renewed{mark.empty() ? lease.owner : owner + std::string(mark), until};
     PEERCORE_RETURN_IF_ERROR(store_.set_lease(message.row, message.recipient_id, renewed));
     held.push_back(id);
   }

@@ -268,15 +268,12 @@ Result<Failure> Queue::mark_failed(const std::string& message_id, const std::str
   if (is_final(state.status) && !config_.reopen_final) {
     return Failure::unchanged;
   }
-  if (!owner.empty()) {
-    const auto lease = store_.lease(state.row);
-    if (!lease) {
-      return lease.error();
-    }
-    // Without a lease this attempt was recorded before, by a call whose outcome its caller did not learn.
-    if (!lease.value() || (!lease.value()->belongs_to(owner) && lease.value()->until > to_text(now))) {
-      return Failure::unchanged;
-    }
+  const auto allowed = may_report(state.row, owner, now);
+  if (!allowed) {
+    return allowed.error();
+  }
+  if (!allowed.value()) {
+    return Failure::unchanged;
   }
   const auto next = config_.retry.next_attempt(state.retry_count, state.max_retries, now, chance);
   if (!next || give_up) {
@@ -288,6 +285,36 @@ Result<Failure> Queue::mark_failed(const std::string& message_id, const std::str
   PEERCORE_RETURN_IF_ERROR(store_.drop_lease(state.row));
   ++unsettled_.retried;
   return Failure::retry;
+}
+
+Result<bool> Queue::postpone(const std::string& message_id, const std::string& owner, std::chrono::microseconds delay,
+                             Instant now) {
+  const auto found = store_.state(message_id, false);
+  if (!found) {
+    return found.error();
+  }
+  if (!found.value() || is_final(found.value()->status)) {
+    return false;
+  }
+  const MessageState& state = *found.value();
+  if (auto allowed = may_report(state.row, owner, now); !allowed || !allowed.value()) {
+    return allowed;
+  }
+  PEERCORE_RETURN_IF_ERROR(store_.set_retry(state.row, state.retry_count, to_text(now + delay)));
+  PEERCORE_RETURN_IF_ERROR(store_.drop_lease(state.row));
+  return true;
+}
+
+Result<bool> Queue::may_report(std::int64_t row, const std::string& owner, Instant now) {
+  if (owner.empty()) {
+    return true;
+  }
+  const auto lease = store_.lease(row);
+  if (!lease) {
+    return lease.error();
+  }
+  // Without a lease this attempt was recorded before, by a call whose outcome its caller did not learn.
+  return lease.value() && (lease.value()->belongs_to(owner) || lease.value()->until <= to_text(now));
 }
 
 Result<void> Queue::fail(const MessageState& state, const std::string& message_id, const std::string& error,

@@ -224,7 +224,15 @@ Result<std::vector<std::pair<std::string, std::int64_t>>> SqliteQueueStore::coun
 Result<Deleted> SqliteQueueStore::erase(const Filter& filter, queue::RowSlice slice) {
   const std::string clauses = where(filter) + " AND m.id > ?5 ORDER BY m.id LIMIT ?6";
   Deleted deleted;
-  const auto ran = for_each_id(filter, [&](const std::string& message_id) {
+  const auto ran = for_each_id(filter, [&](const std::string& message_id) -> Result<void> {
+    const bool is_slice_full =
+        deleted.more || (deleted.total > 0 && std::cmp_greater_equal(deleted.total, slice.limit));
+    if (is_slice_full) {
+      // The remaining ids may be in any row, so the cursor must not advance.
+      deleted.more = true;
+      deleted.last_row = slice.after_row;
+      return {};
+    }
     return delete_rows(deleted, slice, clauses, filter.status, filter.recipient, filter.created_before, message_id);
   });
   return ran ? Result<Deleted>(deleted) : ran.error();

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from typing import Any, Generic, TypeVar
 
 from peercore.base.fork import reset_after_fork
-from peercore.outbox.store import Claim, ClaimRequest, SendResult, Verdict, Watcher
+from peercore.outbox.store import Claim, ClaimRequest, LeaseMark, SendResult, Verdict, Watcher
 
 
 class Entry:
@@ -255,7 +255,7 @@ class MemoryStore(Generic[_Entry]):
             self.lease(lane, owner)
             return self.begin_attempt(lane, owner)
 
-    async def renew(self, owner: str, messages: list[Any], lease_s: float, alone: bool = False) -> list[str]:
+    async def renew(self, owner: str, messages: list[Any], lease_s: float, mark: LeaseMark = "") -> list[str]:
         return [entry.message_id for entry in messages if entry.lane.owner is owner]
 
     async def release(self, owner: str, messages: list[_Entry]) -> int:

@@ -19,12 +19,18 @@ from peercore import _core
 from peercore.base import randomness
 from peercore.base.backoff import backoff_delay
 from peercore.outbox.schedule import Lease, Outcome, Phase, Schedule, by_owner
-from peercore.outbox.sender import GuardedTask, Sender, ends_task
-from peercore.outbox.store import ClaimRequest, Message, SendResult, Store, Verdict
+from peercore.outbox.sender import GuardedTask, NotStarted, Sender, ends_task
+from peercore.outbox.store import ALONE, SUSPECT, ClaimRequest, LeaseMark, Message, Recall, SendResult, Store, Verdict
 
 _T = TypeVar("_T")
 
-_OUTCOMES = {"delivered": Outcome.DONE, "dead": Outcome.DONE, "retry": Outcome.RETRY, "lost": Outcome.LOST}
+_OUTCOMES = {
+    "delivered": Outcome.DONE,
+    "dead": Outcome.DONE,
+    "retry": Outcome.RETRY,
+    "postponed": Outcome.RETRY,
+    "lost": Outcome.LOST,
+}
 _MAX_SENDS_PER_TASK = 32  # bounds how long sends that never wait block the loop
 _store_backoff_s = functools.partial(backoff_delay, initial=0.05, maximum=5.0)
 
@@ -46,6 +52,8 @@ class Settings:
     send_timeout_s: float | None = None
     drain_timeout_s: float | None = None  # the grace period of `stop`
     claim_next: Callable[[str, Any], Message | None] | None = None  # see MemoryStore; for leases that never expire
+    # Given a message, its send's exception and the time, returns the seconds to postpone it, or None for a failure.
+    postponement: Callable[[Message, BaseException, float], float | None] | None = None
 
 
 class Outbox:
@@ -74,6 +82,7 @@ class Outbox:
         self._scan_s = 0.0  # how long the last scan took
         self._tasks: set[GuardedTask] = set()  # those that the end waits for
         self._sends: dict[Lease, GuardedTask] = {}
+        self._incoming_recalls: list[Recall] = []  # added on any thread, and removed once the schedule has them
         self._idle_waiters: list[asyncio.Future[None]] = []
         self._wakeup: asyncio.Future[None] | None = None
         self._stopping: asyncio.Future[None] = self.loop.create_future()
@@ -227,8 +236,23 @@ class Outbox:
 
     # -- claiming
 
-    def _on_store_change(self, recipient_id: str | None, online: bool) -> None:
-        self._on_loop(self._note_change, recipient_id, online)
+    def _on_store_change(self, change: str | Recall | None, online: bool) -> None:
+        if isinstance(change, Recall):
+            self._incoming_recalls.append(change)
+            self._on_loop(self._recall, change)
+        else:
+            self._on_loop(self._note_change, change, online)
+
+    def _recall(self, recall: Recall) -> None:
+        self._release_soon(self.schedule.recall(recall))
+        self._incoming_recalls.remove(recall)
+
+    def _is_recalled(self, lease: Lease) -> bool:
+        """Whether a send must not start. Thread-safe, because `_recall` sets the flag before it removes the entry."""
+        for recall in self._incoming_recalls.copy():
+            if recall.matches(lease.message):
+                return True
+        return lease.recalled
 
     def _note_change(self, recipient_id: str | None, online: bool) -> None:
         if recipient_id is None:
@@ -349,6 +373,8 @@ class Outbox:
                 lease.outcome = Outcome.LOST
             return
         message, delivered = lease.message, result.error is None
+        if not delivered and result.exception is not None and not result.final:
+            result = result._replace(postpone_s=self._postponement(message, result.exception))
         if delivered and self._settings.overlap and not self._failing and self.schedule.overlap(lease):
             self._advance()
         operation = "record a delivery" if delivered else "record a failure"
@@ -366,14 +392,27 @@ class Outbox:
         self._sends[lease].cancellable = True
         await self._settings.on_result(message, verdict, result)
 
+    def _postponement(self, message: Message, error: BaseException) -> float | None:
+        if (decide := self._settings.postponement) is None:
+            return None
+        try:
+            return decide(message, error, self._store.now())
+        except Exception as failure:  # the application built `error`, which may lack the attributes of its class
+            self._log(logging.ERROR, "cannot inspect a %s; the attempt counts", type(error).__name__, exc_info=failure)
+            return None
+
     async def _send(self, lease: Lease) -> SendResult | None:
         """Make one attempt; None if it was cancelled or not begun."""
         if lease.suspect:
-            marking = self._store.renew(lease.owner, [lease.message], self._settings.lease_s, alone=True)
+            mark: LeaseMark = ALONE if lease.alone else SUSPECT
+            marking = self._store.renew(lease.owner, [lease.message], self._settings.lease_s, mark)
             if (kept := await self._try("renew leases", marking)) is not None and not kept:
                 lease.lost = True
-        if lease.lost or self.is_aborted:
+        if lease.lost or lease.recalled or self.is_aborted:
             return None
+        if self._incoming_recalls and self._is_recalled(lease):
+            return None
+        is_recalled = functools.partial(self._is_recalled, lease) if self._sender.in_thread else None
         task, seconds = self._sends[lease], self._settings.send_timeout_s
         timer: asyncio.TimerHandle | None = None
         timed_out = False
@@ -390,7 +429,9 @@ class Outbox:
 
         task.cancellable = True
         try:
-            return await self._sender(lease.message, None if seconds is None else start_timer)
+            return await self._sender(lease.message, None if seconds is None else start_timer, is_recalled)
+        except NotStarted:
+            return None
         except asyncio.CancelledError:
             self._counters["timed_out"] += timed_out
             return SendResult(f"send took longer than {seconds:g} s") if timed_out else None

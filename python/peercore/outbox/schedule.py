@@ -10,12 +10,14 @@ from dataclasses import dataclass, field
 from datetime import datetime, timezone
 from typing import NamedTuple
 
-from peercore.outbox.store import Claim, Message
+from peercore.outbox.store import Claim, Message, Recall
 
 _MAX_NAMED = 1000
 """Recipients that one claim names, which bounds how long it locks the store."""
 _MAX_ALONE_S = 10.0
 """How long a suspect waits for other sends, and they for it: one send that hangs must not stop all."""
+_FEW_LEASES = 4
+"""With no more claimed messages than this, sending each suspect alone delays little."""
 
 
 class Phase(enum.Enum):
@@ -49,7 +51,9 @@ class Lease:
     phase: Phase = Phase.WAITING
     online_mark: int = 0  # the newest one when the send began
     lost: bool = False
-    suspect: bool = False  # a worker died with it, so it is sent alone
+    recalled: bool = False  # its send must not start
+    suspect: bool = False  # a worker died with it
+    alone: bool = False  # a suspect that is sent with nothing else in flight
     give_up: bool = False  # too many workers have died with it
     overlapped: bool = False  # it was delivered, and has given up its slot before that was recorded
     outcome: Outcome = Outcome.UNSENT
@@ -113,6 +117,7 @@ class Schedule:
         self._last_was_named = False
         self._plan: ClaimPlan | None = None
         self._done_during_claim: set[str] = set()
+        self._recalls_during_claim: list[Recall] = []
         self._cursor = ""
         self._scans_left = 1  # including the one in progress
         self._next_due: float | None = None
@@ -149,6 +154,27 @@ class Schedule:
         self._online_mark += 1
         self.changed(recipient_id, self._online_mark)
 
+    def recall(self, recall: Recall) -> list[Lease]:
+        """Keep the selected messages from starting, and return the leases to release."""
+        if self._plan is not None:  # the store may have made this claim before the change
+            self._recalls_during_claim.append(recall)
+        if recall.offline:  # an earlier `came_online` would override the offline mark in the next claim
+            for online_marks in (self._changed, self._plan.named if self._plan is not None else {}):
+                if recall.recipient_id in online_marks:
+                    online_marks[recall.recipient_id] = 0
+        self._mark_recalled(recall)
+        return [lease for recipient in self._recipients.values() for lease in self._withdraw_recalled(recipient)]
+
+    def _mark_recalled(self, recall: Recall) -> None:
+        for lease in self.leases:
+            if recall.matches(lease.message):
+                lease.recalled = True
+
+    def _withdraw_recalled(self, recipient: _Recipient) -> list[Lease]:
+        if self.in_order:  # a recalled message may still be pending, and the later ones must not overtake it
+            return self._withdraw(itertools.dropwhile(lambda lease: not lease.recalled, recipient.waiting))
+        return self._withdraw(lease for lease in recipient.waiting if lease.recalled)
+
     # -- claiming
 
     def wants_claim(self) -> bool:
@@ -163,6 +189,7 @@ class Schedule:
         """Return what to claim now; None if there is no need or no room. One claim at a time."""
         plan = self._plan = self._next_plan()
         self._done_during_claim.clear()
+        self._recalls_during_claim.clear()
         if plan is not None:
             for recipient_id in plan.named:
                 del self._changed[recipient_id]
@@ -183,11 +210,10 @@ class Schedule:
             if count >= self.per_recipient or claim.corrupt:  # corrupt messages took up room in the batch
                 self.changed(recipient_id, plan.named.get(recipient_id, 0))
             self._update(recipient_id)
-        for message_id, give_up in claim.suspects:
-            lease = self._latest.get(message_id)
-            if lease is not None and lease.phase is Phase.WAITING:
-                lease.suspect, lease.give_up = not give_up, give_up
-                self._recipients[lease.message.recipient_id].had_suspect = True
+        if claim.suspects:
+            self._note_suspects(claim)
+        for recall in self._recalls_during_claim:
+            self._mark_recalled(recall)
         if claim.next_due is not None and (self._next_due is None or claim.next_due < self._next_due):
             self._next_due = claim.next_due
         self._last_was_named = bool(plan.named)
@@ -198,6 +224,23 @@ class Schedule:
         if claim.corrupt:
             self.rescan()
         return counts.total()
+
+    def _note_suspects(self, claim: Claim) -> None:
+        """Decide which of a dead worker's messages are sent alone, to find out whether they crash the process.
+
+        Without order, everything that the worker had claimed is suspect, and most crashes have another cause. Such
+        suspects are first sent concurrently, and each lease is marked as its send starts. After a second crash, only
+        the marked ones are sent alone.
+        """
+        isolate_all = self.in_order or len(self.leases) <= _FEW_LEASES
+        repeat_suspects = set(claim.repeat_suspects)
+        for message_id, give_up in claim.suspects:
+            lease = self._latest.get(message_id)
+            if lease is not None and lease.phase is Phase.WAITING:
+                lease.give_up = give_up
+                lease.suspect = not give_up
+                lease.alone = lease.suspect and (isolate_all or message_id in repeat_suspects)
+                self._recipients[lease.message.recipient_id].had_suspect = True
 
     def sleep_s(self, now: float) -> float | None:
         """Return the seconds until the next claim, unless something happens first; None: no claim is planned."""
@@ -268,12 +311,14 @@ class Schedule:
             recipient_id = next(iter(self._ready))
             recipient = self._recipients[recipient_id]
             lease = recipient.waiting[0]
-            if (lease.suspect or self._alone) and self.in_flight and 0 <= now - self._last_start < _MAX_ALONE_S:
+            if (lease.alone or self._alone) and self.in_flight and 0 <= now - self._last_start < _MAX_ALONE_S:
                 break
             del self._ready[recipient_id]
             if lease.until <= now:
                 self.changed(recipient_id)
                 release += self._withdraw(recipient.waiting)
+            elif lease.recalled:
+                release += self._withdraw_recalled(recipient)
             elif lease.expires is not None and lease.expires <= now:
                 expired += 1
                 release += self._withdraw([lease])
@@ -282,7 +327,8 @@ class Schedule:
                 recipient.in_flight += 1
                 self.in_flight += 1
                 lease.phase, lease.online_mark = Phase.SENDING, self._online_mark
-                self._last_start, self._alone = now, lease if lease.suspect else None
+                self._last_start = now
+                self._alone = lease if lease.alone else None
                 send.append(lease)
                 self._update(recipient_id)
         return Started(send, release, expired)
@@ -357,6 +403,8 @@ class Schedule:
         """These have been released, or will expire."""
         for lease in leases:
             self._recipients[lease.message.recipient_id].releasing -= 1
+            if lease.recalled:
+                self.changed(lease.message.recipient_id)
             self._forget(lease)
             self._update(lease.message.recipient_id)
 

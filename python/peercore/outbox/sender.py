@@ -25,6 +25,10 @@ class Undeliverable(DoNotRetry):
     """A send function raises this exception when no retry can succeed. The message then becomes a dead letter."""
 
 
+class NotStarted(Exception):
+    """The send function was not called, because its message was recalled while it waited for a thread."""
+
+
 class GuardedTask(asyncio.Task[None]):
     """A task that ignores `cancel()` unless it is `cancellable`.
 
@@ -102,12 +106,20 @@ class Sender:
         self._thread_grace_s = thread_grace_s
         self.in_thread = in_thread and not _is_async(send)
 
-    async def __call__(self, message: Message, on_start: Callable[[], None] | None = None) -> SendResult:
-        """Make one attempt. `on_start` is called on the loop when `send` begins, after any wait for a thread."""
+    async def __call__(
+        self,
+        message: Message,
+        on_start: Callable[[], None] | None = None,
+        is_recalled: Callable[[], bool] | None = None,
+    ) -> SendResult:
+        """Make one attempt. `on_start` is called on the loop when `send` begins, after any wait for a thread.
+
+        That thread first calls `is_recalled`. If it returns True, this method raises NotStarted.
+        """
         arguments, cancelled = self._arguments(message), False
         try:
             if self.in_thread:
-                call, cancelled = await self._run_in_thread(arguments, on_start)
+                call, cancelled = await self._run_in_thread(arguments, on_start, is_recalled)
                 value = self._value_of(call, arguments, cancelled)
             else:
                 if on_start is not None:
@@ -120,6 +132,8 @@ class Sender:
                 return _DELIVERED
             text = None if delivered else _storable(f"send returned {_describe(repr, value)}")
             return SendResult(text, cancelled=cancelled)
+        except NotStarted:
+            raise
         except BaseException as error:
             if ends_task(error):
                 raise
@@ -128,7 +142,7 @@ class Sender:
             return SendResult(text, error, isinstance(error, DoNotRetry), cancelled)
 
     async def _run_in_thread(
-        self, arguments: tuple[Any, ...], on_start: Callable[[], None] | None
+        self, arguments: tuple[Any, ...], on_start: Callable[[], None] | None, is_recalled: Callable[[], bool] | None
     ) -> tuple[asyncio.Future[Any], bool]:
         """Return the finished call, and whether the caller was cancelled meanwhile."""
         loop = asyncio.get_running_loop()
@@ -137,6 +151,8 @@ class Sender:
         def run() -> Any:
             if not first.acquire(blocking=False):
                 return None
+            if is_recalled is not None and is_recalled():
+                raise NotStarted
             if on_start is not None:
                 loop.call_soon_threadsafe(on_start)
             try:

@@ -3,16 +3,43 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Sequence
-from typing import Any, Literal, NamedTuple, Protocol
+from typing import Any, Final, Literal, NamedTuple, Protocol
 
 Message = Any
 """Has a unique `message_id`, a `recipient_id`, and `expires_at`: a datetime, its ISO text, or None."""
 
-Verdict = Literal["delivered", "retry", "dead", "lost"]
+Verdict = Literal["delivered", "retry", "postponed", "dead", "lost"]
 """What a store made of an attempt. "lost": nothing was recorded, because the lease is no longer the caller's."""
 
-Watcher = Callable[[str | None, bool], None]
-"""`watcher(recipient_id, online)`: messages were stored for a recipient (None: for any), or it came online."""
+LeaseMark = Literal["", "/suspect", "/alone"]
+"""A suffix of a lease's owner. If the worker crashes, it tells the next worker how the message was being sent."""
+SUSPECT: Final = "/suspect"
+"""The message is being sent again after a crash, along with others."""
+ALONE: Final = "/alone"
+"""The message is the only one in flight, so an expiry of its lease counts as a failed attempt."""
+
+
+class Recall(NamedTuple):
+    """Selects claimed messages whose sends must not start, because they were purged or their recipient is offline.
+
+    It may select too many: the outbox releases them, and claims again whatever can still be sent.
+    """
+
+    recipient_id: str | None = None  # None: any
+    message_ids: frozenset[str] | None = None  # None: any
+    offline: bool = False
+
+    def matches(self, message: Message) -> bool:
+        """Whether the message is selected."""
+        matches_id = self.message_ids is None or message.message_id in self.message_ids
+        return matches_id and self.recipient_id in (None, message.recipient_id)
+
+
+Watcher = Callable[[str | Recall | None, bool], None]
+"""`watcher(recipient_id, online)`: messages were stored for a recipient (None: for any), or it came online.
+
+`watcher(recall, False)`: claimed messages are recalled.
+"""
 
 
 class SendResult(NamedTuple):
@@ -22,6 +49,7 @@ class SendResult(NamedTuple):
     exception: BaseException | None = None
     final: bool = False  # do not retry, however many attempts are left
     cancelled: bool = False  # the caller was cancelled, but the send finished in its thread
+    postpone_s: float | None = None  # retry after this delay, and do not count the attempt
 
 
 class ClaimRequest(NamedTuple):
@@ -43,6 +71,7 @@ class Claim(NamedTuple):
     next_due: float | None  # when the earliest future retry is due
     corrupt: Sequence[str] = ()  # ids of unreadable messages, now dead letters
     suspects: Sequence[tuple[str, bool]] = ()  # (id, give up) of messages that a worker died with
+    repeat_suspects: Sequence[str] = ()  # without order: ids of the suspects whose expired lease had a mark
 
 
 class Store(Protocol):
@@ -67,10 +96,10 @@ class Store(Protocol):
     async def claim(self, owner: str, request: ClaimRequest) -> Claim:
         """Lease the first due messages of recipients that are not marked offline."""
 
-    async def renew(self, owner: str, messages: list[Message], lease_s: float, alone: bool = False) -> Collection[str]:
+    async def renew(self, owner: str, messages: list[Message], lease_s: float, mark: LeaseMark = "") -> Collection[str]:
         """Extend the leases that `owner` still has, and return the ids of those messages.
 
-        alone: the owner sends nothing else, so an expiry of this lease counts as a failed attempt.
+        A `mark` replaces each lease's mark. Without one, the leases keep theirs.
         """
 
     async def release(self, owner: str, messages: list[Message]) -> int:

@@ -9,14 +9,17 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 from peercore.base import life_cycle
+from peercore.base.log_throttle import LogThrottle
 from peercore.base.logs import get_logger
 from peercore.base.monitored import monitored
 from peercore.base.options import check_choice, check_int, check_seconds
+from peercore.outbox.errors import RetryLater
 from peercore.outbox.outbox import Outbox, Settings
 from peercore.outbox.schedule import Phase
 from peercore.outbox.sender import Sender, call_hook
 from peercore.outbox.store import SendResult, Verdict
 from peercore.queue.full_disk import FullDiskStore
+from peercore.queue.postponement import postponement
 
 if TYPE_CHECKING:
     from peercore.queue.messages import QueuedMessage
@@ -25,7 +28,8 @@ if TYPE_CHECKING:
 logger = get_logger("services.persistent_offline_queue")
 
 _COUNTERS = (
-    "claimed delivered retried dead lost_leases released expired corrupt timed_out hook_errors cleaned queue_errors"
+    "claimed delivered retried postponed dead lost_leases released expired corrupt timed_out "
+    "hook_errors cleaned queue_errors"
 )
 _numbers = itertools.count(1)
 
@@ -37,11 +41,16 @@ class DeliveryWorker:
     Delivery is at least once. A message is sent again if its worker died, or if its result could not be recorded. The
     repeat has the same ``message_id``, by which a recipient can recognise it.
 
+    If `send` fails because of an open circuit breaker, a saturated connection pool, or a 429 with ``Retry-After``, the
+    peer has not handled the message. The worker then postpones it for 1 to 300 s, and does not count the attempt. This
+    applies only if the message's ``max_retries`` exceeds 1, and the delay ends in the first half of its lifetime.
+
     A message can crash the process that sends it. So after a worker has died, the next worker records each of its
-    messages before it sends the recipient's next one, and treats a recipient's first such message as suspect. With
-    ``order="none"``, all are suspect. It sends suspects one at a time, and holds back all other messages for up to 10 s
-    during each such send. A death counts as a failed attempt only if it happens during such a send. The fifth such
-    death makes the message a dead letter, even if its ``max_retries`` is higher.
+    messages before it sends the recipient's next one, and treats a recipient's first such message as suspect. It sends
+    suspects one at a time, and holds back all other messages for up to 10 s during each such send. A death counts as a
+    failed attempt only if it happens during such a send. The fifth such death makes the message a dead letter, even if
+    its ``max_retries`` is higher. With ``order="none"``, a worker with a backlog keeps its concurrency after one crash,
+    and isolates only the messages that were in flight during a second one.
 
     While the queue's file is locked or its server is unreachable, the worker keeps trying. It logs the beginning and
     the end of the outage. On a full disk the worker keeps delivering, and records the results when there is room again.
@@ -59,6 +68,9 @@ class DeliveryWorker:
         result or an exception is a failed attempt. A plain function runs in the loop's default executor. The worker
         cannot cancel a plain function, so a call that `send_timeout` or `stop` has abandoned may overlap with the next
         attempt.
+
+        Raise `peercore.errors.RetryLater` to postpone the message for 0.1 to 300 s without using up an attempt, or
+        `peercore.errors.DoNotRetry` to make it a dead letter at once.
     concurrency
         How many sends may run at once.
     per_recipient
@@ -88,6 +100,8 @@ class DeliveryWorker:
         after a failed attempt that will be repeated, and ``on_dead(message, error)`` after the last attempt. A plain
         hook runs on the event loop. A hook's exception is logged. A call of a hook may be missed if the process dies,
         or if `stop` runs out of time.
+
+        `on_failed` is also called when the worker postpones a message after an error, but not for `RetryLater`.
     cleanup_interval
         The seconds between calls of ``queue.cleanup_expired()``. With None, the worker never cleans up.
     name
@@ -125,7 +139,8 @@ class DeliveryWorker:
                 raise TypeError(f"{argument} must be callable, not {type(function).__name__}")
         self._queue = queue
         self._sender = Sender(send)
-        self._hooks = {"delivered": on_delivered, "retry": on_failed, "dead": on_dead}
+        self._hooks = {"delivered": on_delivered, "retry": on_failed, "postponed": on_failed, "dead": on_dead}
+        self._postponement_log = LogThrottle(1, 60.0)
         self._settings = Settings(
             name=name if name is not None else f"DeliveryWorker-{next(_numbers)}",
             logger=logger,
@@ -139,6 +154,7 @@ class DeliveryWorker:
             cleanup_s=_optional_seconds("cleanup_interval", cleanup_interval),
             send_timeout_s=_optional_seconds("send_timeout", send_timeout),
             drain_timeout_s=_optional_seconds("drain_timeout", drain_timeout, allow_zero=True),
+            postponement=postponement,
         )
         self._counters = Counter(dict.fromkeys(_COUNTERS.split(), 0))
         self._outbox: Outbox | None = None
@@ -238,6 +254,7 @@ class DeliveryWorker:
 
         - ``claimed``, ``delivered`` and ``dead`` count the messages that were claimed, delivered and given up.
         - ``retried`` counts the failed attempts that will be repeated.
+        - ``postponed`` counts the sends that will be repeated without having used up an attempt.
         - ``timed_out`` counts the sends that exceeded `send_timeout`.
         - ``released`` counts the claimed messages that were given back unsent.
         - ``expired`` counts the messages that expired while they were claimed.
@@ -275,6 +292,10 @@ class DeliveryWorker:
             logger.warning(
                 "%s: message %s for %.200r given up: %s", name, message_id, peer_id, result.error, extra=extra
             )
+        elif verdict == "postponed":
+            self._log_postponement(message, result)
+            if isinstance(result.exception, RetryLater):  # the application's own decision is not a failure
+                return
         if (hook := self._hooks[verdict]) is None or self._outbox is None or self._outbox.is_aborted:
             return
         arguments = (message,) if result.error is None else (message, result.error)
@@ -282,6 +303,20 @@ class DeliveryWorker:
             self._counters["hook_errors"] += 1
             extra = {"worker": name, "message_id": message_id}
             logger.error("%s: a hook failed for message %s", name, message_id, exc_info=error, extra=extra)
+
+    def _log_postponement(self, message: QueuedMessage, result: SendResult) -> None:
+        if (omitted := self._postponement_log.admit()) is None:
+            return
+        logger.warning(
+            "%s: message %s for %.200r postponed by %.1f s: %s%s",
+            self.name,
+            message.message_id,
+            message.recipient_id,
+            result.postpone_s,
+            result.error,
+            f" ({omitted} more postponements since the last report)" if omitted else "",
+            extra={"worker": self.name, "message_id": message.message_id, "peer_id": message.recipient_id},
+        )
 
 
 def _optional_seconds(name: str, value: float | None, *, allow_zero: bool = False) -> float | None:

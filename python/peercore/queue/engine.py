@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Iterable, Sequence
 from typing import Any, NamedTuple, Protocol, TypedDict, TypeVar
 
-from peercore.outbox.store import ClaimRequest, Verdict
+from peercore.outbox.store import ClaimRequest, LeaseMark, Verdict
 from peercore.queue.messages import QueuedMessage, QueueStats
 from peercore.queue.records import Record
 
@@ -16,7 +16,7 @@ Call = tuple[Awaitable[_T_co], Any]
 Messages = list[QueuedMessage]
 Deleted = tuple[int, int, int | None]
 """A slice's number of rows, how many of them were pending, and the next slice's `after_row`, or None at the end."""
-ClaimFields = tuple[Messages, str, float | None, Sequence[str], Sequence[tuple[str, bool]]]
+ClaimFields = tuple[Messages, str, float | None, Sequence[str], Sequence[tuple[str, bool]], Sequence[str]]
 Attempts = dict[str, list[tuple[str, str]]]
 """The time and the error of each failed attempt, by message id."""
 
@@ -70,6 +70,9 @@ class Engine(Protocol):
     ) -> Call[Verdict]:
         """`jitter` is a random number from 0 to 1. A `final` failure is not retried."""
 
+    def postpone(self, message_id: str, owner: str, delay_s: float, at: int | None, /) -> Call[bool]:
+        """Set the retry time and end the lease, without counting an attempt. False if the lease was lost."""
+
     def sweep_orphans(self, limit: int, /) -> Call[bool]:
         """Delete the attempts and leases of deleted messages, and return whether more may be left."""
 
@@ -91,7 +94,9 @@ class Engine(Protocol):
         self, limit: int | None, include_offline: bool, owner: str, lease_s: float, at: int | None, /
     ) -> Call[Messages]: ...
     def claim(self, owner: str, request: ClaimRequest, at: int | None, /) -> Call[ClaimFields]: ...
-    def renew(self, owner: str, ids: list[str], lease_s: float, at: int | None, alone: bool, /) -> Call[list[str]]: ...
+    def renew(
+        self, owner: str, ids: list[str], lease_s: float, at: int | None, mark: LeaseMark, /
+    ) -> Call[list[str]]: ...
     def release(self, owner: str, ids: list[str], /) -> Call[int]: ...
 
     # -- reads; `all_pending_rows` and `fetch_any` include the leased messages that `pending_rows` and `fetch` omit

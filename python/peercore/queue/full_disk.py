@@ -13,17 +13,17 @@ from collections.abc import Awaitable, Callable, Collection
 from peercore.base.backoff import backoff_delay
 from peercore.base.log_throttle import LogThrottle
 from peercore.outbox.schedule import to_epoch
-from peercore.outbox.store import Claim, ClaimRequest, Message, SendResult, Verdict
+from peercore.outbox.store import Claim, ClaimRequest, LeaseMark, Message, SendResult, Verdict
 from peercore.queue.errors import is_disk_full, is_write_failure
 from peercore.queue.handle import logger
 from peercore.queue.offline_queue import PersistentOfflineQueue
+from peercore.queue.postponement import MAX_DELAY_S
 
 _MAX_BATCH = 1024
-_MAX_RETRY_S = 300.0  # as in the file
 
 
 class FullDiskStore:
-    """The queue's store, except that a write which fails for want of room is postponed.
+    """The queue's store, except that a write which fails for want of room is deferred.
 
     A message that is claimed meanwhile has no lease in the file, so other workers may send it too. A failed attempt is
     not counted against `max_retries`. `counters["queue_errors"]` is added to. `claimed` returns the messages that the
@@ -39,7 +39,7 @@ class FullDiskStore:
         self.is_failing = False
         self._throttle = LogThrottle(4, 60.0)  # a disk that is nearly full fails and recovers all the time
         self._unleased: set[str] = set()  # ids of the messages that were claimed in memory
-        self._postponed: dict[str, Callable[[], Awaitable[object]]] = {}  # by message id
+        self._deferred: dict[str, Callable[[], Awaitable[object]]] = {}  # by message id
         self._ended: set[str] = set()  # delivered or dead, though the file may not say so
         self._retries: dict[str, tuple[int, float]] = {}  # message id -> failures, and when it is due
         self._backoff_end = 0.0  # monotonic; until then the file's claims would ignore a back-off that it lacks
@@ -47,11 +47,11 @@ class FullDiskStore:
         self._ids: dict[int, str] = {}  # the message ids of the rows that were read
 
     async def claim(self, owner: str, request: ClaimRequest) -> Claim:
-        if not (self._postponed and await self.flush()) and self._backoff_end <= time.monotonic():
+        if not (self._deferred and await self.flush()) and self._backoff_end <= time.monotonic():
             try:
                 claim = await self._store.claim(owner, request)
             except sqlite3.Error as error:
-                self._postpone_or_raise(error)
+                self._defer_or_raise(error)
             else:
                 if claim.messages and self.is_failing:  # a claim of nothing has written nothing
                     self._recover()
@@ -60,12 +60,12 @@ class FullDiskStore:
                 return claim
         return await self._claim_in_memory(request)
 
-    async def renew(self, owner: str, messages: list[Message], lease_s: float, alone: bool = False) -> Collection[str]:
+    async def renew(self, owner: str, messages: list[Message], lease_s: float, mark: LeaseMark = "") -> Collection[str]:
         unleased = [each.message_id for each in messages if each.message_id in self._unleased]
         try:
-            return [*await self._store.renew(owner, messages, lease_s, alone), *unleased]
+            return [*await self._store.renew(owner, messages, lease_s, mark), *unleased]
         except sqlite3.Error as error:
-            self._postpone_or_raise(error)
+            self._defer_or_raise(error)
             return [each.message_id for each in messages]
 
     async def release(self, owner: str, messages: list[Message]) -> int:
@@ -73,10 +73,10 @@ class FullDiskStore:
         try:
             count += await self._store.release(owner, messages)
         except sqlite3.Error as error:
-            self._postpone_or_raise(error)
+            self._defer_or_raise(error)
             count = len(messages)
             for message in messages:
-                self._postpone_release(owner, message)
+                self._defer_release(owner, message)
         self._unleased.difference_update(each.message_id for each in messages)
         return count
 
@@ -85,37 +85,42 @@ class FullDiskStore:
         try:
             verdict = await self._store.record("" if message_id in self._unleased else owner, message, result)
         except sqlite3.Error as error:
-            self._postpone_or_raise(error)
+            self._defer_or_raise(error)
             verdict = "delivered" if result.error is None else "dead" if result.final else "retry"
             if verdict == "retry":
                 failures, _ = self._retries.get(message_id, (message.retry_count, 0.0))
-                delay = backoff_delay(failures, 1.0, _MAX_RETRY_S)
-                self._retries[message_id] = failures + 1, self.now() + delay
+                if result.postpone_s is not None:
+                    verdict = "postponed"
+                    delay = result.postpone_s
+                else:
+                    delay = backoff_delay(failures, 1.0, MAX_DELAY_S)
+                    failures += 1
+                self._retries[message_id] = failures, self.now() + delay
                 self._backoff_end = max(self._backoff_end, time.monotonic() + delay)
-                self._postpone_release(owner, message)
-            else:  # the postponed write keeps no payload, which may be large
+                self._defer_release(owner, message)
+            else:  # the deferred write keeps no payload, which may be large
                 write = self._queue.mark_delivered if result.error is None else self._queue._give_up
                 reason = () if result.error is None else (result.error,)
-                self._postponed[message_id] = functools.partial(write, message_id, *reason)
+                self._deferred[message_id] = functools.partial(write, message_id, *reason)
         if self.is_failing and verdict in ("delivered", "dead"):
             self._ended.add(message_id)
         self._unleased.discard(message_id)
         return verdict
 
     async def flush(self) -> int:
-        """Make the postponed writes until one fails, and return how many are left."""
+        """Make the deferred writes until one fails, and return how many are left."""
         size = 1
-        while batch := dict(itertools.islice(self._postponed.items(), size)):
+        while batch := dict(itertools.islice(self._deferred.items(), size)):
             results = await asyncio.gather(*(write() for write in batch.values()), return_exceptions=True)
             for (message_id, write), result in zip(batch.items(), results, strict=True):
-                if not isinstance(result, BaseException) and self._postponed.get(message_id) is write:
-                    del self._postponed[message_id]
+                if not isinstance(result, BaseException) and self._deferred.get(message_id) is write:
+                    del self._deferred[message_id]
             if any(isinstance(result, BaseException) for result in results):
                 break
             size = min(2 * size, _MAX_BATCH)
-        return len(self._postponed)
+        return len(self._deferred)
 
-    def _postpone_or_raise(self, error: sqlite3.Error) -> None:
+    def _defer_or_raise(self, error: sqlite3.Error) -> None:
         if not (is_write_failure(error) or is_disk_full(error)):
             raise error
         self._counters["queue_errors"] += 1
@@ -123,13 +128,13 @@ class FullDiskStore:
             self.is_failing = True
             self._warn(f"the queue cannot be written ({error}); delivery goes on, and is recorded when there is room")
 
-    def _postpone_release(self, owner: str, message: Message) -> None:
+    def _defer_release(self, owner: str, message: Message) -> None:
         if message.message_id not in self._unleased:
             release = functools.partial(self._store.release_ids, owner, [message.message_id])
-            self._postponed.setdefault(message.message_id, release)
+            self._deferred.setdefault(message.message_id, release)
 
     def _recover(self) -> None:
-        if not self._postponed:
+        if not self._deferred:
             self.is_failing = False
             self._ended, self._retries, self._rows, self._ids = set(), {}, {}, {}
             self._warn("the queue can be written again")
@@ -183,7 +188,7 @@ class FullDiskStore:
                 continue
             due = max(to_epoch(fetched[0].next_retry_at) or 0.0, self._retries.get(message_id, (0, 0.0))[1])
             # A time beyond any back-off was set before the clock was set back.
-            if at_once or not 0 < due - self.now() <= 2 * _MAX_RETRY_S:
+            if at_once or not 0 < due - self.now() <= 2 * MAX_DELAY_S:
                 found += fetched
             else:
                 due_times.append(due)

@@ -19,7 +19,7 @@ from peercore.base import loop_io
 from peercore.base.logs import get_logger
 from peercore.base.owners import make_file_for_owner, make_folder
 from peercore.base.paths import user_path
-from peercore.outbox.store import Watcher
+from peercore.outbox.store import Recall, Watcher
 from peercore.queue import codec, engines
 from peercore.queue.engine import Call, Deleted, Engine
 from peercore.queue.errors import is_write_failure
@@ -307,6 +307,12 @@ class QueueHandle:
     def _notify(self, recipient_id: Any, online: bool) -> None:
         name = None if recipient_id is None else codec.text(recipient_id, "messages.recipient_id")
         _call_watchers(self._watchers, name, online)
+
+    def _recall(self, recall: Recall) -> None:
+        """Stop workers from starting these sends. They are told on this thread, so it holds once this call returns."""
+        for callback, loop in list(self._watchers.items()):
+            if not loop.is_closed():
+                callback(recall, False)
 
     def __repr__(self) -> str:
         state = "open" if self._engine is not None else "closed" if self._closed else "not opened"

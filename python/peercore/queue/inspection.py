@@ -8,6 +8,7 @@ from contextlib import suppress
 from datetime import datetime, timezone
 from typing import TYPE_CHECKING, Any, cast
 
+from peercore.outbox.store import Recall
 from peercore.queue.codec import US_PER_HOUR, known_id, reason, text
 from peercore.queue.engine import Filter
 from peercore.queue.handle import BEFORE_ALL_ROWS, QueueHandle, logger
@@ -128,11 +129,15 @@ class QueueInspection(QueueHandle):
         status: str | None = None,
         recipient_id: str | None = None,
         older_than: datetime | None = None,
+        message_ids: Iterable[str] | None = None,
         dry_run: bool = False,
     ) -> dict[str, int]:
         """Delete messages, and return a dict from each status to the number of deleted messages.
 
         Without arguments, the call deletes all messages. It deletes in batches, so the file is never locked for long.
+
+        Once the call returns, no `DeliveryWorker` of this queue object starts to send a deleted message. A send that is
+        already running may still arrive, as may the messages that workers of other queue objects have claimed.
 
         Parameters
         ----------
@@ -140,17 +145,36 @@ class QueueInspection(QueueHandle):
             Delete only the messages that match. The status is ``"pending"``, ``"delivered"`` or ``"failed"``.
         older_than
             Delete only the messages that were created before this time. A time without a time zone is taken as UTC.
+        message_ids
+            Delete only the messages with these ids. An empty list deletes nothing.
         dry_run
             Only count the messages, and change nothing.
         """
-        filter_ = _filter(status, recipient_id, older_than)
+        if isinstance(message_ids, str | bytes):  # each character would be taken for an id
+            raise TypeError(f"message_ids must be a list of ids, not the single value {message_ids!r}")
+        filter_ = _filter(status, recipient_id, older_than, message_ids)
+        if message_ids is not None and not filter_["message_ids"]:
+            return {}
         counts = await self._read(lambda engine: engine.count(filter_))
         if dry_run:
             return counts
         return {each: await self._purge({**filter_, "status": each}) for each in counts}
 
     async def _purge(self, filter_: Filter) -> int:
-        return await self._delete_in_slices(lambda engine, after_row, limit: engine.purge(filter_, after_row, limit))
+        recall = Recall(filter_["recipient_id"], frozenset(filter_["message_ids"]) or None)
+
+        def recall_deleted(pending_count: int) -> None:
+            if pending_count:
+                self._recall(recall)
+
+        try:
+            return await self._delete_in_slices(
+                lambda engine, after_row, limit: engine.purge(filter_, after_row, limit), on_pending=recall_deleted
+            )
+        except BaseException:  # a cancelled or failed write may still have been committed
+            if filter_["status"] == "pending":
+                self._recall(recall)
+            raise
 
     async def _delete(self, message_id: str) -> None:
         """Delete one message."""
@@ -209,7 +233,10 @@ class QueueInspection(QueueHandle):
         return added, existing
 
     async def _set_offline(self, peer: str) -> None:
-        await self._write(lambda engine: engine.set_peer(peer, False, self._now_us()))
+        try:
+            await self._write(lambda engine: engine.set_peer(peer, False, self._now_us()))
+        finally:  # a cancelled or failed write may still have been committed
+            self._recall(Recall(peer, offline=True))
 
     async def _peers(self) -> dict[str, str]:
         """Return the status of every peer that has one."""

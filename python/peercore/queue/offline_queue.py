@@ -7,7 +7,7 @@ import random
 from typing import Any
 
 from peercore.base.monitored import monitored
-from peercore.outbox.store import Claim, ClaimRequest, Message, SendResult, Verdict
+from peercore.outbox.store import Claim, ClaimRequest, LeaseMark, Message, SendResult, Verdict
 from peercore.queue import codec
 from peercore.queue.engine import NewMessage
 from peercore.queue.handle import logger
@@ -174,6 +174,9 @@ class PersistentOfflineQueue(QueueInspection):
     async def mark_peer_offline(self, peer_id: str) -> None:
         """Mark the peer offline. A `DeliveryWorker` sends nothing to the peer until you call `mark_peer_online`.
 
+        Workers of this queue object release the peer's messages that they have claimed but not started to send. Running
+        sends continue, and workers of other queue objects finish the messages that they have claimed.
+
         Only the status and ``last_seen`` change in the peer's row.
         """
         await self._set_offline(codec.text(peer_id, "peers.peer_id"))
@@ -283,8 +286,8 @@ class QueueStore:
             self._queue._log_unreadable()
         return claim
 
-    async def renew(self, owner: str, messages: list[Message], lease_s: float, alone: bool = False) -> list[str]:
-        return await self._write(lambda engine: engine.renew(owner, _ids(messages), lease_s, self._now_us(), alone))
+    async def renew(self, owner: str, messages: list[Message], lease_s: float, mark: LeaseMark = "") -> list[str]:
+        return await self._write(lambda engine: engine.renew(owner, _ids(messages), lease_s, self._now_us(), mark))
 
     async def release(self, owner: str, messages: list[Message]) -> int:
         return await self.release_ids(owner, _ids(messages))
@@ -294,6 +297,9 @@ class QueueStore:
         if result.error is None:
             await self._write(lambda engine: engine.mark_delivered(message_id, now))
             return "delivered"
+        if (delay_s := result.postpone_s) is not None:
+            was_postponed = await self._write(lambda engine: engine.postpone(message_id, owner, delay_s, now))
+            return "postponed" if was_postponed else "lost"
         error, jitter = codec.reason(result.error), random.random()
         return await self._write(
             lambda engine: engine.mark_failed(message_id, error, now, owner=owner, jitter=jitter, final=result.final)

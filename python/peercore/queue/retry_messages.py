@@ -38,8 +38,10 @@ class QueuedMessage:
 class DeadLetter(NamedTuple):
     """A message that a `MessageQueue` has given up.
 
-    ``reason`` is ``"max_retries"`` if the message used up its attempts, or ``"dropped_oldest"`` if a full queue dropped
-    it. ``error`` is the text of the exception that ended the last attempt, or None if there was no exception.
+    ``reason`` is ``"max_retries"`` if the message used up its attempts, ``"do_not_retry"`` if the send function raised
+    ``DoNotRetry``, or ``"dropped_oldest"`` if a full queue dropped it.
+
+    ``error`` is the text of the exception that ended the last attempt, or None if there was no exception.
     ``discarded_at`` is a datetime in UTC.
     """
 

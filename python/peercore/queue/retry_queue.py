@@ -21,12 +21,14 @@ from peercore.base.monitored import monitored
 from peercore.base.options import check_choice, check_int
 from peercore.base.waiting import end_task, wait_for
 from peercore.compat import check_compat
+from peercore.outbox.errors import RetryLater
 from peercore.outbox.memory import Lane, MemoryStore
 from peercore.outbox.outbox import Outbox, Settings
 from peercore.outbox.schedule import to_epoch
 from peercore.outbox.sender import Sender, call_hook
 from peercore.outbox.store import SendResult
 from peercore.queue.backoff import MIN_DELAY_S, ExponentialBackoff
+from peercore.queue.postponement import requested_delay
 from peercore.queue.retry_messages import DeadLetter, MessageEntry, QueuedMessage, WaitingView
 
 if TYPE_CHECKING:
@@ -183,7 +185,7 @@ class MessageQueue:
         Returns
         -------
         bool
-            True if the message was sent, and False if it waits in the queue.
+            True if the message was sent, and False if it waits in the queue or `send_func` raised ``DoNotRetry``.
         """
         entry, store = MessageEntry(QueuedMessage(target_id, message_type, _copy(payload))), self._store
         owner = asyncio.current_task() or object()  # by which `stop_retry_processor` knows a call from `send_func`
@@ -263,6 +265,8 @@ class MessageQueue:
         send_func
             A plain or async function that is called as ``send_func(target_id, message_type, payload)``. A true result
             means that the message is delivered. A false result or an exception is a failed attempt.
+            `peercore.errors.RetryLater` postpones the message for up to 300 s without using up an attempt, and
+            `peercore.errors.DoNotRetry` discards it at once.
         """
         task = self._retry_task
         if task is None or task.done() or task.get_loop().is_closed():
@@ -438,9 +442,16 @@ class MessageQueue:
         if result.error is None:
             self._stats["sent"] += 1
             return None
+        if isinstance(result.exception, RetryLater):
+            delay_s = requested_delay(result.exception)
+            self._set_retry_date(entry, delay_s)
+            return delay_s
         self._stats["failed"] += 1
         message = entry.message
         message.retry_count += counted
+        if result.final:
+            self._discard(entry, "do_not_retry", result.error)
+            return None
         if message.retry_count >= max(1, self.max_retries):
             self._discard(entry, "max_retries", None if result.exception is None else result.error)
             return None
@@ -450,9 +461,12 @@ class MessageQueue:
             delay_s = ExponentialBackoff().max_delay
             logger.exception("The back-off failed for retry %d; waiting %g s", message.retry_count, delay_s)
         delay_s = min(delay_s, _MAX_DELAY_S) if delay_s > 0 else MIN_DELAY_S
-        entry.known_date = message.next_retry_at = self._date() + timedelta(seconds=delay_s)
+        self._set_retry_date(entry, delay_s)
         logger.debug("Sending to %.200r failed, attempt %d: %s", message.target_id, message.retry_count, result.error)
         return delay_s
+
+    def _set_retry_date(self, entry: MessageEntry, delay_s: float) -> None:
+        entry.known_date = entry.message.next_retry_at = self._date() + timedelta(seconds=delay_s)
 
     def _discard(self, entry: MessageEntry, reason: str, error: str | None) -> None:
         self._stats["discarded"] += 1

@@ -293,7 +293,42 @@ TEST_F(Delivery, ALeaseNearTheEndOfTimeDoesNotWrap) {
   EXPECT_EQ(store_.leases[1].until, to_text(kLatest));
 }
 
+// ---- postponing
+
+TEST_F(Delivery, APostponedMessageWaitsWithoutUsingAnAttempt) {
+  put("a");
+  claim(request("me"));
+  EXPECT_TRUE(queue_.postpone("a", "me", 20s, kNow).value());
+  EXPECT_EQ(store_.row("a").retry_count, 0);
+  EXPECT_THAT(store_.tried, IsEmpty());
+  EXPECT_THAT(ids(claim(request("me"), kNow + 19s)), IsEmpty());
+  EXPECT_THAT(ids(claim(request("me"), kNow + 20s)), ElementsAre("a"));
+}
+
+TEST_F(Delivery, OnlyTheOwnerOfAPendingMessagePostponesIt) {
+  put("a");
+  claim(request("me"));
+  EXPECT_FALSE(queue_.postpone("a", "you", 20s, kNow).value());
+  EXPECT_FALSE(queue_.postpone("unknown", "me", 20s, kNow).value());
+  ASSERT_TRUE(queue_.mark_delivered("a", kNow));
+  EXPECT_FALSE(queue_.postpone("a", "", 20s, kNow).value());
+}
+
 // ---- workers that die
+
+TEST_F(Delivery, AMarkedSuspectStaysARepeatSuspectUntilItsLeaseIsEnded) {
+  put("started");
+  put("waiting");
+  ClaimRequest unordered = request("me");
+  unordered.in_order = false;
+  claim(unordered);
+  EXPECT_THAT(claim(unordered, kNow + 60s).repeat_suspects, IsEmpty());
+  ASSERT_TRUE(queue_.renew("me", {"started"}, 60s, kNow + 60s, Lease::kSuspect));
+  EXPECT_THAT(claim(unordered, kNow + 120s).repeat_suspects, ElementsAre("started"));
+  EXPECT_THAT(claim(unordered, kNow + 180s).repeat_suspects, ElementsAre("started"));
+  EXPECT_THAT(store_.tried, IsEmpty()) << "it was never sent alone";
+  EXPECT_EQ(queue_.release("me", {"started"}).value(), 1);
+}
 
 TEST_F(Delivery, AnExpiredLeaseMakesASuspectOfWhatMayHaveBeenInFlight) {
   put("a");
@@ -317,7 +352,7 @@ TEST_F(Delivery, DyingOnAMessageThatWasSentAloneIsAFailedAttempt) {
     store_.row("a").max_retries = max_retries;
     claim(request("me"), now);
     for (int death = 1; death <= deaths; ++death) {
-      ASSERT_THAT(queue_.renew("me", {"a"}, 60s, now, true).value(), ElementsAre("a"));
+      ASSERT_THAT(queue_.renew("me", {"a"}, 60s, now, Lease::kAlone).value(), ElementsAre("a"));
       ASSERT_THAT(queue_.renew("me", {"a"}, 60s, now).value(), ElementsAre("a")) << "and it stays alone";
       now += 60s;
       EXPECT_THAT(claim(request("me"), now).suspects, ElementsAre(Pair("a", death == deaths)));

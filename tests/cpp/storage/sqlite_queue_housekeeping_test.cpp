@@ -161,6 +161,18 @@ TEST_F(QueueHousekeeping, EraseKeepsToItsLimit) {
   EXPECT_EQ(store_.erase({}, {2}).value().total, 2);
 }
 
+TEST_F(QueueHousekeeping, EraseByIdKeepsToItsLimitAndSkipsNoId) {
+  for (const char* id : {"a", "b", "c"}) {
+    put(id, "failed");
+  }
+  Filter filter;
+  filter.message_ids = {"c", "b", "a"};
+  const auto first = store_.erase(filter, {2}).value();
+  EXPECT_TRUE(first.more);
+  EXPECT_EQ(left(), "a");
+  EXPECT_EQ(store_.erase(filter, {2, first.last_row}).value().total, 1);
+}
+
 TEST_F(QueueHousekeeping, RevivedMessagesAreAsNew) {
   put("a", "pending", "retry_count = 4, next_retry_at = 'x', expires_at = '2020-01-01 00:00:00+00:00'");
   put("b", "delivered");

@@ -125,7 +125,7 @@ class FakeDeliveryQueue:
         await asyncio.sleep(0)
         return claim
 
-    async def renew(self, owner, messages, lease_s, alone=False):
+    async def renew(self, owner, messages, lease_s, mark=""):
         await self._turn("renew")
         kept = []
         for key in (message.message_id for message in messages):

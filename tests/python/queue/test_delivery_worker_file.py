@@ -383,6 +383,18 @@ async def test_a_message_that_kills_its_worker_is_given_up_and_no_other(open_que
 
 
 @pytest.mark.integration
+async def test_a_poison_message_is_isolated_in_an_unordered_backlog(open_queue, queue_path):
+    queue = open_queue(clock=None)
+    ids = await asyncio.gather(*(put(queue, "ab"[n % 2], {"fatal": n == 9}, max_retries=1) for n in range(40)))
+    code = textwrap.dedent(POISONED.format(exit="os._exit"))
+    for start in range(4):  # twice with the others, alone, and not again
+        process = await asyncio.create_subprocess_exec(sys.executable, "-c", code, str(queue_path), "none", str(start))
+        await process.wait()
+    assert [message.message_id for message in await queue.dead_letters()] == [ids[9]]
+    assert (await queue.get_stats()).delivered == 39
+
+
+@pytest.mark.integration
 async def test_a_fatal_message_is_found_behind_deliveries_that_were_not_recorded(open_queue, queue_path):
     queue = open_queue(clock=None)
     for number in range(12):

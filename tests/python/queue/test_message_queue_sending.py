@@ -11,6 +11,7 @@ import pytest
 from message_queue_peer import Peer
 from waiting import until
 
+from peercore.errors import DoNotRetry, RetryLater
 from peercore.queue import retry_queue
 from peercore.services.message_queue import MessageQueue
 
@@ -344,3 +345,20 @@ async def test_a_stop_from_another_thread_ends_a_backlog_of_sends_that_never_wai
     await asyncio.wait_for(stopped.wait(), 10)
     await asyncio.wait([processor], timeout=10)
     assert (sent, queue.get_queue_size()) == ([0, 1, 2], 7)
+
+
+async def test_retry_later_uses_no_attempt(wall_clock):
+    send = mock.AsyncMock(side_effect=[RetryLater(20), True])
+    queue = MessageQueue(max_retries=1, clock=wall_clock)
+    await queue.enqueue("bob", "note", {})
+    for seconds, sent in [(0, 0), (19, 0), (2, 1)]:
+        wall_clock.advance(seconds)
+        await queue._process_queue(send)
+        assert queue.get_stats() == {"queued": 1, "sent": sent, "failed": 0, "discarded": 0}
+
+
+async def test_do_not_retry_discards_the_message_at_once():
+    queue = MessageQueue()
+    await queue.enqueue("bob", "note", {})
+    await queue._process_queue(mock.AsyncMock(side_effect=DoNotRetry("gone")))
+    assert [(letter.reason, letter.error) for letter in queue.dead_letters()] == [("do_not_retry", "DoNotRetry: gone")]

@@ -13,6 +13,7 @@ MODULES = [
     f"test_offline_queue{part}" for part in ("", "_limits", "_decisions", "_bad_input", "_cancel", "_json", "_loops")
 ]
 MODULES += ["test_offline_queue_history", "test_delivery_worker_file", "test_message_queue_handover"]
+MODULES += ["test_delivery_worker_outages"]
 USES_THE_FILE = re.compile(
     r"\b(execute|update_row|files_of|columns_of|schema_of|pragma|open_files|write_lock|cancel_too_late)\("
     r"|sqlite3\.connect|queue_path\."

@@ -11,6 +11,7 @@ from small_disk import small_disk
 from waiting import until
 
 from peercore import Node
+from peercore.errors import RetryLater
 from peercore.node.spill import Spill
 from peercore.outbox.sender import Undeliverable
 from peercore.queue.delivery import DeliveryWorker
@@ -80,6 +81,21 @@ async def test_retries_dead_letters_and_offline_marks_hold_on_a_disk_that_was_fu
         stats = await queue.get_stats()
     assert tried == [("a", 0), ("a", 0), ("a", 1), ("a", 2)]
     assert (stats.delivered, stats.failed, stats.by_recipient) == (2, 1, {"b": 3})
+    assert worker.stats()["queue_errors"] > 0
+
+
+async def test_a_postponement_holds_on_a_full_disk(disk, open_queue, wall_clock):
+    async def send(message):
+        raise RetryLater(60)
+
+    async with open_queue(disk.folder / "q.db") as queue:
+        await store(queue, 1, "a")
+    disk.fill()
+    async with DeliveryWorker(queue, send) as worker:
+        for seconds, postponed in [(0, 1), (59, 1), (2, 2)]:
+            wall_clock.advance(seconds)
+            await worker.idle()
+            assert (worker.stats()["postponed"], worker.stats()["retried"]) == (postponed, 0)
     assert worker.stats()["queue_errors"] > 0
 
 

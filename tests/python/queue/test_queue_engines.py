@@ -5,7 +5,7 @@ from datetime import datetime, timezone
 
 import pytest
 
-from peercore.outbox.store import Claim, ClaimRequest
+from peercore.outbox.store import ALONE, SUSPECT, Claim, ClaimRequest
 from peercore.postgres.libpq import parse_url
 from peercore.queue.engine import Engine, Filter, NewMessage
 from peercore.queue.errors import MessageIdConflict, QueueFull
@@ -48,7 +48,7 @@ class Program:
         self.id, self.peer, self.owner = pick(IDS), pick(PEERS), pick(["one", "two"])
         self.flag, self.limit = pick([False, True]), pick([1, 2, 100])
         frequent = [self.enqueue, self.enqueue, self.fail, self.claim]
-        rare = [self.deliver, self.set_peer, self.peer_online, self.take_due, self.renew, self.release]
+        rare = [self.deliver, self.set_peer, self.peer_online, self.take_due, self.renew, self.release, self.postpone]
         rare += [self.delete, self.replay, self.import_record, self.list_messages, self.inspect]
         step = pick(3 * frequent + rare)
         try:
@@ -73,6 +73,9 @@ class Program:
         owner, final = self.owner if self.flag else "", self.dice.random() < 0.2
         return await self.engine.mark_failed(self.id, "no", self.at, owner=owner, jitter=0.5, final=final)[0]
 
+    async def postpone(self):
+        return await self.engine.postpone(self.id, self.owner if self.flag else "", 20.5, self.at)[0]
+
     async def set_peer(self):
         return await self.engine.set_peer(self.peer, self.flag, self.at)[0]
 
@@ -92,13 +95,14 @@ class Program:
             assert len({message.recipient_id for message in claim.messages}) <= request.recipients
             messages += claim.messages
             corrupt += claim.corrupt
-            suspects += claim.suspects
+            suspects += [(key, give_up, key in claim.repeat_suspects) for key, give_up in claim.suspects]
             if not claim.cursor:
                 return messages, corrupt, suspects, claim.next_due
             request = request._replace(after=claim.cursor)
 
     async def renew(self):
-        return sorted(await self.engine.renew(self.owner, IDS, 30, self.at, self.flag)[0])
+        mark = self.dice.choice(["", SUSPECT, ALONE])
+        return sorted(await self.engine.renew(self.owner, IDS, 30, self.at, mark)[0])
 
     async def release(self):
         return await self.engine.release(self.owner, self.dice.sample(IDS, 8))[0]

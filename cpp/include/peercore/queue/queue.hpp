@@ -4,6 +4,7 @@
 #include <map>
 #include <optional>
 #include <string>
+#include <string_view>
 #include <unordered_map>
 #include <utility>
 #include <vector>
@@ -57,9 +58,11 @@ struct Claim {
   std::vector<std::string> unreadable;  ///< ids of messages that were given up because their row cannot be read
   std::string cursor;                   ///< `after` of the next claim; empty once all recipients were looked at
   std::optional<std::string> next_due;  ///< when the earliest message that is not due yet will be
-  /// Ids of those of `messages` that a worker may have been sending when it died: each is to be sent alone, after
-  /// `renew(…, alone)`. True: it has used up its attempts that way, and is to be given up unsent.
+  /// Ids of those of `messages` that a worker may have been sending when it died. The caller marks each lease with
+  /// `renew` before it sends the message. True: crashes have used up its attempts, and it is to be given up unsent.
   std::vector<std::pair<std::string, bool>> suspects;
+  /// Without order: ids of the suspects whose expired lease had a mark, so that this was not their first crash.
+  std::vector<std::string> repeat_suspects;
 };
 
 /// The rules of the offline queue, over whatever store it is given.
@@ -100,6 +103,10 @@ class Queue {
   /// ignored, so reporting it twice counts once. `give_up`: no retry, whatever `max_retries` says.
   [[nodiscard]] Result<Failure> mark_failed(const std::string& message_id, const std::string& error,
                                             const std::string& owner, Instant now, double chance, bool give_up = false);
+  /// Makes a pending message due after `delay` and ends its lease, without counting an attempt. `delay` must not exceed
+  /// RetryPolicy::kMaxDelay. False, and no change, if it is not pending or `owner` lost the lease (see `mark_failed`).
+  [[nodiscard]] Result<bool> postpone(const std::string& message_id, const std::string& owner,
+                                      std::chrono::microseconds delay, Instant now);
   /// Messages whose retry is due, leased when a lease is given.
   [[nodiscard]] Result<std::vector<Message>> take_due(std::size_t limit, bool include_offline,
                                                       const std::optional<Lease>& lease, Instant now);
@@ -120,11 +127,11 @@ class Queue {
 
   // -- delivery
   [[nodiscard]] Result<Claim> claim(const ClaimRequest& request, Instant now);
-  /// Prolongs what `owner` still holds of these; returns those. `alone`: it sends nothing else meanwhile, so
-  /// if the lease runs out, that counts as a failed attempt.
+  /// Prolongs what `owner` still holds of these; returns those. A `mark` replaces each lease's mark. If a lease
+  /// with Lease::kAlone runs out, that counts as a failed attempt.
   [[nodiscard]] Result<std::vector<std::string>> renew(const std::string& owner, const std::vector<std::string>& ids,
                                                        std::chrono::microseconds lease, Instant now,
-                                                       bool alone = false);
+                                                       std::string_view mark = {});
   [[nodiscard]] Result<std::int64_t> release(const std::string& owner, const std::vector<std::string>& ids);
 
   // -- reads
@@ -162,13 +169,14 @@ class Queue {
   [[nodiscard]] Result<void> make_room(const NewMessage& message, const std::string& now);
   [[nodiscard]] Result<bool> drop_expired_before(const std::string& now);
   [[nodiscard]] Result<Room> room_for(const NewMessage& message);
+  [[nodiscard]] Result<bool> may_report(std::int64_t row, const std::string& owner, Instant now);
   [[nodiscard]] Result<void> fail(const MessageState& state, const std::string& message_id, const std::string& error,
                                   Instant now);
   [[nodiscard]] Result<void> lease_all(const std::vector<Message>& messages, const Lease& lease);
   [[nodiscard]] Result<void> claim_next(const ClaimRequest& request, const Lease& lease, Instant now, Claim& claim);
   [[nodiscard]] Result<bool> claim_recipient(const std::string& recipient, bool at_once, const ClaimRequest& request,
                                              const Lease& lease, Instant now, Claim& claim);
-  [[nodiscard]] Result<void> note_suspect(Message& message, Instant now, Claim& claim);
+  [[nodiscard]] Result<void> note_suspect(Message& message, bool in_order, Instant now, Claim& claim);
   [[nodiscard]] Result<std::optional<HeldLease>> held_by(const std::string& owner, const std::string& message_id);
   [[nodiscard]] Selection selection(std::string_view recipient, std::size_t limit, std::string_view now,
                                     bool with_leased = false) const noexcept;

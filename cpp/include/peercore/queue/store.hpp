@@ -53,13 +53,22 @@ struct RowSlice {
 struct Lease {
   /// Ends `owner` while the message is the only one that its worker is sending.
   static constexpr std::string_view kAlone = "/alone";
+  /// Ends `owner` once the message was sent again after a crash, along with others.
+  static constexpr std::string_view kSuspect = "/suspect";
 
   std::string owner;
   std::string until;
 
   [[nodiscard]] bool is_alone() const noexcept { return owner.ends_with(kAlone); }
+  /// kAlone, kSuspect, or empty.
+  [[nodiscard]] std::string_view mark() const noexcept {
+    if (is_alone()) {
+      return kAlone;
+    }
+    return owner.ends_with(kSuspect) ? kSuspect : std::string_view();
+  }
   [[nodiscard]] bool belongs_to(std::string_view name) const noexcept {
-    return std::string_view(owner).substr(0, owner.size() - (is_alone() ? kAlone.size() : 0)) == name;
+    return std::string_view(owner).substr(0, owner.size() - mark().size()) == name;
   }
 };
 

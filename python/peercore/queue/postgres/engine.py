@@ -171,6 +171,9 @@ class PostgresEngine:
     ) -> Call[Verdict]:
         return self._start_batched(writes.mark_failed, (message_id, error, owner, at, jitter, final))
 
+    def postpone(self, message_id: str, owner: str, delay_s: float, at: int | None) -> Call[bool]:
+        return self._start_batched(writes.postpone, (message_id, owner, delay_s, at))
+
     def blocking_open(self) -> BlockingCall[None]:
         return self._start_blocking(_Kind.CHECK, writes.check)
 

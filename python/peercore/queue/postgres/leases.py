@@ -7,12 +7,13 @@ from datetime import datetime
 from typing import Any
 
 from peercore import _core
-from peercore.outbox.store import Claim, ClaimRequest
+from peercore.outbox.store import ALONE, SUSPECT, Claim, ClaimRequest, LeaseMark
 from peercore.queue.engine import Messages
 from peercore.queue.postgres import reads, rows, writes
 from peercore.queue.postgres.reads import AVAILABLE
 from peercore.queue.postgres.schema import ORDER, STILL_PENDING
 from peercore.queue.postgres.session import QueueSession
+from peercore.queue.postponement import MAX_DELAY_S
 
 _MAX_LOOKED_AT = 1024  # recipients, by one claim
 _MAX_WORKER_DEATHS = 5
@@ -50,7 +51,7 @@ CROSS JOIN unnest(ids) WITH ORDINALITY each(row_id, rank)
 LEFT JOIN LATERAL (SELECT * FROM peercore_messages
     WHERE id = row_id AND {STILL_PENDING} AND {AVAILABLE} FOR UPDATE SKIP LOCKED) locked ON true
 ORDER BY place, rank"""
-_OWNED = f"message_id = ANY($1) AND lease_owner IN ($2, $2 || '{writes.ALONE}')"
+_OWNED = f"message_id = ANY($1) AND lease_owner IN ($2, $2 || '{SUSPECT}', $2 || '{ALONE}')"
 
 
 async def _lease(db: QueueSession, found: list[Any], owner: str, lease_s: float, now: datetime) -> None:
@@ -99,18 +100,26 @@ async def claim(db: QueueSession, owner: str, request: ClaimRequest, at: int | N
         found = await db.connection.fetch(_FIRST_MESSAGES, *arguments) if wanted else []
         sendable, corrupt, suspects = await _select_sendable(db, found, in_order, now)
         await _lease(db, sendable, owner, lease_s, now)
+        # A repeat suspect keeps a mark, in case another message crashes the worker before this one is sent.
+        marked = [row for row in sendable if _has_mark(row)] if suspects and not in_order else []
+        await _lease(db, marked, owner + SUSPECT, lease_s, now)
         sql = "SELECT min(next_retry_at) FROM peercore_messages WHERE status = 'pending' AND next_retry_at > $1"
         next_due = await db.connection.fetchval(sql, now)
     # Whoever was in the way may take nothing, and then no notification follows.
     if any(step["is_locked"] is False for step in steps) or any(row["id"] is None for row in found):
         next_due = min(next_due or rows.LATEST, rows.shifted(now, _CONTENDED_S))
-    return Claim(db.messages(sendable), cursor, next_due and next_due.timestamp(), corrupt, suspects)
+    repeat_suspects = [rows.text_of(row, "message_id") for row in marked]
+    return Claim(db.messages(sendable), cursor, next_due and next_due.timestamp(), corrupt, suspects, repeat_suspects)
+
+
+def _has_mark(row: rows.Row) -> bool:
+    return row["lease_owner"] is not None and row["lease_owner"].endswith((SUSPECT, ALONE))
 
 
 async def _reset_distant_retries(db: QueueSession, now: datetime) -> None:
     """Make retries due that lie beyond any back-off. They were scheduled before the clock was set back."""
     sql = "UPDATE peercore_messages SET next_retry_at = $1 WHERE status = 'pending' AND next_retry_at > $2"
-    await db.connection.execute(sql, now, rows.shifted(now, 2 * writes.MAX_DELAY_S))
+    await db.connection.execute(sql, now, rows.shifted(now, 2 * MAX_DELAY_S))
 
 
 async def _select_sendable(
@@ -132,7 +141,7 @@ async def _select_sendable(
             # In order, those behind a suspect are recorded one by one, so a fatal one comes first next time.
             if row["lease_owner"] is not None and not (in_order and has_suspect):
                 has_suspect, give_up = True, False
-                if row["lease_owner"].endswith(writes.ALONE):
+                if row["lease_owner"].endswith(ALONE):
                     row, give_up = await _count_death(db, row, now)
                 suspects.append((rows.text_of(row, "message_id"), give_up))
             sendable.append(row)
@@ -149,11 +158,13 @@ async def _count_death(db: QueueSession, row: Any, now: datetime) -> tuple[Any, 
     return {**row, "retry_count": row["retry_count"] + 1, "next_retry_at": now}, False
 
 
-async def renew(db: QueueSession, owner: str, ids: list[str], lease_s: float, at: int | None, alone: bool) -> list[str]:
+async def renew(
+    db: QueueSession, owner: str, ids: list[str], lease_s: float, at: int | None, mark: LeaseMark
+) -> list[str]:
     sql = f"""UPDATE peercore_messages SET lease_until = $3, lease_owner = coalesce($4, lease_owner)
         WHERE {_OWNED} RETURNING message_id"""
     by_key, until = {rows.key(each): each for each in ids}, rows.shifted(await db.now(at), lease_s)
-    kept = await db.connection.fetch(sql, list(by_key), owner, until, owner + writes.ALONE if alone else None)
+    kept = await db.connection.fetch(sql, list(by_key), owner, until, owner + mark if mark else None)
     return [by_key[key] for (key,) in kept]
 
 

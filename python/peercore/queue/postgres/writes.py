@@ -6,15 +6,12 @@ from datetime import datetime
 from typing import Any
 
 from peercore.base.backoff import backoff_delay
-from peercore.outbox.store import Verdict
+from peercore.outbox.store import ALONE, SUSPECT, Verdict
 from peercore.queue.engine import Attempts, Deleted, Filter
 from peercore.queue.errors import MessageIdConflict
 from peercore.queue.postgres import reads, rows
 from peercore.queue.postgres.session import QueueSession
-
-ALONE = "/alone"
-"""Ends the owner of a lease while the message is the only one that its worker is sending."""
-MAX_DELAY_S = 300.0
+from peercore.queue.postponement import MAX_DELAY_S
 
 _UNLEASED = "lease_owner = NULL, lease_until = NULL"
 _ADD_ATTEMPT = "INSERT INTO peercore_attempts (message, attempted_at, error_message) VALUES ($1, $2, $3)"
@@ -39,12 +36,10 @@ async def mark_delivered(db: QueueSession, batch: list[tuple[str, int | None]]) 
 
 
 async def mark_failed(db: QueueSession, batch: list[tuple[str, str, str, int | None, float, bool]]) -> list[Verdict]:
-    sql = """SELECT message_id, id, status, retry_count, max_retries, lease_owner, lease_until
-        FROM peercore_messages WHERE message_id = ANY($1) ORDER BY message_id FOR UPDATE"""
     verdicts: list[Verdict] = []
     retries, dead = [], []
     async with db.transaction():
-        found = {row[0]: row for row in await db.connection.fetch(sql, [rows.key(call[0]) for call in batch])}
+        found = await _lock_messages(db, [call[0] for call in batch])
         now = await db.now(batch[-1][3])
         for message_id, error, owner, _, jitter, is_final in batch:
             row = found.get(rows.key(message_id))
@@ -62,11 +57,36 @@ async def mark_failed(db: QueueSession, batch: list[tuple[str, str, str, int | N
     return verdicts
 
 
+async def postpone(db: QueueSession, batch: list[tuple[str, str, float, int | None]]) -> list[bool]:
+    sql = f"UPDATE peercore_messages SET next_retry_at = $2, {_UNLEASED} WHERE id = $1"
+    results = []
+    updates = []
+    async with db.transaction():
+        found = await _lock_messages(db, [call[0] for call in batch])
+        now = await db.now(batch[-1][3])
+        for message_id, owner, delay_s, _ in batch:
+            row = found.get(rows.key(message_id))
+            if row is not None and row["status"] == "pending" and _may_report(row, owner, now):
+                updates.append((row["id"], rows.shifted(now, delay_s)))
+                results.append(True)
+            else:
+                results.append(False)
+        await db.connection.executemany(sql, updates)
+    return results
+
+
+async def _lock_messages(db: QueueSession, ids: list[str]) -> dict[str, rows.Row]:
+    """Lock the messages until the transaction ends, and return their state by the key of their id."""
+    sql = """SELECT message_id, id, status, retry_count, max_retries, lease_owner, lease_until
+        FROM peercore_messages WHERE message_id = ANY($1) ORDER BY message_id FOR UPDATE"""
+    return {row["message_id"]: row for row in await db.connection.fetch(sql, [*map(rows.key, ids)])}
+
+
 def _may_report(row: rows.Row, owner: str, now: datetime) -> bool:
     """Without a lease the attempt was recorded before, by a call whose outcome its caller did not learn."""
     if not owner or row["lease_owner"] is None:
         return not owner
-    return bool(row["lease_owner"] in (owner, owner + ALONE) or row["lease_until"] <= now)
+    return bool(row["lease_owner"] in (owner, owner + SUSPECT, owner + ALONE) or row["lease_until"] <= now)
 
 
 def is_last_attempt(row: rows.Row) -> bool:
