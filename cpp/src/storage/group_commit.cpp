@@ -107,6 +107,10 @@ Result<Response> GroupCommit::run_one(Job& job) {
   Result<Response> response = connection_.perform(job.work(), dirty);
   if (!response) {
     connection_.roll_back(response.error());
+    const Errc code = response.error().code;
+    if (code == Errc::queue_too_small || (code == Errc::queue_full && !job.block_when_full())) {
+      connection_.count_refusal();
+    }
     return response;
   }
   auto committed = commit();

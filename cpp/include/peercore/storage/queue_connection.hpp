@@ -28,6 +28,8 @@ class QueueConnection {
   /// Undoes the open transaction, if there is one. After an error of the disk the connection is closed as well: nothing
   /// that it holds in memory is to be trusted.
   void roll_back(const Error& because) noexcept;
+  /// Counts an enqueue that a full queue refused for good, after `roll_back` has discarded its counters.
+  void count_refusal() noexcept { ++past_.refused_full; }
 
   /// Until when a writer leaves the file to writers in other processes (see LockFairness).
   [[nodiscard]] std::chrono::steady_clock::time_point free_until() const noexcept { return free_until_; }
