@@ -211,8 +211,10 @@ async def _open_long_lived_stream(peer: Peer, call: Call, ends: float | None) ->
     opening = asyncio.create_task(attempt(peer, call, None, ends))
     try:
         return await wait_for(opening, call.timeouts.total)
-    except BaseException:
+    except BaseException as error:
         opening.add_done_callback(_discard_response)  # it may have arrived just as the caller was cancelled
+        if isinstance(error, asyncio.TimeoutError) and opening.cancelled():  # the error of `wait_for` has no message
+            raise asyncio.TimeoutError(f"no response within total_timeout ({call.timeouts.total:g} s)") from None
         raise
 
 

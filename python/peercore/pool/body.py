@@ -77,6 +77,8 @@ def body_of(data: Any, json_value: Any) -> Body:
         return _whole(data.read().encode(), "text/plain; charset=utf-8")
     if isinstance(data, io.IOBase):
         return _file(data)
+    if _is_binary_temporary_file(data):
+        return Body(pieces=_FilePieces(data, _bytes_left(data)), length=None, content_type="application/octet-stream")
     if _is_aiohttps(data, "Payload"):
         return _payload(data)
     if isinstance(data, AsyncIterable):
@@ -129,6 +131,11 @@ def _file(file: io.IOBase) -> Body:
     return Body(pieces=_FilePieces(file, length), length=length, content_type=content_type)
 
 
+def _is_binary_temporary_file(data: Any) -> bool:
+    """A NamedTemporaryFile is not an `io.IOBase`, and neither is a SpooledTemporaryFile before Python 3.11."""
+    return type(data).__module__ == "tempfile" and "b" in getattr(data, "mode", "")
+
+
 def _is_at_start(file: io.IOBase) -> bool:
     try:
         return file.tell() == 0 and file.seek(0) == 0
@@ -149,7 +156,10 @@ def _bytes_left(file: Any) -> int | None:
 
 def _is_seekable(file: Any) -> bool:
     try:
-        file.seek(file.tell())  # `seekable()` is also true for a text file on which `next()` has disabled `tell()`
+        position = file.tell()  # `seekable()` is also true for a text file on which `next()` has disabled `tell()`
+        if isinstance(file, io.TextIOWrapper):
+            return file.seekable()  # a trial seek would go back over its read-ahead, which can break a gzip stream
+        file.seek(position)
     except Exception:  # file-like objects refuse in many ways, and can still be sent once
         return False
     return True
@@ -179,9 +189,18 @@ class _FilePieces:
         with self._lock:
             if self.consumed:
                 return self._file.read(CHUNK), 0
-            self._file.seek(position)
+            if self._file.tell() != position:  # any seek may make a compressed text file decompress from its start
+                self._rewind(position)
             data = self._file.read(CHUNK)
             return data, self._file.tell()
+
+    def _rewind(self, position: int) -> None:
+        try:
+            self._file.seek(position)
+        except OSError as error:
+            from peercore.pool.errors import BodyIsGone
+
+            raise BodyIsGone("the file in the request's body could not be rewound") from error
 
 
 async def _each(pieces: Iterable[Any]) -> AsyncIterator[bytes]:

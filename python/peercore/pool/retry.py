@@ -5,9 +5,9 @@ from __future__ import annotations
 import asyncio
 import random
 import time
-from datetime import timezone
 
 from peercore.base.backoff import backoff_delay
+from peercore.base.retry_after import parse_retry_after
 from peercore.pool.options import HttpPoolOptions
 
 MAX_DELAY_S = 30.0
@@ -27,23 +27,7 @@ def is_retryable(error: Exception, options: HttpPoolOptions) -> bool:
 def retry_delay(retries: int, jitter: float, retry_after: str | None) -> float | None:
     """Return 1, 2, 4 … seconds with jitter, but no less than Retry-After asks for; None if it asks for too much."""
     delay = backoff_delay(retries, 1.0, MAX_DELAY_S, jitter=jitter)
-    asked = _seconds_asked(retry_after) if retry_after else 0.0
+    asked = parse_retry_after(retry_after, time.time()) if retry_after else 0.0
     if asked > MAX_RETRY_AFTER_S:
         return None
     return max(delay, asked * (1.0 + jitter * random.random()))  # clients that were told the same time spread out
-
-
-def _seconds_asked(field: str) -> float:
-    """Read seconds or an HTTP date (RFC 9110, section 10.2.3). Anything else, and the past, is 0.
-
-    HTTP allows no fraction, but a stack that copies our limiter's ``retry_after`` into the field sends one.
-    """
-    if field.isascii() and field.replace(".", "", 1).isdigit():
-        return float(field)
-    from email.utils import parsedate_to_datetime  # slow to import
-
-    try:
-        date = parsedate_to_datetime(field)
-    except (ValueError, OverflowError, IndexError):
-        return 0.0
-    return max(date.replace(tzinfo=date.tzinfo or timezone.utc).timestamp() - time.time(), 0.0)

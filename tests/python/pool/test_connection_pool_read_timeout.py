@@ -104,7 +104,7 @@ async def test_total_timeout_still_covers_a_body_that_is_not_streamed(options: A
 async def test_total_timeout_still_covers_the_headers_and_repeats_no_post(delays: Delays, options: Any) -> None:
     with ScriptedServer([request(), hang()]) as server:
         async with manager_for(server.url, total_timeout=0.05, read_timeout=SAFETY_S, max_retries=3) as manager:
-            with pytest.raises(asyncio.TimeoutError) as raised:
+            with pytest.raises(asyncio.TimeoutError, match=r"total_timeout \(0.05 s\)") as raised:
                 await manager.post(PEER, "/", read_response=False, **options)
             assert raised.type is asyncio.TimeoutError
             assert in_use(manager) == 0

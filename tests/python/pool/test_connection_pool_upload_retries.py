@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import gzip
 import io
+import tempfile
 import threading
 from collections.abc import AsyncIterator
 from typing import Any
@@ -56,6 +57,15 @@ def form(value: Any) -> aiohttp.FormData:
     return data
 
 
+def compressed_text_download() -> Any:
+    """Return a text file after its first line. It claims to be seekable, but any seek breaks it."""
+    download = ForwardOnly()
+    download.source = io.BytesIO(gzip.compress(b"skipped\n" + CONTENT))
+    file = io.TextIOWrapper(gzip.GzipFile(fileobj=download), "utf-8")
+    file.readline()
+    return file
+
+
 async def generate() -> AsyncIterator[bytes]:
     yield CONTENT
 
@@ -76,6 +86,30 @@ async def test_a_retry_sends_the_whole_body(delays: Delays, make_body: Any, fail
             assert await manager.request(PEER, "PUT", "/", data=make_body()) == OK
     assert CONTENT in server.requests[-1].body
     assert b"skipped" not in server.requests[-1].body
+
+
+@pytest.mark.parametrize("make_file", [tempfile.NamedTemporaryFile, tempfile.SpooledTemporaryFile])
+async def test_a_temporary_file_is_retried(delays: Delays, make_file: Any) -> None:
+    with ScriptedServer(FAILING, WORKING) as server, make_file() as file:
+        file.write(CONTENT)
+        file.seek(0)
+        async with manager_for(server.url, max_retries=2) as manager:
+            assert await manager.request(PEER, "PUT", "/", data=file) == OK
+    assert server.requests[-1].body == CONTENT
+
+
+async def test_the_first_attempt_does_not_seek_in_a_text_file() -> None:
+    with ScriptedServer(WORKING) as server, compressed_text_download() as file:
+        async with manager_for(server.url) as manager:
+            assert await manager.request(PEER, "PUT", "/", data=file) == OK
+    assert CONTENT in server.requests[0].body
+
+
+async def test_a_text_file_that_fails_to_rewind_is_not_sent_truncated(delays: Delays) -> None:
+    with ScriptedServer(FAILING, WORKING) as server, compressed_text_download() as file:
+        async with manager_for(server.url, max_retries=2) as manager:
+            assert await outcome(manager.request(PEER, "PUT", "/", data=file)) == "BodyIsGone"
+    assert [each.body for each in server.requests] == [CONTENT]
 
 
 @pytest.mark.parametrize("of_manager", [{}, {"compat": "v1.2"}])
