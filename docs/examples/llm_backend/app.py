@@ -26,7 +26,8 @@ MODEL_ERRORS = (ClientError, asyncio.TimeoutError, CircuitBreakerOpenError)
 def daily_limiter(name: str, limit: int) -> TokenBucketRateLimiter:
     # With enforce_window, requests_per_minute is also the limit for the whole window.
     config = RateLimitConfig(requests_per_minute=limit, burst_size=limit, window_seconds=24 * 3600)
-    return TokenBucketRateLimiter(config, enforce_window=True, name=name)
+    # Without "deny", each worker would grant a new quota while a Redis store is unavailable.
+    return TokenBucketRateLimiter(config, enforce_window=True, name=name, on_store_error="deny", store_timeout=2)
 
 
 logger = logging.getLogger(__name__)
@@ -96,11 +97,11 @@ async def reserve(user: str, tokens: int) -> None:
     """Charge both the user's quota and the token budget, or charge neither and respond with 429."""
     allowed, info = await request_quota.check_rate_limit(user)
     if not allowed:
-        raise too_many_requests("Your daily quota is used up", info["retry_after"])
+        raise too_many_requests("No requests are available in your daily quota", info["retry_after"])
     allowed, info = await token_budget.check_rate_limit("all users", cost=tokens)
     if not allowed:
         await request_quota.refund(user, 1)
-        raise too_many_requests("The daily token budget is used up", info["retry_after"])
+        raise too_many_requests("Too few tokens are available in the daily budget", info["retry_after"])
 
 
 def too_many_requests(reason: str, retry_after: float) -> HTTPException:

@@ -16,7 +16,7 @@ def report(event: str, **details: Any) -> None:
     print(json.dumps({"event": event, **details}), flush=True)
 
 
-@app.put("/fault/{name}")
+@app.put("/fault/{name}", status_code=204)
 async def set_fault(name: Literal["none", "503", "429", "stall"]) -> None:
     app.state.fault = name
 

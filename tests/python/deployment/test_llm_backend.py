@@ -132,7 +132,7 @@ def test_a_user_gets_exactly_the_quota_although_the_model_fails(backend):
     backend.wait_for_all_webhooks()
 
 
-def test_the_token_budget_is_used_up_but_never_exceeded_across_a_restart(backend):
+def test_the_token_budget_is_used_up_but_never_exceeded_across_a_restart_and_a_redis_outage(backend):
     budget = 100
     redis = backend.enter_context(servers.redis())
     backend.start_all(TOKEN_BUDGET=str(budget), PEERCORE_LIMITER_STORE=redis.url)
@@ -141,6 +141,8 @@ def test_the_token_budget_is_used_up_but_never_exceeded_across_a_restart(backend
     backend.stop(backend.web, signal.SIGINT)
     backend.web.start()
     backend.until(lambda: backend.ask("cal") == 429)
+    redis.kill()
+    assert backend.ask("cal") == 429
 
     backend.wait_for_all_webhooks()
     assert budget - TOKENS_RESERVED < len(backend.answered_ids) * TOKENS_USED <= budget
