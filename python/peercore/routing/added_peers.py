@@ -34,58 +34,77 @@ class AddedPeers:
     def __init__(self, copied: dict[str, str]) -> None:
         self._copied = copied
         self.present: set[str] = set()
-        self.departed: dict[str, None] = {}  # in the order of departure
+        self.departed: dict[str, object] = {}  # peer -> its last heartbeat, in the order of departure
 
     def add(self, node: Node, peer: str, address: str) -> None:
         """Add a peer that the node does not know. Raises ValueError for an invalid id or address."""
         moves.add_listed(node, peer, address)
+        self.record(peer, address)
+
+    def record(self, peer: str, address: str) -> None:
+        """Record that the router has given the node its first address for a peer."""
         self._copied[peer] = address
         self.present.add(peer)
         self.departed.pop(peer, None)
 
-    def remove_departed(self, node: Node, registry: Any) -> None:
-        """Remove the added peers that have neither an open link nor a live agent in the registry."""
-        unlinked = self.present.difference(node.links)
-        if not unlinked or stack.lookup_by_id(registry) is None:
-            return
-        for peer in unlinked.difference(_listed_addresses(registry, unlinked, only_live=True)):
-            self.present.remove(peer)
-            if address := moves.unfollow(node, peer):
-                logger.info("Removed peer %s, which has left the registry", peer, extra={"peer_id": peer})
-                self._copied[peer] = address
-                self.departed[peer] = None
-        for peer in list(self.departed)[:-MAX_DEPARTED]:
-            del self.departed[peer]
-            self._copied.pop(peer, None)
+    def remove_unregistered(self, node: Node, registry: Any) -> None:
+        """Remove the added peers that have neither an open link nor an entry in the registry."""
+        for peer, agent in _look_up(registry, self.present.difference(node.links)).items():
+            if agent is None:
+                self._remove(node, peer, None)
 
-    def add_returned(self, node: Node, registry: Any, peers: Iterable[str], *, only_live: bool) -> None:
-        """Add those of the departed `peers` again that are back in the registry, as after a restart."""
-        for peer, address in _listed_addresses(registry, peers, only_live=only_live).items():
-            if node.peers.get(peer):  # the application has added it meanwhile
-                del self.departed[peer]
-                self._copied.pop(peer, None)
-            else:
-                with contextlib.suppress(ValueError):  # registry entries are untrusted
-                    self.add(node, peer, address)
+    def remove_crashed(self, node: Node, registry: Any) -> None:
+        """After a broadcast, remove the added peers that have neither an open link nor recent heartbeats.
 
-
-def _listed_addresses(registry: Any, peers: Iterable[str], *, only_live: bool) -> dict[str, str]:
-    """Return the registry's address for each of `peers` that it lists. `only_live` requires recent heartbeats."""
-    find = stack.lookup_by_id(registry)
-    live_agents: dict[str, dict[str, Any]] = {}  # by capability
-    addresses = {}
-    for peer in peers:
-        agent = find(peer) if find else None
-        address = getattr(agent, "endpoint", None)
-        if not isinstance(address, str):
-            continue
-        # A lookup by id also finds a crashed agent, while a search by capability checks its heartbeats. HTTP peers
-        # are exempt: they have no link that would show that they run without sending heartbeats.
-        capability = next(iter(getattr(agent, "capabilities", ())), None)
-        if only_live and capability is not None and scheme_of(address) not in HTTP_SCHEMES:
+        Before a broadcast, a running agent can look the same: some send no heartbeats, and idle links close.
+        """
+        live_agents: dict[str, dict[str, Any]] = {}  # by capability
+        for peer, agent in _look_up(registry, self.present.difference(node.links)).items():
+            # Only a search by capability checks heartbeats. An HTTP peer has no link even while it runs.
+            capability = next(iter(getattr(agent, "capabilities", ())), None)
+            if capability is None or scheme_of(agent.endpoint) in HTTP_SCHEMES:
+                continue
             if capability not in live_agents:
                 live_agents[capability] = stack.agents_with(registry, capability)
             if peer not in live_agents[capability]:
-                continue
-        addresses[peer] = address
-    return addresses
+                self._remove(node, peer, getattr(agent, "last_heartbeat", None))
+
+    def add_returned(self, node: Node, registry: Any) -> None:
+        """Add the departed peers again that have registered or sent a heartbeat since their removal."""
+        for peer, agent in _look_up(registry, self.departed).items():
+            heartbeat = getattr(agent, "last_heartbeat", None)
+            if agent is not None and (heartbeat is None or heartbeat != self.departed[peer]):
+                self.add_if_listed(node, registry, peer)
+
+    def add_if_listed(self, node: Node, registry: Any, peer: str) -> None:
+        """Add a departed peer again if the registry has an entry for it, however old."""
+        agent = _look_up(registry, [peer]).get(peer)
+        if node.peers.get(peer):  # the application has added it meanwhile
+            del self.departed[peer]
+            self._copied.pop(peer, None)
+        elif agent is not None:
+            with contextlib.suppress(ValueError):  # registry entries are untrusted
+                self.add(node, peer, agent.endpoint)
+
+    def _remove(self, node: Node, peer: str, last_heartbeat: object) -> None:
+        self.present.remove(peer)
+        if address := moves.unfollow(node, peer):
+            logger.info("Removed peer %s, which has left the registry", peer, extra={"peer_id": peer})
+            self._copied[peer] = address
+            self.departed[peer] = last_heartbeat
+        if len(self.departed) > MAX_DEPARTED:
+            earliest = next(iter(self.departed))
+            del self.departed[earliest]
+            self._copied.pop(earliest, None)
+
+
+def _look_up(registry: Any, peers: Iterable[str]) -> dict[str, Any]:
+    """Return each peer's entry, or None if it has no address. Empty if the registry cannot look up ids."""
+    find = stack.lookup_by_id(registry)
+    if find is None:
+        return {}
+    agents = {}
+    for peer in peers:
+        agent = find(peer)
+        agents[peer] = agent if isinstance(getattr(agent, "endpoint", None), str) else None
+    return agents

@@ -27,16 +27,20 @@ def known_to(service: Any) -> Mapping[str, Any]:
     return peers if type(peers) is dict or isinstance(peers, Mapping) else {}
 
 
-def sync(service: Any, endpoints: Mapping[str, Any], local: Container[str]) -> dict[str, str]:
+def sync(service: Any, endpoints: Mapping[str, Any], local: Container[str], added: AddedPeers) -> dict[str, str]:
     """Return the `endpoints` that the peer service lacks or has only temporarily. Tell a Node which peers moved."""
-    known, is_node, unconfirmed = known_to(service), _is_node(service), {}
+    known = known_to(service)
+    is_node = type(known) is not dict and _is_node(service)  # the first test is much cheaper
+    unconfirmed = {}
     for peer, endpoint in endpoints.items():
         if endpoint and peer not in local:
             address = known.get(peer)
             if address != endpoint or type(address) is _Temporary:
                 unconfirmed[peer] = endpoint
-            if is_node and peer in known and isinstance(endpoint, str):
-                moves.follow(service, peer, endpoint)
+            if is_node and address is not None and isinstance(endpoint, str):
+                had_no_address = moves.follow(service, peer, endpoint)
+                if had_no_address:  # the agent has dialled this node
+                    added.record(peer, endpoint)
     return unconfirmed
 
 
@@ -79,10 +83,13 @@ def remember(service: Any, endpoints: Mapping[str, str], copied: dict[str, str],
 
 def refresh(service: Any, registry: Any, copied: dict[str, str], peer: str) -> None:
     """Replace a copied address with the registry's current one. An address that the user has set since then stays."""
-    before = copied.pop(peer)
+    before = copied[peer]
     find = stack.lookup_by_id(registry)
     listed = getattr(find(peer), "endpoint", None) if find else None
-    if isinstance(listed, str) and listed not in ("", before) and known_to(service).get(peer) == before:
+    if listed == before:
+        return
+    del copied[peer]
+    if isinstance(listed, str) and listed and known_to(service).get(peer) == before:
         if _is_node(service):
             moves.follow(service, peer, listed)
         elif isinstance(service.peers, MutableMapping):

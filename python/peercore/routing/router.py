@@ -289,7 +289,7 @@ class MessageRouter(_core.MessageRouter):
             return [], [target], [_NO_SERVICE]
         if not endpoint and target in self._registry_peers:
             if target in self._added_peers.departed:
-                self._added_peers.add_returned(service, self.registry, [target], only_live=False)
+                self._added_peers.add_if_listed(service, self.registry, target)
             else:
                 addresses.refresh(service, self.registry, self._registry_peers, target)
         (outcome,) = await self._send_to_each(message, {target: endpoint})
@@ -313,6 +313,9 @@ class MessageRouter(_core.MessageRouter):
                 if self._options.raise_transport_errors:
                     raise
                 return [], [], ["All sends failed", describe(error)]
+            finally:  # also if the caller's timeout cancels the wait for a crashed agent
+                if self._added_peers.present:
+                    self._added_peers.remove_crashed(self._peer_service, self.registry)
         else:
             peers = dict.fromkeys(service.peers)
             outcomes = dict(zip(peers, await self._send_to_each(message, peers), strict=True))
@@ -342,6 +345,8 @@ class MessageRouter(_core.MessageRouter):
         peers = getattr(service, "peers", ())
         notes = []
         if target:
+            if target in self._added_peers.departed:
+                self._added_peers.add_if_listed(service, self.registry, target)
             if target in peers or (not options.v1_2 and (target in self._agents or self._route_to(target))):
                 return await self._deliver_direct(message, target)
             if not options.v1_2:
@@ -380,9 +385,9 @@ class MessageRouter(_core.MessageRouter):
         """Follow the departures, returns and moves of the peers whose addresses came from the registry."""
         added = self._added_peers
         if added.departed:
-            added.add_returned(service, self.registry, added.departed, only_live=True)
+            added.add_returned(service, self.registry)
         if added.present:
-            added.remove_departed(service, self.registry)
+            added.remove_unregistered(service, self.registry)
         for peer in self._registry_peers.keys() - added.departed.keys():
             addresses.refresh(service, self.registry, self._registry_peers, peer)
 
@@ -408,7 +413,7 @@ class MessageRouter(_core.MessageRouter):
     async def _send_to_each(self, message: Message, endpoints: Mapping[str, Any]) -> list[Outcome]:
         """Send to each peer, and follow those that moved. `endpoints` has their addresses in the registry, or None."""
         service = self._peer_service
-        unconfirmed = {} if self._options.v1_2 else addresses.sync(service, endpoints, self._agents)
+        unconfirmed = {} if self._options.v1_2 else addresses.sync(service, endpoints, self._agents, self._added_peers)
         known = addresses.known_to(service) if unconfirmed else {}
         tried = {peer: known.get(peer) for peer in unconfirmed}
         outcomes = await self._fan_out(message, list(endpoints), unconfirmed)
@@ -491,7 +496,12 @@ class MessageRouter(_core.MessageRouter):
 
     def _next_hop(self, target: str) -> str:
         route = self._route_to(target)
-        return target if route is None or target in getattr(self._peer_service, "peers", ()) else route["next_hop"]
+        if route is None or target in getattr(self._peer_service, "peers", ()):
+            return target
+        next_hop: str = route["next_hop"]
+        if next_hop in self._added_peers.departed:
+            self._added_peers.add_if_listed(self._peer_service, self.registry, next_hop)
+        return next_hop
 
 
 def _ranked_attempts(ranked: list[str], known: Container[str]) -> list[str]:

@@ -118,20 +118,43 @@ async def peers_after_broadcast_began(caller):
 
 
 @pytest.mark.parametrize("how", ["unregistered", "crashed"])
-@pytest.mark.parametrize("strategy", ["broadcast", "direct"])
-async def test_an_agent_that_has_left_is_forgotten_until_it_returns(caller, how, strategy):
+@pytest.mark.parametrize(
+    ("strategy", "target"), [("broadcast", AGENT), ("direct", AGENT), ("anycast", AGENT), ("direct", "behind it")]
+)
+async def test_an_agent_that_has_left_is_forgotten_until_it_returns(caller, how, strategy, target):
+    caller.router.add_route("behind it", AGENT)
     async with running_agent(caller):
         assert (await anycast(caller.router)).success
     if how == "unregistered":
         caller.registry.unregister(AGENT)
     else:
         caller.clock.advance(61)
+        assert await peers_after_broadcast_began(caller) == []
     result = await asyncio.wait_for(caller.router.route_message({}, "broadcast"), 5)
     assert (result.failed_recipients, list(caller.node.peers)) == ([], [])
     async with running_agent(caller):
-        if strategy == "direct":
-            caller.clock.advance(61)  # a named target needs no heartbeats
-        assert (await caller.router.route_message({}, strategy, AGENT)).recipients == [AGENT]
+        caller.clock.advance(61)  # it sends no heartbeats
+        assert (await caller.router.route_message({}, strategy, target)).recipients == [target]
+
+
+async def test_an_agent_that_dialled_first_is_forgotten_too(caller):
+    async with running_agent(caller) as agent:
+        await agent.dial(caller.node.addresses[0])
+        await until(lambda: caller.node.links)
+        assert (await anycast(caller.router)).success
+    caller.registry.unregister(AGENT)
+    assert await peers_after_broadcast_began(caller) == []
+
+
+async def test_a_running_agent_without_heartbeats_gets_broadcasts_after_its_link_has_closed(caller):
+    async with running_agent(caller) as agent:
+        assert (await anycast(caller.router)).success
+        address = agent.addresses[0]
+    caller.clock.advance(300)
+    async with Node(identity(2), address) as agent:
+        agent.on("message", lambda _: None)
+        for _ in range(2):
+            assert (await caller.router.route_message({}, "broadcast")).recipients == [AGENT]
 
 
 async def test_agents_that_were_never_reached_are_forgotten_and_few_are_watched(caller, monkeypatch):
