@@ -209,7 +209,7 @@ class DistributedRegistry(_core.DistributedRegistry):
         if self._signatures.enabled:
             self._signatures.check(fields)
         entry: RegistryEntry = self._table.register(fields, self._clock())
-        if _METHODS.overridden(self, "_update_hlc"):
+        if getattr(self._update_hlc, "__func__", None) is not _UPDATE_HLC:
             self._table.live(entity_id).hlc = self._update_hlc()
         if self._signatures.enabled:
             entry = self._signatures.sign(entry)
@@ -613,3 +613,5 @@ _METHODS = Originals(
     DistributedRegistry, "merge_entry", "get_entries_since", "get_digest", "_request_updates", "_update_hlc"
 )
 """Those that this module calls natively, or not at all, unless they are overridden."""
+_UPDATE_HLC = DistributedRegistry._update_hlc
+"""`register_local` compares with this directly, because asking `_METHODS` would take a tenth of its time."""
