@@ -385,9 +385,10 @@ def _stored(**changes: Any) -> dict[str, Any]:
     }
 
 
-def test_what_was_under_way_is_sent_after_a_restart(tmp_path: Path) -> None:
+@pytest.mark.parametrize("retry_count", [1, 7])  # `send_message_ex` can exceed `max_retries`
+def test_what_was_under_way_is_sent_after_a_restart(tmp_path: Path, retry_count: int) -> None:
     path = tmp_path / "queue.json"
-    path.write_text(json.dumps({"messages": [_stored(status="forwarding", retry_count=1)]}))
+    path.write_text(json.dumps({"messages": [_stored(status="forwarding", retry_count=retry_count)]}))
 
     async def main() -> None:
         async with Nodes() as nodes:
