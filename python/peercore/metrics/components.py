@@ -119,6 +119,7 @@ COMPONENTS = {
             Metric("retried_total", "Failed attempts that will be retried.", "retried"),
             Metric("dead_total", "Messages that failed permanently.", "dead"),
             Metric("expired_total", "Messages that expired before they were sent.", "expired"),
+            Metric("postponed_total", "Sends postponed without using up an attempt.", "postponed"),
             Metric("timeouts_total", "Sends that exceeded send_timeout.", "timed_out"),
             Metric("lost_leases_total", "Leases lost to another worker.", "lost_leases"),
             Metric("released_total", "Messages released unsent.", "released"),
