@@ -22,7 +22,10 @@ _ASYNCIO_FOLDER = os.path.dirname(asyncio.__file__) + os.sep
 
 
 class Undeliverable(DoNotRetry):
-    """A send function raises this exception when no retry can succeed. The message then becomes a dead letter."""
+    """A send function raises this exception when no retry can succeed. The message then becomes a dead letter.
+
+    `MessageQueue` retries it like any other exception. Raise `DoNotRetry` to fail a message at once in either queue.
+    """
 
 
 class NotStarted(Exception):

@@ -25,7 +25,7 @@ from peercore.outbox.errors import RetryLater
 from peercore.outbox.memory import Lane, MemoryStore
 from peercore.outbox.outbox import Outbox, Settings
 from peercore.outbox.schedule import to_epoch
-from peercore.outbox.sender import Sender, call_hook
+from peercore.outbox.sender import Sender, Undeliverable, call_hook
 from peercore.outbox.store import SendResult
 from peercore.queue.backoff import MIN_DELAY_S, ExponentialBackoff
 from peercore.queue.postponement import requested_delay
@@ -266,7 +266,7 @@ class MessageQueue:
             A plain or async function that is called as ``send_func(target_id, message_type, payload)``. A true result
             means that the message is delivered. A false result or an exception is a failed attempt.
             `peercore.errors.RetryLater` postpones the message for up to 300 s without using up an attempt, and
-            `peercore.errors.DoNotRetry` discards it at once.
+            `peercore.errors.DoNotRetry` discards it at once. Its subclass ``Undeliverable`` is only a failed attempt.
         """
         task = self._retry_task
         if task is None or task.done() or task.get_loop().is_closed():
@@ -449,7 +449,8 @@ class MessageQueue:
         self._stats["failed"] += 1
         message = entry.message
         message.retry_count += counted
-        if result.final:
+        # Existing programs rely on this queue retrying Undeliverable, and then reporting it as "max_retries".
+        if result.final and not isinstance(result.exception, Undeliverable):
             self._discard(entry, "do_not_retry", result.error)
             return None
         if message.retry_count >= max(1, self.max_retries):

@@ -11,7 +11,7 @@ import pytest
 from message_queue_peer import Peer
 from waiting import until
 
-from peercore.errors import DoNotRetry, RetryLater
+from peercore.errors import DoNotRetry, RetryLater, Undeliverable
 from peercore.queue import retry_queue
 from peercore.services.message_queue import MessageQueue
 
@@ -362,3 +362,14 @@ async def test_do_not_retry_discards_the_message_at_once():
     await queue.enqueue("bob", "note", {})
     await queue._process_queue(mock.AsyncMock(side_effect=DoNotRetry("gone")))
     assert [(letter.reason, letter.error) for letter in queue.dead_letters()] == [("do_not_retry", "DoNotRetry: gone")]
+
+
+async def test_undeliverable_is_an_ordinary_failed_attempt(wall_clock):
+    send = mock.AsyncMock(side_effect=Undeliverable("gone"))
+    queue = MessageQueue(max_retries=2, clock=wall_clock)
+    await queue.enqueue("bob", "note", {})
+    for _ in range(2):
+        await queue._process_queue(send)
+        wall_clock.advance(60)
+    assert send.await_count == 2
+    assert [letter.reason for letter in queue.dead_letters()] == ["max_retries"]
