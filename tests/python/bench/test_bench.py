@@ -182,7 +182,7 @@ def test_gate_fails_where_results_differ(tmp_path: Path) -> None:
     assert "different results" in done.stderr
 
 
-@pytest.mark.slow
+@pytest.mark.soak
 def test_a_services_folder_is_measured_without_a_checkout(tmp_path: Path) -> None:
     shutil.copytree(Path(peercore.__file__).parent, tmp_path / "site" / "peercore")
     shutil.copytree(BASELINE, tmp_path / "services")
@@ -260,7 +260,7 @@ def test_after_the_readme_s_install_short_skips_only_the_web_server(tmp_path: Pa
     assert "server" in skipped["name"]
 
 
-@pytest.mark.slow
+@pytest.mark.soak
 @pytest.mark.rss
 @pytest.mark.parametrize("component", COMPONENTS)
 def test_every_part_runs_in_a_checkout(component: str) -> None:

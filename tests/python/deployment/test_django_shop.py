@@ -110,7 +110,11 @@ def restart_the_database_under_a_handler_a_hook_and_a_task(shop):
             shop.until_grown(shop.refused, 1)
 
 
-@pytest.mark.parametrize(("shop", "options"), [("defaults", ""), ("pool", "--preload --threads 4")], indirect=["shop"])
+@pytest.mark.parametrize(
+    ("shop", "options"),
+    [("defaults", ""), pytest.param("pool", "--preload --threads 4", marks=pytest.mark.soak)],
+    indirect=["shop"],
+)
 def test_no_accepted_order_is_lost_while_everything_restarts(shop, options):
     gunicorn = f"-m gunicorn --workers 2 --bind 127.0.0.1:{shop.port} --no-control-socket {options}"
     web = shop.start("web", *gunicorn.split(), ready="Booting worker", count=2)
@@ -160,7 +164,7 @@ run_until_terminated()
 """
 
 
-@pytest.mark.parametrize("shop", DATABASE_OPTIONS, indirect=True)
+@pytest.mark.parametrize("shop", [pytest.param("defaults", marks=pytest.mark.soak), "pool"], indirect=True)
 def test_a_backlog_with_failing_tasks_leaks_no_connection(shop):
     with shop.repeating(shop.measure):
         shop.start("submitter", "manage.py", "shell", "--command", BACKLOG)

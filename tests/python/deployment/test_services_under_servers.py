@@ -66,7 +66,7 @@ async def check_files(server):
 
 @pytest.mark.parametrize("user", [None, pytest.param(SERVICE_USER, marks=needs_root)])
 @pytest.mark.parametrize("preload", [False, True], ids=["late", "preload"])
-@pytest.mark.parametrize("worker", ["sync", "gthread", "gevent"])
+@pytest.mark.parametrize("worker", ["sync", pytest.param("gthread", marks=pytest.mark.soak), "gevent"])
 async def test_gunicorn(stack, worker, preload, user):
     port = servers.free_port()
     arguments = ["gunicorn", "served_services:app", "-c", "python:gunicorn_settings", "--no-control-socket"]

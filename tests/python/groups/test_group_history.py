@@ -201,7 +201,7 @@ def test_a_checkpoint_counts_only_if_an_owner_has_made_it(team):
 
 
 @pytest.mark.integration
-@pytest.mark.parametrize("seed", [*range(12), *(pytest.param(n, marks=pytest.mark.slow) for n in range(12, 200))])
+@pytest.mark.parametrize("seed", [*range(12), *(pytest.param(n, marks=pytest.mark.soak) for n in range(12, 200))])
 def test_random_histories_give_one_list_in_any_order(seed, team):
     chance = random.Random(seed)
     copies = [fork(team) for _ in range(4)]

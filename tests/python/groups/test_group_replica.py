@@ -398,7 +398,7 @@ def test_records_have_the_documented_envelope():
     assert records.RESPONSE.open(sign(ann, "response", *content, b"more")).content == content
 
 
-@pytest.mark.parametrize("seed", [*range(6), *(pytest.param(n, marks=pytest.mark.slow) for n in range(6, 150))])
+@pytest.mark.parametrize("seed", [*range(6), *(pytest.param(n, marks=pytest.mark.soak) for n in range(6, 150))])
 @pytest.mark.parametrize("compact_after", [3, 1000])
 def test_random_histories_converge_and_deliver_once_and_in_order(seed, compact_after, monkeypatch):
     monkeypatch.setattr(history, "COMPACT_AFTER", compact_after)

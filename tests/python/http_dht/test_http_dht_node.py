@@ -49,7 +49,7 @@ async def test_a_small_network_stores_on_every_node(network, size):
 
 
 @pytest.mark.integration
-@pytest.mark.parametrize("size", [24, pytest.param(150, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("size", [24, pytest.param(150, marks=pytest.mark.soak)])
 async def test_values_go_to_the_closest_nodes_and_are_found_from_anywhere(network, size):
     nodes = await network.nodes(size)
     client = DHTClient([{"host": "127.0.0.1", "port": nodes[5].port}])

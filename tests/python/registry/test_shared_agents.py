@@ -439,7 +439,7 @@ def work(folder, number, rounds, to_next, from_previous):
 
 
 @pytest.mark.integration
-@pytest.mark.parametrize("rounds", [200, pytest.param(3000, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("rounds", [200, pytest.param(3000, marks=pytest.mark.soak)])
 def test_workers_that_all_change_and_save_lose_nothing(tmp_path, rounds, monkeypatch, capfd):
     monkeypatch.syspath_prepend(Path(__file__).parent)
     monkeypatch.setenv("ASAN_OPTIONS", without_leak_check()["ASAN_OPTIONS"])  # CPython leaks an ending thread

@@ -15,7 +15,7 @@ async def fill_with_events(log, size):
             await log.append("frame", bytes(size))
 
 
-@pytest.mark.parametrize("size", [20_000, 1_000_000])
+@pytest.mark.parametrize("size", [pytest.param(20_000, marks=pytest.mark.soak), 1_000_000])
 @pytest.mark.parametrize("restarts", [False, True])
 @pytest.mark.parametrize("last", ["events", "a large state", "another program"])
 async def test_pruning_frees_a_full_disk_again_and_again(meshes, size, restarts, last):

@@ -33,7 +33,7 @@ def payloads(member):
     return [payload for _, _, payload in member.received]
 
 
-@pytest.mark.parametrize(("nodes", "seed"), [(20, 1), (20, 2), (100, 3), pytest.param(1000, 4, marks=pytest.mark.slow)])
+@pytest.mark.parametrize(("nodes", "seed"), [(20, 1), (20, 2), (100, 3), pytest.param(1000, 4, marks=pytest.mark.soak)])
 def test_survivors_get_every_message_once_and_in_order_while_a_fifth_die(nodes, seed):
     survivors, published = survivors_of_a_failure(nodes, 30, seed)
     for member in survivors:
