@@ -52,6 +52,7 @@ class Lease:
     online_mark: int = 0  # the newest one when the send began
     lost: bool = False
     recalled: bool = False  # its send must not start
+    purged: bool = False  # the message was deleted during its send
     suspect: bool = False  # a worker died with it
     alone: bool = False  # a suspect that is sent with nothing else in flight
     give_up: bool = False  # too many workers have died with it
@@ -288,7 +289,8 @@ class Schedule:
         if message.message_id in self._done_during_claim:
             return False
         known = self._latest.get(message.message_id)
-        if known is not None and known.is_active:
+        # After a purge, the same id can belong to a new message, which needs a lease of its own.
+        if known is not None and known.is_active and not known.recalled:
             # Its lease expired here and no other owner took it: it goes on under the new one, and is sent once.
             known.owner, known.until = owner, until
             return False
@@ -379,7 +381,7 @@ class Schedule:
             release.append(lease)
         else:
             self._forget(lease)
-        if outcome is Outcome.DONE:  # it must not be sent again for having been claimed twice
+        if outcome is Outcome.DONE and not lease.purged:  # it must not be sent again for having been claimed twice
             if self._plan is not None:
                 self._done_during_claim.add(message_id)
             if (twin := self._latest.get(message_id)) is not None and twin.phase is Phase.WAITING:

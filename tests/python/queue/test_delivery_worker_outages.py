@@ -274,6 +274,24 @@ async def test_the_messages_that_a_purge_spares_are_sent_in_order_without_a_poll
     assert sent == spared
 
 
+@both_orders
+@pytest.mark.parametrize("delay", [0, 0.05], ids=["at once", "after the next claim"])
+async def test_the_running_send_of_a_purged_message_does_not_deliver_its_replacement(queue, order, delay):
+    await queue.enqueue("alice", "bob", "note", {"text": "old"}, message_id="reused")
+    reported = []
+
+    async def send(message):
+        if message.payload["text"] == "old":
+            await queue.purge(message_ids=["reused"])
+            await queue.enqueue("alice", "bob", "note", {"text": "new"}, message_id="reused")
+            await asyncio.sleep(delay)
+        return True
+
+    await send_due(queue, send, order=order, on_delivered=lambda message: reported.append(message.payload["text"]))
+    assert sorted(reported) == ["new", "old"]
+    assert await pending(queue) == []
+
+
 async def test_purge_deletes_only_the_given_ids(queue, monkeypatch):
     monkeypatch.setattr("peercore.queue.handle._SLICE", 2)
     kept, *ids = await put_many(queue, 8)
