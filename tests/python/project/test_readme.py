@@ -102,7 +102,7 @@ assert not hasattr(peercore, "nothing") and not hasattr(peercore, "__main__")
 
 
 def test_the_example_of_new_code_prints_what_its_comments_say(tmp_path: Path) -> None:
-    (block,) = [block for block in PYTHON_BLOCKS if "acquire" in block]
+    (block,) = [block for block in PYTHON_BLOCKS if "check_many" in block]
     result = subprocess.run([sys.executable, "-c", block], cwd=tmp_path, capture_output=True, text=True, check=True)
     first, second, third = result.stdout.splitlines()
     assert first.startswith("(True, {'limit': 60, 'remaining': 1,")
