@@ -4,9 +4,23 @@ from __future__ import annotations
 
 import threading
 import time
+from collections.abc import Callable
+from contextvars import ContextVar
 from types import TracebackType
 
 _POLL_S = 0.001
+
+thread_sleep: ContextVar[Callable[[float], None]] = ContextVar("thread_sleep")
+"""A background thread sets this to the `time.sleep` that it was started with.
+
+If gevent has replaced that function since, calling the replacement would create a second hub in this thread, which can
+deadlock with the main thread's.
+"""
+
+
+def sleep(seconds: float) -> None:
+    """Sleep between attempts to take a lock, with this thread's `thread_sleep` if it has one."""
+    thread_sleep.get(time.sleep)(seconds)
 
 
 class MarkedLock:
@@ -60,4 +74,4 @@ class MarkedLock:
                 if not (outermost and self.entries and self.entries[0] != self._get_ident()):
                     return
                 self._lock.release()
-            time.sleep(_POLL_S)
+            sleep(_POLL_S)

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from peercore.base.fork import reset_after_fork
 from peercore.base.logs import get_logger
-from peercore.base.marked_lock import MarkedLock
+from peercore.base.marked_lock import MarkedLock, thread_sleep
 from peercore.registry.agent_table import AgentTable
 
 if TYPE_CHECKING:
@@ -122,8 +122,8 @@ class BackgroundSaves:
         """Save what is due until nothing waits. The interpreter does not wait for this thread: the exit hook saves.
 
         It starts no other thread. If gevent has patched them since, that would be a greenlet which ends with this one.
-        It keeps the `sleep` of its start, because gevent's would make a second hub, which can deadlock with the first.
         """
+        thread_sleep.set(sleep)
         while self._timer is timer:
             sleep(self._interval())
             if self._timer is not timer:  # this is a forked child

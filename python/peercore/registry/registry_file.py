@@ -28,6 +28,7 @@ from peercore import _core
 from peercore.base import text_files
 from peercore.base.atomic_file import atomic_write
 from peercore.base.logs import get_logger
+from peercore.base.marked_lock import sleep
 from peercore.base.owners import hand_over
 from peercore.registry import json_text
 from peercore.registry.listings import entry_of_listing
@@ -308,7 +309,7 @@ class RegistryFile:
         break_left = self._released_at + _BREAK_S - now
         if break_left <= 0 or now > self._turn_ends:
             if break_left > 0:
-                time.sleep(break_left)
+                sleep(break_left)
             self._turn_ends = now + _TURN_S
         if _wait_for_lock(self._lock_fd, self._lock_path):
             self._turn_ends = 0.0
@@ -467,7 +468,7 @@ def _wait_for_lock(fd: int, path: Path) -> bool:
             if time.monotonic() >= deadline:
                 raise TimeoutError(f"another process has held {path} for {LOCK_TIMEOUT_S:g} s") from None
             waited = True
-            time.sleep(_LOCK_POLL_S)
+            sleep(_LOCK_POLL_S)
         except OSError as error:
             if error.errno not in _LOCKS_UNSUPPORTED:
                 raise

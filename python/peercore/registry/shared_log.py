@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING
 
 from peercore import _core
 from peercore.base import shared_memory
+from peercore.base.marked_lock import sleep
 from peercore.registry.change import DAMAGED, HEARTBEAT, Change
 from peercore.registry.journal import Journal
 from peercore.registry.registry_file import RegistryFile
@@ -61,7 +62,7 @@ class LogFile:
             while not self._attach(store, create):
                 if time.monotonic() > deadline:
                     raise TimeoutError(f"another process has held {self.path} for {_LOCK_TIMEOUT_S:g} s")
-                time.sleep(0.001)
+                sleep(0.001)
         except BaseException:
             store.detach()
             os.close(self._folder_fd)

@@ -87,6 +87,11 @@ def test_saves_go_on_if_the_timer_was_started_before_the_patch(tmp_path):
         gevent.hub.Hub.__init__ = lambda hub: hubs.append(hub) or make_hub(hub)
         registry.heartbeat("a")
         gevent.monkey.patch_all(ssl=False)
+        lock = registry._saves._save_lock
+        with lock:  # the timer has to wait for it
+            while len(lock._marked) < 2 and saved() == before:
+                time.sleep(0.01)
+            time.sleep(0.05)
         while saved() == before:
             time.sleep(0.01)
         assert asyncio.run(registry.register_async("b", "B", None, []))
