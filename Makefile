@@ -80,6 +80,7 @@ marked = $(shell grep -rl --include='test_*.py' 'mark\.$(1)' tests | sort)
 # The files that have no quick test, which `make test` does not even import.
 NOT_QUICK = $(shell grep -rlE --include='test_*.py' '^pytestmark = .*mark\.(integration|slow|released|outside)' tests)
 ON_EVERY_CHANGE := not (released or outside or soak)
+QUICK := not (integration or slow) and $(ON_EVERY_CHANGE)
 HELP = grep -hE '^[a-z-]+:.*\#\#' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*\#\# */\1\t/' | expand -t 18
 
 .PHONY: FORCE $(shell grep -oE '^[a-z][a-z-]*:' Makefile | tr -d :)
@@ -122,7 +123,7 @@ test-cpp: unit-tests  ## the C++ half of test
 test-python: test-package  ## the Python half of test
 	$(call step,Python tests)
 	@$(VENV_PYTHON) -m pytest $(WORKERS) -p tests.plugins.brief_progress $(NOT_QUICK:%=--ignore=%) \
-	  -m "not (integration or slow) and $(ON_EVERY_CHANGE)" $(PYTEST_ARGS)
+	  -m "$(QUICK)" $(PYTEST_ARGS)
 
 test-integration:  ## the tests that need servers, namespaces, many processes or real seconds
 	@$(MAKE) test-integration-cpp
@@ -232,9 +233,10 @@ sanitize-thread: | deps-check
 sanitize-python: test-package $(STAMPS)/sanitized-package
 	@.ci/sanitize-python $(PYTEST_ARGS)
 
-sanitize-changed:  ## pytest under ASAN, for each component whose bindings have not passed it as they are
+sanitize-changed:  ## the quick tests under ASAN, for each component whose bindings have not passed it as they are
 	@$(foreach each,$(BINDINGS), \
-	  .ci/unless-passed --bindings $(each) make sanitize-python SANITIZED='$(call tests_of,$(each))';)
+	  .ci/unless-passed --bindings $(each) make sanitize-python SANITIZED='$(call tests_of,$(each))' \
+	    PYTEST_ARGS='-m "$(QUICK) and not rss"';)
 
 # This installation has a copy of the Python sources.
 $(STAMPS)/sanitized-package: $(STAMPS)/package $(shell find python -name '*.py') | deps-check

@@ -77,7 +77,7 @@ def test_every_simulation_and_fuzzer_is_built():
 
 
 def test_ci_sanitizes_every_folder_of_bindings_with_tests_that_exist():
-    assert re.search(r"^stage \S+ make sanitize-changed$", (ROOT / ".ci/run").read_text(), re.MULTILINE)
+    assert re.search(r"^ *stage \S+ make sanitize-changed$", (ROOT / ".ci/run").read_text(), re.MULTILINE)
     printed = subprocess.check_output(["make", "-n", "sanitize-changed"], cwd=ROOT, env={"PATH": os.environ["PATH"]})
     tests = dict(re.findall(r"--bindings (\w+) make sanitize-python SANITIZED='(.*?)'", printed.decode()))
     assert tests.keys() == {path.parent.name for path in ROOT.glob("cpp/bindings/*/*.cpp")}
