@@ -15,7 +15,6 @@ from typing import TYPE_CHECKING, Any, TypeVar, overload
 
 from peercore import cbor
 from peercore.agents.slots import MAX_CALLS
-from peercore.base import clock
 from peercore.base.monitored import monitored
 from peercore.base.options import check_int, check_seconds, check_text, read_flag
 from peercore.base.task_group import TaskGroup
@@ -33,6 +32,7 @@ from peercore.mesh.mail import Mail
 from peercore.mesh.member_list import PRESENCE, Member, logger
 from peercore.mesh.participant import Participant
 from peercore.mesh.servers.servers import Servers
+from peercore.mesh.shutdown import Shutdown
 from peercore.mesh.spaces.commands import CommandServer
 from peercore.mesh.spaces.space import DEFAULT_QUOTA, Space, Spaces
 from peercore.mesh.statements import Admission
@@ -49,7 +49,6 @@ from peercore.mesh.wake.waker import Waker
 from peercore.node.arguments import check_handler, read_addresses
 from peercore.node.connector import Allow
 from peercore.node.errors import UnknownPeer
-from peercore.node.gate import HandlerKind, Stage
 from peercore.node.handlers import Handler
 from peercore.node.protocol import Protocol
 from peercore.outbox.sender import call_hook
@@ -67,7 +66,6 @@ _Callback = TypeVar("_Callback", bound=Callable[[Member], object])
 _Handler = TypeVar("_Handler", bound=Handler)
 
 _MAX_DESCRIPTION_BYTES = 4096
-_CALLBACKS_S, _CLEAN_UP_S = 1.0, 1.0  # at a stop: for those of `on_member`, and for handlers that were cancelled
 _PORT = re.compile(r"([\w+.-]+://[^/]*:)(\d+)(/.*|)")
 _MAX_LEADING_IPV4, _MAX_LEADING_IPV6 = 4, 2
 _WITH_OWN_PORT = ("tcp", "tls", "quic", "ws", "wss")  # a port other than 0 of another scheme may be a broker's
@@ -580,29 +578,20 @@ class Mesh(Participant):
     async def _end_user_code(self) -> None:
         if self.node._runtime.has_outlived_its_loop():
             return await super()._end_user_code()
-        kinds = [self.tasks._handlers(), self.mail._handlers(), self.groups._handlers(), self.topics._handlers()]
-        kinds += [self.agents.host.handlers(), self._spaces.handlers()]
-        kinds.append(HandlerKind("callbacks of on_member", _CALLBACKS_S, self._callbacks.others))
-        try:
-            await self._let_finish(kinds)
-        finally:
-            cancelled = self._gate.close(kinds)
-        await self.agents.host.close()
-        if cancelled:
-            await asyncio.wait(cancelled, timeout=_CLEAN_UP_S)
-
-    async def _let_finish(self, kinds: list[HandlerKind]) -> None:
-        await self.tasks.begin_stop()
-        self._gate.enter(Stage.DRAINING)
-        deadline = None
-        if self._grace is not None:  # the period runs beside those of the tasks
-            deadline = clock.monotonic() + self._grace
-            self.agents.host.drain()
-        await self._servers.stop()
-        await self._gateways.stop()
-        await self.tasks._stop_worker()
-        self.agents.host.drain()
-        await self._gate.finish(kinds, deadline)
+        shutdown = Shutdown(
+            gate=self._gate,
+            grace=self._grace,
+            agents=self.agents.host,
+            gateways=self._gateways,
+            groups=self.groups,
+            mail=self.mail,
+            member_callbacks=self._callbacks,
+            servers=self._servers,
+            spaces=self._spaces,
+            tasks=self.tasks,
+            topics=self.topics,
+        )
+        await shutdown.run()
 
     def __repr__(self) -> str:
         return f"<Mesh {self.name}, one of {len(self.members)}>" if self.running else "<Mesh, not running>"

@@ -257,6 +257,7 @@ MESH_LAYERS = [
     {"door", "mail", "spaces", "survey", "tasks"},
     {"agents", "wake"},
     {"gateway", "participant", "servers"},
+    {"shutdown"},
     {"delegated", "mesh"},
     {"sync_functions", "sync_parts", "tasks.task"},
     {"sync_mesh"},
