@@ -20,6 +20,7 @@ from peercore.base.options import check_int, check_seconds, check_text, read_fla
 from peercore.base.task_group import TaskGroup
 from peercore.base.url import parse_url, scheme_of
 from peercore.groups import Groups
+from peercore.mailbox.server import DEFAULT_MAX_MESSAGES
 from peercore.mesh.coupling import Coupling
 from peercore.mesh.door import Door
 from peercore.mesh.folder import Folder
@@ -29,6 +30,8 @@ from peercore.mesh.gateway.overview import Overview
 from peercore.mesh.groups import MeshGroups
 from peercore.mesh.hubs import Hubs
 from peercore.mesh.mail import Mail
+from peercore.mesh.mail.dead_letters import DeadLetter
+from peercore.mesh.mail.retries import DEFAULT_RETRY_DELAY_S
 from peercore.mesh.member_list import PRESENCE, Member, logger
 from peercore.mesh.participant import Participant
 from peercore.mesh.servers.servers import Servers
@@ -131,6 +134,8 @@ class Mesh(Participant):
     max_calls
         How many calls, and separately how many streams, one caller may run at this member. Further ones wait. The calls
         that agents make count apart from the calls that they serve.
+    max_backlog
+        How many undelivered messages this member holds for one receiver, as their sender or as a hub.
     **options
         Further options for the `Node`. Its option ``allow`` is not accepted.
 
@@ -184,6 +189,7 @@ class Mesh(Participant):
         push_origins: str | Iterable[str] | None = None,
         grace: float | None = None,
         max_calls: int = MAX_CALLS,
+        max_backlog: int = DEFAULT_MAX_MESSAGES,
         **options: Any,
     ) -> None:
         self._may_found, hub = read_flag("create", create), read_flag("hub", hub)
@@ -196,6 +202,7 @@ class Mesh(Participant):
         half_life = check_seconds("coupling_half_life", coupling_half_life, allow_infinite=True)
         origins = read_origins(push_origins)
         max_calls = check_int("max_calls", max_calls)
+        max_backlog = check_int("max_backlog", max_backlog)
         self._grace = None if grace is None else check_seconds("grace", grace, allow_zero=True, allow_infinite=True)
         home = Folder(folder, may_be_new=self._may_found or ticket is not None)
         super().__init__(home, home.identity, ticket, name, options)
@@ -204,7 +211,7 @@ class Mesh(Participant):
         self._door = Door(self.node, self._access, self.members, home, self._sync, hub)
         self.hubs = Hubs(self.node, self.members, hub)
         visitors = Visitors(self.node, self._roster, self.members, home)
-        self.mail = Mail(self.node, self.members, self.hubs, home.part("mail"), hub, visitors)
+        self.mail = Mail(self.node, self.members, self.hubs, home.part("mail"), hub, visitors, max_backlog)
         self._waker = Waker(self.node, self.mail, home.path and home.path / "wake.db", origins, hub)
         self._sleeper = Sleeper(self.node, self.mail, wake)
         self.topics = MeshTopics(self.node, self.members)
@@ -213,7 +220,7 @@ class Mesh(Participant):
         self._coupling = Coupling(self.node, self.members, home, half_life)
         self.agents.set_max_calls(max_calls)
         self.agents.set_coupling(self._coupling)
-        self.mail.inbox.on_success = self._coupling.count
+        self.mail.dispatcher.on_success = self._coupling.count
         is_running, is_removed = lambda: self.running, lambda: self.is_removed
         self.tasks = Tasks(Host(self.node, self.members, is_running, is_removed, self), JobStore(home.path, tasks_url))
         self._overview = Overview(self.node, self.members, self.tasks, self._spaces)
@@ -399,18 +406,90 @@ class Mesh(Participant):
         await self.mail.send(name, message_type, payload)
 
     @overload
-    def on(self, message_type: str, handler: None = None) -> Callable[[_Handler], _Handler]: ...
+    def on(
+        self,
+        message_type: str,
+        handler: None = None,
+        *,
+        retries: int | None = None,
+        retry_delay: float = DEFAULT_RETRY_DELAY_S,
+    ) -> Callable[[_Handler], _Handler]: ...
 
     @overload
-    def on(self, message_type: str, handler: _Handler) -> _Handler: ...
+    def on(
+        self,
+        message_type: str,
+        handler: _Handler,
+        *,
+        retries: int | None = None,
+        retry_delay: float = DEFAULT_RETRY_DELAY_S,
+    ) -> _Handler: ...
 
-    def on(self, message_type: str, handler: Handler | None = None) -> Any:
+    def on(
+        self,
+        message_type: str,
+        handler: Handler | None = None,
+        *,
+        retries: int | None = None,
+        retry_delay: float = DEFAULT_RETRY_DELAY_S,
+    ) -> Any:
         """Set the handler for messages of one type. Without a handler argument, this method returns a decorator.
 
         The handler may be plain or async, and receives a `MailMessage` whose ``sender`` is a member's name. The handler
         for the type ``"*"`` receives every type that has no handler of its own.
+
+        A handler can raise `RetryLater` to postpone its message without using up a retry, or `DoNotRetry` to fail at
+        once. A message that has finally failed is kept in `dead_letters`.
+
+        Parameters
+        ----------
+        retries
+            How many times a handler that raises is run again. The sender's later messages wait in the meantime. By
+            default it is not run again.
+        retry_delay
+            The seconds before the first retry. The backoff is exponential, up to 300 s or `retry_delay` if that is
+            larger.
         """
-        return self.mail.on(message_type, handler)
+        return self.mail.on(message_type, handler, retries=retries, retry_delay=retry_delay)
+
+    async def dead_letters(self) -> list[DeadLetter]:
+        """Return the messages whose handlers have finally failed at this member, oldest first.
+
+        Raises
+        ------
+        OSError
+            The dead letters cannot be read.
+        """
+        return await self.mail.dead_letters()
+
+    async def replay(self, message_ids: Iterable[str] | None = None) -> int:
+        """Pass dead letters to their handlers again, and return their number without waiting for the handlers.
+
+        Each message takes its sender's turn, gets its retries anew, and stays stored until its handler succeeds.
+
+        Parameters
+        ----------
+        message_ids
+            The ids of the dead letters, or None for all. Unknown ids are ignored.
+
+        Raises
+        ------
+        NotAllowed
+            This member was removed from the mesh.
+        OSError
+            The request cannot be stored.
+        """
+        return await self.mail.replay(message_ids)
+
+    async def discard(self, message_ids: Iterable[str]) -> int:
+        """Delete the dead letters with these ids, and return their number. Unknown ids are ignored.
+
+        Raises
+        ------
+        OSError
+            The dead letters cannot be deleted.
+        """
+        return await self.mail.discard(message_ids)
 
     async def space(self, name: str, *, members: Iterable[str] | None = None, keep: float | None = None) -> Space:
         """Open a space. From then on, this member keeps a copy of the space and serves it to the others.

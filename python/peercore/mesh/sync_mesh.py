@@ -15,6 +15,8 @@ from typing import Any, Concatenate, ParamSpec, TypeVar, cast, overload
 from peercore.base.blocking import name_of
 from peercore.base.loop_thread import LoopThread
 from peercore.base.options import check_text
+from peercore.mesh.mail.dead_letters import DeadLetter
+from peercore.mesh.mail.retries import DEFAULT_RETRY_DELAY_S, RetryPolicy
 from peercore.mesh.member_list import Member
 from peercore.mesh.mesh import Mesh
 from peercore.mesh.sync_functions import PlainFunctions
@@ -45,6 +47,13 @@ def _with_arguments_of(
 
 def _not_running() -> NodeClosed:
     return NodeClosed("the mesh is not running: use `with SyncMesh(…)`, or call mesh.start()")
+
+
+def _evaluated(message_ids: object) -> object:
+    """Read a lazy iterable on the caller's thread. It may block, as a Django query does."""
+    if isinstance(message_ids, Iterable) and not isinstance(message_ids, str):
+        return list(message_ids)
+    return message_ids
 
 
 class SyncMesh:
@@ -182,21 +191,62 @@ class SyncMesh:
             self._register("agent", name, register, capabilities=capabilities, allow=allow, roots=roots)
 
     @overload
-    def on(self, message_type: str, handler: None = None) -> Callable[[_Handler], _Handler]: ...
+    def on(
+        self,
+        message_type: str,
+        handler: None = None,
+        *,
+        retries: int | None = None,
+        retry_delay: float = DEFAULT_RETRY_DELAY_S,
+    ) -> Callable[[_Handler], _Handler]: ...
 
     @overload
-    def on(self, message_type: str, handler: _Handler) -> _Handler: ...
+    def on(
+        self,
+        message_type: str,
+        handler: _Handler,
+        *,
+        retries: int | None = None,
+        retry_delay: float = DEFAULT_RETRY_DELAY_S,
+    ) -> _Handler: ...
 
-    def on(self, message_type: str, handler: Handler | None = None) -> Any:
+    def on(
+        self,
+        message_type: str,
+        handler: Handler | None = None,
+        *,
+        retries: int | None = None,
+        retry_delay: float = DEFAULT_RETRY_DELAY_S,
+    ) -> Any:
         """Set the handler for messages of one type, as `Mesh.on` does. It holds for each start, also in a fork.
 
         A plain handler runs on a thread, where it may block and use this `SyncMesh`.
         """
         check_text(message_type=message_type)
+        RetryPolicy.checked(retries, retry_delay)
+        options: dict[str, Any] = {}  # empty by default, since an override of `on` need not accept them
+        if retries is not None or retry_delay != DEFAULT_RETRY_DELAY_S:
+            options = {"retries": retries, "retry_delay": retry_delay}
         if handler is None:
-            return partial(self.on, message_type)
-        self._register("handler", message_type, lambda mesh: mesh.on(message_type, self._functions.as_handler(handler)))
+            return partial(self.on, message_type, **options)
+
+        def register(mesh: Mesh) -> None:
+            mesh.on(message_type, self._functions.as_handler(handler), **options)
+
+        self._register("handler", message_type, register)
         return handler
+
+    def dead_letters(self) -> list[DeadLetter]:
+        """Return the messages whose handlers have finally failed, as `Mesh.dead_letters` does."""
+        return cast(list[DeadLetter], self._run(self._mesh.dead_letters))
+
+    def replay(self, message_ids: Iterable[str] | None = None) -> int:
+        """Pass dead letters to their handlers again and return their number, as `Mesh.replay` does."""
+        return cast(int, self._run(self._mesh.replay, _evaluated(message_ids)))
+
+    def discard(self, message_ids: Iterable[str]) -> int:
+        """Delete dead letters and return their number, as `Mesh.discard` does."""
+        return cast(int, self._run(self._mesh.discard, _evaluated(message_ids)))
 
     def call(
         self,

@@ -25,7 +25,7 @@ async def start_bob(team, runs, **seconds):
 
 @pytest.mark.parametrize(("slow_s", "loses_power"), [(10, False), (10, True), (200, False)])
 @simulated
-async def test_a_deadly_message_is_skipped_until_its_count_is_deleted(team, slow_s, loses_power):
+async def test_a_deadly_message_becomes_a_dead_letter(team, slow_s, loses_power):
     hub, runs = await hub_and_absent_bob(team), []
     await (ann := await team.join(hub, "ann")).send("bob", "slow")
     await hub.send("bob", "deadly")
@@ -36,20 +36,21 @@ async def test_a_deadly_message_is_skipped_until_its_count_is_deleted(team, slow
         await asyncio.sleep(1)
         await team.kill("bob", loses_power=loses_power)
         runs[:] = [each for each in runs if each != "note"]  # the code of a killed member runs on for a moment
-    for starts in (1, 2):
+    for _ in range(2):
         bob = await start_bob(team, runs, slow=slow_s, deadly=5, note=0)
         await bob.catch_up(300)
         await until(lambda: not count(ann))
-        assert (runs.count("deadly"), runs.count("note"), count(hub)) == (6, 1, 1)
-        assert ["type='deadly'" in each for each in lines(team, bob, "the process has ended")] == [True] * starts
+        assert (runs.count("deadly"), runs.count("note"), count(hub)) == (6, 1, 0)
+        assert ["type='deadly'" in each for each in lines(team, bob, "the process has ended")] == [True]
+        assert [letter.type for letter in await bob.dead_letters()] == ["deadly"]
         await bob.stop()
-    (team.folder(bob) / "mail/crashes.cbor").unlink()
     await bob.start()
-    await until(lambda: not count(hub))
+    assert await bob.replay() == 1
+    await until(lambda: not count(bob, "dead_letters"))
 
 
 @simulated
-async def test_a_deadly_message_is_skipped_if_its_handler_is_set_after_other_mail_has_come(team):
+async def test_a_deadly_message_is_given_up_if_its_handler_is_set_after_other_mail_has_come(team):
     hub, runs = await hub_and_absent_bob(team), []
     await hub.send("bob", "deadly")
     for _ in range(7):
@@ -73,7 +74,7 @@ async def test_a_cancellation_at_a_stop_is_no_crash(team):
 
 
 @simulated
-async def test_a_message_that_has_its_member_stopped_and_then_fails_is_skipped(team):
+async def test_a_message_that_has_its_member_stopped_and_then_fails_becomes_a_dead_letter(team):
     async def give_up(message):
         stops.append(asyncio.ensure_future(bob.stop()))
         await asyncio.sleep(0.1)
@@ -85,15 +86,14 @@ async def test_a_message_that_has_its_member_stopped_and_then_fails_is_skipped(t
         (bob := team.make("bob")).on("fatal", give_up)
         await bob.start()
         await asyncio.sleep(20)
-    assert (len(stops), len(team.errors), bob.running, count(hub)) == (5, 5, True, 1)
+    assert (len(stops), len(team.errors), bob.running, count(hub), count(bob, "dead_letters")) == (5, 5, True, 0, 1)
     team.errors.clear()
 
 
 @pytest.mark.parametrize("restarted", [None, "ann", "ben"])
 @simulated
-async def test_mail_without_a_handler_fills_the_quota_only_for_its_like(team, monkeypatch, restarted):
-    monkeypatch.setattr(route, "DEFAULT_MAX_MESSAGES", 3)
-    (ann, ben), alarms = await pair(team), []
+async def test_mail_without_a_handler_fills_the_quota_only_for_its_like(team, restarted):
+    (ann, ben), alarms = await pair(team, max_backlog=3), []
     await send_all(ann, "ben", range(3))
     ann, ben = [await team.restart(each) if each.name == restarted else each for each in (ann, ben)]
     await sees(ann, "ben")

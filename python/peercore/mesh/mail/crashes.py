@@ -21,7 +21,8 @@ from peercore.base.owners import hand_over
 from peercore.mesh.member_list import logger
 
 MAX_CRASHES, ALONE_AFTER = 5, 2
-FILE, _VERSION = "crashes.cbor", 1
+_FILE = "crashes.cbor"
+_VERSION = 1
 _MAX_SENDERS = 1000  # whose first letters one run counts
 
 
@@ -41,7 +42,7 @@ class Crashes:
     def __init__(self, folder: Path | None) -> None:
         self.counts: dict[str, int] = {}
         self.running: set[str] = set()
-        self._path = folder and folder / FILE
+        self._path = folder and folder / _FILE
         self._senders: set[tuple[str, bytes]] = set()  # each with the epoch of its counted letter
         self._follows_crash = self._is_in_use = False
 
@@ -95,6 +96,12 @@ class Crashes:
         self.counts[message_id] = self.counts.get(message_id, 0) + (message_id not in self.running)
         self.running.discard(message_id)
         self._save()
+
+    def forget(self, message_id: str) -> None:
+        """Delete the count of a dead letter, so that its replay starts from zero."""
+        self.running.discard(message_id)
+        if self.counts.pop(message_id, None) is not None:
+            self._save()
 
     def take_back(self, message_ids: set[str]) -> None:
         """Undo `before_handler` for letters that are not handled yet."""

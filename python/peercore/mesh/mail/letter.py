@@ -43,6 +43,11 @@ class Serial(NamedTuple):
         return cls.read(bytes.fromhex(message_id.rpartition(".")[2]))
 
 
+def sender_of(message_id: str) -> str:
+    """Return the sender's peer id in the result of `Serial.message_id`."""
+    return message_id.partition(".")[0]
+
+
 class Letter(NamedTuple):
     """What a sender signs, beside the receiver's id."""
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Awaitable, Callable, Coroutine, Iterator
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator
 from contextlib import suppress
 from functools import partial
 from itertools import takewhile
@@ -18,11 +18,16 @@ from peercore.base.options import check_text
 from peercore.base.task_group import TaskGroup
 from peercore.base.waiting import is_set_within
 from peercore.mailbox.errors import MailboxError, MailboxFull, NotAllowed
+from peercore.mailbox.server import DEFAULT_MAX_MESSAGES
 from peercore.mesh.mail.box import Box
 from peercore.mesh.mail.channel import Channel
 from peercore.mesh.mail.crashes import Crashes
+from peercore.mesh.mail.dead_letters import DeadLetter, DeadLetterStore
+from peercore.mesh.mail.dispatcher import Dispatcher
 from peercore.mesh.mail.inbox import Inbox
 from peercore.mesh.mail.letter import BATCH_TYPE, MAX_BATCH, PROGRESS_TYPE, REQUEST_TYPE, Serial, check_size
+from peercore.mesh.mail.replayer import Replayer
+from peercore.mesh.mail.retries import DEFAULT_RETRY_DELAY_S, RetryPolicy
 from peercore.mesh.mail.route import MAX_CHECKED, Holder, Route
 from peercore.mesh.mail.store import Store, is_full
 from peercore.mesh.member_list import REMOVED, logger
@@ -49,6 +54,7 @@ _NEWS_TIMEOUT_S = 2.0  # for a name that is not listed yet
 _STOP_TIMEOUT_S = 5.0
 _MAINTAIN_S = 5.0
 _BETWEEN_RUNS = "{} has left and has no folder, so its next run could not read the message: send again when it runs"
+_NOT_RUNNING = "the mesh is not running: use `async with Mesh(…)`"
 _COUNTERS = "sent received repeats unhandled handlers_failed invalid stored found delivered dropped expired dead purged"
 
 
@@ -63,6 +69,7 @@ class Mail(Protocol):
         folder: Path | None,
         is_hub: bool,
         visitors: Visitors | None = None,
+        max_backlog: int = DEFAULT_MAX_MESSAGES,
     ) -> None:
         super().__init__(node)
         self.members, self.has_disk = member_list, folder is not None
@@ -70,11 +77,22 @@ class Mail(Protocol):
         self._store, self._visitors, self._is_hub = Store(folder), visitors, is_hub
         if visitors is not None:
             visitors.correspondents = self._correspondents
-        self.inbox = Inbox(self, member_list, self._store, Crashes(folder), self._counts)
+        self._dead_letters = DeadLetterStore(folder)
+        self.dispatcher = Dispatcher(self, member_list, self._store, self._dead_letters, Crashes(folder), self._counts)
+        self._replayer = Replayer(self, self._store, self._dead_letters, self.dispatcher)
+        self.inbox = Inbox(self, member_list, self._store, self.dispatcher, self._counts)
         self.on_stored: Callable[[str], object] = lambda receiver: None
         self._writes, channel = TaskGroup(), Channel(self, member_list, self.inbox)
         self._holder = Holder(
-            self, member_list, hubs, channel, self._store, self.has_disk, self._writes, lambda to: self.on_stored(to)
+            protocol=self,
+            members=member_list,
+            hubs=hubs,
+            channel=channel,
+            store=self._store,
+            has_disk=self.has_disk,
+            writes=self._writes,
+            on_stored=lambda to: self.on_stored(to),
+            max_backlog=max_backlog,
         )
         self._routes: dict[str, Route] = {}
         self._lookups: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
@@ -95,26 +113,75 @@ class Mail(Protocol):
         if waits and self._is_between_runs(name, member):
             raise ConnectionError(_BETWEEN_RUNS.format(name))
         self._counts["sent"] += 1
-        self.inbox.on_success(member.peer_id)
+        self.dispatcher.on_success(member.peer_id)
 
     @overload
-    def on(self, message_type: str, handler: None = None) -> Callable[[_Handler], _Handler]: ...
+    def on(
+        self,
+        message_type: str,
+        handler: None = None,
+        *,
+        retries: int | None = None,
+        retry_delay: float = DEFAULT_RETRY_DELAY_S,
+    ) -> Callable[[_Handler], _Handler]: ...
 
     @overload
-    def on(self, message_type: str, handler: _Handler) -> _Handler: ...
+    def on(
+        self,
+        message_type: str,
+        handler: _Handler,
+        *,
+        retries: int | None = None,
+        retry_delay: float = DEFAULT_RETRY_DELAY_S,
+    ) -> _Handler: ...
 
-    def on(self, message_type: str, handler: Handler | None = None) -> Any:
+    def on(
+        self,
+        message_type: str,
+        handler: Handler | None = None,
+        *,
+        retries: int | None = None,
+        retry_delay: float = DEFAULT_RETRY_DELAY_S,
+    ) -> Any:
         """As `Mesh.on`."""
         check_text(message_type=message_type)
+        policy = RetryPolicy.checked(retries, retry_delay)
         if handler is None:
-            return partial(self.on, message_type)
+            return partial(self.on, message_type, retries=retries, retry_delay=retry_delay)
         check_handler(handler)
-        self.inbox.assign(message_type, handler)
+        self.dispatcher.assign(message_type, handler, policy)
         return handler
 
+    async def dead_letters(self) -> list[DeadLetter]:
+        """As `Mesh.dead_letters`."""
+        self._check_running()
+        return await self._dead_letters.letters()
+
+    async def replay(self, message_ids: Iterable[str] | None) -> int:
+        """As `Mesh.replay`."""
+        self._check_running()
+        if self.members.own.is_removed:
+            raise NotAllowed(REMOVED)
+        count = await self._dead_letters.request_replay(message_ids)
+        await self._replayer.refresh()
+        return count
+
+    async def discard(self, message_ids: Iterable[str]) -> int:
+        """As `Mesh.discard`."""
+        self._check_running()
+        count = await self._dead_letters.discard(message_ids)
+        await self._replayer.refresh()
+        return count
+
+    def _check_running(self) -> None:
+        self.node._runtime.check_loop()
+        if not self.running:
+            raise NodeClosed(_NOT_RUNNING)
+
     def get_stats(self) -> dict[str, int]:
-        """Return the counters of mail (see `metrics.components`), and how many messages are `waiting` here."""
-        return {**self._counts, "waiting": sum(len(route.box.backlog.mails) for route in list(self._routes.values()))}
+        """Return the counters of mail (see `metrics.components`), and the gauges `waiting` and `dead_letters`."""
+        waiting = sum(len(route.box.backlog.mails) for route in list(self._routes.values()))
+        return {**self._counts, "waiting": waiting, "dead_letters": self._dead_letters.count}
 
     def newest_due(self, receiver: str) -> str | None:
         """Return the id of the newest letter for a receiver, but for those that it has had no handler for."""
@@ -149,8 +216,9 @@ class Mail(Protocol):
             self._route(entry.receiver).adopt(entry)
         for route in self._routes.values():
             route.box.expire()
-        self.inbox.open()
         try:
+            await self._replayer.open()
+            self.dispatcher.open()
             self.attach()
         except BaseException:
             await self._close_store()
@@ -170,7 +238,9 @@ class Mail(Protocol):
         self._news = asyncio.Event()
         self._unwatch = self.members.watch(self._on_member)
         self.every(_MAINTAIN_S, self._maintain)
+        self.every(_MAINTAIN_S, self._replayer.refresh)
         self._refresh()
+        self._replayer.start_replays()
 
     def on_stop(self) -> None:
         """Stop following the member list, and end the waits for a name."""
@@ -206,7 +276,7 @@ class Mail(Protocol):
                     if member:
                         raise ConnectionError(_BETWEEN_RUNS.format(name))
                     raise UnknownPeer(f"the mesh has no member {name!r}: mesh.members lists the names")
-        raise NodeClosed("the mesh is not running: use `async with Mesh(…)`")
+        raise NodeClosed(_NOT_RUNNING)
 
     def _is_between_runs(self, name: str, member: Member) -> bool:
         """A peer id means one key, which comes back if the same `Mesh` starts again."""
@@ -294,7 +364,10 @@ class Mail(Protocol):
             for route in self._routes.values():
                 route.box.log_losses()
             self._routes = {}
-            await self._store.close()
+            try:
+                await self._replayer.close()
+            finally:
+                await self._store.close()
 
     # -- requests
 

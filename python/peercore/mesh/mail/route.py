@@ -46,9 +46,9 @@ from peercore.base.task_group import TaskGroup
 from peercore.base.waiting import is_set_within, poll_until
 from peercore.mailbox.backlog import Mail as Held
 from peercore.mailbox.errors import MailboxError, MailboxFull, NotAllowed
-from peercore.mailbox.server import DEFAULT_MAX_BYTES, DEFAULT_MAX_MESSAGES
+from peercore.mailbox.server import DEFAULT_MAX_BYTES
 from peercore.mesh.mail.channel import FAILURES, Channel, refusal_in, word_of
-from peercore.mesh.mail.inbox import is_in_handler
+from peercore.mesh.mail.dispatcher import is_in_handler
 from peercore.mesh.mail.letter import Serial
 from peercore.mesh.mail.order import Order
 from peercore.mesh.mail.outgoing import Outgoing
@@ -68,7 +68,8 @@ logger = get_logger("peercore.mesh")
 MAX_CHECKED = 1000  # serials in one request
 _RECEIVER_TIMEOUT_S = 3.0  # without a verdict; then letters go to the hubs
 _HUB_TIMEOUT_S = 5.0  # then it is only on the sender's disk
-_MAX_LANES, _HEAD_START_S = 32, 0.2  # the senders whose letters are offered at once, and the time between two of them
+_MAX_LANES = 1000  # the senders whose letters are offered at once; a letter that is being retried occupies its lane
+_HEAD_START_S = 0.2  # how long one lane is waited for before the next one starts
 _DRAIN_TIMEOUT_S = 1.0
 _FIRST_RETRY_S, _MAX_RETRY_S = 0.1, 3.0
 _LASTING_TTL_S, _PASSING_TTL_S = 100 * 365 * 86_400.0, 3600.0  # for receivers with and without a folder
@@ -87,6 +88,7 @@ class Holder:
     has_disk: bool
     writes: TaskGroup  # they go on if their caller is cancelled, and a stop waits for them
     on_stored: Callable[[str], object]
+    max_backlog: int
 
 
 @dataclass
@@ -145,7 +147,7 @@ class Route:
         """Put the first letters behind the others, as many as fit. Raises MailboxFull and MailboxError for none."""
         member = self._members.get(self._receiver)
         ttl = _LASTING_TTL_S if member is not None and member.is_lasting else _PASSING_TTL_S
-        quota = DEFAULT_MAX_MESSAGES, DEFAULT_MAX_BYTES
+        quota = self._holder.max_backlog, DEFAULT_MAX_BYTES
         try:
             held = await self.box.put(sender, [(each.message_id(sender), data) for each, data in letters], ttl, quota)
         except OSError as error:  # its text names the file, which is for the operator only
@@ -408,6 +410,7 @@ class Route:
         lanes: dict[str, asyncio.Task[Exception | None]] = {}
         failures: dict[str, Exception] = {}  # of single lanes, as when a handler is cancelled
         asked_at = clock.monotonic()
+        failed_at = 0.0
         try:
             while (held := self._order.next(ChainMap[str, Any](lanes, failures))) or lanes:
                 if held and len(lanes) < _MAX_LANES:
@@ -421,8 +424,11 @@ class Route:
                         on_success()
                     elif isinstance(error, RequestFailed):
                         failures[lane] = error
+                        failed_at = clock.monotonic()
                     else:
                         raise error
+                if failures and lanes and clock.monotonic() > failed_at + _MAX_RETRY_S:
+                    failures.clear()  # the other lanes may be busy with retries for hours
             if failures:
                 raise failures.popitem()[1]
         finally:

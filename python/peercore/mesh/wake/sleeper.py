@@ -14,7 +14,7 @@ from peercore.base.attempts import Attempts
 from peercore.base.waiting import poll_until, wait_for
 from peercore.mailbox.errors import NotAllowed
 from peercore.members import Entry, Members
-from peercore.mesh.mail.inbox import is_in_handler
+from peercore.mesh.mail.dispatcher import is_in_handler
 from peercore.mesh.member_list import REMOVED, Member, logger
 from peercore.mesh.wake.subscription import REQUEST_TYPE, SECTION, Subscription, signing_key_of
 from peercore.node.errors import NodeClosed, NodeError
