@@ -32,13 +32,17 @@ std::vector<Slot> all_entries(const Registry& registry, std::int64_t now_us) {
   return entries_to_gossip(registry, now_us, [](Slot /*slot*/) { return true; });
 }
 
-std::vector<Slot> with_fingerprints(Registry& registry, std::int64_t now_us, std::vector<std::uint64_t> fingerprints) {
+// With `renewed_after_us`, also returns this node's entries that have had a heartbeat since then.
+std::vector<Slot> with_fingerprints(Registry& registry, std::int64_t now_us, std::vector<std::uint64_t> fingerprints,
+                                    std::optional<std::int64_t> renewed_after_us = std::nullopt) {
   if (fingerprints.empty()) {
     return {};
   }
   std::sort(fingerprints.begin(), fingerprints.end());
   return entries_to_gossip(registry, now_us, [&](Slot slot) {
-    return registry.take_restamped(slot) ||
+    const bool was_renewed =
+        renewed_after_us && registry.is_own(slot) && registry.entry(slot).last_heartbeat_us() > *renewed_after_us;
+    return registry.take_restamped(slot) || was_renewed ||
            std::binary_search(fingerprints.begin(), fingerprints.end(), registry.fingerprint(slot));
   });
 }
@@ -258,6 +262,12 @@ std::optional<std::string> Gossip::smallest_sketch(Registry& registry, std::int6
   return options_.extended_digest ? std::optional(registry.sketch(0, now_us).encode()) : std::nullopt;
 }
 
+void Gossip::note_sketch_sent(std::string_view node, std::int64_t now_us) {
+  if (const auto peer = peers_.find(node); peer != peers_.end()) {
+    peer->second.sketch_sent_us = now_us;
+  }
+}
+
 Gossip::Effect Gossip::digest_to(std::string_view node, bool versions, const std::optional<std::string>& sketch) const {
   Effect effect;
   effect.to = node;
@@ -277,6 +287,7 @@ std::vector<Gossip::Effect> Gossip::round(Registry& registry, std::int64_t now_u
   for (const std::string* node : nodes) {
     const bool understands = options_.extended_digest && peers_.find(*node)->second.understands_stamps;
     effects.push_back(digest_to(*node, !understands, sketch));
+    note_sketch_sent(*node, now_us);
   }
   if (known_.empty()) {
     effects.push_back(digest_to({}, true, sketch));
@@ -287,6 +298,7 @@ std::vector<Gossip::Effect> Gossip::round(Registry& registry, std::int64_t now_u
 std::vector<Gossip::Effect> Gossip::anti_entropy(Registry& registry, std::int64_t now_us, const Random& random) {
   const std::vector<const std::string*> nodes = choose_peers(registry, 1, now_us, random);
   const std::string_view node = nodes.empty() ? std::string_view() : std::string_view(*nodes.front());
+  note_sketch_sent(node, now_us);
   return {digest_to(node, true, smallest_sketch(registry, now_us))};
 }
 
@@ -317,9 +329,7 @@ std::vector<Gossip::Effect> Gossip::on_digest(Registry& registry, std::string_vi
     return effects;
   }
   if (stamps && !digest.want.empty()) {
-    const auto limit = std::min(digest.want.size(), Sketch::kSizes[Sketch::kLevels - 1]);
-    const auto end = digest.want.begin() + static_cast<std::ptrdiff_t>(limit);
-    send_entries(from, with_fingerprints(registry, now_us, {digest.want.begin(), end}), effects);
+    on_want(registry, from, digest, now_us, effects);
     return effects;
   }
   if (stamps && digest.sketch) {
@@ -337,7 +347,7 @@ std::vector<Gossip::Effect> Gossip::on_digest(Registry& registry, std::string_vi
 }
 
 void Gossip::on_sketch(Registry& registry, std::string_view from, const Sketch& theirs, std::int64_t now_us,
-                       Effects& out) const {
+                       Effects& out) {
   const Sketch& ours = registry.sketch(theirs.level(), now_us);
   Effect response = digest_to(from, false, std::nullopt);
   response.reply = true;
@@ -352,6 +362,7 @@ void Gossip::on_sketch(Registry& registry, std::string_view from, const Sketch& 
   const std::size_t level = level_after(ours, theirs);
   if (level < Sketch::kLevels) {
     response.sketch = registry.sketch(level, now_us).encode();
+    note_sketch_sent(from, now_us);
     out.push_back(std::move(response));
     return;
   }
@@ -359,6 +370,17 @@ void Gossip::on_sketch(Registry& registry, std::string_view from, const Sketch& 
   response.all = true;
   out.push_back(std::move(response));
   send_entries(from, all_entries(registry, now_us), out);
+}
+
+// The peer took the fingerprints from our sketch, and a heartbeat since then has changed its entry's fingerprint. This
+// can happen in every round, because heartbeats and rounds have the same interval and often start together.
+void Gossip::on_want(Registry& registry, std::string_view from, const Digest& digest, std::int64_t now_us,
+                     Effects& out) const {
+  const auto limit = std::min(digest.want.size(), Sketch::kSizes[Sketch::kLevels - 1]);
+  const auto end = digest.want.begin() + static_cast<std::ptrdiff_t>(limit);
+  const auto peer = peers_.find(from);
+  const auto sketch_sent_us = peer != peers_.end() ? peer->second.sketch_sent_us : std::nullopt;
+  send_entries(from, with_fingerprints(registry, now_us, {digest.want.begin(), end}, sketch_sent_us), out);
 }
 
 void Gossip::on_versions(Registry& registry, std::string_view from, const Digest& digest, std::int64_t now_us,

@@ -156,6 +156,23 @@ TEST(GossipWant, IsAnsweredWithWhatIsStillThere) {
   EXPECT_THAT(self.receive(message, kNow), IsEmpty());
 }
 
+TEST(GossipWant, BringsAnEntryWhoseHeartbeatFollowedTheSketch) {
+  GossipNode self = node();
+  GossipNode other = node("other");
+  store(self, values("agent", 1, self.id()));
+  store(self, values("unchanged", 1, self.id()));
+  store(other, values("unchanged", 1, self.id()));
+  self.gossip().note_node("other", kNow);
+  Numbers numbers(20);
+  const auto wants = other.receive(self.round(kNow, numbers.function())[0], kNow);
+  ASSERT_THAT(wants, SizeIs(1));
+
+  self.registry().set_last_heartbeat(self.registry().find(test::key_of("agent")), {kNow + 1, 0});
+  const auto answers = self.receive(wants[0], kNow + 2);
+  ASSERT_THAT(answers, SizeIs(1));
+  EXPECT_THAT(ids(answers[0]), ElementsAre("agent"));
+}
+
 TEST(GossipWant, IsLookedAtUpToTheLargestSketch) {
   GossipNode self = node();
   store(self, values("agent"));

@@ -115,6 +115,7 @@ class Gossip {
   struct Peer {
     bool understands_stamps = false;
     std::int64_t last_seen_us = 0;  ///< when it last sent something; 0: it has not
+    std::optional<std::int64_t> sketch_sent_us;
   };
   using Slots = std::vector<Registry::Slot>;
   using Effects = std::vector<Effect>;
@@ -128,8 +129,10 @@ class Gossip {
                          std::vector<const std::string*>& chosen);
   [[nodiscard]] Effect digest_to(std::string_view node, bool versions, const std::optional<std::string>& sketch) const;
   [[nodiscard]] std::optional<std::string> smallest_sketch(Registry& registry, std::int64_t now_us) const;
-  void on_sketch(Registry& registry, std::string_view from, const Sketch& theirs, std::int64_t now_us,
-                 Effects& out) const;
+  void note_sketch_sent(std::string_view node, std::int64_t now_us);
+  void on_sketch(Registry& registry, std::string_view from, const Sketch& theirs, std::int64_t now_us, Effects& out);
+  void on_want(Registry& registry, std::string_view from, const Digest& digest, std::int64_t now_us,
+               Effects& out) const;
   void on_versions(Registry& registry, std::string_view from, const Digest& digest, std::int64_t now_us,
                    Effects& out) const;
   void send_entries(std::string_view to, const Slots& slots, Effects& out) const;
