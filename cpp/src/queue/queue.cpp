@@ -234,7 +234,7 @@ Result<Queue::Room> Queue::room_for(const NewMessage& message) {
 
 // ---- outcomes
 
-Result<bool> Queue::mark_delivered(const std::string& message_id, Instant now) {
+Result<bool> Queue::mark_delivered(const std::string& message_id, Instant now, const std::string& owner) {
   const auto found = store_.state(message_id, config_.quota.counts_bytes());
   if (!found) {
     return found.error();
@@ -243,6 +243,15 @@ Result<bool> Queue::mark_delivered(const std::string& message_id, Instant now) {
     return false;
   }
   const MessageState& state = *found.value();
+  if (!owner.empty()) {
+    const auto lease = store_.lease(state.row);
+    if (!lease) {
+      return lease.error();
+    }
+    if (!lease.value() || !lease.value()->belongs_to(owner)) {
+      return false;
+    }
+  }
   if (state.status == Status::delivered && !config_.reopen_final) {
     return true;
   }

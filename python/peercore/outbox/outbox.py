@@ -378,7 +378,7 @@ class Outbox:
         if delivered and self._settings.overlap and not self._failing and self.schedule.overlap(lease):
             self._advance()
         operation = "record a delivery" if delivered else "record a failure"
-        verdict = await self._retry(operation, lambda: self._record(lease, result))
+        verdict = await self._retry(operation, lambda: self._store.record(lease.owner, message, result))
         if verdict is None:
             text = "message %s was %s, which could not be recorded: it will be sent again"
             what = "delivered" if delivered else "tried"
@@ -391,21 +391,6 @@ class Outbox:
         self._counters["retried" if verdict == "retry" else verdict] += 1
         self._sends[lease].cancellable = True
         await self._settings.on_result(message, verdict, result)
-
-    def _record(self, lease: Lease, result: SendResult) -> Awaitable[Verdict]:
-        if result.error is None and self._is_recalled(lease):
-            return self._record_unless_purged(lease, result)
-        return self._store.record(lease.owner, lease.message, result)
-
-    async def _record_unless_purged(self, lease: Lease, result: SendResult) -> Verdict:
-        """Record a delivery only if its lease still exists.
-
-        The store records a delivery by message id. After a purge, that id may belong to a new message that is unsent.
-        """
-        if await self._store.renew(lease.owner, [lease.message], self._settings.lease_s):
-            return await self._store.record(lease.owner, lease.message, result)
-        lease.purged = True
-        return "delivered"
 
     def _postponement(self, message: Message, error: BaseException) -> float | None:
         if (decide := self._settings.postponement) is None:

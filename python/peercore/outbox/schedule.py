@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from datetime import datetime, timezone
 from typing import NamedTuple
 
-from peercore.outbox.store import Claim, Message, Recall
+from peercore.outbox.store import Claim, Message, Recall, generation
 
 _MAX_NAMED = 1000
 """Recipients that one claim names, which bounds how long it locks the store."""
@@ -52,7 +52,6 @@ class Lease:
     online_mark: int = 0  # the newest one when the send began
     lost: bool = False
     recalled: bool = False  # its send must not start
-    purged: bool = False  # the message was deleted during its send
     suspect: bool = False  # a worker died with it
     alone: bool = False  # a suspect that is sent with nothing else in flight
     give_up: bool = False  # too many workers have died with it
@@ -117,7 +116,7 @@ class Schedule:
         self._online_mark = 0
         self._last_was_named = False
         self._plan: ClaimPlan | None = None
-        self._done_during_claim: set[str] = set()
+        self._done_during_claim: dict[str, Message] = {}
         self._recalls_during_claim: list[Recall] = []
         self._cursor = ""
         self._scans_left = 1  # including the one in progress
@@ -286,11 +285,11 @@ class Schedule:
         return plan
 
     def _add(self, message: Message, owner: str, until: float, now: float) -> bool:
-        if message.message_id in self._done_during_claim:
+        done = self._done_during_claim.get(message.message_id)
+        if done is not None and _is_same(done, message):
             return False
         known = self._latest.get(message.message_id)
-        # After a purge, the same id can belong to a new message, which needs a lease of its own.
-        if known is not None and known.is_active and not known.recalled:
+        if known is not None and known.is_active and not known.recalled and _is_same(known.message, message):
             # Its lease expired here and no other owner took it: it goes on under the new one, and is sent once.
             known.owner, known.until = owner, until
             return False
@@ -381,10 +380,11 @@ class Schedule:
             release.append(lease)
         else:
             self._forget(lease)
-        if outcome is Outcome.DONE and not lease.purged:  # it must not be sent again for having been claimed twice
+        if outcome is Outcome.DONE:  # it must not be sent again for having been claimed twice
             if self._plan is not None:
-                self._done_during_claim.add(message_id)
-            if (twin := self._latest.get(message_id)) is not None and twin.phase is Phase.WAITING:
+                self._done_during_claim[message_id] = lease.message
+            twin = self._latest.get(message_id)
+            if twin is not None and twin.phase is Phase.WAITING and _is_same(twin.message, lease.message):
                 recipient.waiting.remove(twin)
                 self._forget(twin)
         else:
@@ -470,6 +470,11 @@ class Schedule:
             self._ready.pop(recipient_id, None)
         if not (recipient.waiting or recipient.in_flight or recipient.recording or recipient.releasing):
             del self._recipients[recipient_id]
+
+
+def _is_same(first: Message, second: Message) -> bool:
+    """Whether two messages with one id are the same. After a purge, the id can belong to a new message."""
+    return generation(first) == generation(second)
 
 
 def by_owner(leases: Iterable[Lease]) -> dict[str, list[Lease]]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Hashable, Sequence
 from typing import Any, Final, Literal, NamedTuple, Protocol
 
 Message = Any
@@ -17,6 +17,11 @@ SUSPECT: Final = "/suspect"
 """The message is being sent again after a crash, along with others."""
 ALONE: Final = "/alone"
 """The message is the only one in flight, so an expiry of its lease counts as a failed attempt."""
+
+
+def generation(message: Message) -> Hashable:
+    """Return what distinguishes a message from one that reuses its id after a purge."""
+    return getattr(message, "created_at", None), message.expires_at
 
 
 class Recall(NamedTuple):

@@ -70,6 +70,9 @@ class Engine(Protocol):
     ) -> Call[Verdict]:
         """`jitter` is a random number from 0 to 1. A `final` failure is not retried."""
 
+    def complete(self, message_id: str, owner: str, at: int | None, /) -> Call[bool]:
+        """Mark the message delivered if it has this owner's lease, expired or not, and return whether it had."""
+
     def postpone(self, message_id: str, owner: str, delay_s: float, at: int | None, /) -> Call[bool]:
         """Set the retry time and end the lease, without counting an attempt. False if the lease was lost."""
 

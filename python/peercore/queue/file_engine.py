@@ -49,6 +49,7 @@ class FileEngine:
     open = _with_io(QueueEngine.open)
     sweep_orphans = _with_io(QueueEngine.sweep_orphans)
     mark_delivered = _with_io(QueueEngine.mark_delivered)
+    complete = _with_io(QueueEngine.complete)
     postpone = _with_io(QueueEngine.postpone)
     set_peer = _with_io(QueueEngine.set_peer)
     cleanup = _with_io(QueueEngine.cleanup)

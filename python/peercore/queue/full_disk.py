@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable, Collection
 from peercore.base.backoff import backoff_delay
 from peercore.base.log_throttle import LogThrottle
 from peercore.outbox.schedule import to_epoch
-from peercore.outbox.store import Claim, ClaimRequest, LeaseMark, Message, SendResult, Verdict
+from peercore.outbox.store import Claim, ClaimRequest, LeaseMark, Message, SendResult, Verdict, generation
 from peercore.queue.errors import is_disk_full, is_write_failure
 from peercore.queue.handle import logger
 from peercore.queue.offline_queue import PersistentOfflineQueue
@@ -98,10 +98,11 @@ class FullDiskStore:
                 self._retries[message_id] = failures, self.now() + delay
                 self._backoff_end = max(self._backoff_end, time.monotonic() + delay)
                 self._defer_release(owner, message)
-            else:  # the deferred write keeps no payload, which may be large
-                write = self._queue.mark_delivered if result.error is None else self._queue._give_up
-                reason = () if result.error is None else (result.error,)
-                self._deferred[message_id] = functools.partial(write, message_id, *reason)
+            elif result.error is None:  # the deferred writes keep no payload, which may be large
+                record = self._store.record_late_delivery
+                self._deferred[message_id] = functools.partial(record, message_id, generation(message))
+            else:
+                self._deferred[message_id] = functools.partial(self._queue._give_up, message_id, result.error)
         if self.is_failing and verdict in ("delivered", "dead"):
             self._ended.add(message_id)
         self._unleased.discard(message_id)

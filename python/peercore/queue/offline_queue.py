@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import random
+from collections.abc import Hashable
 from typing import Any
 
 from peercore.base.monitored import monitored
-from peercore.outbox.store import Claim, ClaimRequest, LeaseMark, Message, SendResult, Verdict
+from peercore.outbox.store import Claim, ClaimRequest, LeaseMark, Message, SendResult, Verdict, generation
 from peercore.queue import codec
 from peercore.queue.engine import NewMessage
 from peercore.queue.handle import logger
@@ -295,7 +296,9 @@ class QueueStore:
     async def record(self, owner: str, message: Message, result: SendResult) -> Verdict:
         message_id, now = message.message_id, self._now_us()
         if result.error is None:
-            await self._write(lambda engine: engine.mark_delivered(message_id, now))
+            had_lease = owner != "" and await self._write(lambda engine: engine.complete(message_id, owner, now))
+            if not had_lease:
+                await self.record_late_delivery(message_id, generation(message))
             return "delivered"
         if (delay_s := result.postpone_s) is not None:
             was_postponed = await self._write(lambda engine: engine.postpone(message_id, owner, delay_s, now))
@@ -304,6 +307,12 @@ class QueueStore:
         return await self._write(
             lambda engine: engine.mark_failed(message_id, error, now, owner=owner, jitter=jitter, final=result.final)
         )
+
+    async def record_late_delivery(self, message_id: str, sent_generation: Hashable) -> None:
+        """Record a delivery without a lease, unless the message was purged and its id now belongs to another."""
+        stored = await self._read(lambda engine: engine.find(message_id))
+        if stored is not None and generation(stored) == sent_generation:
+            await self._write(lambda engine: engine.mark_delivered(message_id, self._now_us()))
 
     async def cleanup(self) -> int:
         return await self._queue.cleanup_expired()

@@ -276,18 +276,27 @@ async def test_the_messages_that_a_purge_spares_are_sent_in_order_without_a_poll
 
 @both_orders
 @pytest.mark.parametrize("delay", [0, 0.05], ids=["at once", "after the next claim"])
-async def test_the_running_send_of_a_purged_message_does_not_deliver_its_replacement(queue, order, delay):
+@pytest.mark.parametrize("elsewhere", [False, True], ids=["same queue object", "another queue object"])
+async def test_the_running_send_of_a_purged_message_does_not_deliver_its_replacement(
+    queue, open_queue, wall_clock, order, delay, elsewhere
+):
+    purger = open_queue() if elsewhere else queue
     await queue.enqueue("alice", "bob", "note", {"text": "old"}, message_id="reused")
     reported = []
 
     async def send(message):
         if message.payload["text"] == "old":
-            await queue.purge(message_ids=["reused"])
-            await queue.enqueue("alice", "bob", "note", {"text": "new"}, message_id="reused")
+            await purger.purge(message_ids=["reused"])
+            wall_clock.advance(0.001)
+            await purger.enqueue("alice", "bob", "note", {"text": "new"}, message_id="reused")
             await asyncio.sleep(delay)
         return True
 
-    await send_due(queue, send, order=order, on_delivered=lambda message: reported.append(message.payload["text"]))
+    def report(message):
+        reported.append(message.payload["text"])
+
+    async with DeliveryWorker(queue, send, order=order, on_delivered=report, poll_interval=0.01):
+        await until(lambda: len(reported) == 2)
     assert sorted(reported) == ["new", "old"]
     assert await pending(queue) == []
 

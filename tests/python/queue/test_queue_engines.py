@@ -67,7 +67,10 @@ class Program:
         return await future, self.engine.withdraw(ticket)
 
     async def deliver(self):
-        await self.engine.mark_delivered(self.id, self.at)[0]
+        had_lease = await self.engine.complete(self.id, self.owner, self.at)[0]
+        if not had_lease:
+            await self.engine.mark_delivered(self.id, self.at)[0]
+        return had_lease
 
     async def fail(self):
         owner, final = self.owner if self.flag else "", self.dice.random() < 0.2

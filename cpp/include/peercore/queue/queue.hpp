@@ -98,7 +98,8 @@ class Queue {
   [[nodiscard]] Result<std::vector<Message>> peer_online(const std::string& peer_id, std::size_t limit,
                                                          const std::optional<Lease>& lease, Instant now);
   /// False for an unknown id. A late acknowledgement is true: it also turns a failed message into a delivered one.
-  [[nodiscard]] Result<bool> mark_delivered(const std::string& message_id, Instant now);
+  /// With an `owner`, it does nothing and returns false unless the message has that owner's lease, expired or not.
+  [[nodiscard]] Result<bool> mark_delivered(const std::string& message_id, Instant now, const std::string& owner = {});
   /// `owner` (may be empty) made the attempt. Without a lease, or with another owner's live one, the failure is
   /// ignored, so reporting it twice counts once. `give_up`: no retry, whatever `max_retries` says.
   [[nodiscard]] Result<Failure> mark_failed(const std::string& message_id, const std::string& error,

@@ -163,6 +163,9 @@ class PostgresEngine:
         stored = admission.to_stored(self._options, time.time() if at is None else at / 1e6, message_id, message)
         return self._start(_PendingCall(_Kind.BATCH, admission.enqueue, (stored, at), message_id, len(message.payload)))
 
+    def complete(self, message_id: str, owner: str, at: int | None) -> Call[bool]:
+        return self._start_batched(writes.complete, (message_id, owner, at))
+
     def mark_delivered(self, message_id: str, at: int | None) -> Call[None]:
         return self._start_batched(writes.mark_delivered, (message_id, at))
 

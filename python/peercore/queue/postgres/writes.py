@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from datetime import datetime
 from typing import Any
 
@@ -33,6 +34,20 @@ async def mark_delivered(db: QueueSession, batch: list[tuple[str, int | None]]) 
         await db.connection.execute(sql, ids, rows.instant(batch[-1][1]), db.options.v1_2)
     )
     return [None] * len(batch)
+
+
+async def complete(db: QueueSession, batch: list[tuple[str, str, int | None]]) -> list[bool]:
+    # A join with the batch would let the planner scan the table. A JSON object gives each row its owner instead.
+    owner = "($2::jsonb ->> message_id)"
+    sql = f"""UPDATE peercore_messages SET status = 'delivered', delivered_at = coalesce($3, statement_timestamp()),
+        {_UNLEASED} WHERE message_id = ANY($1)
+        AND lease_owner IN ({owner}, {owner} || '{SUSPECT}', {owner} || '{ALONE}') RETURNING message_id"""
+    ids = [rows.key(message_id) for message_id, _, _ in batch]
+    owners = json.dumps({key: call[1] for key, call in zip(ids, batch, strict=True)})
+    updated = await db.connection.fetch(sql, ids, owners, rows.instant(batch[-1][2]))
+    db.counted["delivered"] += len(updated)
+    completed = {row["message_id"] for row in updated}
+    return [key in completed for key in ids]
 
 
 async def mark_failed(db: QueueSession, batch: list[tuple[str, str, str, int | None, float, bool]]) -> list[Verdict]:
