@@ -625,6 +625,7 @@ COMPONENTS = {
             Metric("mail_duplicates_total", "Copies of handled messages that were ignored.", "mail_repeats"),
             Metric("mail_unhandled_total", "Deliveries that found no handler.", "mail_unhandled"),
             Metric("mail_handlers_failed_total", "Exceptions raised by handlers.", "mail_handlers_failed"),
+            Metric("mail_dead_letters", "Stored messages whose handlers have finally failed.", "mail_dead_letters"),
             Metric("push_subscriptions", "Members that this hub can wake.", "wake_subscriptions"),
             Metric(
                 "pushes_total",

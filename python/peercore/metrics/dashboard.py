@@ -44,7 +44,15 @@ _SHOWN = {
     "mailbox": ("online_clients", "stored_total", "delivered_total", "refused_total"),
     "mailbox_client": ("messages_total", "refused_total"),
     "agents": ("running_calls", "sessions", "calls_total", "calls_made_failed_total"),
-    "mesh": ("members", "living_hubs", "refused_total", "mail_total", "mail_waiting_messages", "mail_lost_total"),
+    "mesh": (
+        "members",
+        "living_hubs",
+        "refused_total",
+        "mail_total",
+        "mail_waiting_messages",
+        "mail_lost_total",
+        "mail_dead_letters",
+    ),
     "relay": ("passages", "bytes_total", "failed_total"),
 }
 """Component -> its metrics that are worth a look every day."""

@@ -10,7 +10,9 @@ from mcp.server import MCPServer
 from waiting import until
 
 import peercore
+from peercore.members import Members
 from peercore.mesh.gateway.overview import _tables_in
+from peercore.mesh.mail import mail
 from peercore.tasks import Task
 
 MARKUP = "<img src=x onerror=alert(1)>"
@@ -84,6 +86,18 @@ async def test_a_member_has_its_release_addresses_and_last_sighting(meshes):
         assert alive["last_seen"] <= (await shown())["last_seen"] == (await shown())["last_seen"]
 
 
+async def test_it_counts_the_dead_letters_of_other_members(meshes, monkeypatch):
+    monkeypatch.setattr(mail, "_MAINTAIN_S", 0.05)
+    server = await meshes.found()
+    laptop = await meshes.join(server, "laptop")
+    laptop.on("note", lambda message: 1 / 0)
+    await server.send("laptop", "note")
+    await until(lambda: any("dead letters" in each.sections for each in Members.of(server.node).all()))
+    async with serving(server) as http:
+        members = (await http.get("/api/state")).json()["members"]
+    assert {each["name"]: each["dead_letters"] for each in members} == {"laptop": 1, "server": 0}
+
+
 async def test_the_files_are_public_and_the_data_is_not(meshes):
     async with serving(await meshes.found()) as http:
         assert (await http.get("/api/state")).json()["members"][0]["name"] == "server"
@@ -118,6 +132,9 @@ async def test_a_browser_signs_in_follows_the_mesh_and_calls_a_tool(meshes, tmp_
             laptop = await meshes.join(server, "laptop", region=MARKUP)
             laptop.register_agent(MARKUP, tools)
             await tab.shows("#members", f"laptopalive{MARKUP}")
+            laptop.on("note", lambda message: 1 / 0)
+            await server.send("laptop", "note")
+            await tab.shows("#members", "dead letters: 1")
             await laptop.tasks.submit(Shown(), id="first" * 20)
             await laptop.space(MARKUP)
             await tab.shows("#jobs", f"Shownwaiting{'first' * 20}laptopsubmitted")

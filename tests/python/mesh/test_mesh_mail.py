@@ -108,9 +108,11 @@ async def test_mail_of_a_forgotten_sender_arrives_under_its_name(meshes, asleep)
     assert "guest" not in ben.members
 
 
-async def test_a_quota_refuses_new_mail_and_loses_none(meshes, asleep, monkeypatch):
-    monkeypatch.setattr(route, "DEFAULT_MAX_MESSAGES", 2)
-    hub, ann = asleep
+async def test_a_quota_refuses_new_mail_and_loses_none(meshes):
+    hub = await meshes.found("hub", hub=True, max_backlog=2)
+    ann = await meshes.join(hub, "ann", max_backlog=2)
+    await (await meshes.join(hub, "ben")).stop()
+    await sees(ann, "ben", living=False)
     await send_all(ann, "ben", [0, 1])
     for sender in (ann, await meshes.start(None, join=await hub.invite())):
         with pytest.raises(MailboxFull):

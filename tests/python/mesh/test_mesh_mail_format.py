@@ -8,6 +8,7 @@ import pytest
 
 from peercore import Identity
 from peercore.mesh.mail.crashes import Crashes
+from peercore.mesh.mail.dead_letters import DeadLetter, DeadLetterStore
 from peercore.mesh.mail.letter import Letter, Serial, open_letter
 from peercore.mesh.mail.store import Store
 from peercore.sealing import seal, unseal
@@ -40,6 +41,15 @@ def test_the_kept_count_of_crashes_is_read_and_a_damaged_one_is_empty(tmp_path):
         (tmp_path / "crashes.cbor").write_bytes(sample[:length])
         crashes.open(lambda key: False)
         assert crashes.counts == ({LETTER.serial.message_id(ANN.peer_id): 1} if length == len(sample) else {})
+
+
+async def test_the_kept_dead_letter_is_read_with_its_pending_replay(tmp_path):
+    shutil.copy(SAMPLES / "version_1/dead_letters.db", tmp_path)
+    store = DeadLetterStore(tmp_path)
+    message_id = LETTER.serial.message_id(ANN.peer_id)
+    assert await store.letters() == [DeadLetter(message_id, "ann", "note", "hello", "KeyError: 'tea'")]
+    await store.refresh()
+    assert list(store.requested) == [message_id]
 
 
 def test_only_its_receiver_can_read_a_letter_and_it_cannot_pass_it_on():

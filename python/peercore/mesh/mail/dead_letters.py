@@ -19,6 +19,7 @@ from peercore.base.options import check_text
 
 _Result = TypeVar("_Result")
 
+COUNT_SECTION = "dead letters"  # in the membership record, for the dashboards of other members
 MAX_COUNT = 10_000
 MAX_BYTES = 64 << 20
 _FILE = "dead_letters.db"

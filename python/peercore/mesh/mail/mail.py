@@ -19,10 +19,11 @@ from peercore.base.task_group import TaskGroup
 from peercore.base.waiting import is_set_within
 from peercore.mailbox.errors import MailboxError, MailboxFull, NotAllowed
 from peercore.mailbox.server import DEFAULT_MAX_MESSAGES
+from peercore.members import Members
 from peercore.mesh.mail.box import Box
 from peercore.mesh.mail.channel import Channel
 from peercore.mesh.mail.crashes import Crashes
-from peercore.mesh.mail.dead_letters import DeadLetter, DeadLetterStore
+from peercore.mesh.mail.dead_letters import COUNT_SECTION, DeadLetter, DeadLetterStore
 from peercore.mesh.mail.dispatcher import Dispatcher
 from peercore.mesh.mail.inbox import Inbox
 from peercore.mesh.mail.letter import BATCH_TYPE, MAX_BATCH, PROGRESS_TYPE, REQUEST_TYPE, Serial, check_size
@@ -238,7 +239,7 @@ class Mail(Protocol):
         self._news = asyncio.Event()
         self._unwatch = self.members.watch(self._on_member)
         self.every(_MAINTAIN_S, self._maintain)
-        self.every(_MAINTAIN_S, self._replayer.refresh)
+        self.every(_MAINTAIN_S, self._maintain_dead_letters)
         self._refresh()
         self._replayer.start_replays()
 
@@ -320,6 +321,12 @@ class Mail(Protocol):
                 del self._routes[receiver]
         await self._store.maintain()
         await self._keep_receivers()
+
+    async def _maintain_dead_letters(self) -> None:
+        await self._replayer.refresh()
+        membership = Members.of(self.node)
+        if membership.own.sections.get(COUNT_SECTION, 0) != self._dead_letters.count:
+            membership.set_section(COUNT_SECTION, self._dead_letters.count)
 
     async def _keep_receivers(self) -> None:
         """Let the next run know the names of receivers that the mesh forgets."""

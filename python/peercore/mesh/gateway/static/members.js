@@ -30,6 +30,7 @@ function row(member, ownName) {
     member.transport && linkText(member),
     (member.version || member.addresses.length || member.last_seen) && `release ${member.version ?? "0.7.0"}`,
     member.status === "alive" ? "seen now" : seen,
+    member.dead_letters > 0 && statusOf("failed", `dead letters: ${member.dead_letters}`),
   ];
   const name = html("span", { title: member.peer_id }, html("b", {}, member.name), ...tags);
   const addresses = member.addresses.map((each) => html("code", {}, each));

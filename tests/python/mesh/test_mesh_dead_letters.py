@@ -1,0 +1,157 @@
+"""Dead letters on the command line, on a `SyncMesh`, and next to release 0.9.0."""
+
+import asyncio
+import json
+import os
+import sys
+from contextlib import asynccontextmanager, suppress
+from pathlib import Path
+
+import pytest
+from mesh_commands import ending, error_of, output_of, own_folders  # noqa: F401
+from typer.testing import CliRunner
+from waiting import SAFETY_S, until
+
+from peercore import Mesh, SyncMesh
+from peercore.cli.mesh import app
+from peercore.errors import NodeClosed, RetryLater
+from peercore.mesh.mail import mail
+
+RELEASE = Path(__file__).parents[3] / "build/released/0.9.0"
+RELEASED_HUB = """
+import asyncio, os, sys, peercore
+
+async def main(folder, ticket, *words):
+    assert peercore.__file__.startswith(os.environ["PYTHONPATH"])
+    async with peercore.Mesh(folder, join=ticket, hub=True, listen="tcp://127.0.0.1:0") as mesh:
+        mesh.on("note", lambda message: print(message.payload))
+        for word in words:
+            await mesh.send("clerk", "note", word)
+        print("sent", flush=True)
+        await asyncio.to_thread(sys.stdin.read)
+        while mesh.get_stats()["mail_waiting"]:
+            await asyncio.sleep(0.01)
+
+asyncio.run(main(*sys.argv[1:]))
+"""
+
+
+def dead_count(mesh):
+    return mesh.get_stats()["mail_dead_letters"]
+
+
+@pytest.mark.parametrize("kind", [Mesh, SyncMesh])
+def test_invalid_options_are_named(kind):
+    mesh = kind(None, create=True)
+    for name, value in [("retries", -1), ("retries", 1.5), ("retry_delay", -1), ("retry_delay", float("nan"))]:
+        with pytest.raises((TypeError, ValueError), match=name):
+            mesh.on("note", **{name: value})
+    with pytest.raises(ValueError, match="max_backlog"):
+        kind(None, create=True, max_backlog=0)
+
+
+async def test_a_sync_mesh_retries_lists_replays_and_discards():
+    mesh = SyncMesh(None, create=True, name="ann", listen=None)
+    errors = [RetryLater(0), *(KeyError(number) for number in range(4))]
+
+    @mesh.on("note", retries=1, retry_delay=0)
+    def note(message):
+        if errors:
+            raise errors.pop(0)
+
+    with mesh:
+        mesh.send("ann", "note")
+        mesh.send("ann", "note")
+        first, second = mesh.dead_letters()
+        assert (first.error, second.error) == ("KeyError: 1", "KeyError: 3")
+        for wrong in (first.id, None, [first]):
+            with pytest.raises(TypeError, match="message_id"):
+                mesh.discard(wrong)
+        assert mesh.discard([first.id]) == 1
+        assert mesh.replay() == 1
+        await until(lambda: not mesh.dead_letters())
+    with pytest.raises(NodeClosed):
+        mesh.dead_letters()
+
+
+@pytest.mark.parametrize("words", ["purge", "list ID", "discard", "discard ID --all", "replay --json"])
+def test_the_command_rejects_unclear_requests(words):
+    assert CliRunner().invoke(app, ["dead-letters", *words.split()]).exit_code == 2
+
+
+@pytest.mark.integration
+async def test_the_command_works_whether_or_not_the_member_runs(meshes, monkeypatch):
+    def fail(message):
+        raise ValueError("two\nlines")
+
+    monkeypatch.setattr(mail, "_MAINTAIN_S", 0.05)
+    monkeypatch.setenv("PEERCORE_HOME", "server")
+    server = await meshes.found()
+    server.on("note", fail)
+    for number in range(3):
+        await server.send("server", "note", number)
+    await until(lambda: dead_count(server) == 3)
+    listed = json.loads(await output_of("dead-letters --json"))
+    assert listed == [vars(letter) for letter in await server.dead_letters()]
+
+    handled = []
+    server.on("note", lambda message: handled.append(message.payload))
+    await output_of("dead-letters replay", listed[0]["id"])
+    await until(lambda: dead_count(server) == 2)
+    await server.stop()
+
+    assert "no dead letter 'typo'" in await error_of(f"dead-letters discard {listed[2]['id']} typo")
+    await output_of("dead-letters discard", listed[1]["id"])
+    await output_of("dead-letters replay")
+    _, row = (await output_of("dead-letters")).splitlines()
+    assert row.split() == [listed[2]["id"], "server", "note", "pending", "ValueError:", r"two\nlines"]
+    await server.start()
+    await until(lambda: not dead_count(server))
+    assert handled == [0, 2]
+
+
+@asynccontextmanager
+async def released_hub(*arguments):
+    pipe = asyncio.subprocess.PIPE
+    environment = {**os.environ, "PYTHONPATH": str(RELEASE)}
+    child = await asyncio.create_subprocess_exec(
+        sys.executable, "-c", RELEASED_HUB, *arguments, env=environment, stdin=pipe, stdout=pipe, stderr=pipe
+    )
+    try:
+        yield child
+    finally:
+        with suppress(ProcessLookupError):
+            child.kill()
+        await child.communicate()
+
+
+@pytest.mark.released
+async def test_a_released_sender_and_hub_wait_for_retries_and_a_rollback_keeps_dead_letters(meshes):
+    attempts = []
+
+    def note(message):
+        attempts.append(message.payload)
+        if message.payload == "bad" or attempts.count(message.payload) == 1:
+            raise KeyError(message.payload)
+
+    server = await meshes.found()
+    ticket = await server.invite("clerk")
+    clerk = await meshes.start("clerk", join=ticket)
+    clerk.on("note", note, retries=1, retry_delay=0.05)
+    async with released_hub("hub", await server.invite("hub"), "bad", "direct") as hub:
+        assert await asyncio.wait_for(hub.stdout.readline(), SAFETY_S) == b"sent\n"
+        await until(lambda: len(attempts) == 4)
+        await clerk.stop()
+        guest = await meshes.start(None, join=await server.invite())
+        await until(guest.hubs.nearest)
+        await guest.send("clerk", "note", "relayed")
+        await guest.stop()
+        await clerk.start()
+        assert (await ending(hub))[0] == 0
+    assert attempts == ["bad", "bad", "direct", "direct", "relayed", "relayed"]
+
+    await clerk.stop()
+    async with released_hub("clerk", ticket, "rolled back") as old_clerk:
+        assert (await ending(old_clerk))[:2] == (0, "rolled back\nsent\n")
+    await clerk.start()
+    assert [(letter.sender, letter.payload) for letter in await clerk.dead_letters()] == [("hub", "bad")]
