@@ -56,7 +56,7 @@ class Step(Task):
 
 @pytest.fixture
 async def team(meshes, monkeypatch):
-    monkeypatch.setattr("peercore.mesh.tasks.submitter._FIRST_RETRY_S", 0.01)
+    monkeypatch.setattr("peercore.mesh.tasks.job_state.DEFAULT_RETRY_DELAY_S", 0.01)
     monkeypatch.setattr("peercore.mesh.tasks.submitter._ROUND_S", 0.02)
     monkeypatch.setattr("peercore.mesh.tasks.recovery._POLL_S", 0.02)
     Step.team = Team(meshes, await meshes.found("boss"))

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import copy
 from collections import deque
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
@@ -11,8 +10,7 @@ from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Generic, TypedDict, TypeVar, cast, overload
 
-from peercore.base.options import check_int, check_seconds
-from peercore.base.waiting import wait_for
+from peercore.base.options import check_int
 from peercore.mesh.member_list import Member
 from peercore.mesh.spaces.events import Event
 from peercore.mesh.spaces.space import Space
@@ -37,6 +35,7 @@ _END = object()
 class _Options(TypedDict, total=False):
     priority: int
     retries: int
+    retry_delay: float
     timeout: float | None
     delay: float
     needs: Mapping[str, float] | None
@@ -77,9 +76,7 @@ class SyncJob(Generic[Result]):
         TimeoutError
             The job has not ended within `timeout` seconds. It goes on.
         """
-        if timeout is not None:
-            check_seconds("timeout", timeout, allow_zero=True, allow_infinite=True)
-        return cast(Result, self._run(self._result, timeout))
+        return cast(Result, self._run(self._job.result, timeout))
 
     def cancel(self) -> bool:
         """Cancel the job, as `Job.cancel` does."""
@@ -88,13 +85,6 @@ class SyncJob(Generic[Result]):
     def repeat(self) -> None:
         """Start a job that has ended again, as `Job.repeat` does."""
         self._run(self._job.repeat)
-
-    async def _result(self, timeout: float | None) -> Result:
-        has_ended = self._job.status not in ("waiting", "running")
-        try:
-            return await wait_for(self._job.result(), None if has_ended else timeout)
-        except asyncio.TimeoutError:
-            raise TimeoutError(f"the job {self.id} is still {self.status} after {timeout} s") from None
 
     def __repr__(self) -> str:
         return repr(self._job).replace("<Job", "<SyncJob", 1)
@@ -115,9 +105,17 @@ class SyncTasks:
         allow: Iterable[str] | Callable[[str], object] | None = None,
         grace: float = 30,
         processes: bool = False,
+        max_tasks_per_child: int | None = None,
     ) -> None:
         """Make this member a worker for one class, as `Tasks.serve` does. It holds for each start, also in a fork."""
-        self._serve(cls, concurrency=concurrency, allow=allow, grace=grace, processes=processes)
+        self._serve(
+            cls,
+            concurrency=concurrency,
+            allow=allow,
+            grace=grace,
+            processes=processes,
+            max_tasks_per_child=max_tasks_per_child,
+        )
 
     @overload
     def submit(self, task: AsyncTaskOf[_Item], **options: Unpack[_SubmitOptions]) -> SyncJob[_Item]: ...

@@ -509,6 +509,31 @@ async def test_a_user_who_may_not_add_the_column_works_without_it(shared, postgr
         assert (await opened.get([job_id]))[job_id].extra == kept
         await opened.close()
     assert "ADD COLUMN extra bytea" in caplog.text
+    assert "GRANT" not in caplog.text
+
+
+ROW_PERMISSIONS = "GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA public TO {0}"
+
+
+async def test_new_tables_need_no_permission_on_a_sequence(shared, postgres_server, caplog):
+    shared.url = admin = new_database(postgres_server)
+    creator, _ = await shared.open()
+    await creator.close()
+    _, shared.url = new_role(admin, ROW_PERMISSIONS)
+    opened, _ = await shared.open()
+    assert await opened.add(job("x")) is None
+    assert "GRANT" not in caplog.text
+
+
+async def test_with_old_tables_the_log_names_the_missing_grant(shared, postgres_server, caplog):
+    admin = new_database(postgres_server)
+    for statement in (SAMPLES / "postgres_1.sql").read_text().split(";")[:-1]:
+        sql(admin, statement)
+    _, shared.url = new_role(admin, ROW_PERMISSIONS)
+    opened, _ = await shared.open()
+    [warning] = [each for each in caplog.messages if "cannot submit jobs" in each]
+    sql(admin, warning.split("`")[1])
+    assert await opened.add(job("new")) is None
 
 
 async def test_a_large_spec_has_a_file_for_as_long_as_its_row(local, monkeypatch):

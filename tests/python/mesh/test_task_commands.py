@@ -129,3 +129,17 @@ async def test_a_worker_refuses_a_package_with_two_classes_of_one_name(meshes, t
     (package / "__init__.py").write_text("from .drafts import Delete as A\nfrom .users import Delete as B")
     line = f"worker shop --listen tcp://127.0.0.1:0 --join {await (await meshes.found()).invite('w')}"
     assert "cannot serve both shop.drafts.Delete and shop.users.Delete" in await error_of(line)
+
+
+async def test_a_worker_replaces_its_children_after_max_tasks_per_child(meshes, tmp_path):
+    (tmp_path / "work.py").write_text(
+        "import os\nfrom peercore.tasks import Task\nclass ReadFile(Task):\n  path: str\n  process = os.getpid"
+    )
+    server = await meshes.found()
+    line = f"worker work --max-tasks-per-child 1 --listen tcp://127.0.0.1:0 --join {await server.invite('w')}"
+    code, _, errors = await run(line)
+    assert code == 2
+    assert "requires --processes" in errors
+    async with started(f"{line} --processes") as worker:
+        await next_json(worker)
+        assert len({pid async for pid in server.tasks.map([ReadFile("a"), ReadFile("b")])}) == 2

@@ -95,3 +95,34 @@ async def test_either_release_runs_and_repeats_a_job_that_an_heir_has_given_up(t
     assert await heir.ask(RESULT.format("a")) == 8
     await heir.ask("await (await mesh.tasks.get('a')).repeat()")
     assert await heir.ask(RESULT.format("a")) == 8
+
+
+def serve_raising(error):
+    """Return an expression that serves a `Double` whose every attempt raises `error`."""
+    process = f"lambda self: exec({'from peercore import errors; raise ' + error!r})"
+    return f"mesh.tasks.serve(type('Double', (Double,), {{'__module__': '__main__', 'process': {process}}}))"
+
+
+@pytest.mark.parametrize("release", [OLD, LAST])
+async def test_an_older_owner_takes_retry_later_and_do_not_retry_for_ordinary_failures(team, release):
+    owner = await team.start(release, "owner", create=True)
+    worker = await team.join(NEW, "worker", owner)
+    await worker.ask("__import__('logging').disable(30)")  # the team takes a logged traceback for a bug
+    await worker.ask(serve_raising("errors.DoNotRetry() if self.attempt == 1 else errors.RetryLater(600)"))
+    await owner.ask("mesh.tasks.submit(Double(4), id='a', where='worker', retries=2)")
+    await owner.until("mesh.tasks.get_stats()['failed']", 1)
+    stats = await owner.ask("mesh.tasks.get_stats()")
+    assert stats["attempts"] == 3
+    assert stats["invalid"] == 0
+
+
+async def test_retry_delay_works_with_an_older_worker_and_after_a_rollback(team):
+    remaining = "mesh.tasks._submitter.jobs['a'].remaining_delay()"
+    worker = await team.start(LAST, "worker", create=True)
+    owner = await team.join(NEW, "owner", worker)
+    await worker.ask(serve_raising("OSError()"))
+    await owner.ask("mesh.tasks.submit(Double(4), id='a', where='worker', retries=1, retry_delay=1000)")
+    await owner.until(f"{remaining} > 600")
+    await owner.stop()
+    owner = await team.start(LAST, "owner")
+    assert await owner.ask(remaining) > 600

@@ -1,7 +1,9 @@
 """A task that a worker's child process can import."""
 
 import asyncio
+import atexit
 import ctypes
+import json
 import os
 import signal
 import subprocess
@@ -12,6 +14,7 @@ from contextlib import closing
 from decimal import Decimal
 from pathlib import Path
 
+from peercore.errors import DoNotRetry, RetryLater
 from peercore.tasks import Task
 
 
@@ -33,6 +36,28 @@ class Act(Task):
     def crash(self):
         if self.attempt == 1:
             ctypes.string_at(0)
+
+    def fail_with_a_cause(self):
+        try:
+            json.loads("<html>")
+        except ValueError as error:
+            raise LookupError(self.path) from error
+
+    def postpone_once(self):
+        if self.attempt == 1:
+            raise RetryLater(0)
+        return self.attempt
+
+    def postpone_and_vanish(self):
+        self.postpone_once()
+        self.vanish()
+
+    def give_up(self):
+        raise DoNotRetry(f"attempt {self.attempt}")
+
+    def note_the_exit(self):
+        atexit.register(Path(self.path, str(os.getpid())).touch)
+        return os.getpid()
 
     def vanish(self):
         os._exit(3)

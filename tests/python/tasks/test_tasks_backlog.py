@@ -61,6 +61,16 @@ def test_a_clock_that_was_set_back_adds_at_most_the_delay():
     assert job.remaining_delay() == 5
 
 
+@pytest.mark.parametrize(
+    ("retry_delay", "delays"), [(None, [0.25, 0.5, 1]), (0, [0, 0]), (120, [120, 240, 300, 300]), (500, [500, 500])]
+)
+def test_the_backoff_doubles_up_to_its_limit(retry_delay, delays):
+    job = queue(Backlog(), 0, retry_delay=retry_delay)
+    for attempt, delay in enumerate(delays, 1):
+        job.count_failure("worker", attempt, now=0)
+        assert job.delay == pytest.approx(delay, rel=0.2)
+
+
 def test_a_job_of_format_1_is_read_and_written():
     spec = bytes.fromhex("88 01 41a0 05 03 f6 a16367707501 816161 f5")
     state = bytes.fromhex("88 07 01 01 8102 00 00 816177 836170417203")
@@ -72,8 +82,14 @@ def test_a_job_of_format_1_is_read_and_written():
     assert (later.spec, later.record().state) == (job.spec, state), "appended fields are left out"
     signed = JobState.read(Record("b", "A", spec, "running", state, extra=bytes.fromhex("82 82417280 6174")))
     assert signed.spec == job.spec._replace(signature=[b"r", []], trace="t")
-    named = JobState.read(Record("b", "A", spec, "running", state, extra=bytes.fromhex("85 82417280 6174 f5 616d 00")))
+    named = JobState.read(
+        Record("b", "A", spec, "running", state, extra=bytes.fromhex("86 82417280 6174 f5 616d f6 00"))
+    )
     assert named.spec == signed.spec._replace(has_worker_list=True, origin="m")
     assert (named.spec.encode(), named.spec.encode_extra()) == (spec, bytes.fromhex("84 82417280 6174 f5 616d"))
+    extra = bytes.fromhex("85 f6 f6 f6 616d fb3ff199999999999a")
+    delayed = JobState.read(Record("b", "A", spec, "running", state, extra=extra))
+    assert delayed.spec == job.spec._replace(origin="m", retry_delay=1.1)
+    assert delayed.spec.encode_extra() == extra
     with pytest.raises(ValueError, match="format 2"):
         JobState.read(Record("b", "A", b"\x81\x02"))

@@ -5,6 +5,7 @@ import signal
 import sys
 from collections import OrderedDict
 from contextlib import suppress
+from contextvars import ContextVar
 from dataclasses import dataclass
 from datetime import datetime, timezone
 
@@ -189,3 +190,21 @@ def test_a_hook_that_exits_does_not_do_so_at_every_start(tmp_path, in_subtask, e
     for _ in range(expected + 2):
         run_until_exit(main)
     assert len(calls) == expected
+
+
+async def test_each_hook_runs_in_a_copy_of_the_context_of_the_start(meshes):
+    scope = ContextVar("scope")
+    seen = []
+
+    class Refund(Task):
+        def failure(self, error):
+            seen.append(scope.get())
+            scope.set("hook")
+
+    scope.set("start")
+    mesh = await meshes.found()
+    scope.set("request")
+    for _ in range(2):
+        await (await mesh.tasks.submit(Refund())).cancel()
+    await until(lambda: len(seen) == 2)
+    assert seen == ["start", "start"]

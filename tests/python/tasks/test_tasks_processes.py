@@ -14,6 +14,7 @@ import pytest
 from child_tasks import Act, Halve
 from waiting import SAFETY_S, until
 
+from peercore import SyncMesh
 from peercore.errors import TaskFailed
 from peercore.tasks import Task
 
@@ -181,3 +182,72 @@ async def test_a_class_in_the_programs_script(tmp_path, arguments, start, expect
     options = {"cwd": tmp_path, "input": text, "capture_output": True, "text": True, "timeout": SAFETY_S}
     done = await asyncio.to_thread(subprocess.run, [sys.executable, *arguments], **options)
     assert expected in (done.stdout + done.stderr).splitlines()[-1]
+
+
+@pytest.mark.parametrize("processes", [False, True])
+def test_a_synchronous_task_controls_its_retries(processes):
+    with SyncMesh(None, create=True, listen=None) as mesh:
+        mesh.tasks.serve(Act, processes=processes)
+        hopeless = mesh.tasks.submit(Act("give_up"), retries=3, retry_delay=0)
+        assert list(mesh.tasks.map([Act("postpone_once")], retry_delay=600)) == [2]
+        with pytest.raises(TaskFailed, match="attempt 1"):
+            hopeless.result(SAFETY_S)
+
+
+async def test_a_crash_does_not_inherit_the_retry_later_of_an_earlier_attempt(team):
+    team.tasks.serve(Act, processes=True)
+    with pytest.raises(TaskFailed, match="ProcessDied"):
+        await run(team, "postpone_and_vanish")
+    assert team.tasks.get_stats()["attempts"] == 2
+
+
+def test_a_child_exits_gracefully_after_max_tasks_per_child(tmp_path):
+    with SyncMesh(None, create=True, listen=None) as mesh:
+        mesh.tasks.serve(Act, processes=True, max_tasks_per_child=2)
+        first, second, third = mesh.tasks.map([Act("note_the_exit", str(tmp_path))] * 3)
+        assert first == second != third
+        assert not is_running(first)
+        assert (tmp_path / str(first)).exists()
+
+
+DJANGO_WORKER = """
+import os, django
+from django.conf import settings
+from peercore import SyncMesh
+
+os.environ["DJANGO_SETTINGS_MODULE"] = "site_settings"
+{setup}
+from site_tasks import Check
+
+with SyncMesh(None, create=True, listen=None) as mesh:
+    mesh.tasks.serve(Check, processes=True)
+    print(mesh.tasks.submit(Check()).result())
+"""
+DJANGO_TASKS = """
+from django.apps import apps
+from peercore.tasks import Task
+
+CAN_IMPORT_MODELS = apps.ready
+
+class Check(Task):
+    def process(self):
+        return CAN_IMPORT_MODELS
+"""
+
+
+@pytest.mark.parametrize(
+    ("setup", "is_set_up"),
+    [
+        ("django.setup()", True),
+        ("", False),
+        ("settings.configure(); django.setup()", False),
+        ("django.setup(); os.remove('site_settings.py')", False),
+    ],
+)
+def test_a_child_sets_django_up_if_its_worker_did_so_from_a_module(tmp_path, setup, is_set_up):
+    pytest.importorskip("django")
+    (tmp_path / "site_settings.py").write_text("SECRET_KEY = 'test'")
+    (tmp_path / "site_tasks.py").write_text(DJANGO_TASKS)
+    (tmp_path / "manage.py").write_text(DJANGO_WORKER.format(setup=setup))
+    output = subprocess.check_output([sys.executable, "manage.py"], cwd=tmp_path, text=True, timeout=SAFETY_S)
+    assert output == f"{is_set_up}\n"

@@ -110,12 +110,47 @@ async def failed_beside_a_busy_worker(team):
 @simulated
 async def test_a_retry_waits_for_a_busy_worker_and_holds_up_no_other_job(team, restarts):
     steps, job = await failed_beside_a_busy_worker(team)
-    assert await steps.run("b") == ["b", "broken", 1]
+    await steps.submit("b", fails=1)
+    assert await until(lambda: "b" in steps.starts) < 0.1
     if restarts:
         job = await (await team.restart("boss")).tasks.get("a")
         await asyncio.sleep(15)
     steps.gates["long"].set()
     assert await job.result() == ["a", "busy", 2]
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+@simulated
+async def test_a_retry_returns_to_a_worker_that_has_since_completed_a_job(team, restarts):
+    steps, job = await failed_beside_a_busy_worker(team)
+    if restarts:
+        steps.tasks = (await team.restart("boss")).tasks
+        job = await steps.tasks.get("a")
+    assert await steps.run("b") == ["b", "broken", 1]
+    assert await job.result(timeout=3) == ["a", "broken", 2]
+
+
+@simulated
+async def test_a_success_counts_even_if_its_report_overtakes_the_failure(team):
+    steps = await with_workers(team, ["idle", "busy"])
+    await steps.submit("long", waits=True, where="busy")
+    await until(lambda: steps.running)
+    job = await steps.submit("a", fails=1, retries=1)
+    await steps.run("b")
+    assert await job.result(timeout=3) == ["a", "idle", 2]
+
+
+@simulated
+async def test_an_attempt_from_before_the_failure_does_not_show_that_its_worker_is_healthy(team):
+    steps = await with_workers(team, ["broken", "busy"], concurrency=2)
+    for name, worker in (("long", "busy"), ("long", "busy"), ("early", "broken")):
+        await steps.submit(name, waits=True, where=worker)
+    await until(lambda: len(steps.running) == 3)
+    job = await steps.submit("a", fails=1, retries=1)
+    await asyncio.sleep(2)
+    steps.gates["early"].set()
+    await asyncio.sleep(10)
+    assert job.status == "waiting"
 
 
 @simulated

@@ -70,6 +70,15 @@ def worker(
             "or a cancellation kills them, and a crash fails only its own attempt.",
         ),
     ] = False,
+    max_tasks_per_child: Annotated[
+        int | None,
+        typer.Option(
+            min=1,
+            metavar="N",
+            help="Replace a child process after this many tasks, which frees any memory that they have leaked. "
+            "Requires --processes. Default: no limit.",
+        ),
+    ] = None,
 ) -> None:
     """Run this member as a worker for the tasks of a module.
 
@@ -78,6 +87,8 @@ def worker(
     """
     from peercore.mesh.mesh import Mesh
 
+    if max_tasks_per_child is not None and not processes:
+        raise typer.BadParameter("it requires --processes", param_hint="--max-tasks-per-child")
     labels, kinds = dict(map(_label_in, label or [])), _task_classes(module)
     options: dict[str, Any] = {"name": name, "labels": labels, "advertise": advertise or None, "region": region}
     options |= stun_and_turn(stun, turn, None) | {"grace": grace, "ephemeral": ephemeral}
@@ -86,7 +97,14 @@ def worker(
 
     async def run() -> None:
         for kind in kinds:
-            mesh.tasks.serve(kind, concurrency=concurrency, grace=grace, allow=allow or None, processes=processes)
+            mesh.tasks.serve(
+                kind,
+                concurrency=concurrency,
+                grace=grace,
+                allow=allow or None,
+                processes=processes,
+                max_tasks_per_child=max_tasks_per_child,
+            )
         await run_until(termination(is_server=True), stay_up(mesh, tasks=[kind.__name__ for kind in kinds]))
 
     run_async(run())

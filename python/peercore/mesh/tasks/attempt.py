@@ -12,6 +12,7 @@ from peercore.base import tracing
 from peercore.base.reused_threads import Lease, ReusedThreads
 from peercore.mesh.tasks.base_task import BaseTask
 from peercore.mesh.tasks.exits import ACTOR, exit_of, is_from_signal
+from peercore.mesh.tasks.retry_advice import RetryAdvice, advice_for
 from peercore.mesh.tasks.room import Demand
 from peercore.mesh.tasks.run import Run
 from peercore.mesh.tasks.values import Unfit
@@ -26,7 +27,7 @@ _DOUBT_S = 0.25
 
 
 class EndedInChild(Exception):
-    """Has the status and the outcome of an attempt that is not done."""
+    """Has the status, the outcome and the retry advice of an attempt that is not done."""
 
 
 class Attempt:
@@ -41,7 +42,11 @@ class Attempt:
     ----------
     status
         "running", then "done", "failed", "returned" or "refused". After `abort` the task's code may still be running.
+    retry_advice
+        What the task's exception says about a retry. A requested delay also holds if the job is handed back.
     """
+
+    retry_advice: RetryAdvice = None
 
     def __init__(
         self,
@@ -90,7 +95,7 @@ class Attempt:
             if isinstance(error, Exception):
                 tracing.fail(self._span, error)  # with its code, which the outcome lacks
             self.fail_if_exiting(error)
-            self.end("failed", encode_exception(error))
+            self.end("failed", encode_exception(error), advice_for(error))
         finally:
             self._task = self._interrupt = None
             self._stop_timer()
@@ -100,11 +105,12 @@ class Attempt:
             self.end("failed", cancellation)
         self._span = None
 
-    def end(self, status: str, outcome: bytes = b"") -> None:
+    def end(self, status: str, outcome: bytes = b"", advice: RetryAdvice = None) -> None:
         """Report the outcome, unless there is one already."""
         if self.status == "running":
             self.status, self.outcome, self.ended_at = status, outcome, self._loop.time()
             if status != "done":
+                self.retry_advice = advice
                 self._note_cause(status, outcome)
             if self._task is not None:
                 self._task.cancelled = status != "done"
@@ -143,9 +149,12 @@ class Attempt:
                 self._interrupt()
 
     def report(self, *sessions: Session) -> None:
-        """Send the status, the progress and the outcome."""
+        """Send the status, the progress, the outcome and any retry advice."""
         for session in () if self._doubt else sessions:
-            session.send("report", self.key, self.status, self._progress, self.outcome, size=len(self.outcome))
+            item: tuple[object, ...] = ("report", self.key, self.status, self._progress, self.outcome)
+            if self.retry_advice is not None and session.takes_more:
+                item += (self.retry_advice,)
+            session.send(*item, size=len(self.outcome))
 
     async def process(self, task: BaseTask, threads: ReusedThreads) -> Any:
         """Return the result of a task that runs in this process."""
@@ -175,8 +184,11 @@ class Attempt:
             if status == "done":
                 self._start_timer()  # only now, or a slow import would use up the time of every attempt
                 status, outcome = await thread.call(child.run, run, trace, self._set_progress)
-            if child.is_spent:  # before the report, which may bring the next attempt
+            if child.is_spent:
                 self._stop_timer()
+                # A failure is reported only after the exit, so that its leftovers cannot overlap with the retry.
+                if status == "done":
+                    self.end(status, outcome)
                 await thread.call(child.let_exit)
         except BaseException:
             child.kill()
@@ -185,7 +197,7 @@ class Attempt:
             self._interrupt = None
             children.give_back(child)
         if status != "done":
-            raise EndedInChild(status, outcome)
+            raise EndedInChild(status, outcome, child.retry_advice)
         return outcome
 
     def _note_cause(self, status: str, outcome: bytes) -> None:

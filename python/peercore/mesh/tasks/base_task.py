@@ -30,13 +30,18 @@ class BaseTask:
     _on_progress: Callable[[float], None] | None = None
 
     def process(self) -> Any:
-        """Do the work on a worker, and return the result. The override may be async; a plain one runs in a thread."""
+        """Do the work on a worker, and return the result. The override may be async; a plain one runs in a thread.
+
+        Raise `peercore.errors.RetryLater` to run again later without using up a retry, or `peercore.errors.DoNotRetry`
+        to fail the job at once.
+        """
         raise NotImplementedError(f"{type(self).__name__} has no process method")
 
     def success(self, result: Any) -> Any:
         """Receive the result on the submitter. The mesh calls this method at least once for a job that is done.
 
-        The override may be async or plain. A plain one runs on the event loop.
+        The override may be async or plain. A plain one runs on the event loop. If it raises
+        `peercore.errors.RetryLater`, it runs again after that delay. Any other exception is only logged.
         """
 
     def failure(self, error: Any) -> Any:

@@ -1,10 +1,13 @@
 """A child process of a worker, which runs the attempts of one class, one after the other.
 
-Over a socket, the worker first sends the class's `Place`, and then a `Run` with a trace's context for each attempt. The
-child responds to each with a status and an outcome, and before that it may send "running" with a progress.
+Over a socket, the worker first sends the class's `Place`, its own arguments and any Django settings module. Then it
+sends a `Run` with a trace's context for each attempt. The child responds to each message with a status and an outcome.
+During an attempt it may send "running" with a progress.
 
-If a failed attempt has left anything running, the child adds True to its response, and exits. Cancelling would not do:
-it stops no thread, and it breaks the clients that later attempts share.
+The response to an attempt also says whether the child exits, and ends with the retry advice.
+
+The child exits if a failed attempt has left anything running. Cancelling would not do: it stops no thread, and it
+breaks the clients that later attempts share.
 """
 
 from __future__ import annotations
@@ -30,8 +33,9 @@ from typing import Any, NamedTuple, NoReturn
 
 from peercore import cbor
 from peercore.base import clock, tracing
-from peercore.mesh.tasks import base_task
+from peercore.mesh.tasks import base_task, django_setup
 from peercore.mesh.tasks.base_task import BaseTask
+from peercore.mesh.tasks.retry_advice import RetryAdvice, advice_for
 from peercore.mesh.tasks.run import Run
 from peercore.mesh.tasks.values import Unfit, encode_result
 from peercore.mesh.tasks.wire import encode_error, encode_exception
@@ -111,10 +115,11 @@ def main(descriptor: int) -> None:
     signal.pthread_sigmask(signal.SIG_UNBLOCK, IGNORED)
     os.register_at_fork(after_in_child=partial(_after_fork, connection))
     with suppress(OSError):
-        place, arguments = receive(connection)
+        # After an upgrade on disk, the running worker may be of a release that sends no settings.
+        place, arguments, *django_settings = receive(connection)
         sys.argv = [os.fsdecode(each) for each in arguments]
         try:
-            cls = _load(Place(*place))
+            cls = _load(Place(*place), *django_settings)
         except BaseException as error:
             traceback.print_exc()
             # The file may have changed under this worker, and another worker may have a good one.
@@ -129,12 +134,12 @@ def main(descriptor: int) -> None:
             # An executor's thread does not show whose work it does, so it always counts as new.
             earlier = {each for each in _activities(loop) if each not in _threads_queues}
             with tracing.continuing(trace if tracing.provider() else ""):
-                ending = _attempt(cls, Run(*run), _Progress(connection), loop)
+                status, outcome, advice = _attempt(cls, Run(*run), _Progress(connection), loop)
             for stream in (sys.stdout, sys.stderr):
                 with suppress(OSError, ValueError, AttributeError):
                     stream.flush()
-            is_spent = ending[0] == "failed" and _has_leftovers(loop, earlier)
-            send(connection, *ending, is_spent)
+            is_spent = status == "failed" and _has_leftovers(loop, earlier)
+            send(connection, status, outcome, is_spent, advice)
         if cancelled := [each for each in asyncio.all_tasks(loop) if each.cancel()]:
             loop.run_until_complete(asyncio.wait(cancelled))
 
@@ -190,8 +195,10 @@ def _after_fork(connection: socket.socket) -> None:
         signal.signal(number, signal.SIG_DFL)
 
 
-def _load(place: Place) -> type[BaseTask]:
+def _load(place: Place, django_settings: str | None = None) -> type[BaseTask]:
     base_task.is_child_importing = True
+    if django_settings:
+        django_setup.set_up(django_settings)
     if place.script is None:
         module = importlib.import_module(place.module)
     else:
@@ -233,16 +240,18 @@ class _Progress:
             self._is_open = False
 
 
-def _attempt(cls: type[BaseTask], run: Run, progress: _Progress, loop: asyncio.AbstractEventLoop) -> tuple[str, bytes]:
+def _attempt(
+    cls: type[BaseTask], run: Run, progress: _Progress, loop: asyncio.AbstractEventLoop
+) -> tuple[str, bytes, RetryAdvice]:
     try:
         task = run.build(cls)
         task._on_progress = progress
         if inspect.isawaitable(result := task.process()):
             result = loop.run_until_complete(result)
-        return "done", encode_result(cls, result, run.may_convert)
+        return "done", encode_result(cls, result, run.may_convert), None
     except Unfit as error:
-        return "refused", encode_error("Unfit", str(error))
+        return "refused", encode_error("Unfit", str(error)), None
     except BaseException as error:
-        return "failed", encode_exception(error)
+        return "failed", encode_exception(error), advice_for(error)
     finally:
         progress.close()

@@ -20,7 +20,8 @@ from typing import Any
 from peercore.base.fork import reset_after_fork
 from peercore.base.open_files import restore_limit_of
 from peercore.base.waiting import poll_until
-from peercore.mesh.tasks import child
+from peercore.mesh.tasks import child, django_setup
+from peercore.mesh.tasks.retry_advice import RetryAdvice
 from peercore.mesh.tasks.run import Run
 from peercore.mesh.tasks.wire import encode_error
 
@@ -32,10 +33,14 @@ _EXIT_S = 2.0
 class Child:
     """One process. `prepare` and `run` block, and return a status and an outcome. Making one raises OSError."""
 
-    def __init__(self, place: child.Place) -> None:
+    def __init__(self, place: child.Place, max_tasks: int | None) -> None:
         self._place, self.is_ready, self._is_killed = place, False, False
         self.is_spent = False
-        """Whether it is exiting, because a failed attempt has left something running."""
+        """Whether it is exiting, because it has run `max_tasks` attempts or a failed one has left something running."""
+        self.retry_advice: RetryAdvice = None
+        """What the exception of its last attempt says about a retry."""
+        self._max_tasks = max_tasks
+        self._attempts = 0
         with ExitStack() as theirs, ExitStack() as ours:
             self._connection, far = socket.socketpair()
             ours.enter_context(self._connection)
@@ -67,7 +72,10 @@ class Child:
     def prepare(self) -> tuple[str, bytes]:
         """Have the class imported."""
         self._connection.settimeout(_IMPORT_S)
-        status, outcome = self._exchange([self._place, [os.fsencode(each) for each in sys.argv]], lambda _: None)
+        request: list[Any] = [self._place, [os.fsencode(each) for each in sys.argv]]
+        if settings := django_setup.settings_module():
+            request.append(settings)
+        status, outcome = self._exchange(request, lambda _: None)
         if status == "done":
             self._connection.settimeout(None)
             self.is_ready = True
@@ -75,7 +83,13 @@ class Child:
 
     def run(self, run: Run, trace: str, on_progress: Callable[[float], None]) -> tuple[str, bytes]:
         """Run an attempt."""
-        return self._exchange([run, trace], on_progress)
+        self.retry_advice = None
+        response = self._exchange([run, trace], on_progress)
+        self._attempts += 1
+        if self._attempts == self._max_tasks:
+            self.is_spent = True
+            self.ask_to_exit()
+        return response
 
     def ask_to_exit(self) -> None:
         """Let an idle child end as a program does, with its exit handlers."""
@@ -107,8 +121,12 @@ class Child:
             child.send(self._connection, *request)
             while (response := child.receive(self._connection))[0] == "running":
                 on_progress(response[1])
-            self.is_spent = any(response[2:])
-            return response[0], response[1]
+            status, outcome, *details = response
+            if details:
+                self.is_spent = details.pop(0)
+            if details:
+                self.retry_advice = details.pop(0)
+            return status, outcome
         except TimeoutError:
             cause = f"has not imported {self._place.module} within {_IMPORT_S:g} s"
         except (OSError, ValueError):
@@ -122,8 +140,9 @@ class Child:
 class Children:
     """Starts a child when an attempt finds none idle. The worker's slots limit their number."""
 
-    def __init__(self, place: child.Place) -> None:
+    def __init__(self, place: child.Place, max_tasks: int | None) -> None:
         self._place, self._is_open = place, True
+        self._max_tasks = max_tasks
         self._idle: list[Child] = []
 
     def take(self) -> Child:
@@ -132,7 +151,7 @@ class Children:
             if (found := self._idle.pop()).is_alive:
                 return found
             found.close()  # its death, such as for lack of memory, is not this attempt's
-        return Child(self._place)
+        return Child(self._place, self._max_tasks)
 
     def give_back(self, used: Child) -> None:
         """Keep a child for the next attempt, or end it."""

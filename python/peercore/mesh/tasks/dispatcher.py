@@ -30,6 +30,7 @@ from peercore.mesh.tasks.blame import Blame
 from peercore.mesh.tasks.job_state import JobState, Placement
 from peercore.mesh.tasks.remote_worker import PAUSE_S, RemoteWorker, Verdicts
 from peercore.mesh.tasks.retries import Retries
+from peercore.mesh.tasks.retry_advice import RetryAdvice, read_advice
 from peercore.mesh.tasks.room import Room, amounts_in
 from peercore.mesh.tasks.search import Search
 from peercore.mesh.tasks.store import JobStore
@@ -67,7 +68,9 @@ class Jobs(Protocol):
     def place(self, job: JobState, name: str, placement: Placement) -> None: ...
     def save(self, job: JobState) -> asyncio.Future[bool]: ...
     def on_held(self, worker: Member, run: bytes, held: dict[Key, bool]) -> None: ...
-    def on_report(self, peer_id: str, key: Key, progress: float | None, status: str, outcome: bytes) -> None: ...
+    def on_report(
+        self, peer_id: str, key: Key, progress: float | None, status: str, outcome: bytes, advice: RetryAdvice
+    ) -> None: ...
     def on_lost(self, job: JobState, *, may_have_died: bool) -> None: ...
 
 
@@ -80,7 +83,7 @@ class Dispatcher:
         self.backlog = Backlog()
         self.workers: dict[str, RemoteWorker] = {}
         self._searches: dict[Lane, Search] = {}
-        self._retries = Retries(self.backlog, self.has_worker)
+        self._retries = Retries(self.backlog, self.workers, self.has_worker)
         self._unwatch: list[Any] = []
         self._warn_at: dict[tuple[str, str], float] = {}  # by route and cause, while such jobs find no worker
 
@@ -234,7 +237,7 @@ class Dispatcher:
         if job.missing_inputs:
             return "its inputs are not done"
         if job.remaining_delay() > 0:
-            return "its retry is not due" if job.failures else "its delay has not passed"
+            return "its retry is not due" if job.last_failed else "its delay has not passed"
         # Every member may read this, and the reason for a refusal may quote a field.
         return (self._why_unserved(lane_of(job)) or "all workers that suit it are busy").partition(": ")[0]
 
@@ -275,6 +278,7 @@ class Dispatcher:
         worker = self.workers[peer_id] = RemoteWorker(self._wire, peer_id, TO_WORKER, randomness.token(8))
         worker.run, worker.held, worker.refusals, store = run, {}, {}, self._submitter.store
         worker.verdicts = Verdicts()
+        worker.last_success = {}
         # With the secret itself, one worker could read and drop the results that the others hold.
         scope = hashlib.sha256((store.scope + peer_id).encode()).hexdigest() if store.is_shared else ""
         # The record that names this run also says what it understands. The worker's record of this member may be old.
@@ -316,12 +320,14 @@ class Dispatcher:
 
     def _on_item(self, worker: RemoteWorker, item: Any) -> None:
         match item:
-            case ["report", key, status, part, outcome, *_] if type(status) is str and type(outcome) is bytes:
+            case ["report", key, status, part, outcome, *more] if type(status) is str and type(outcome) is bytes:
                 if part is not None and not (type(part) is float and 0 <= part <= 1):
                     raise ValueError("a progress must be a float from 0 to 1")
                 if status == "refused" and outcome:
                     self._on_refusal(worker, read_key(key), read_error(outcome)[1])
-                self._submitter.on_report(worker.peer_id, read_key(key), part, *_checked(status, outcome))
+                status, outcome = _checked(status, outcome)
+                advice = read_advice(more[0]) if more else None
+                self._submitter.on_report(worker.peer_id, read_key(key), part, status, outcome, advice)
             case ["offer", dict(slots), dict(amounts), bool(is_idle), *_]:
                 self._on_offer(worker, Room(amounts_in(slots), amounts_in(amounts), is_idle))
             case ["held", key, bool(is_done), *_] if len(worker.held) < 1_000_000:

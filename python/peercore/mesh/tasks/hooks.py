@@ -2,11 +2,15 @@
 
 A hook may end the process. So each start after the first is counted on disk beforehand, and the count is taken back if
 the mesh stops in good order. Hooks with a count take turns, so that only the guilty one reaches the limit.
+
+A hook that raises `RetryLater` stays due, and runs again after the delay. While it waits, it is not counted, and does
+not delay a shutdown.
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextvars
 import inspect
 from collections.abc import Callable
 from contextlib import suppress
@@ -19,8 +23,10 @@ from peercore.mesh.tasks.base_task import BaseTask
 from peercore.mesh.tasks.exits import ACTOR, exit_of, is_from_signal
 from peercore.mesh.tasks.host import Host
 from peercore.mesh.tasks.job_state import JobState
+from peercore.mesh.tasks.retry_advice import clamp_delay
 from peercore.mesh.tasks.values import build_task, is_typed
 from peercore.node.gate import HandlerKind
+from peercore.outbox.errors import RetryLater
 
 MAX_RESTARTS = 3
 GRACE_S = 2.0
@@ -30,11 +36,27 @@ _TURN_S = 5.0
 
 
 class Hooks:
-    """`save` stores a job whose hook is still due, and `on_settled` learns of a job whose hook has run."""
+    """The hooks of one run of a member. Create it while the member starts.
+
+    Parameters
+    ----------
+    owns
+        Returns whether this member is still responsible for a job.
+    save
+        Stores a job whose hook is still due.
+    on_settled
+        Is called with a job whose hook has run.
+
+    Attributes
+    ----------
+    postponed
+        How many hooks are waiting after a `RetryLater`.
+    """
 
     def __init__(
         self,
         host: Host,
+        owns: Callable[[JobState], bool],
         save: Callable[[JobState], asyncio.Future[bool]],
         on_settled: Callable[[JobState], None],
         has_folder: bool,
@@ -46,12 +68,18 @@ class Hooks:
         self._counted: dict[JobState, None] = {}
         self._turn = asyncio.Lock()
         self._log_throttle = LogThrottle(10, 60.0)
+        self._postponement_throttle = LogThrottle(10, 60.0)
+        self._owns = owns
+        self.postponed = 0
+        # A web request may end a job. The hook outlives that request, and must not inherit its context variables.
+        self._context = contextvars.copy_context()
 
     def start(self, job: JobState, may_have_begun: bool) -> None:
         """Run a job's hook as soon as that is possible."""
-        if not self._gate.takes_more and self._has_folder:
-            return  # it stays due, for the next start
-        self._tasks.add(task := asyncio.create_task(self._run(job, may_have_begun)))
+        if self._must_wait_for_restart():
+            return
+        task = self._context.copy().run(asyncio.create_task, self._run(job, may_have_begun))
+        self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
     def handlers(self) -> HandlerKind:
@@ -65,16 +93,41 @@ class Hooks:
         for job in list(self._counted):
             self._take_count_back(job)
 
+    def _must_wait_for_restart(self) -> bool:
+        return not self._gate.takes_more and self._has_folder
+
     async def _run(self, job: JobState, may_have_begun: bool) -> None:
         ACTOR.set(job)
         with suppress(asyncio.CancelledError):
-            while not await self._try(job, await self._build(job), may_have_begun):
+            while True:
+                delay = None
+                try:
+                    if await self._try(job, await self._build(job), may_have_begun):
+                        break
+                except RetryLater as request:
+                    delay = clamp_delay(request.seconds)
                 self._take_count_back(job)
+                if delay is not None:
+                    await self._postpone(job, delay)
+                    if self._must_wait_for_restart() or not self._owns(job):
+                        return
             self._counted.pop(job, None)
             self._on_settled(job)
             return
         if exit_of(job):
             self._counted.pop(job, None)
+
+    async def _postpone(self, job: JobState, delay: float) -> None:
+        if self._postponement_throttle.admit() is not None:
+            logger.warning("The hook of the %s job %r asks to be retried in %g s", job.kind, job.id, delay)
+        task = asyncio.current_task()
+        self._held_up.add(task)
+        self.postponed += 1
+        try:
+            await asyncio.sleep(delay)
+        finally:
+            self.postponed -= 1
+            self._held_up.remove(task)
 
     async def _build(self, job: JobState) -> BaseTask:
         """Wait for a class that takes the job. After a restart, the application may import it later."""
@@ -112,7 +165,7 @@ class Hooks:
         return name or peer_id
 
     async def _try(self, job: JobState, task: BaseTask, may_have_begun: bool) -> bool:
-        """Return False if the hook is still due."""
+        """Return False if the hook is still due. Raises the hook's `RetryLater`."""
         if job.hook_restarts >= MAX_RESTARTS:
             text = "The hook of the %s job %r is given up, because the process has ended during it %d times"
             logger.error(text, job.kind, job.id, job.hook_restarts)
@@ -135,6 +188,8 @@ class Hooks:
             called = task.success(job.result()) if job.status == "done" else task.failure(job.error())
             if inspect.isawaitable(called):
                 await called
+        except RetryLater:
+            raise
         except (Exception, SystemExit, KeyboardInterrupt) as error:
             if is_from_signal(error):
                 raise

@@ -3,7 +3,7 @@
 State    Shown by                       Next
 -------  -----------------------------  ----
 waiting  `status` "waiting"             running, or ended by a cancellation or an input that is of no use
-running  "running", with a `placement`  ended, or waiting after a lost attempt or a failure with a retry left
+running  "running", with a `placement`  ended, or waiting after a lost or postponed attempt, or before a retry
 ended    a `status` in `FINAL`          final, once the store has the outcome
 final    `is_final`                     none: a repetition is a new `JobState`, with a new `generation`
 
@@ -13,6 +13,7 @@ Users never see the state "ended", because a crash would take its outcome back.
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import lru_cache
@@ -20,6 +21,7 @@ from typing import Any, NamedTuple
 
 from peercore import cbor
 from peercore.base import clock, randomness
+from peercore.base.backoff import backoff_delay
 from peercore.mesh.errors import TaskCancelled, TaskFailed
 from peercore.mesh.member_list import Member
 from peercore.mesh.tasks import classes
@@ -32,6 +34,8 @@ from peercore.mesh.tasks.wire import Key, read_error
 
 FINAL = ("done", "failed", "cancelled")
 DEATHS_UNTIL_ALONE = 2
+DEFAULT_RETRY_DELAY_S = 0.25
+_MAX_BACKOFF_S = 300.0
 _VERSION = 1
 _LARGE_BYTES = 100_000
 _SPEC_FIELDS, _STATE_FIELDS = 7, 8
@@ -54,6 +58,12 @@ class Spec(NamedTuple):
     trace: str | None = None
     has_worker_list: bool | None = None  # `where` was a list, so a function must not replace `allowed`
     origin: str | None = None  # the module of its class
+    retry_delay: float | None = None  # None stands for the default
+
+    @property
+    def first_retry_delay(self) -> float:
+        """The seconds between the first failure and its retry."""
+        return DEFAULT_RETRY_DELAY_S if self.retry_delay is None else self.retry_delay
 
     def encode(self) -> bytes:
         """Return it as it is stored."""
@@ -61,7 +71,7 @@ class Spec(NamedTuple):
 
     def encode_extra(self) -> bytes | None:
         """Return the fields that `encode` leaves out, or None if all of them are None."""
-        extra = self[_SPEC_FIELDS:]
+        extra = self[_SPEC_FIELDS : -1 if self[-1] is None else None]  # most jobs do not set the last field
         return None if extra.count(None) == len(extra) else cbor.encode(extra)
 
 
@@ -83,7 +93,7 @@ class JobState:
     worker: str | None = None
     progress: float | None = None
     failures = 0
-    last_failed = 0  # the attempt, so that a failure that is reported again counts once
+    last_failed = 0  # the last attempt that failed or was postponed, so that a duplicate report has no effect
     deaths: Sequence[int] = ()  # the attempts whose workers have died
     delay = due_at = 0.0
     allowed: frozenset[str] | None = None  # the names or ids of those who may work
@@ -97,6 +107,7 @@ class JobState:
     turn = 0.0  # its place among the jobs that were refused for their typed values, which say nothing about others
     foreign_author: str | None = None  # a peer id or `authors.UNKNOWN`, if the job was taken over
     failed_on: Sequence[str] = ()  # the workers' peer ids, or a name from the store; the latest comes last
+    last_failure = (-math.inf, -math.inf)  # when that attempt was placed and reported, by the loop's clock
     avoided: frozenset[str] = frozenset()  # those of them that do not get the job for now
     avoids_until: float | None = None  # set when the retry is due
     open_cases = 0  # lost attempts whose workers may have died
@@ -138,12 +149,17 @@ class JobState:
         self.generation, self.failures, self.last_failed, self.deaths, self.delay, self.due_at = history
         self.allowed = None if allowed is None else frozenset(allowed)
         self.placement = placement and Placement(*placement[: len(Placement._fields)])
-        if self.worker and self.attempt == self.last_failed:
+        if self.worker and self.failures and self.attempt == self.last_failed:
             self.failed_on = (self.worker,)
 
-    def count_failure(self, peer_id: str, attempt: int) -> None:
-        """Use up a retry, which will prefer another worker."""
-        self.failures, self.last_failed, self.avoids_until = self.failures + 1, attempt, None
+    def count_failure(self, peer_id: str, attempt: int, now: float) -> None:
+        """Use up a retry, which will wait for its backoff and prefer another worker."""
+        first_delay = self.spec.first_retry_delay
+        self.postpone(backoff_delay(self.failures, first_delay, max(first_delay, _MAX_BACKOFF_S), jitter=0.2))
+        self.failures += 1
+        self.last_failed = attempt
+        self.last_failure = (self.since, now)
+        self.avoids_until = None
         self.failed_on = (*(each for each in self.failed_on if each != peer_id), peer_id)
 
     def record(self, *, has_spec: bool = False, is_settled: bool = False) -> Record:
@@ -236,7 +252,7 @@ def _demand(kind: str, needs: tuple[tuple[str, float], ...], is_alone: bool) -> 
 def describe(record: Record) -> dict[str, Any]:
     """Return a stored job's fields and options, and its `result` or `error`. Raises ValueError."""
     job = JobState.read(record)
-    details = job.spec._asdict() | {"fields": plain_fields(job.spec.fields)}
+    details = job.spec._asdict() | {"fields": plain_fields(job.spec.fields), "retry_delay": job.spec.first_retry_delay}
     del details["has_hooks"], details["signature"], details["trace"], details["has_worker_list"], details["origin"]
     if job.status == "done":
         details["result"] = decode_result(job.outcome or b"")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 
 from peercore.mesh.tasks.backlog import Lane
+from peercore.mesh.tasks.job_state import JobState
 from peercore.mesh.tasks.room import Room
 from peercore.mesh.tasks.wire import Key, Session
 
@@ -14,6 +15,8 @@ _REFUSAL_S = 60.0
 """How long a refusal keeps an heir from taking such jobs. Only an attempt shows that `allow` has changed its mind."""
 _SILENCE_S = 5.0
 """A worker that has not responded to a ping for so long is unreachable."""
+_FAILURE_LAG_S = 0.5
+"""Workers hold a failure back for a moment, so the report of a later success can arrive this much earlier."""
 _MAX_FIRST_ROUND_TRIP_S = 0.25
 _MIN_BUDGET_BYTES, _BUDGET_S = 64_000, 0.5
 """An offer gets what the line carries in this time and two round trips. So an urgent job overtakes a burst."""
@@ -49,12 +52,12 @@ class RemoteWorker(Session):
     """The session with a worker. The dispatcher's module lists its states."""
 
     run: bytes
-    takes_more: bool  # it skips the fields that it does not know, which 0.7.0 refuses
     names: tuple[str, str]
     capacity: Room
     held: dict[Key, bool]  # what it has listed so far, and whether each is done
     refusals: dict[Lane, tuple[float, str]]  # when and why
     verdicts: Verdicts
+    last_success: dict[str, tuple[float, float]]  # by class name: when the attempt was placed and reported
     silent_since = -math.inf  # the first ping after its last frame; until its first frame, it counts as unreachable
     is_ready = False  # it has listed all
     ready_at = math.inf  # a worker ends the session when it takes this member for dead
@@ -68,6 +71,7 @@ class RemoteWorker(Session):
         """Keep what an earlier session with the same run has learned."""
         self.names, self.capacity, self.refusals, self.verdicts = old.names, old.capacity, old.refusals, old.verdicts
         self.silent_since, self.round_trip = old.silent_since, old.round_trip
+        self.last_success = old.last_success
 
     def may_get(self, lane: Lane) -> bool:
         """Return whether it is to be given the jobs of a lane when it offers room."""
@@ -80,6 +84,17 @@ class RemoteWorker(Session):
         """Return whether it is reachable and admits the jobs of a lane, as far as is known. It may be busy."""
         has_declined = lane in self.refusals or lane.demand.route in self.verdicts.denied
         return not has_declined and self._wire.loop.time() < self.silent_since + _SILENCE_S and self.may_get(lane)
+
+    def has_succeeded_since_failure_of(self, job: JobState) -> bool:
+        """Return whether it has completed a job of the same class since `job` last failed.
+
+        An attempt that began before the failed one does not count, since the worker may have broken in between.
+        """
+        if job.kind not in self.last_success:
+            return False
+        success_began, success_ended = self.last_success[job.kind]
+        failure_began, failure_ended = job.last_failure
+        return success_began >= failure_began and success_ended >= failure_ended - _FAILURE_LAG_S
 
     def probe(self, lanes: set[Lane]) -> list[Lane]:
         """Return the lanes that it is known to admit although none is queued, and ask again for the next call."""

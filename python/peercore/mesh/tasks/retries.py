@@ -2,18 +2,23 @@
 
 A retry waits `_AVOID_S` for another worker. But a broken worker fails a whole backlog at once, and the others need
 longer than that to work it off. So while they are taking such retries, only one overdue retry goes back, as a trial.
+
+A worker that has since completed another job of the class is not broken. The retry still prefers the others, but waits
+only `_PREFER_OTHERS_S` for them.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
 from functools import cache
 
 from peercore.mesh.tasks.backlog import Backlog, Lane, lane_of
 from peercore.mesh.tasks.job_state import JobState
+from peercore.mesh.tasks.remote_worker import RemoteWorker
 
 _AVOID_S = 30.0
+_PREFER_OTHERS_S = 1.0
 _MAX_LANES = 64
 """Beyond so many lanes, a retry avoids only its last worker. Each set of workers is a lane, and an offer reads all."""
 
@@ -28,8 +33,12 @@ class _Trial:
 class Retries:
     """Keeps `JobState.avoided`. `has_worker` says whether a reachable worker admits the jobs of a lane."""
 
-    def __init__(self, backlog: Backlog, has_worker: Callable[[Lane], bool]) -> None:
-        self._backlog, self._has_worker = backlog, has_worker
+    def __init__(
+        self, backlog: Backlog, workers: Mapping[str, RemoteWorker], has_worker: Callable[[Lane], bool]
+    ) -> None:
+        self._backlog = backlog
+        self._workers = workers
+        self._has_worker = has_worker
         self._waiting: dict[JobState, None] = {}
         self._moved_at: dict[Lane, float] = {}
         self._trials: dict[Lane, _Trial] = {}
@@ -55,13 +64,24 @@ class Retries:
                 trial.has_gone_back = not lane.avoided.isdisjoint(names)
 
     def find_released(self, now: float) -> list[JobState]:
-        """Return the queued retries that may now go to any worker. They are to be queued anew."""
+        """Return the queued retries that may now go to more workers. They are to be queued anew."""
         self._waiting = {job: None for job in self._waiting if job.avoided and job in self._backlog}
         self._moved_at = {lane: at for lane, at in self._moved_at.items() if now < at + _AVOID_S}
         self._trials = {lane: trial for lane, trial in self._trials.items() if now < trial.expires_at}
         has_worker = cache(self._has_worker)
-        lanes = ((job, lane_of(job)) for job in self._waiting)
-        return [job for job, lane in lanes if not has_worker(lane) or self._has_waited_enough(job, lane, now)]
+        workers = {name: worker for worker in self._workers.values() for name in worker.names}
+        released = []
+        for job in self._waiting:
+            lane = lane_of(job)
+            if not has_worker(lane) or self._has_waited_enough(job, lane, now):
+                released.append(job)
+            elif healthy := _avoided_but_healthy(job, workers, now):
+                job.failed_on = [each for each in job.failed_on if each not in healthy]
+                job.avoided -= healthy
+                # An overdue retry would otherwise also return to the workers that are still broken.
+                job.avoids_until = max(job.avoids_until or 0, now + _PREFER_OTHERS_S)
+                released.append(job)
+        return released
 
     def _has_waited_enough(self, job: JobState, lane: Lane, now: float) -> bool:
         if now < (job.avoids_until or 0):
@@ -72,3 +92,11 @@ class Retries:
             return trial.has_gone_back and trial.job.status == "done"
         self._trials[lane] = _Trial(job, now + _AVOID_S)
         return True
+
+
+def _avoided_but_healthy(job: JobState, workers: Mapping[str, RemoteWorker], now: float) -> set[str]:
+    """Return the workers that a queued retry no longer needs to avoid."""
+    queued_at = (job.avoids_until or 0) - _AVOID_S
+    if now < queued_at + _PREFER_OTHERS_S:
+        return set()
+    return {each for each in job.avoided if each in workers and workers[each].has_succeeded_since_failure_of(job)}

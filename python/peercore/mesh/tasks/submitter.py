@@ -29,7 +29,6 @@ from typing import Any
 from weakref import WeakValueDictionary
 
 from peercore.base import clock, randomness
-from peercore.base.backoff import backoff_delay
 from peercore.base.log_throttle import LogThrottle
 from peercore.mesh.member_list import Member, logger
 from peercore.mesh.tasks.blame import Blame
@@ -37,6 +36,7 @@ from peercore.mesh.tasks.dispatcher import Dispatcher
 from peercore.mesh.tasks.hooks import Hooks
 from peercore.mesh.tasks.host import Host
 from peercore.mesh.tasks.job_state import DEATHS_UNTIL_ALONE, FINAL, JobState, Placement
+from peercore.mesh.tasks.retry_advice import RetryAdvice
 from peercore.mesh.tasks.store import JobStore, Record
 from peercore.mesh.tasks.store.takeover import NOBODY
 from peercore.mesh.tasks.wire import MAX_INPUTS_BYTES, Key, Wire, encode_error
@@ -45,7 +45,6 @@ from peercore.node.protocol import Timer
 
 _ROUND_S = 0.25
 _ROUNDS_PER_CHECK = 4
-_FIRST_RETRY_S, _MAX_RETRY_S = 0.25, 300.0
 _VERDICT_S = 4.0
 """How long a job waits for evidence that would fail it. The membership needs three seconds to be sure of an end."""
 _SUMMARIES_KEPT = 15
@@ -77,7 +76,7 @@ class Submitter:
         self.last_ended: deque[list[Any]] = deque(maxlen=_SUMMARIES_KEPT)
         self._selective: dict[JobState, None] = {}  # those with a function as `where`
         self._unsaved: dict[JobState, None] = {}  # changes that may be lost, and are saved in the next round
-        self.hooks = Hooks(host, self._save_hook_count, self._on_settled, store.folder is not None)
+        self.hooks = Hooks(host, self._owns, self._save_hook_count, self._on_settled, store.folder is not None)
         self.blame = Blame(host, self._on_verdict)
         self._numbers, self._rounds = itertools.count(1), itertools.count(1)
         prefix = randomness.token(8).hex()
@@ -95,6 +94,8 @@ class Submitter:
         self.dispatcher.stop()
         self.save_changes()
         self.blame.stop()
+        if self.store.is_in_memory:
+            self._warn_of_dropped_work()
         self.hooks.cancel()
         try:
             await self.store.close()
@@ -102,6 +103,13 @@ class Submitter:
             for job in [*self.jobs.values(), *self.foreign.values()]:
                 self._unqueue(job)
                 job.notify()
+
+    def _warn_of_dropped_work(self) -> None:
+        counts = {"unfinished job": len(self.unfinished), "postponed hook": self.hooks.postponed}
+        dropped = [f"{count} {noun}{'s' if count > 1 else ''}" for noun, count in counts.items() if count]
+        if dropped:
+            remedy = "To keep its jobs across a shutdown, give it a state directory or a tasks_url"
+            logger.warning("This ephemeral member stops, and drops %s. %s", " and ".join(dropped), remedy)
 
     def _on_member(self, member: Member) -> None:
         """End the waits at this member's removal. The jobs stay, for another member or a later admission."""
@@ -290,7 +298,9 @@ class Submitter:
         self.place(job, worker.name, placement)
         return True
 
-    def on_report(self, peer_id: str, key: Key, progress: float | None, status: str, outcome: bytes) -> None:
+    def on_report(
+        self, peer_id: str, key: Key, progress: float | None, status: str, outcome: bytes, advice: RetryAdvice
+    ) -> None:
         """Take a worker's word on an attempt, if that is the job's current one."""
         job = self.jobs.get(key[0])
         if not job or not job.placement or job.placement.peer_id != peer_id or job.key() != key:
@@ -298,16 +308,20 @@ class Submitter:
         job.progress = progress
         if status == "running":
             self._unsaved[job] = None
-        elif status == "done" or (status == "failed" and job.failures >= job.spec.retries):
+        elif status == "done" or (status == "failed" and not _may_retry(job, advice)):
+            if status == "done":
+                self.dispatcher.workers[peer_id].last_success[job.kind] = (job.since, self._wire.loop.time())
             self.finish(job, status, outcome)
         elif status == "refused":
             # The task has not started, so the next attempt takes the same number.
             job.attempt -= 1
             self.on_lost(job, may_have_died=False)
         else:
-            if status == "failed":
-                job.postpone(backoff_delay(job.failures, _FIRST_RETRY_S, _MAX_RETRY_S, jitter=0.2))
-                job.count_failure(peer_id, key[2])
+            if isinstance(advice, float):
+                job.postpone(advice)
+                job.last_failed = key[2]
+            elif status == "failed":
+                job.count_failure(peer_id, key[2], self._wire.loop.time())
             self.on_lost(job, may_have_died=False)
             self._drop_when_saved(job, peer_id, key)
 
@@ -403,6 +417,10 @@ class Submitter:
         elif self.jobs.get(job.id) is job:
             del self.jobs[job.id]
 
+    def _owns(self, job: JobState) -> bool:
+        """Return False if the job was taken over or repeated, or this member has stopped."""
+        return self.is_open and self.jobs.get(job.id) is job
+
     def _save_hook_count(self, job: JobState) -> asyncio.Future[bool]:
         if self.jobs.get(job.id) is job:
             return self.save(job)
@@ -410,7 +428,7 @@ class Submitter:
         return saved
 
     def _on_settled(self, job: JobState) -> None:
-        if self.is_open and self.jobs.get(job.id) is job:
+        if self._owns(job):
             del self.jobs[job.id]
             self.store.save(job.record(is_settled=True))
 
@@ -435,6 +453,12 @@ class Submitter:
             if self._timer and not self.unfinished:
                 self._timer.cancel()
                 self._timer = None
+
+
+def _may_retry(job: JobState, advice: RetryAdvice) -> bool:
+    if advice is None:
+        return job.failures < job.spec.retries
+    return advice != "never"
 
 
 def accepted_by(where: Callable[[Member], object], *members: Member) -> frozenset[str]:

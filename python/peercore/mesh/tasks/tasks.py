@@ -12,15 +12,16 @@ from typing import Any, Generic, TypeVar, overload
 
 from peercore.base.backoff import backoff_delay
 from peercore.base.eager_task import start_eagerly
+from peercore.base.log_throttle import LogThrottle
 from peercore.base.options import check_int, check_seconds, check_text, read_flag
 from peercore.base.waiting import wait_for
 from peercore.groups.errors import NotPermitted
-from peercore.mesh.member_list import REMOVED, Member
+from peercore.mesh.member_list import REMOVED, Member, logger
 from peercore.mesh.tasks import authors, classes
 from peercore.mesh.tasks.base_task import BaseTask, has_hooks, route_of
 from peercore.mesh.tasks.heir import Heir
 from peercore.mesh.tasks.host import Host
-from peercore.mesh.tasks.job_state import FINAL, JobState, Spec
+from peercore.mesh.tasks.job_state import DEFAULT_RETRY_DELAY_S, FINAL, JobState, Spec
 from peercore.mesh.tasks.recovery import Recovery
 from peercore.mesh.tasks.room import read_names, read_needs
 from peercore.mesh.tasks.run import job_span
@@ -68,13 +69,15 @@ class Job(Generic[Result]):
         """What the current attempt has last reported, from 0 to 1. It is 1 when the job is done."""
         return 1.0 if self.status == "done" else self._state.progress or 0.0
 
-    async def result(self) -> Result:
+    async def result(self, timeout: float | None = None) -> Result:
         """Wait for the job's result, and return it. Cancelling the wait does not cancel the job.
 
         Raises
         ------
         TaskFailed, TaskCancelled
             The job has failed for good, or was cancelled.
+        TimeoutError
+            The job has not ended within `timeout` seconds. It goes on.
         NodeClosed
             The mesh has stopped. The job goes on after the next start.
         NotPermitted
@@ -83,7 +86,9 @@ class Job(Generic[Result]):
             The result is a typed value that does not fit this member's annotation of ``process``.
         """
         self._tasks._check_loop()
-        if not self._state.is_final:
+        if timeout is not None:
+            await self._wait_at_most(check_seconds("timeout", timeout, allow_zero=True, allow_infinite=True))
+        elif not self._state.is_final:
             await self._wait()
         if self._state.status != "done":
             raise self._state.error()
@@ -151,6 +156,14 @@ class Job(Generic[Result]):
             self._tasks._check_not_removed()
             await state.changed()
 
+    async def _wait_at_most(self, timeout: float) -> None:
+        if self._state.is_final:
+            return
+        try:
+            await wait_for(self._wait(), timeout)
+        except asyncio.TimeoutError:
+            raise TimeoutError(f"the job {self.id} is still {self.status} after {timeout:g} s") from None
+
     def __repr__(self) -> str:
         return f"<Job {self.id} of {self._state.kind}, {self.status}>"
 
@@ -171,6 +184,7 @@ class Tasks:
         self._submitter: Submitter | None = None
         self._worker: Worker | None = None
         self._repeating: set[str] = set()
+        self._id_clashes = LogThrottle(10, 60.0)
         self._exit, self._is_stopping = AsyncExitStack(), False
 
     async def start(self) -> None:
@@ -229,6 +243,7 @@ class Tasks:
         allow: Iterable[str] | Callable[[str], object] | None = None,
         grace: float = 30,
         processes: bool = False,
+        max_tasks_per_child: int | None = None,
     ) -> None:
         """Make this member a worker for the tasks of one class, whenever the mesh runs.
 
@@ -247,6 +262,9 @@ class Tasks:
             The seconds that running tasks get to finish when the mesh stops.
         processes
             Run the attempts in child processes, of which there are at most `concurrency`. Each imports the class.
+        max_tasks_per_child
+            Replace a child process after this many attempts, which frees any memory that they have leaked. It requires
+            ``processes=True``. With None, there is no limit.
 
         Raises
         ------
@@ -265,7 +283,12 @@ class Tasks:
             from peercore.mesh.tasks.child import place_of
 
             place = place_of(cls)
-        self._services[route_of(cls.__name__)] = Service(cls, concurrency, self._read_allow(allow), grace, place)
+        if max_tasks_per_child is not None:
+            check_int("max_tasks_per_child", max_tasks_per_child)
+            if place is None:
+                raise ValueError("max_tasks_per_child requires processes=True")
+        service = Service(cls, concurrency, self._read_allow(allow), grace, place, max_tasks_per_child)
+        self._services[route_of(cls.__name__)] = service
         if self._submitter and self._submitter.is_open:
             self._announce()
 
@@ -277,6 +300,7 @@ class Tasks:
         id: str | None = None,
         priority: int = 5,
         retries: int = 0,
+        retry_delay: float = DEFAULT_RETRY_DELAY_S,
         timeout: float | None = None,
         delay: float = 0,
         needs: Mapping[str, float] | None = None,
@@ -292,6 +316,7 @@ class Tasks:
         id: str | None = None,
         priority: int = 5,
         retries: int = 0,
+        retry_delay: float = DEFAULT_RETRY_DELAY_S,
         timeout: float | None = None,
         delay: float = 0,
         needs: Mapping[str, float] | None = None,
@@ -306,6 +331,7 @@ class Tasks:
         id: str | None = None,
         priority: int = 5,
         retries: int = 0,
+        retry_delay: float = DEFAULT_RETRY_DELAY_S,
         timeout: float | None = None,
         delay: float = 0,
         needs: Mapping[str, float] | None = None,
@@ -322,10 +348,14 @@ class Tasks:
             An instance of a subclass of `Task`.
         id
             An id for the job, of 1 to 200 printable characters. If a job with this id exists, that job is returned.
+            All task classes share one set of ids, so a warning is logged if that job is of another class.
         priority
             Jobs with a lower number start first.
         retries
             How often the job is tried again after an attempt has raised an exception or timed out.
+        retry_delay
+            The seconds before the first retry. The delay doubles with each retry, up to 300 s or `retry_delay`,
+            whichever is larger. Each delay varies at random by up to 20%.
         timeout
             The seconds that one attempt may take.
         delay
@@ -366,6 +396,7 @@ class Tasks:
             has_hooks(cls),
             authors.sign(self._host, job_id, cls.__name__, fields) if self._store.is_shared else None,
             origin=classes.origin_of(cls),
+            retry_delay=None if retry_delay == DEFAULT_RETRY_DELAY_S else _check_retry_delay(retry_delay),
         )
         job = JobState(job_id, cls.__name__, spec)
         job.inputs, job.cls, job.shape = inputs, cls, shape
@@ -379,7 +410,9 @@ class Tasks:
             job.spec = spec._replace(trace=trace) if trace else spec
             existing = await submitter.add(job)
         if existing is not None:
-            return Job(self, submitter, recovery.resubmitted(existing, job.where))
+            stored = recovery.resubmitted(existing, job.where)
+            self._warn_if_class_differs(job, stored)
+            return Job(self, submitter, stored)
         return Job(self, submitter, submitter.jobs.get(job.id, job))
 
     async def get(self, id: str) -> Job:
@@ -473,6 +506,11 @@ class Tasks:
         if self._host.is_removed():
             raise NotPermitted(REMOVED)
 
+    def _warn_if_class_differs(self, ignored: JobState, stored: JobState) -> None:
+        if ignored.kind != stored.kind and self._id_clashes.admit() is not None:
+            message = "The %s task was not submitted, because its id %r belongs to a %s job. Prefix ids with the class"
+            logger.warning(message, ignored.kind, ignored.id, stored.kind)
+
     def _abandon(self, submission: asyncio.Task[Job]) -> None:
         if submission.cancelled() or submission.exception() or self._host.is_removed():
             return
@@ -540,6 +578,10 @@ class Tasks:
             return await (job if job._tasks is self else await self.get(job.id))._current()
         except KeyError:
             raise ValueError(f"after takes jobs from this member's store, which has no job {job.id!r}") from None
+
+
+def _check_retry_delay(seconds: float) -> float:
+    return check_seconds("retry_delay", seconds, allow_zero=True)
 
 
 def _check_id(job_id: str) -> str:

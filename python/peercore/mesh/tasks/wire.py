@@ -29,6 +29,7 @@ _MAX_FRAME_BYTES = 60 << 20
 _BATCH_BYTES = 60_000
 _ITEM_BYTES = 100
 _MAX_ERROR_CHARACTERS = 16_000
+_MAX_TRACEBACK_PART_CHARACTERS = 2000
 
 Key = tuple[str, int, int]
 """Names an attempt: the job's id, its generation, and the attempt's number."""
@@ -86,6 +87,8 @@ class Wire(Protocol):
 
 class Session:
     """One end of a session. The items of one turn of the loop share a frame."""
+
+    takes_more: bool  # the peer skips the fields that it does not know, which 0.7.0 refuses
 
     def __init__(self, wire: Wire, peer_id: str, direction: int, token: bytes) -> None:
         self._wire, self.peer_id, self._direction, self.token = wire, peer_id, direction, token
@@ -168,7 +171,10 @@ def encode_exception(error: BaseException) -> bytes:
         text = str(error)
     except Exception:
         text = "the exception has no text"
-    return encode_error(type(error).__name__, text, "".join(traceback.format_exception(error)))
+    parts = traceback.format_exception(error)
+    if sum(map(len, parts)) > _MAX_ERROR_CHARACTERS:  # one long message must not displace the frames and the causes
+        parts = [each[:_MAX_TRACEBACK_PART_CHARACTERS].removesuffix("\n") + "\n" for each in parts]
+    return encode_error(type(error).__name__, text, "".join(parts))
 
 
 def read_error(outcome: bytes) -> tuple[str, str, str]:

@@ -31,7 +31,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from peercore.base import randomness
-from peercore.base.log_throttle import LogThrottle
 from peercore.base.reused_threads import ReusedThreads
 from peercore.base.waiting import poll_until
 from peercore.members import Members
@@ -40,6 +39,7 @@ from peercore.mesh.tasks import authors, classes
 from peercore.mesh.tasks.attempt import Attempt
 from peercore.mesh.tasks.base_task import BaseTask, kind_of
 from peercore.mesh.tasks.exits import RunMark
+from peercore.mesh.tasks.failure_log import FailureLog
 from peercore.mesh.tasks.host import Host
 from peercore.mesh.tasks.room import Claim, Demand, Room, amounts_in, read_needs
 from peercore.mesh.tasks.run import Run, job_span
@@ -82,6 +82,7 @@ class Service(NamedTuple):
     allows: Callable[[str, str], object] | None  # of a peer id and its name
     grace: float
     place: Place | None  # with processes=True
+    max_tasks_per_child: int | None
 
 
 class _Order(NamedTuple):
@@ -102,7 +103,6 @@ class _Client(Session):
 
     member: Member
     scope: tuple[str, str]
-    takes_more: bool  # it skips the fields that it does not know, which 0.7.0 refuses
     paused_until: dict[str, float]  # by route
     room: Room | None = None  # computed once for all items of a frame
     wants = False  # it has jobs for this worker
@@ -127,7 +127,7 @@ class Worker:
         self._demands: Counter[Demand] = Counter()
         self._children: dict[str, tuple[Service, Children]] = {}  # by route
         self._threads = defaultdict[str, ReusedThreads](partial(ReusedThreads, "peercore-task"))  # by route
-        self._throttles = defaultdict[tuple[str, str], LogThrottle](partial(LogThrottle, 10, 60.0))
+        self._log_failure = FailureLog().write
         self._turn: tuple[_Client, asyncio.TimerHandle] | None = None
         self._is_stopping = self._has_new_room = False
         self._unwatch = host.members.watch(self._on_member)
@@ -384,20 +384,13 @@ class Worker:
         task.mesh = self._host.task_mesh
         return encode_result(service.cls, await attempt.process(task, self._threads[route]), run.may_convert)
 
-    def _log_failure(self, attempt: Attempt, error_type: str, text: str, traceback: str) -> None:
-        """Each class and type of error has its own throttle, so that a frequent failure hides no rare one."""
-        kind, (job_id, _, number) = kind_of(attempt.demand.route), attempt.key
-        if (left_out := self._throttles[kind, error_type].admit()) is not None:
-            frames = [line.strip() for line in traceback.splitlines() if line.startswith('  File "')]
-            more = f" ({frames[-1]})" if frames else ""
-            more += f". {left_out} earlier such failures were not logged" if left_out else ""
-            line = "Attempt %d of the %s job %r has failed with %s: %.500r%s"
-            logger.warning(line, number, kind, job_id, error_type, text, more)
-
     def _children_for(self, route: str, place: Place) -> Children:
         from peercore.mesh.tasks.children import Children
 
-        return self._children.setdefault(route, (self._services[route], Children(place)))[1]
+        if route not in self._children:
+            service = self._services[route]
+            self._children[route] = (service, Children(place, service.max_tasks_per_child))
+        return self._children[route][1]
 
     def _admit_author(self, client: _Client, order: _Order) -> str:
         """Return what `Task.submitter` says. Raises `Unfit`, or ValueError for a signature that does not hold."""

@@ -72,7 +72,7 @@ class JobStore:
         self._backend, self.is_shared = backend_for(folder, url), url is not None
         self.folder, self._connections = folder, 0
         self._too_large = math.inf  # the size of a change for which the disk has no room
-        self._is_in_memory = folder is None and url is None
+        self.is_in_memory = folder is None and url is None
         self._unwanted: list[str] = []
         self._additions: deque[_Addition] = deque()
         self._lookups: dict[asyncio.Future[dict[str, Record]], Sequence[str]] = {}
@@ -171,7 +171,7 @@ class JobStore:
 
     def forget(self, job_id: str) -> None:
         """Delete an ended job soon if it lies in memory. A later `save` of it succeeds, and stores nothing."""
-        if self._is_in_memory and self._is_open:
+        if self.is_in_memory and self._is_open:
             self._unwanted.append(job_id)
             self._start(self._delete_unwanted)
 
@@ -280,7 +280,7 @@ class JobStore:
             try:
                 absent = await self._table.update(batch)
                 # In memory, only `forget` deletes a job.
-                restored = await self._restore(absent) if absent and not self._is_in_memory else ()
+                restored = await self._restore(absent) if absent and not self.is_in_memory else ()
             except OSError as error:
                 self._report(error)
                 if count == 1 and not self._is_open:

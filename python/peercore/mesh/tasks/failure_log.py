@@ -1,0 +1,52 @@
+"""Logs a worker's failed attempts. The store keeps only a job's last error, so the others appear nowhere else."""
+
+from __future__ import annotations
+
+import logging
+from collections import defaultdict
+from functools import partial
+
+from peercore.base.log_throttle import LogThrottle
+from peercore.base.logs import printable
+from peercore.mesh.member_list import logger
+from peercore.mesh.tasks.attempt import Attempt
+from peercore.mesh.tasks.base_task import kind_of
+
+_MAX_LINE_CHARACTERS = 500
+
+
+class FailureLog:
+    """Each task class and type of error has its own throttle, so that a frequent failure hides no rare one."""
+
+    def __init__(self) -> None:
+        self._throttles = defaultdict[tuple[str, str], LogThrottle](partial(LogThrottle, 10, 60.0))
+
+    def write(self, attempt: Attempt, error_type: str, text: str, traceback: str) -> None:
+        """Log an attempt that has raised an exception, timed out or crashed its child process."""
+        kind = kind_of(attempt.demand.route)
+        skipped = self._throttles[kind, error_type].admit()
+        if skipped is None:
+            return
+        job_id, _, number = attempt.key
+        # Some formatters drop the traceback, so the message itself names the innermost frame.
+        frames = [line.strip() for line in traceback.splitlines() if line.startswith('  File "')]
+        details = f" ({frames[-1]})" if frames else ""
+        if skipped:
+            details += f". {skipped} earlier such failures were not logged"
+        if isinstance(attempt.retry_advice, float):
+            message = "Attempt %d of the %s job %r asks to be retried in %g s%s"
+            logger.warning(message, number, kind, job_id, attempt.retry_advice, details)
+        else:
+            message = "Attempt %d of the %s job %r has failed with %s: %.500r%s"
+            _warn_with_traceback(traceback, message, number, kind, job_id, error_type, text, details)
+
+
+def _warn_with_traceback(traceback: str, message: str, *arguments: object) -> None:
+    """Attach a formatted traceback. ``exc_info`` would need the exception, which may be in a child process."""
+    if not logger.isEnabledFor(logging.WARNING):
+        return
+    path, line_number, function, _ = logger.findCaller()
+    record = logger.makeRecord(logger.name, logging.WARNING, path, line_number, message, arguments, None, function)
+    # Exception messages may quote remote input. Indented and escaped, it cannot pass for a log entry.
+    record.exc_text = "\n".join(f"  {printable(line[:_MAX_LINE_CHARACTERS])}" for line in traceback.splitlines())
+    logger.handle(record)
