@@ -96,6 +96,10 @@ BREAKS = {
     "deadly-mail-returns-for-ever": Break(
         "mesh/mail/crashes.py", "self._follows_crash = was_in_use", "pass", ("mail",)
     ),
+    "failed-mail-is-not-kept": Break(
+        "mesh/mail/dead_letters.py", "self.count = await self._transact(insert)", "pass", ("mail",)
+    ),
+    "failed-mail-is-not-retried": Break("mesh/mail/retries.py", "(policy.retries or 0)", "0", ("mail",)),
     "skipped-mail-blocks-the-quota": Break(
         "mesh/mail/route.py", "await self._offer_past_skipped(*letters[0])", "False", ("mail",)
     ),

@@ -10,10 +10,21 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 from tests.sim.mesh.judge.faults import FULL_DISK, POWER, RESTORE, STEP, STILL, STOP, between, hits, recovered_at
-from tests.sim.mesh.judge.judge import Finding, Rules, was_postponed
-from tests.sim.mesh.judge.mail_records import BAD_DISK, MAX_CRASHES, RETRY_S, TRAVEL_S, Message, Post
+from tests.sim.mesh.judge.judge import Finding, Rules
+from tests.sim.mesh.judge.mail_records import (
+    BAD_DISK,
+    MAX_CRASHES,
+    RETRY_S,
+    TRAVEL_S,
+    Message,
+    Post,
+    is_final,
+    may_be_unstored,
+    may_drop_if_unstored,
+    retry_delay_after,
+)
 from tests.sim.mesh.judge.mail_sending import judge_catch_up, judge_send
-from tests.sim.mesh.judge.records import CANCELLED, KILLED, RAISED, Run, now
+from tests.sim.mesh.judge.records import CANCELLED, KILLED, RAISED, RETURNED, Run, now
 
 if TYPE_CHECKING:
     from peercore.mailbox.envelope import MailMessage
@@ -50,6 +61,12 @@ class MailRules(Rules):
         yield "mail-one-at-a-time", not earlier or earlier[-1].outcome, run, *earlier[-1:]
         earlier.append(run)
 
+    def on_replay(self, app: App, message: Message, got: MailMessage) -> Iterator[Finding]:
+        """Judge what a handler gets from a replay."""
+        yield "mail-id", self._ids.get(message, got.id) == got.id, message, got
+        earlier = self._runs[message.app.peer_id, app]
+        yield "mail-one-at-a-time", not earlier or earlier[-1].outcome, message, *earlier[-1:]
+
     def _has_rival(self, app: App) -> bool:
         return any(each.name == app.name and each.host is not app.host for each in self.program.latest.values())
 
@@ -59,6 +76,8 @@ class MailRules(Rules):
         may_wait = []
         for message in post.messages:
             app = present.get(message.receiver)
+            if app:
+                yield from self._judge_completion(message, app, is_sender_up=message.app.peer_id in present)
             if app and message.handled_at < math.inf and not hits(app.host, [RESTORE, POWER], message.begun, now()):
                 yield "mail-arrives", True
             elif app and post.handler_since(app, message) < math.inf and not post.may_be_skipped(message):
@@ -72,6 +91,21 @@ class MailRules(Rules):
             most = sum(app.host.seat.is_hub or each.app.peer_id == app.peer_id for each in may_wait)
             waiting = app.mesh.mail.get_stats()["waiting"]
             yield "mail-copies-go", waiting <= most, f"{app} holds {waiting} messages, and at most {most} can wait"
+
+    def _judge_completion(self, message: Message, app: App, *, is_sender_up: bool) -> Iterator[Finding]:
+        """The end-to-end rule: the work of an accepted message gets done, or the receiver lists it as failed."""
+        post = self.post
+        are_both_persistent = message.app.host.folder and app.host.folder and message.removed_at == math.inf
+        is_restored = post.is_undone(message) or hits(app.host, [RESTORE], message.begun, now())
+        can_be_delivered = is_sender_up and post.handler_since(app, message) < math.inf
+        if not (message.has_succeeded and are_both_persistent and can_be_delivered) or is_restored:
+            return
+        if message.is_discarded or any(may_be_unstored(run) and may_drop_if_unstored(run) for run in message.runs):
+            return
+        is_done = message.is_replayed or any(run.outcome == RETURNED for run in message.runs)
+        yield "mail-completes", is_done or message in post.dead_letters.get(app, ()), message
+        if message.is_replay_stored:
+            yield "mail-replay", message.is_replayed and message not in post.dead_letters.get(app, ()), message
 
     def _must_be_dropped(self, message: Message) -> bool:
         # The removal of one run of a program without a folder can leave its earlier runs alone.
@@ -97,13 +131,15 @@ class MailRules(Rules):
     def _judge_runs(self, message: Message) -> Iterator[Finding]:
         for run, following in itertools.zip_longest(message.runs, message.runs[1:]):
             app = run.app
-            if run.outcome not in (CANCELLED, KILLED) and not was_postponed(run):
+            if (delay := retry_delay_after(run)) is not None:
+                yield from self._judge_retry(run, following, delay)
+            if is_final(run):
                 yield "mail-once", not following or self._may_be_forgotten(run, following.app), message
             if run.outcome == CANCELLED and run not in self.post.cancellations:
                 grace = _DEFAULT_GRACE_S if app.host.seat.grace is None else app.host.seat.grace
                 yield "mail-grace", run.ended > app.stopping_at + grace - 0.01, run
-            if run.outcome == RAISED:
-                yield "mail-logs", app.has_logged(f"Provoked('{message.id}')", run.ended, logging.ERROR), run
+            if run.outcome == RAISED and delay is None:
+                yield "mail-logs", app.has_logged(repr(run.error), run.ended, logging.ERROR), run
         if kills := [app for app, killer in self.post.killers.items() if killer is message]:
             host, last = message.to.host, kills[-1].ended_at
             if not hits(host, (STOP, POWER, RESTORE), kills[0].ended_at, last):
@@ -118,11 +154,23 @@ class MailRules(Rules):
                 is_named = any(app.has_logged(self._ids[message], last, logging.ERROR) for app in host.lives)
                 yield "mail-deadly", is_named, "no error names it", message
 
+    def _judge_retry(self, run: Run, following: Run | None, delay: float) -> Iterator[Finding]:
+        app = run.app
+        due = run.ended + delay
+        latest = due + _COMMIT_S
+        retried_at = following.begun if following and following.app is app else math.inf
+        is_ended = min(app.stopping_at, app.ended_at, run.operation.removed_at) < latest
+        is_held_up = hits(app.host, STILL, run.ended, latest) or self.post.runs_one_alone(app, run.ended, latest)
+        yield "mail-retry", retried_at > due - 0.01, "too early", run
+        yield "mail-retry", retried_at < latest or is_ended or is_held_up, "too late", run
+
     def _may_be_forgotten(self, run: Run, until: App) -> bool:
         """Return whether a later life may not know that a run has ended."""
         app, host = run.app, run.app.host
         if until is app:
             return False
+        if may_be_unstored(run) and not may_drop_if_unstored(run):
+            return True
         # Until its mark is written, a handler counts as running. The sender's next one has not begun by then.
         is_last = self._runs[run.operation.app.peer_id, app][-1] is run
         is_held_up = hits(host, STILL + BAD_DISK, run.ended - TRAVEL_S, run.ended + _COMMIT_S)

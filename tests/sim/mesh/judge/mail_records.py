@@ -6,7 +6,8 @@ import math
 from collections import defaultdict
 from typing import TYPE_CHECKING
 
-from tests.sim.mesh.judge.faults import FULL_DISK, RESTORE, SLOW_DISK, between, hits, restarts_with_a_wrong_clock
+from peercore.errors import DoNotRetry, RetryLater
+from tests.sim.mesh.judge.faults import FULL_DISK, RESTORE, SLOW_DISK, STILL, between, hits, restarts_with_a_wrong_clock
 from tests.sim.mesh.judge.judge import was_postponed
 from tests.sim.mesh.judge.records import KILLED, RAISED, RETURNED, Operation, Run, Script
 
@@ -21,16 +22,57 @@ MAX_CRASHES = 5
 TRAVEL_S, RETRY_S = 1.5, 5.0
 """Without a fault, a message gets to another disk within the first, and a holder tries again within the second."""
 _ENVELOPE_BYTES = 3000
+RETRIED = "retried"
+"""The only message type whose handler has retries."""
+RETRIES = 2
+RETRY_DELAY_S = 0.25
 
 
-def _has_handled(run: Run) -> bool:
+def _is_ordinary_failure(run: Run) -> bool:
+    return run.outcome == RAISED and not isinstance(run.error, RetryLater | DoNotRetry)
+
+
+def retry_delay_after(run: Run) -> float | None:
+    """Return the delay after which the manual promises another attempt, or None if it promises none."""
+    if isinstance(run.error, RetryLater):
+        return run.error.seconds
+    if run.operation.type != RETRIED or not _is_ordinary_failure(run):
+        return None
+    earlier = [each for each in run.operation.runs if each.app is run.app and each.begun < run.begun]
+    retries_used = sum(map(_is_ordinary_failure, earlier))
+    return RETRY_DELAY_S * 2**retries_used if retries_used < RETRIES else None
+
+
+def _has_failed_in_shutdown(run: Run) -> bool:
     # What a member without a folder sends to itself has no next start to wait for, so a failure at a stop is final.
     cannot_wait = run.operation.app is run.app and not run.app.host.folder
-    return run.outcome in (RETURNED, RAISED) and (cannot_wait or not was_postponed(run))
+    return _is_ordinary_failure(run) and was_postponed(run) and not cannot_wait
+
+
+def is_final(run: Run) -> bool:
+    """Return whether a run has succeeded, or has failed for the last time."""
+    if run.outcome != RAISED:
+        return run.outcome == RETURNED
+    return retry_delay_after(run) is None and not _has_failed_in_shutdown(run)
+
+
+def may_be_unstored(run: Run) -> bool:
+    """Return whether a full disk may have kept a final failure from becoming a dead letter."""
+    if run.outcome != RAISED or not is_final(run):
+        return False
+    host = run.app.host
+    delays = hits(host, (*STILL, SLOW_DISK), run.ended, run.ended + TRAVEL_S)
+    stored_by = max([run.ended, *(each.ended for each in delays)]) + TRAVEL_S
+    return bool(hits(host, [FULL_DISK], run.ended, stored_by))
+
+
+def may_drop_if_unstored(run: Run) -> bool:
+    """Return whether a failed message is acknowledged even if it cannot be stored."""
+    return _is_ordinary_failure(run) and run.operation.type != RETRIED
 
 
 def _counts_as_crash(run: Run) -> bool:
-    return run.outcome == KILLED or (run.outcome == RAISED and not _has_handled(run))
+    return run.outcome == KILLED or _has_failed_in_shutdown(run)
 
 
 class Message(Operation):
@@ -47,10 +89,15 @@ class Message(Operation):
         self.seemed_gone = False  # its receiver, to the sender, when the call returned
         self.hubs: list[Host] = []
         self.copies: list[int] = []
+        self.errors: list[Exception] = []  # what its next runs raise
+        self.is_replay_requested = False
+        self.is_replay_stored = False
+        self.is_replayed = False
+        self.is_discarded = False
 
     @property
     def handled_at(self) -> float:
-        return next((run.ended for run in self.runs if _has_handled(run)), math.inf)
+        return next((run.ended for run in self.runs if is_final(run)), math.inf)
 
     @property
     def removed_at(self) -> float:
@@ -86,6 +133,7 @@ class Post:
         self.handlers: defaultdict[App, dict[str, float]] = defaultdict(dict)
         self.killers: dict[App, Message] = {}
         self.cancellations: list[Run] = []
+        self.dead_letters: dict[App, set[Message]] = {}  # as each life has last listed them
 
     def enter(self, message: Message) -> None:
         """Address a message that is about to be sent."""

@@ -5,17 +5,17 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Iterator
-from contextlib import contextmanager, nullcontext
+from contextlib import contextmanager, nullcontext, suppress
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
-from peercore.errors import MessageTooLarge, UnknownPeer
+from peercore.errors import DoNotRetry, MessageTooLarge, RetryLater, UnknownPeer
 from peercore.mailbox.envelope import MailMessage
 from peercore.mesh.mail import route
 from tests.sim.mesh.judge.faults import KILL, POWER, STOP
-from tests.sim.mesh.judge.judge import is_own_doing
+from tests.sim.mesh.judge.judge import is_of_a_full_disk, is_own_doing
 from tests.sim.mesh.judge.mail import UNSYNCED_S, MailRules
-from tests.sim.mesh.judge.mail_records import HANDLER, TRAVEL_S, CatchUp, Message
+from tests.sim.mesh.judge.mail_records import HANDLER, RETRIED, RETRIES, RETRY_DELAY_S, TRAVEL_S, CatchUp, Message
 from tests.sim.mesh.judge.records import Operation, Provoked, Run, Script, now
 from tests.sim.mesh.program.app import App, Step
 from tests.sim.mesh.program.drills import cast
@@ -26,10 +26,15 @@ if TYPE_CHECKING:
     from tests.sim.mesh.program.program import Program
 
 _BURST, _DEADLY_S = 30, 40.0
+_LIST_INTERVAL_S = 2.0
+
+
+class Invalid(Provoked, DoNotRetry):
+    """What a handler raises to fail at once."""
 
 
 class Mail(Subject):
-    """The types "async" and "plain" have such handlers from the start. New types keep coming, and get theirs later."""
+    """The types "async", "plain" and "retried" have handlers from the start. New types get theirs later."""
 
     name, make_rules, moments = "mail", MailRules, (HANDLER, "mail sent", "mail handled")
     rules: MailRules
@@ -39,16 +44,20 @@ class Mail(Subject):
         post = self._post = self.rules.post
         self._late_types = ["late-0"]
         if self.dice.random() < 0.4:
-            post.max_messages = route.DEFAULT_MAX_MESSAGES = _BURST - 5
+            post.max_messages = _BURST - 5
         elif self.dice.random() < 0.4:
             post.max_bytes = route.DEFAULT_MAX_BYTES = 500_000
         if self.dice.random() < 0.5:
             post.expiry_s = route._PASSING_TTL_S = 30.0
 
+    def options(self, app: App) -> dict[str, Any]:
+        return {"max_backlog": self._post.max_messages}
+
     def before_start(self, app: App) -> None:
-        self._set_handlers(app, "async", "plain", *app.dice.choice(([], [], ["*"], self._late_types[:-1])))
+        self._set_handlers(app, "async", "plain", RETRIED, *app.dice.choice(([], [], ["*"], self._late_types[:-1])))
 
     async def after_start(self, app: App) -> None:
+        app.spawn(self._watch_dead_letters(app))
         if app.number and app.dice.random() < 0.7:
             await self.catch_up(Step(app))
 
@@ -72,6 +81,8 @@ class Mail(Subject):
         for each in types:
             if each == "plain":
                 app.mesh.on(each)(partial(self._handle_at_once, app))
+            elif each == RETRIED:
+                app.mesh.on(each, partial(self._handle, app, each), retries=RETRIES, retry_delay=RETRY_DELAY_S)
             else:
                 app.mesh.on(each, partial(self._handle, app, each))
             self._post.handlers[app].setdefault(each, now())
@@ -88,11 +99,15 @@ class Mail(Subject):
         app.moment("mail handled")
 
     def _handle_at_once(self, app: App, got: MailMessage) -> None:
+        if self._take_replay(app, got):
+            return
         with self._handling(app, "plain", got) as run:
             if run.operation.script.raises:
                 raise Provoked(run.operation.id)
 
     async def _handle(self, app: App, handler: str, got: MailMessage) -> None:
+        if self._take_replay(app, got):
+            return
         with self._handling(app, handler, got) as run:
             await app.perform(run)
             app.check_alive()
@@ -102,6 +117,48 @@ class Mail(Subject):
             elif run.operation.cancels_itself and len(run.operation.runs) == 1:
                 self._post.cancellations.append(run)
                 raise asyncio.CancelledError
+            elif run.operation.errors:
+                raise run.operation.errors.pop(0)
+
+    # -- dead letters
+
+    def _take_replay(self, app: App, got: MailMessage) -> bool:
+        """Let a replayed message succeed, as after a bug fix. Return whether this is one."""
+        app.check_alive()
+        message: Message = self.program.operation_of(got.payload)
+        if not message.is_replay_requested:
+            return False
+        self.program.judge.take(self.rules.on_replay(app, message, got))
+        message.is_replayed = True
+        return True
+
+    async def _dead_letters_of(self, app: App) -> dict[str, Message]:
+        return {letter.id: self.program.operation_of(letter.payload) for letter in await app.mesh.dead_letters()}
+
+    async def _watch_dead_letters(self, app: App) -> None:
+        """Keep the judge's list current. A listing that keeps failing breaks the end-to-end rule."""
+        while app.is_running:
+            with suppress(OSError):
+                self._post.dead_letters[app] = set((await self._dead_letters_of(app)).values())
+            await asyncio.sleep(_LIST_INTERVAL_S)
+
+    @Work(0.6, chance=0.8)
+    async def resolve_a_dead_letter(self, step: Step) -> None:
+        operation = Operation(step, "replay or discard")
+        with operation.attempt():
+            if letters := await self._dead_letters_of(step.app):
+                step.app.check_alive()
+                message_id, message = step.dice.choice(list(letters.items()))
+                if step.dice.random() < 0.3:
+                    message.is_discarded = True
+                    await step.mesh.discard([message_id])
+                else:
+                    message.is_replay_requested = True
+                    count = await step.mesh.replay([message_id])
+                    step.app.check_alive()
+                    message.is_replay_stored |= count == 1
+        is_excused = operation.error and (is_own_doing(operation) or is_of_a_full_disk(operation))
+        step.app.check("mail-replay", operation.has_succeeded or is_excused, operation)
 
     # -- sending
 
@@ -132,6 +189,15 @@ class Mail(Subject):
     @Work(5, chance=1, nests=True, lasts=True)
     async def send(self, step: Step) -> None:
         await self._send(self._draw(step, step.peer()))
+
+    @Work(1, chance=0.9, lasts=True)
+    async def send_failing(self, step: Step) -> None:
+        """Send a message whose handler fails a few times, which may or may not use up its retries."""
+        message = Message(step, step.peer(), step.dice.choice((RETRIED, RETRIED, "async")), Script(0.05))
+        for _ in range(step.dice.randint(1, RETRIES + 2)):
+            errors = Provoked(message.id), RetryLater(1), Invalid(message.id)
+            message.errors += step.dice.choices(errors, weights=(6, 2, 1))
+        await self._send(message)
 
     @Work(0.4, lasts=True)
     async def send_several(self, step: Step) -> None:
