@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Collection
 from typing import TypeVar
 
-from peercore.agents.rpc import Refused
+from peercore.agents.outliers import Outliers, Provider
+from peercore.agents.rpc import Refused, RpcError
 from peercore.base import clock, randomness
 
 _Result = TypeVar("_Result")
@@ -20,10 +21,16 @@ class Balancer:
     """Round robin among equals, with failover while the call cannot have run.
 
     `responds(node_id, timeout)` is asked first, since a call that was sent to a dead node may not be sent again.
-    `loads` has the number of running calls to each node that has any.
+    `loads` has the number of running calls to each node that has any. `name_of` names a node in the log.
     """
 
-    def __init__(self, responds: Callable[[str, float], Awaitable[bool]], loads: dict[str, int] | None = None) -> None:
+    def __init__(
+        self,
+        responds: Callable[[str, float], Awaitable[bool]],
+        loads: dict[str, int] | None = None,
+        name_of: Callable[[str], str] = str,
+    ) -> None:
+        self.outliers = Outliers(name_of)
         self._responds = responds
         self._turns: dict[str, int] = {}
         self._suspects: dict[str, float] = {}  # until when
@@ -41,36 +48,53 @@ class Balancer:
     async def call(
         self,
         capability: str,
-        providers: list[tuple[str, str]],
+        providers: list[Provider],
         call: Callable[[str, str], Awaitable[_Result]],
         rank: Callable[[str], tuple[bool, ...]] | None = None,
         weight: Callable[[str], float] = lambda node_id: 0.0,
+        find_others: Callable[[Collection[Provider]], Awaitable[list[Provider]]] | None = None,
     ) -> _Result:
         """Return the outcome of ``call(node_id, name)`` for the first provider that does not refuse it.
 
         With `rank`, the nodes of the lowest rank go first, and of those the ones with the least load. Among those,
-        the greatest `weight` decides.
+        the greatest `weight` decides. Ejected providers come after all those, and silent nodes last.
+
+        After a refusal, `find_others` gets the providers that have refused, and returns those that are left to try.
         """
         now, turn = clock.monotonic(), self._next_turn(capability)
         self._suspects = {node_id: until for node_id, until in self._suspects.items() if until > now}
         left, last = list(providers), set(self._suspects)
-        refusals: list[Refused] = []
+        refusals: dict[Provider, Refused] = {}
+        has_choice = len(providers) > 1
         while left:
+            # Those that have refused are included, or one refusal could end the ejections of all the others.
+            ejected = self.outliers.ejected(capability, [*left, *refusals]) if has_choice else []
             ranks = {each: (rank(each), self._loads.get(each, 0), -weight(each)) if rank else () for each, _ in left}
-            keys = [(each in last, ranks[each]) for each, _ in left]
+            keys = [(each[0] in last, each in ejected, ranks[each[0]]) for each in left]
             lowest = min(keys)
             best = [provider for provider, key in zip(left, keys, strict=True) if key == lowest]
-            node_id, name = best[turn % len(best)]
-            if len(providers) > 1 and node_id not in last and not await self._probe(node_id):
+            node_id, name = provider = best[turn % len(best)]
+            if has_choice and node_id not in last and not await self._probe(node_id):
                 self._suspects[node_id] = clock.monotonic() + _SUSPECT_S
                 last.add(node_id)
                 continue
             try:
-                return await call(node_id, name)
+                result = await call(node_id, name)
             except Refused as refusal:
-                refusals.append(refusal)
-                left.remove((node_id, name))
-        raise Refused(refusals[0].code, f"no agent with the capability {capability!r} took the call: {refusals[0]}")
+                refusals[provider] = refusal
+            except RpcError as error:
+                if has_choice:
+                    self.outliers.on_error(capability, provider, error)
+                raise
+            else:
+                self.outliers.on_success(capability, provider)
+                return result
+            left.remove(provider)
+            if find_others:
+                left = await find_others(refusals)
+                has_choice = True
+        first = next(iter(refusals.values()))
+        raise Refused(first.code, f"no agent with the capability {capability!r} took the call: {first}")
 
     async def _probe(self, node_id: str) -> bool:
         self.add_load(node_id, 1)  # or calls that begin together would all choose the same node

@@ -49,6 +49,8 @@ class _Callee:
     has_streams: bool = False
     fresh_until: float = 0.0
     is_stopping: bool = False
+    refuses_callbacks: bool = False
+    """Whether a node that `is_stopping` has refused a callback too. Until then, it may be waiting for one."""
     is_refusing: bool = False
     hello: asyncio.Task[None] | None = None
     greeted: asyncio.Future[Refused | None] | None = None
@@ -113,23 +115,27 @@ class Client(Protocol):
         body: bytes,
         trace: str | None = None,
         reader: Reader | None = None,
+        by_capability: bool = False,
         is_last: bool = False,
     ) -> Any:
-        """Return an agent's result. With a `reader`, the call is a stream. Raises RpcError."""
+        """Return an agent's result. With a `reader`, the call is a stream. Raises RpcError.
+
+        `by_capability` tells a node that is shutting down to refuse the call, since another provider can take it.
+        """
         # Every call takes this path, so it awaits the request itself: each coroutine in between costs time.
         loads = self.loads
         loads[node_id] = loads.get(node_id, 0) + 1
         try:
             callee = self._callees.get(node_id)
             if callee is None or clock.uptime() > callee.fresh_until:
-                callee = await self._greeted(node_id)
+                callee = await self._greeted(node_id, by_capability)
             number = next(self._numbers)
             if callee.reads_texts:
                 payload = [callee.token, number, name, method, body, True]
             else:
                 payload = [callee.token, number, name, method, rpc.as_plain_json(body)]
             if (trace or current_caller.get()) and callee.has_streams:
-                payload += trace or None, next_depth()
+                payload += trace or None, next_depth(), by_capability
             kind = rpc.CALL if reader is None else self._connect(node_id, callee, number, reader)
             is_small = len(body) <= _SMALL_BYTES and (method == callee.light_method or reader is not None)
             is_burst = not is_small and loads[node_id] > _BURST and callee.may_be_burst(method, len(body))
@@ -150,7 +156,7 @@ class Client(Protocol):
                 callee.calls.remove(wait)
                 if reader is not None:
                     del self._readers[node_id, number]
-            result = self._read(node_id, callee, response)
+            result = self._read(node_id, callee, response, by_capability)
             callee.light_method = method if len(response[1]) <= _SMALL_BYTES else None
             if self.on_success:
                 self.on_success(node_id)
@@ -161,7 +167,7 @@ class Client(Protocol):
         finally:
             if load := loads.pop(node_id) - 1:
                 loads[node_id] = load
-        return await self.call(node_id, name, method, body, trace, reader, is_last=True)
+        return await self.call(node_id, name, method, body, trace, reader, by_capability, is_last=True)
 
     def _connect(self, node_id: str, callee: _Callee, number: int, reader: Reader) -> str:
         """Let a reader get the frames of a call, and return the type of its request. Raises RpcError."""
@@ -279,7 +285,7 @@ class Client(Protocol):
         finally:
             callee.calls.remove(wait)
 
-    def _read(self, node_id: str, callee: _Callee, response: Any) -> Any:
+    def _read(self, node_id: str, callee: _Callee, response: Any, by_capability: bool = False) -> Any:
         """Return the result in a response, and note what it says about its node. Raises RpcError."""
         if callee.fresh_until:
             callee.fresh_until = clock.uptime() + _FRESH_S
@@ -298,7 +304,10 @@ class Client(Protocol):
                 self._on_fault(node_id)
             raise
         except rpc.Stopping:
-            callee.fresh_until, callee.is_stopping = 0.0, True
+            refused_before = callee.is_stopping and callee.refuses_callbacks
+            callee.refuses_callbacks = refused_before or _is_callback(by_capability)
+            callee.is_stopping = True
+            callee.fresh_until = 0.0
             raise
 
     def _failure(self, node_id: str, name: str, error: NodeError) -> RpcError:
@@ -324,7 +333,7 @@ class Client(Protocol):
         why = self.explain(node_id) or ("it has left" if entry.status == "left" else "it is dead")
         return Unreachable(rpc.INTERNAL_ERROR, f"the node {self._name_of(node_id)} cannot be reached: {why}")
 
-    async def _greeted(self, node_id: str) -> _Callee:
+    async def _greeted(self, node_id: str, by_capability: bool = False) -> _Callee:
         if self._absence(node_id):  # it may just have restarted, or this node has
             await wait_until(lambda: self.has_given_up() or not self._members.is_joining, _JOIN_WAIT_S)
             await wait_until(lambda: self.has_given_up() or not self._absence(node_id))
@@ -338,8 +347,9 @@ class Client(Protocol):
         if refusal := await asyncio.shield(greeted):  # which other calls share
             raise type(refusal)(refusal.code, refusal.message)
         if callee.run != run:
-            return await self._greeted(node_id)
-        if callee.is_stopping:  # a call that crossed the end of its link could not be told from one that ran
+            return await self._greeted(node_id, by_capability)
+        if callee.is_stopping and (callee.refuses_callbacks or not _is_callback(by_capability)):
+            # A call that crossed the end of the link could not be told from one that ran.
             raise rpc.Stopping(rpc.INTERNAL_ERROR, f"the node {callee.name} is not running")
         return callee
 
@@ -444,6 +454,11 @@ class Client(Protocol):
                     reader.on_frame(sequence, kind, value)
                 elif (callee := self._callees.get(node_id)) and (stream := callee.streams.get(number)):
                     stream.on_frame(sequence, kind, value)
+
+
+def _is_callback(by_capability: bool) -> bool:
+    """Return whether a call that is made here counts as a callback, which `Server` defines."""
+    return not by_capability and current_caller.get() is not None
 
 
 def _close_streams(callee: _Callee, reason: str) -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Collection
 from typing import Any
 
 from peercore.agents import rpc
@@ -11,6 +11,7 @@ from peercore.agents.client import Client
 from peercore.agents.directory import Directory, wait_until
 from peercore.agents.host import START_WAIT_S, Host
 from peercore.agents.items import Reader
+from peercore.agents.outliers import Provider
 from peercore.agents.server import Server
 from peercore.agents.stream import MAX_FRAME_BYTES, Stream
 from peercore.base import clock
@@ -51,7 +52,7 @@ class Agents(Protocol):
         self.server.frames = self._frames(rpc.DOWN, self.client)
         self.directory = Directory(node, on_fault)
         self.host = Host(self.server, self.directory)
-        self.balancer = Balancer(self.client.responds, self.client.loads)
+        self.balancer = Balancer(self.client.responds, self.client.loads, name_of)
         self.encode = rpc.BodyEncoder().encode
         """For `rpc.encode_params`."""
         self.calls_made = self.calls_made_failed = 0
@@ -64,12 +65,19 @@ class Agents(Protocol):
         return OrderedStream(self, message_type, end.on_frame, max_bytes=MAX_FRAME_BYTES, accepts_large=end.has_session)
 
     def call(
-        self, node_id: str, name: str, method: str, body: bytes, trace: str | None = None, reader: Reader | None = None
+        self,
+        node_id: str,
+        name: str,
+        method: str,
+        body: bytes,
+        trace: str | None = None,
+        reader: Reader | None = None,
+        by_capability: bool = False,
     ) -> Awaitable[Any]:
-        """Return an agent's result. With a `reader`, the call is a stream. Raises RpcError."""
+        """As `Client.call`, but also for this node's own agents."""
         if node_id == self._own_id:
             return self._call_own(name, method, body, trace, reader)
-        return self.client.call(node_id, name, method, body, trace, reader)
+        return self.client.call(node_id, name, method, body, trace, reader, by_capability)
 
     async def _call_own(self, name: str, method: str, body: bytes, trace: str | None, reader: Reader | None) -> Any:
         self.balancer.add_load(self._own_id, 1)
@@ -113,6 +121,17 @@ class Agents(Protocol):
         await wait_until(is_over)
         await wait_until(is_settled, end - clock.monotonic())  # the news may have been that an agent starts
 
+    async def find_others(self, resolve: Callable[[], list[Provider]], refused: Collection[Provider]) -> list[Provider]:
+        """Resolve a capability again, and return the providers that have not refused the call.
+
+        A call may have waited for a slot for so long that a deployment has replaced all providers.
+        """
+        providers = resolve()
+        if not providers and self.running:
+            await self.wait_for_news(resolve)
+            providers = resolve()
+        return [each for each in providers if each not in refused]
+
     def end_work(self, node_id: str) -> None:
         """End the calls and sessions with a node, in both directions."""
         self.client.on_gone(node_id)
@@ -151,6 +170,8 @@ class Agents(Protocol):
 
     def _on_member(self, entry: Entry) -> None:
         self.client.on_member(entry)
+        if not entry.is_living:
+            self.balancer.outliers.forget(entry.peer_id)
         if entry.status == "alive":
             self.balancer.trust(entry.peer_id)
         elif entry.is_gone and entry.is_refusing:

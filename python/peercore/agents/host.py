@@ -79,23 +79,29 @@ class Host(Protocol):
         self._runs.clear()
 
     def drain(self) -> None:
-        """Take no more calls from other nodes, and tell them so. What runs goes on until `close`."""
+        """Unlist the agents, and refuse other nodes' calls except callbacks. What runs goes on until `close`."""
         if self._server.is_open and not (self._server.is_draining or self.has_outlived_its_loop):
             self._server.is_draining = True
             if self.names():
                 self._publish({}, False, {})
-            self._server.close_idle_sessions()
-            self.every(_IDLE_CHECK_S, self._server.close_idle_sessions)
+            self._release_callers()
+            self.every(_IDLE_CHECK_S, self._release_callers)
+
+    def _release_callers(self) -> None:
+        self._server.refuse_waiting_calls()
+        self._server.close_idle_sessions()
 
     def handlers(self) -> HandlerKind:
         """Return the running calls and requests, for a mesh that stops."""
-        return HandlerKind("calls", _DRAIN_S, has_more=self._server.is_busy)
+        running = self._server.running_calls
+        return HandlerKind("calls", _DRAIN_S, has_more=running, work=running)
 
     async def close(self) -> None:
         """Withdraw the agents, and end all processes. Running calls get two seconds, unless the gate has closed."""
         if self._server.is_open and not self.has_outlived_its_loop:
             self._server.is_open = False
             self._announce()
+            self._server.refuse_waiting_calls()
             for agent in list(self._runs):
                 self._withdraw(agent)
         if ending := self._ending.others():

@@ -387,11 +387,14 @@ class P2PNode:
 
     async def _call_provider(self, capability: str, method: str, body: bytes) -> Any:
         await self._core.host.settled()
-        if not (providers := self.peer_registry.providers(capability)):
-            await self._core.wait_for_news(partial(self.peer_registry.providers, capability))
-            if not (providers := self.peer_registry.providers(capability)):
+        resolve = partial(self.peer_registry.providers, capability)
+        if not (providers := resolve()):
+            await self._core.wait_for_news(resolve)
+            if not (providers := resolve()):
                 raise Refused(rpc.METHOD_NOT_FOUND, f"no agent has the capability {capability!r}")
-        return await self._core.balancer.call(capability, providers, partial(self._core.call, method=method, body=body))
+        call = partial(self._core.call, method=method, body=body, by_capability=True)
+        find_others = partial(self._core.find_others, resolve)
+        return await self._core.balancer.call(capability, providers, call, find_others=find_others)
 
     # -- the official clients
 

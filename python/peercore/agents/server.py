@@ -13,6 +13,7 @@ from peercore.agents import rpc
 from peercore.agents.access import current_caller, is_same_user, logger, permits, principal_of
 from peercore.agents.agent import Agent
 from peercore.agents.items import END, READ, Reader, Writer
+from peercore.agents.recursion import NestedCall
 from peercore.agents.rpc import Interrupted, Refused
 from peercore.agents.session import Session
 from peercore.agents.slots import LONG_WAIT_S, MAX_CALLS, MAX_SESSIONS, Quota, read_depth, served, served_depth
@@ -68,6 +69,9 @@ class Caller:
 class Server(Protocol):
     """Runs the calls and sessions of a node's agents.
 
+    A *callback* is a call or session that another node's agent addresses to this node by name. Code that is finishing
+    during a shutdown may be waiting for that agent, so callbacks are accepted for as long as the gate says.
+
     Parameters
     ----------
     allow
@@ -89,7 +93,7 @@ class Server(Protocol):
         self.gate, self.max_calls = node._gate, MAX_CALLS
         self.is_open = self.was_open = False
         self.is_draining = False
-        """Whether other nodes' calls may only finish. This node's own are still taken, for its running work."""
+        """Whether new calls are refused, apart from callbacks and this node's own, which its running work may need."""
         self.refusal: str | None = None
         """Why no call is taken at all, while there is such a reason."""
         self.counts = dict.fromkeys(_COUNTERS, 0)
@@ -98,7 +102,7 @@ class Server(Protocol):
         self._callers: dict[str, Caller] = {}
         self._quotas: weakref.WeakValueDictionary[tuple[str, bool, int], Quota] = weakref.WeakValueDictionary()
         self._throttle = LogThrottle(3, 60.0)
-        self._sessions: dict[Session, Caller] = {}
+        self._sessions: dict[Session, tuple[Caller, bool]] = {}  # with whether each is a callback
         self._loop: asyncio.AbstractEventLoop | None = None
         self._own = Caller(node.peer_id, Quota(1 << 30))
         self._own.quota.free_sessions = self._own.quota.free_listens = 1 << 30
@@ -122,9 +126,14 @@ class Server(Protocol):
         if reader is not None:
             writer = Writer(reader.on_frame)
             reader.connect(writer.on_frame)
-        task = asyncio.create_task(self._run_call(own, None, name, method, body, None, own.encode, trace, writer, 0))
+        work = self._run_call(own, None, name, method, body, None, own.encode, trace, writer, 0, False)
+        loop = asyncio.get_running_loop()
+        task = loop.create_task(work)
+        # The same as `asyncio.wait([task])`, whose overhead is a noticeable part of a local call.
+        ended: asyncio.Future[None] = loop.create_future()
+        task.add_done_callback(lambda _: None if ended.cancelled() else ended.set_result(None))
         try:
-            await asyncio.wait([task])
+            await ended
         finally:
             if task not in self.gate.stoppers:
                 task.cancel()
@@ -217,17 +226,29 @@ class Server(Protocol):
         for stream in list(caller.streams.values()):
             stream.close(reason, tell=tell)
 
+    def refuse_waiting_calls(self) -> None:
+        """Let the calls that wait for a slot move to another provider, since a shutdown will not run them."""
+        for quota in list(self._quotas.values()):
+            quota.dismiss_waiters(keep_callbacks=self.is_open and self.gate.accepts_callbacks)
+
     def close_idle_sessions(self) -> None:
         """Let the clients of other nodes keep their next request for another provider."""
-        for session, caller in list(self._sessions.items()):
-            if caller is not self._own and not session.count_calls():
+        for session, (caller, is_callback) in list(self._sessions.items()):
+            may_be_needed = caller is self._own or (is_callback and self.gate.accepts_callbacks)
+            if not may_be_needed and not session.running_calls():
                 session.close(f"the node {self.name} was stopped")
 
-    def is_busy(self) -> bool:
-        """Return whether a call or a session's request runs, apart from those that stop the mesh."""
+    def running_calls(self) -> list[object]:
+        """Return a key for each running call and each request of a session, apart from those that stop the mesh."""
         held_up = self.gate.held_up
-        has_calls = any(agent.work.difference(self.gate.stoppers, held_up) for agent in self.agents.values())
-        return has_calls or any(session.count_calls() > held_up[session] for session in self._sessions)
+        calls: list[object] = []
+        for agent in self.agents.values():
+            calls += agent.work.difference(self.gate.stoppers, held_up)
+        for session in self._sessions:
+            request_ids = session.running_calls()
+            if len(request_ids) > held_up[session]:
+                calls += [(session, request_id) for request_id in request_ids]
+        return calls
 
     def on_start(self) -> None:
         """The agents may start later than the node."""
@@ -238,7 +259,7 @@ class Server(Protocol):
         for link in list(self._callers):
             self.drop(link)
 
-    def _find(self, caller: Caller, name: str, is_request: bool = True) -> Agent:
+    def _find(self, caller: Caller, name: str, is_callback: bool, is_request: bool = True) -> Agent:
         """Return an agent that the caller may call now, or send another message. Raises Refused."""
         if self.refusal:
             raise Refused(rpc.INVALID_REQUEST, f"the node {self.name} takes no calls: {self.refusal}")
@@ -248,14 +269,17 @@ class Server(Protocol):
                 raise self._denied(caller.peer_id, f"the node {self.name}")
             if agent and agent.allow and not permits(agent.allow, caller.peer_id):
                 raise self._denied(caller.peer_id, f"the agent {name!r}")
-            if self.is_draining and is_request:
-                raise rpc.Stopping(rpc.INTERNAL_ERROR, f"the node {self.name} is stopping")
+            if self.is_draining and is_request and not (is_callback and self.gate.accepts_callbacks):
+                raise self._stopping()
         if not self.is_open or self.gate.is_closed:
             refusal = rpc.Stopping if self.was_open else Refused
             raise refusal(rpc.INTERNAL_ERROR, f"the node {self.name} is not running")
         if agent is None:
             raise Refused(rpc.METHOD_NOT_FOUND, f"the node {self.name} has no agent {name!r:.300}")
         return agent
+
+    def _stopping(self) -> Refused:
+        return rpc.Stopping(rpc.INTERNAL_ERROR, f"the node {self.name} is stopping")
 
     def _denied(self, peer_id: str, what: str) -> Refused:
         name = self._name_of(peer_id)
@@ -268,15 +292,20 @@ class Server(Protocol):
             return _STALE
         if len(payload) == 6:
             (token, number, name, method, body, reads_texts), trace, depth = payload, None, 0
+            is_callback = False
         else:
-            token, number, name, method, body, reads_texts, trace, stated = [*payload, None, None, None][:8]
+            padded = [*payload, None, None, None, None]
+            token, number, name, method, body, reads_texts, trace, stated, by_capability = padded[:9]
             depth = read_depth(stated)
+            is_callback = depth > 0 and by_capability is not True
         if type(name) is type(method) is str and type(body) is bytes:
             caller = self._callers.get(message.sender)
             if caller is not None and caller.token == token and type(number) is int and caller.is_new(number):
                 encode = caller.encode if reads_texts is True else rpc.encode
                 writer = self._writer_to(message.sender, number) if is_stream else None
-                return self._run_call(caller, number, name, method, body, message, encode, trace, writer, depth)
+                return self._run_call(
+                    caller, number, name, method, body, message, encode, trace, writer, depth, is_callback
+                )
         return _STALE
 
     def _writer_to(self, link: str, number: int) -> Writer:
@@ -298,6 +327,7 @@ class Server(Protocol):
         trace: object,
         writer: Writer | None,
         depth: int,
+        is_callback: bool,
     ) -> list[Any]:
         # Naming the loop saves a system call before CPython 3.12. An own call may also come while the node is stopped.
         task, quota = asyncio.current_task(None if request is None else self._loop), caller.quota
@@ -314,16 +344,18 @@ class Server(Protocol):
                 raise Refused(
                     rpc.INVALID_REQUEST, f"agent and method have {size} characters; the limit is {_MAX_NAMES}"
                 )
+            if request is None and current_caller.get() is not None and NestedCall().enter(task):
+                await asyncio.sleep(0)
             if quota.free_calls:
                 quota.free_calls -= 1
-            else:
-                await quota.wait_for_call(len(body))
+            elif not await quota.wait_for_call(len(body), is_callback):
+                raise self._stopping()
             try:
                 if request is not None and self.node._handlers.blocked_responses:  # mostly no response waits for room
                     await self.wait_for_earlier_responses(request)
                 if self.gate.is_starting:
                     await self.gate.until_started()
-                agent = self._find(caller, name)
+                agent = self._find(caller, name, is_callback)
                 if writer is None and agent.must_yield:
                     raise Refused(rpc.INVALID_REQUEST, agent.why_not_called())
                 if writer is not None and not agent.may_yield:
@@ -390,19 +422,23 @@ class Server(Protocol):
         return _STALE
 
     def _start_session(self, caller: Caller, number: int, name: str, stream: Stream, depth: int) -> None:
-        agent = self._find(caller, name)
+        is_callback = depth > 0
+        agent = self._find(caller, name, is_callback)
+        is_nested = caller is self._own and current_caller.get() is not None
+        nested_call = NestedCall() if is_nested else None
         if not caller.quota.free_sessions:
             raise Refused(rpc.INTERNAL_ERROR, f"the caller has {MAX_SESSIONS} sessions on this node: close one")
         quota = caller.quota if caller is self._own else self._quota_of(caller.peer_id, False, depth)
-        session = Session(
-            stream, quota, partial(self._find, caller, name), lambda: caller.deadline is not None, self.counts
-        )
+        check = partial(self._find, caller, name, is_callback)
+        session = Session(stream, quota, check, lambda: caller.deadline is not None, self.counts)
 
         async def serve() -> None:
             current_caller.set(caller.peer_id)
             own_task: Any = asyncio.current_task()
             served.set((depth, weakref.ref(own_task)))
             try:
+                if nested_call and nested_call.enter(own_task):
+                    await asyncio.sleep(0)
                 await agent.serve(session)
             except StreamClosed:
                 pass
@@ -424,7 +460,8 @@ class Server(Protocol):
         task = self.spawn(serve())
         task.add_done_callback(on_done)
         stream.on_close = partial(task.get_loop().call_later, _CLOSE_GRACE_S, task.cancel)
-        agent.sessions[task], self._sessions[session] = stream, caller
+        agent.sessions[task] = stream
+        self._sessions[session] = caller, is_callback
         caller.quota.free_sessions -= 1
         caller.streams[number] = stream
 

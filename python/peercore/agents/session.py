@@ -32,9 +32,9 @@ class Session:
         self._stream, self._quota, self._check, self._counts = stream, quota, check, counts
         self._running: dict[Any, str] = {}  # the method of each request
 
-    def count_calls(self) -> int:
-        """Return how many requests run that will end by themselves, which a subscription does not."""
-        return sum(method != _LISTEN for method in self._running.values())
+    def running_calls(self) -> list[Any]:
+        """Return the ids of the running requests that will end by themselves, which a subscription does not."""
+        return [request_id for request_id, method in self._running.items() if method != _LISTEN]
 
     async def receive(self) -> tuple[dict[str, Any], bytes]:
         """Return the next admitted message, parsed and as it came; refuse the others. Raises StreamClosed."""

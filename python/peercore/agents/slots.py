@@ -10,7 +10,7 @@ import asyncio
 from collections import OrderedDict
 from collections.abc import Callable
 from contextvars import ContextVar
-from typing import Any
+from typing import Any, NamedTuple
 from weakref import ref
 
 from peercore.agents import rpc
@@ -47,30 +47,39 @@ def read_depth(value: object) -> int:
     return min(value, MAX_DEPTH + 1) if type(value) is int and value > 0 else 0
 
 
+class _Wait(NamedTuple):
+    warn_at: float
+    is_callback: bool
+
+
 class Quota:
     """The slots of one peer at one depth. `asyncio.Semaphore` is too slow to pass for each call."""
 
     def __init__(self, limit: int = MAX_CALLS, depth: int = 0, on_long_wait: Callable[[], object] = bool) -> None:
         self.free_calls, self.free_sessions, self.free_listens = limit, MAX_SESSIONS, MAX_LISTENS
         self._limit, self._may_wait, self._on_long_wait = limit, depth <= MAX_DEPTH, on_long_wait
-        self._waiters: OrderedDict[asyncio.Future[None], float] = OrderedDict()  # each with when its wait gets long
+        self._waiters: OrderedDict[asyncio.Future[bool], _Wait] = OrderedDict()
         self._waiting_bytes = 0
         self._watch: asyncio.TimerHandle | None = None
 
-    async def wait_for_call(self, size: int) -> None:
-        """Take the slot of a call that ends, for `size` bytes. Raises Refused if the call cannot wait."""
+    async def wait_for_call(self, size: int, is_callback: bool = False) -> bool:
+        """Take the slot of a call that ends, for `size` bytes. Raises Refused if the call cannot wait.
+
+        Return False if `dismiss_waiters` has ended the wait without a slot.
+        """
         if not self._may_wait:
             raise self.busy(f"a call that is more than {MAX_DEPTH} calls deep does not wait")
         if self._waiting_bytes > _MAX_WAITING_BYTES:
             raise self.busy()
         loop = asyncio.get_running_loop()
         self._waiting_bytes += size + _WAITING_OVERHEAD
-        self._waiters[waiter := loop.create_future()] = clock.monotonic() + LONG_WAIT_S
+        waiter: asyncio.Future[bool] = loop.create_future()
+        self._waiters[waiter] = _Wait(clock.monotonic() + LONG_WAIT_S, is_callback)
         self._watch = self._watch or loop.call_later(LONG_WAIT_S, self._check_oldest)
         try:
-            await waiter
+            return await waiter
         except asyncio.CancelledError:
-            if not waiter.cancelled():
+            if not waiter.cancelled() and waiter.result():
                 self.end_call()
             raise
         finally:
@@ -84,8 +93,15 @@ class Quota:
         """Give a call's slot to the first that waits, if any."""
         while self._waiters:
             if not (waiter := self._waiters.popitem(last=False)[0]).cancelled():
-                return waiter.set_result(None)
+                return waiter.set_result(True)
         self.free_calls += 1
+
+    def dismiss_waiters(self, keep_callbacks: bool) -> None:
+        """End the waits for a slot."""
+        for waiter, wait in list(self._waiters.items()):
+            if not waiter.cancelled() and not (keep_callbacks and wait.is_callback):
+                del self._waiters[waiter]
+                waiter.set_result(False)
 
     def busy(self, advice: str = "wait for one to end") -> Refused:
         """Return the error for a call that gets no slot."""
@@ -96,7 +112,7 @@ class Quota:
         self._watch = None
         if not self._waiters:
             return
-        if (left := next(iter(self._waiters.values())) - clock.monotonic()) > 0:
+        if (left := next(iter(self._waiters.values())).warn_at - clock.monotonic()) > 0:
             self._watch = asyncio.get_running_loop().call_later(left, self._check_oldest)
         else:
             self._on_long_wait()

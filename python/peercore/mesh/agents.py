@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import inspect
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Collection, Iterable
 from contextlib import AbstractAsyncContextManager
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -15,6 +15,7 @@ from peercore.agents.core import Agents
 from peercore.agents.interruption import Interruption
 from peercore.agents.items import Items, Reader
 from peercore.agents.launch import Launch
+from peercore.agents.outliers import Provider
 from peercore.agents.records import Details
 from peercore.agents.rpc import Refused, RpcError, Unreachable
 from peercore.agents.stream import Stream
@@ -206,11 +207,18 @@ class MeshAgents:
                     if begun := self._rounds.get(_round_in(target, params)):
                         if begun not in choices:
                             raise Refused(rpc.INVALID_PARAMS, "the member that began this request is away now")
-                        choices = [begun]
+                        return await send(*begun, method, body, trace, reader)
                 if len(choices) == 1:
-                    return await send(*choices[0], method, body, trace, reader)
-                call = partial(send, method=method, body=body, trace=trace, reader=reader)
-                return await core.balancer.call(target, choices, call, self._rank, self._weights[prefer])
+                    by_capability = ":" not in target or self._members.get(target.rpartition(":")[0]) is None
+                    try:
+                        return await send(*choices[0], method, body, trace, reader, by_capability)
+                    except Refused:
+                        choices = await self._find_others(target, where, choices) if by_capability else []
+                        if not choices:
+                            raise
+                call = partial(send, method=method, body=body, trace=trace, reader=reader, by_capability=True)
+                find_others = partial(self._find_others, target, where)
+                return await core.balancer.call(target, choices, call, self._rank, self._weights[prefer], find_others)
             except asyncio.CancelledError:
                 if timer:
                     wait.check()
@@ -347,6 +355,9 @@ class MeshAgents:
             why = ": it was removed" if self._members.had_member(name) else ""
             raise Unreachable(rpc.METHOD_NOT_FOUND, f"the mesh has no member {name!r}{why}")
         raise Unreachable(rpc.METHOD_NOT_FOUND, f"no living member has an agent with the name or capability {target!r}")
+
+    async def _find_others(self, target: str, where: Where, refused: Collection[Provider]) -> list[Provider]:
+        return await self._core.find_others(partial(self._providers, target, where), refused)
 
     def _providers(self, key: str, where: Where) -> list[tuple[str, str]]:
         found = self._core.directory.find(key)

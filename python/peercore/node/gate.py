@@ -12,6 +12,10 @@ draining  is taken, but for jobs   runs                              the tasks h
 finishing is left with its sender  runs, and may use the whole mesh  nothing runs any more, or the grace period is over
 closed    is left with its sender  is cancelled                      the member starts again
 ========= ======================== ================================= ==================================================
+
+Code that is finishing may be waiting for a topic message, or for another member's agent that calls back. Both are
+therefore still accepted while *earlier work* runs, which is the work that was running when `finishing` began. What they
+start is not earlier work, so steady traffic cannot keep the member alive.
 """
 
 from __future__ import annotations
@@ -64,6 +68,10 @@ class HandlerKind(NamedTuple):
     """Returns whether there is further work to wait for, which its part ends itself."""
     least_s: float = 0.0
     """How long a stop waits for this kind even after the application's grace period."""
+    work: Callable[[], Iterable[object]] | None = None
+    """Returns a key for each running piece of work that may be earlier work. By default these are the `tasks`."""
+    on_earlier_work_done: Callable[[], object] = bool
+    """Discards what was accepted only for the sake of earlier work."""
 
 
 class Gate:
@@ -84,6 +92,9 @@ class Gate:
         # Plain attributes, since every call and every message reads one.
         self.is_starting, self.is_closed = stage in (Stage.STARTING, Stage.PREPARING), stage is Stage.CLOSED
         self.takes_more = stage not in (Stage.FINISHING, Stage.CLOSED)
+        self.is_stopping = stage in (Stage.DRAINING, Stage.FINISHING, Stage.CLOSED)
+        self.accepts_callbacks = stage is not Stage.CLOSED
+        """Whether other members' callbacks and topic messages are accepted. `finish` ends that."""
         if self.is_starting:
             self.stoppers.clear()
             self.held_up.clear()
@@ -121,9 +132,17 @@ class Gate:
         self.enter(Stage.FINISHING)
         left = [kind.period_s if deadline is None else kind.least_s for kind in kinds]
         log_at = clock.monotonic() + _LONG_WAIT_S
+        earlier_work = [self._work_of(kind) for kind in kinds]
         # One handler can set off another of any kind, so all kinds are looked at again each time.
         while busy := [index for index, kind in enumerate(kinds) if self._tasks_of(kind) or kind.has_more()]:
-            begun, owed = clock.monotonic(), [index for index in busy if left[index] > 0]
+            begun = clock.monotonic()
+            owed = [index for index in busy if left[index] > 0]
+            earlier_work = [work & self._work_of(kind) for work, kind in zip(earlier_work, kinds, strict=True)]
+            awaited = owed if deadline is None else busy
+            if self.accepts_callbacks and not any(earlier_work[index] for index in awaited):
+                self.accepts_callbacks = False
+                for kind in kinds:
+                    kind.on_earlier_work_done()
             if not owed and (deadline is None or begun >= deadline):
                 return
             if begun >= log_at:
@@ -131,12 +150,18 @@ class Gate:
                 logger.warning("This member's stop has waited for %g s, and %s are still running", _LONG_WAIT_S, names)
             await asyncio.sleep(_POLL_S)
             if owed:
-                left[owed[0]] -= clock.monotonic() - begun
+                # Earlier work uses up its periods first, so that a call which is accepted meanwhile keeps its time.
+                charged = next((index for index in owed if earlier_work[index]), owed[0])
+                left[charged] -= clock.monotonic() - begun
 
     def close(self, kinds: Sequence[HandlerKind]) -> list[asyncio.Task[Any]]:
         """Cancel the handlers that still run, and return their tasks."""
         self.enter(Stage.CLOSED)
         return [task for kind in kinds for task in self._tasks_of(kind) if task.cancel()]
+
+    def _work_of(self, kind: HandlerKind) -> set[object]:
+        work: set[object] = set(kind.work() if kind.work else kind.tasks())
+        return work - self.stoppers
 
     def _tasks_of(self, kind: HandlerKind) -> list[asyncio.Task[Any]]:
         return [task for task in kind.tasks() if task not in self.stoppers]

@@ -1,4 +1,8 @@
-"""Subscriptions: which of them a topic matches, and the queue in front of each handler."""
+"""Subscriptions: which of them a topic matches, and the queue in front of each handler.
+
+A message is *late* if it arrives from another member during a shutdown. It is delivered because code that is finishing
+may wait for it, but the shutdown does not wait for a backlog of late messages.
+"""
 
 from __future__ import annotations
 
@@ -55,16 +59,19 @@ class Subscription:
         still waiting when the subscription or its `Topics` ended.
     """
 
+    _overflow_throttle: LogThrottle | None = None  # created on demand, since few subscriptions ever overflow
+
     def __init__(self, owner: Subscriptions, filter: str, handler: Callable[[TopicMessage], object]) -> None:
         self.filter = filter
         self.dropped = 0
         self._owner, self._handler = owner, handler
         self._levels = filter.split("/")
         self._began = clock.uptime()
-        self._queue: deque[tuple[list[TopicMessage], int]] = deque()
+        self._queue: deque[tuple[list[TopicMessage], int, bool]] = deque()  # batches: messages, size, is late
         self._batch: Iterator[TopicMessage] = iter(())  # what is left of the messages last taken from the queue
         self._backlog = Backlog(_HIGH_WATER_BYTES)
         self._is_cancelled = False
+        self._is_batch_late = False
 
     async def cancel(self) -> None:
         """End the subscription. A handler call that has begun goes on. Cancelling again does nothing."""
@@ -77,18 +84,19 @@ class Subscription:
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.filter!r}{' cancelled' if self._is_cancelled else ''}>"
 
-    def _push(self, messages: list[TopicMessage], delivery: Delivery, now: float) -> None:
+    def _push(self, messages: list[TopicMessage], delivery: Delivery, now: float, is_late: bool) -> None:
         if (delivery.retained and not delivery.is_missed) != (delivery.published < self._began):
             return
         if self._began <= delivery.served_until:
             return
         size = len(messages) * (delivery.size // len(delivery.messages) + _MESSAGE_BYTES)
-        self._queue.append((messages, size))
+        self._queue.append((messages, size, is_late))
         self._backlog.add(size, delivery.stream, now)
         while self._backlog.size > _MAX_QUEUE_BYTES and len(self._queue) > 1:
-            oldest, size = self._queue.popleft()
+            oldest, size, _ = self._queue.popleft()
             self._backlog.discarded(size)
             self._drop(len(oldest))
+            self._warn_of_overflow()
         if self not in self._owner.running:
             self._owner.start(self)
 
@@ -96,12 +104,44 @@ class Subscription:
         self.dropped += count
         self._owner.counts["dropped"] += count
 
+    def _warn_of_overflow(self) -> None:
+        if self._overflow_throttle is None:
+            self._overflow_throttle = LogThrottle(1, 60.0)
+        if self._overflow_throttle.admit() is not None:
+            logger.warning(
+                "The subscription to %r is dropping its oldest messages (%d so far), "
+                "because its handler is too slow and its queue of %d MiB is full",
+                self.filter,
+                self.dropped,
+                _MAX_QUEUE_BYTES >> 20,
+            )
+
+    def _drop_late_messages(self) -> None:
+        count = self._discard_batch() if self._is_batch_late else 0
+        batches = list(self._queue)
+        self._queue.clear()
+        for messages, size, is_late in batches:
+            if is_late:
+                count += len(messages)
+                self._backlog.discarded(size)
+            else:
+                self._queue.append((messages, size, is_late))
+        if count:
+            self._drop(count)
+            logger.info("The subscription to %r drops %d messages that arrived during the shutdown", self.filter, count)
+
+    def _discard_batch(self) -> int:
+        """Exhaust the current batch, which ends the loop over it. Return how many messages were left."""
+        count = len(list(self._batch))
+        self._owner.taken -= count
+        return count
+
     def _count_waiting(self) -> int:
-        return length_hint(self._batch) + sum(len(messages) for messages, _ in list(self._queue))
+        return length_hint(self._batch) + sum(len(messages) for messages, _, _ in list(self._queue))
 
     def _discard_queue(self) -> None:
         self._drop(self._count_waiting())
-        self._owner.taken -= len(list(self._batch))  # which also ends the loop over it
+        self._discard_batch()
         self._queue.clear()
         self._backlog = Backlog(_HIGH_WATER_BYTES)
 
@@ -117,7 +157,7 @@ class Subscription:
             return self._give_up()
         handler, pause_at = self._handler, clock.monotonic() + _TIME_SLICE_S
         while self._queue:
-            messages, size = self._queue.popleft()
+            messages, size, self._is_batch_late = self._queue.popleft()
             self._backlog.consumed(size, clock.uptime())
             self._batch = iter(messages)
             self._owner.taken += len(messages)
@@ -180,7 +220,7 @@ class Subscriptions:
         """Return those of the subscriptions that have messages."""
         return [each._backlog for each in self.running]
 
-    def dispatch(self, delivery: Delivery, now: float, only: Subscription | None = None) -> None:
+    def dispatch(self, delivery: Delivery, now: float, only: Subscription | None = None, is_late: bool = False) -> None:
         """Queue messages for the subscriptions that match, or for `only` one of them."""
         sender, retained = delivery.sender, delivery.retained
         found: dict[Subscription, list[TopicMessage]] = {}
@@ -193,13 +233,14 @@ class Subscriptions:
             for messages in lists:
                 messages.append(TopicMessage(topic, payload, sender, retained))
         for subscription, messages in found.items():
-            subscription._push(messages, delivery, now)
+            subscription._push(messages, delivery, now, is_late)
 
     def start(self, subscription: Subscription) -> None:
         """Run a subscription's handler until its queue is empty."""
 
         def on_done(task: asyncio.Task[None]) -> None:
             del self.running[subscription]
+            subscription._is_batch_late = False
             if task.cancelled() or task.exception():
                 subscription._give_up()
             elif subscription._queue:  # more came between its end and this call
@@ -207,6 +248,15 @@ class Subscriptions:
 
         self.running[subscription] = task = self._spawn(subscription._run())
         task.add_done_callback(on_done)
+
+    def earlier_work(self) -> list[asyncio.Task[None]]:
+        """Return the tasks of the handlers that have not reached the late messages."""
+        return [task for subscription, task in self.running.items() if not subscription._is_batch_late]
+
+    def drop_late_messages(self) -> None:
+        """Drop the late messages that wait. A handler call that has begun goes on."""
+        for subscription in self.running:
+            subscription._drop_late_messages()
 
     def give_up(self) -> None:
         """Drop the messages that wait. A handler that has stopped the mesh would otherwise go on with them."""

@@ -240,8 +240,15 @@ class Topics(Protocol):
             await super().__aexit__(*exception)
 
     def _handlers(self) -> HandlerKind:
-        running = self._subscriptions.running.values
-        return HandlerKind("handlers of topics", _GRACE_S, running, lambda: self._batch and self._subscriptions)
+        subscriptions = self._subscriptions
+        return HandlerKind(
+            "handlers of topics",
+            _GRACE_S,
+            tasks=subscriptions.running.values,
+            has_more=lambda: self._batch and subscriptions,
+            work=subscriptions.earlier_work,
+            on_earlier_work_done=subscriptions.drop_late_messages,
+        )
 
     def on_start(self) -> None:
         """Begin a new stream, and tell the members."""
@@ -450,9 +457,12 @@ class Topics(Protocol):
 
     def _dispatch(self, overlay: Overlay, now: float) -> None:
         deliveries, overlay.deliveries = overlay.deliveries, []
+        gate = self.node._gate
         for delivery in deliveries:
-            if self.node._gate.takes_more or delivery.sender == self.node.peer_id:
+            if not gate.is_stopping or delivery.sender == self.node.peer_id:
                 self._subscriptions.dispatch(delivery, now)
+            elif gate.accepts_callbacks:
+                self._subscriptions.dispatch(delivery, now, is_late=True)
 
     def _send(self, overlay: Overlay) -> None:
         neighbours = overlay.neighbours

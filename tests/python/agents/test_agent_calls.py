@@ -204,6 +204,28 @@ async def test_a_capability_is_spread_and_skips_only_who_refuses(start_node):
     assert Counter("result" in response for response in responses) == {True: 4}
 
 
+async def test_a_call_that_waits_for_a_slot_moves_to_a_provider_that_has_started_since(start_node):
+    async def hold(method, params):
+        begun.append(method)
+        await release.wait()
+        return "old"
+
+    begun = []
+    release = asyncio.Event()
+    near = await start_node()
+    old = await start_node(near, agents={"a": hold})
+    await providers(near, "any", 1)
+    calls = [asyncio.create_task(near.call_capability("any", "m")) for _ in range(101)]
+    await until(lambda: len(begun) == 100)
+    await start_node(near, agents={"a": lambda method, params: "new"})
+    await providers(near, "any", 2)
+    stop = asyncio.create_task(old.stop())
+    done, _ = await asyncio.wait(calls, return_when=asyncio.FIRST_COMPLETED)
+    assert [each.result().get("result") for each in done] == ["new"]
+    release.set()
+    await asyncio.gather(stop, *calls)
+
+
 async def test_a_silent_provider_is_the_last_choice_until_there_is_news_of_it():
     silent = {"b"}
 

@@ -40,6 +40,8 @@ class Story:
     async def begin(self):
         self.ann = await self.team.start("ann", create=True)
         self.ann.register_agent("echo", lambda method, params: params)
+        self.ann.register_agent("callback", lambda method, params: self.ann.call("bob:echo", method, params))
+        self.ann.register_agent("publish", lambda topic, params: self.ann.topics.publish(topic, params))
         self.ann.on("note", lambda message: None)
         self.ann.tasks.serve(Errand)
         bob = self.bob = self.team.make("bob", join=await self.ann.invite(), **self.options)
@@ -94,6 +96,11 @@ async def test_a_handler_can_use_everything_until_its_period_is_over(team, kind,
     async def code(bob):
         await asyncio.sleep((grace or PERIODS_S[kind]) - 0.4)
         await use_everything(bob)
+        assert await bob.call("ann:callback", "echo", [1]) == [1]
+        replies = asyncio.Queue()
+        await bob.topics.subscribe("reply", replies.put_nowait)
+        await bob.call("ann:publish", "reply", [2])
+        assert (await replies.get()).payload == [2]
 
     await (story := Story(team, kind, code, grace=grace)).begin()
     await story.set_off()
@@ -133,14 +140,15 @@ async def test_a_handler_that_stops_its_member_is_neither_waited_for_nor_cancell
 @simulated
 async def test_work_that_a_stop_has_spoilt_comes_again(team, kind, ending):
     async def code(bob):
-        await asyncio.sleep(1 if ending == "refused" else 20)
+        await asyncio.sleep(0.5 if ending == "refused" else 20)
         await bob.call("ann:back", "go")
 
     await (story := Story(team, kind, code)).begin()
-    story.ann.register_agent("back", lambda *_: story.ann.call("bob:echo", "echo", []))
+    story.ann.register_agent("back", lambda *_: story.ann.call("memory", "get"))
+    story.bob.register_agent("memory", lambda *_: None)  # a stop withdraws it, so only "bob:memory" would work
     await story.set_off()
     await story.bob.stop()
-    assert (ending == "refused") == any("is stopping" in each for each in team.errors)
+    assert (ending == "refused") == any("no living member" in each for each in team.errors)
     team.errors.clear()
     await story.bob.start()
     await asyncio.sleep(60)

@@ -1,6 +1,7 @@
 """Topics with subscribers that are slow, but must not count as stuck, and topics at a stop or a removal."""
 
 import asyncio
+import logging
 
 import pytest
 
@@ -25,6 +26,51 @@ async def test_nobody_waits_for_a_slow_handler_whose_queue_has_room(team):
     go_on.set()
     await until(lambda: len(got) == 20)
     assert slow.dropped == 0
+
+
+@simulated
+async def test_each_subscription_that_overflows_warns_once_a_minute(team):
+    topics = (await team.start("ann", create=True)).topics
+    for name in ("frames", "#"):
+        await topics.subscribe(name, lambda _: asyncio.sleep(1000))
+    for megabytes, warning_count in ((60, 0), (10, 2), (3, 4)):
+        for _ in range(megabytes):
+            await topics.publish("frames", bytes(1 << 20))
+        await asyncio.sleep(61)
+        assert len(team.logged("ann", logging.WARNING)) == warning_count
+    assert "'frames' is dropping its oldest messages" in team.logged("ann", logging.WARNING)[0]
+
+
+@pytest.mark.parametrize(("grace", "call_s", "stop_s"), [(60, 0, 0.5), (60, 4, 4), (None, 1000, 0.5 + 2)])
+@simulated
+async def test_a_busy_topic_does_not_prolong_a_stop(team, grace, call_s, stop_s):
+    async def handle(message):
+        await bob.call("sleep", "go", [0.1])
+        handled.append(message.payload)
+
+    async def flood():
+        while True:
+            await asyncio.sleep(0.02)
+            await ann.topics.publish("t", "late")
+
+    handled = []
+    ann = await team.start("ann", create=True)
+    bob = await team.join(ann, "bob", grace=grace)
+    bob.register_agent("sleep", lambda method, params: asyncio.sleep(params[0]))
+    await bob.topics.subscribe("t", handle)
+    await asyncio.sleep(2)
+    call = asyncio.gather(ann.call("bob:sleep", "go", [call_s]), return_exceptions=True)
+    for _ in range(5):
+        await ann.topics.publish("t", "early")
+    await asyncio.sleep(0.05)
+    flooding = asyncio.ensure_future(flood())
+    begun = team.now
+    await bob.stop()
+    assert team.now - begun == pytest.approx(stop_s, abs=0.3)
+    assert handled.count("early") == 5
+    assert len(handled) == pytest.approx(stop_s / 0.1, abs=2)
+    flooding.cancel()
+    await call
 
 
 @simulated

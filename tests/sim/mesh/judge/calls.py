@@ -25,6 +25,8 @@ _DEFAULT_GRACE_S, _AFTER_A_KILL_S, _SURVIVED_S = 2.0, 3.0, 7.0
 _TRAVEL_S = 1.0
 """A message needs less on lines without a fault, even if it has to make a link first."""
 _MAX_UNREAD_BYTES, _LOW_SCORE, _LAST_CHOICE_S = 5 << 20, 0.6, 15.0
+_ERRORS_TO_EJECT = 5
+_MAX_EJECTION_S = 60.0
 
 
 @dataclass
@@ -50,6 +52,7 @@ class Call(Operation):
         self.method = "work" if self.is_stream else step.dice.choice(("work", "refuse"))
         self.timeout = self.prefer = self.leaves_after = self.result = None
         self.needs_gpu, self.calls_back = False, 0
+        self.calls_back_to = step.app
         self.item_lengths: list[int] = []
         self.yielded: list[float] = []
         self.read: list[float] = []
@@ -67,6 +70,11 @@ class Call(Operation):
         if (run := self.step.run) is None or not isinstance(outer := run.operation, Call):
             return 0
         return max(outer.depth, 1) if outer.app is run.app else outer.depth + 1
+
+    @property
+    def is_callback(self) -> bool:
+        """Whether an agent makes this call to another member, by that member's name."""
+        return self.depth > 0 and self.to is not None and self.to is not self.app
 
     @property
     def has_timed_out(self) -> bool:
@@ -110,6 +118,8 @@ class CallRules(Rules):
             yield "call-once", len(call.runs) <= 1, call
             if call.may_have_run is False:
                 yield "call-refused", not call.runs, call
+            if call.is_callback:
+                yield from self._judge_callback(call)
             if call.timeout:
                 yield from self._judge_timeout(call)
             if call.runs:
@@ -136,6 +146,17 @@ class CallRules(Rules):
         else:
             yield "call-error", error.code == _INTERNAL and f"Provoked: {call.id}" in error.message, call
 
+    def _judge_callback(self, call: Call) -> Iterator[Finding]:
+        """A stopping member must accept a callback while it waits for a call from before its stop."""
+        app = call.to
+        grace = _DEFAULT_GRACE_S if app.host.seat.grace is None else app.host.seat.grace
+        if not app.stopping_at < call.begun < call.ended < app.stopping_at + grace:
+            return
+        runs = (run for each in self.calls if each.agent == "echo" for run in each.runs if run.app is app)
+        if any(run.begun < app.stopping_at and call.ended < run.ended for run in runs):
+            is_refused = str(call.error).endswith((f"{call.name} is stopping", f"{call.name} is not running"))
+            yield "call-at-stop", not is_refused, call
+
     def _judge_timeout(self, call: Call) -> Iterator[Finding]:
         waits = [later - earlier for earlier, later in itertools.pairwise([call.begun, *call.read, call.ended])]
         if not hits(call.app.host, STILL, call.begun, call.ended):
@@ -150,7 +171,7 @@ class CallRules(Rules):
         if offer and offer.allowed is not None:
             yield "call-allow", self._is_allowed(call, run.app), call
         if host.seat.grace is not None and run.app is not call.app and run.app.stopping_at < call.ended:
-            yield "call-at-stop", run.begun < run.app.stopping_at + 0.01, call
+            yield "call-at-stop", run.begun < run.app.stopping_at + 0.01 or call.is_callback, call
         if sum(call.item_lengths) > _MAX_UNREAD_BYTES:
             ahead = max(number - bisect.bisect(call.read, at) for number, at in enumerate(call.yielded or [0]))
             yield "stream-pauses", ahead * call.item_lengths[0] < _MAX_UNREAD_BYTES, call
@@ -226,7 +247,18 @@ class CallRules(Rules):
             return []
         if any(between(call.app.host, app.host, call.begun - _LAST_CHOICE_S, call.begun, APART) for app in providers):
             return []
+        if any(self._may_be_ejected(app, call) for app in providers):
+            return []
         return [app for app in providers if rank(app) == min(map(rank, providers))]
+
+    def _may_be_ejected(self, provider: App, call: Call) -> bool:
+        """Return whether the caller has had enough internal errors from a provider to be avoiding it."""
+        similar = (each for each in self.calls if each.app is call.app and each.target == call.target)
+        served = (each for each in similar if each.runs and each.runs[0].app.host is provider.host)
+        error_times = [
+            each.ended for each in served if each.ended < call.begun and getattr(each.error, "code", None) == _INTERNAL
+        ]
+        return len(error_times) >= _ERRORS_TO_EJECT and call.begun < max(error_times) + _MAX_EJECTION_S
 
     def _judge_slots(self) -> Iterator[Finding]:
         changes: defaultdict[tuple[object, ...], list[tuple[float, int]]] = defaultdict(list)

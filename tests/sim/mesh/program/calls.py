@@ -47,6 +47,11 @@ class Calls(Subject):
         await self.program.until(lambda: not app.is_running, f"{app} stops")
         await asyncio.sleep(0.1)
         await self._call(Call(step, "echo", app, Script()))
+        # The same call is accepted if an agent makes it.
+        relay = Call(step, "echo", step.app, Script())
+        relay.calls_back = 1
+        relay.calls_back_to = app
+        await self._call(relay)
 
     def _offer(self, app: App, name: str, agent: Any, allow: Any = None) -> Offer:
         app.mesh.register_agent(name, partial(agent, app), [f"can-{name}"], allow=allow)
@@ -64,7 +69,7 @@ class Calls(Subject):
                     raise RpcError(OWN_CODE, call.id, {"of": call.id}) from None
                 raise
             if call.calls_back:
-                back = Call(Step(app, run), "echo", call.app, Script())
+                back = Call(Step(app, run), "echo", call.calls_back_to, Script())
                 back.calls_back = call.calls_back - 1
                 await self._call(back)
             return call.payload

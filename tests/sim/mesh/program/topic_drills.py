@@ -150,6 +150,7 @@ def _check_flood(listener: Listener, sent: list[Publication], *, is_stuck: bool)
         is_full = 0.95 < len(got) * _FLOOD_LENGTH / _QUEUE_BYTES < 1.05
         app.check("topic-stuck", is_full and got == sent[:1] + sent[1 + dropped :], *about)
         app.check("topic-stuck", all(each.ended - each.begun < 3 for each in sent), *about)
+        app.check("topic-stuck", app.has_logged("is dropping its oldest messages"), *about)
     else:
         app.check("topic-busy", got == sent and not dropped, *about)
 
