@@ -14,7 +14,7 @@ pytestmark = pytest.mark.slow
 
 PRICE = 4000
 FORM = {"Content-Type": "application/x-www-form-urlencoded"}
-DATABASE_OPTIONS = {"defaults": {}, "pool": {"OPTIONS": {"pool": True}}}
+DATABASE_OPTIONS = {"defaults": {}, "pool": {"OPTIONS": {"pool": True}}, "atomic": {"ATOMIC_REQUESTS": True}}
 
 
 class Shop(Deployment):
@@ -146,9 +146,9 @@ def test_no_accepted_order_is_lost_while_everything_restarts(shop, options):
     for program in (web, shop.worker, shop.ledger):
         shop.stop(program)
     assert web.log.count("Cannot serve /orders") == len(shop.refused)
-    assert re.search(r"Retrying .*\.book .*OperationalError", shop.ledger.log)
-    assert re.search(r"Retrying .*\.set_state .*OperationalError", shop.logs)
-    assert re.search(r"the Bill job .* has failed with OperationalError", shop.worker.log)
+    assert "Waiting for the database: OperationalError" in shop.ledger.log
+    assert re.search(r"The hook of the Bill job .* asks to be retried", shop.logs)
+    assert re.search(r"Attempt \d+ of the Bill job .* asks to be retried", shop.worker.log)
 
 
 BACKLOG = """
@@ -171,3 +171,45 @@ def test_a_backlog_with_failing_tasks_leaks_no_connection(shop):
         shop.check([each for each in range(400) if each % 4])
         shop.until(lambda: shop.query("SELECT count(*) FROM shop_order WHERE state = 'failed'") == [(100,)])
     assert "Product matching query does not exist" in shop.worker.log
+
+
+ATOMIC_REQUESTS_ON_PSYCOPG2 = """
+import asyncio, select, sys
+sys.modules["psycopg"] = None  # Django then uses psycopg2
+import django
+django.setup()
+from django.db.backends.signals import connection_created
+from django.test import Client
+from shop.mesh import mesh
+from shop.tasks import set_state
+
+def submit_and_wait(task, submit=mesh.tasks.submit, **options):
+    submit(task, id=options["id"]).result()  # It fails unless the order is committed.
+
+mesh.tasks.submit = submit_and_wait
+order = {"id": "3", "product": "lamp", "quantity": 3}
+assert Client(SERVER_NAME="localhost").post("/orders", order).status_code == 202
+mesh.stop()
+
+def break_connection(connection, **_):
+    with connection.connection.cursor() as cursor:
+        cursor.execute("SET idle_session_timeout = 1")
+    select.select([connection.connection], [], [])
+
+async def run_two_hooks():
+    return await asyncio.gather(set_state("3", "billed"), set_state("3", "billed"), return_exceptions=True)
+
+connection_created.connect(break_connection)
+errors = asyncio.run(run_two_hooks())
+assert [type(each).__name__ for each in errors] == ["RetryLater", "RetryLater"], errors
+assert type(errors[1].__cause__).__name__ == "InterfaceError", errors[1].__cause__
+connection_created.disconnect(break_connection)
+assert asyncio.run(run_two_hooks()) == [None, None]
+"""
+
+
+@pytest.mark.parametrize("shop", ["atomic"], indirect=True)
+def test_the_recipe_works_with_atomic_requests_and_a_broken_psycopg2_connection(shop):
+    with shop.repeating(shop.measure):
+        shop.run("-c", ATOMIC_REQUESTS_ON_PSYCOPG2)
+        shop.check([3])

@@ -3,9 +3,10 @@
 import logging
 from contextlib import asynccontextmanager, contextmanager
 
-import tenacity
 from asgiref.sync import sync_to_async
-from django.db import OperationalError, close_old_connections
+from django.db import InterfaceError, OperationalError, close_old_connections
+
+from peercore.errors import RetryLater
 
 logger = logging.getLogger(__name__)
 
@@ -28,8 +29,14 @@ async def fresh_async_connections():
         await sync_to_async(close_old_connections)()
 
 
-retry_during_outage = tenacity.retry(
-    retry=tenacity.retry_if_exception_type(OperationalError),
-    wait=tenacity.wait_exponential(max=5),
-    before_sleep=tenacity.before_sleep_log(logger, logging.WARNING),
-)
+# psycopg2 raises InterfaceError on a connection that an earlier query has found broken.
+OUTAGE_ERRORS = (OperationalError, InterfaceError)
+
+
+@contextmanager
+def retry_during_outage():
+    try:
+        yield
+    except OUTAGE_ERRORS as error:
+        logger.warning("Waiting for the database: %r", error)
+        raise RetryLater(2) from error

@@ -7,6 +7,7 @@ from shop.models import Order, Product
 class Bill(Task):
     order_id: str
 
+    @retry_during_outage()
     @fresh_connections()
     def process(self):
         order = Order.objects.get(id=self.order_id)
@@ -21,7 +22,7 @@ class Bill(Task):
         await set_state(self.order_id, "failed")
 
 
-@retry_during_outage
-@fresh_async_connections()
 async def set_state(order_id, state):
-    await Order.objects.filter(id=order_id).aupdate(state=state)
+    with retry_during_outage():
+        async with fresh_async_connections():
+            await Order.objects.filter(id=order_id).aupdate(state=state)

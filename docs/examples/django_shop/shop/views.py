@@ -2,10 +2,11 @@ import logging
 from functools import wraps
 
 from django import forms
-from django.db import OperationalError
+from django.db import transaction
 from django.http import Http404, JsonResponse
 from django.views.decorators.http import require_GET, require_POST
 
+from shop.database import OUTAGE_ERRORS
 from shop.mesh import mesh
 from shop.models import Order, Product
 from shop.tasks import Bill
@@ -25,7 +26,7 @@ def needs_mesh(view):
         try:
             mesh.start()
             return view(request, **arguments)
-        except (OSError, OperationalError) as error:  # The hub or the database is away.
+        except (OSError, *OUTAGE_ERRORS) as error:  # The hub or the database is offline.
             logger.warning("Cannot serve %s: %r", request.path, error)
             return JsonResponse({"error": "try again later"}, status=503)
 
@@ -39,15 +40,15 @@ def place_order(request):
     if not form.is_valid():
         return JsonResponse(form.errors, status=400)
     order, _ = Order.objects.get_or_create(id=form.cleaned_data["id"], defaults=form.cleaned_data)
-    job = mesh.tasks.submit(Bill(order.id), id=order.id, retries=10)
-    return JsonResponse({"id": job.id}, status=202)
+    transaction.on_commit(lambda: mesh.tasks.submit(Bill(order.id), id=f"bill-{order.id}", retries=5, retry_delay=2))
+    return JsonResponse({"id": order.id}, status=202)
 
 
 @require_GET
 @needs_mesh
 def show_order(request, id):
     try:
-        job = mesh.tasks.get(id)
+        job = mesh.tasks.get(f"bill-{id}")
     except (KeyError, ValueError):
         raise Http404 from None
     status = job.status
