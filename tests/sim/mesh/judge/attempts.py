@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 from tests.sim.mesh.judge.faults import APART, DOWN, STEP, STILL, between, hits, may_seem_dead, recovered_at
-from tests.sim.mesh.judge.jobs import NO_DATABASE, ROLL_CALL_S, TIMES_OUT, TRAVEL_S, Attempt, Job, Jobs
+from tests.sim.mesh.judge.jobs import NO_DATABASE, POSTPONES, ROLL_CALL_S, TIMES_OUT, TRAVEL_S, Attempt, Job, Jobs
 from tests.sim.mesh.judge.judge import Finding
 from tests.sim.mesh.judge.records import CANCELLED, KILLED, Run, now
 
@@ -20,11 +20,8 @@ _SURVIVED_S = 2.0
 _VERDICT_S = 5.0
 AVOID_S = 30.0
 """How long a retry waits for a worker on which its job has not failed."""
-
-
-def retry_delay(failures: int) -> float:
-    """Return about how long a job waits after so many failures."""
-    return 0.25 * 2 ** (failures - 1)
+_PREFER_OTHERS_S = 1.0
+"""How long it waits if the worker on which it failed has since completed a job of that class."""
 
 
 def _stops_starting_at(owner: App, lost_at: float) -> float:
@@ -40,18 +37,15 @@ class AttemptRules:
     def judge(self, job: Job) -> Iterator[Finding]:
         jobs, kept = self._jobs, [each for each in job.attempts if not self._may_be_lost(each)]
         starts = 1 + jobs.fresh_starts(job) + self._count_rival_owners(job)
-        retries = min(sum(bool(each.failure) for each in kept), job.retries * starts)
-        yield "job-runs-once", len(kept) <= starts + retries, job
+        retries = min(sum(each.uses_a_retry for each in kept), job.retries * starts)
+        postponements = sum(each.failure == POSTPONES for each in kept)
+        yield "job-runs-once", len(kept) <= starts + retries + postponements, job
         is_clock_right = not any(hits(app.host, [STEP], job.begun, job.final_at) for app in jobs.owners(job, 0, now()))
         if job.delay and is_clock_right and not job.repeats:
             yield "job-delay", job.attempts[0].run.begun > job.begun + job.delay - 0.001, job
         if starts == 1 and kept == job.attempts:
-            for failures, (one, other) in enumerate(itertools.pairwise(kept), 1):
-                yield "attempt-number", other.number > one.number, job
-                if other.run.begun < one.run.ended + AVOID_S and self._had_another_worker(kept[:failures], other):
-                    yield "job-retry-elsewhere", all(each.run.app is not other.run.app for each in kept[:failures]), job
-                if is_clock_right:
-                    yield "job-retry-delay", other.run.begun > one.run.ended + 0.75 * retry_delay(failures), job
+            for index in range(1, len(kept)):
+                yield from self._judge_retry(kept[:index], kept[index], is_clock_right)
         for attempt in job.attempts:
             yield from self._judge_end(attempt, has_rival=starts > 1 or any(map(self._may_seem_dead, job.attempts)))
         if starts == 1:
@@ -81,6 +75,30 @@ class AttemptRules:
         """Return the other attempts that its worker has run meanwhile."""
         others = [each.run for each in self._jobs.attempts[attempt.run.app] if each is not attempt]
         return [each for each in others if each.begun < attempt.run.ended and attempt.run.begun < each.ended]
+
+    def _judge_retry(self, earlier: list[Attempt], retry: Attempt, is_clock_right: bool) -> Iterator[Finding]:
+        job = retry.job
+        previous = earlier[-1]
+        waited = retry.run.begun - previous.run.ended
+        yield "attempt-number", retry.number > previous.number, job
+        if previous.failure == POSTPONES:
+            if is_clock_right:
+                yield "job-retry-later", waited > job.postponement_s - 0.001, job
+            return
+        failed = [each for each in earlier if each.failure != POSTPONES]
+        if waited < AVOID_S and self._had_another_worker(failed, retry):
+            failed_there = [each for each in failed if each.run.app is retry.run.app]
+            yield "job-retry-elsewhere", not failed_there or self._has_recovered(failed_there[-1], retry), job
+        if is_clock_right:
+            yield "job-retry-delay", waited > 0.75 * job.backoff(len(failed)), job
+
+    def _has_recovered(self, failed: Attempt, retry: Attempt) -> bool:
+        """Return whether a retry may go back, because that worker has since completed a job of the same class."""
+        has_waited = retry.run.begun > failed.run.ended + _PREFER_OTHERS_S
+        of_the_class = (each for each in self._jobs.attempts[failed.run.app] if each.job.kind == failed.job.kind)
+        successes = (each.run for each in of_the_class if each.has_succeeded)
+        since = failed.run.begun - 0.01  # attempts that were placed together may begin in any order
+        return has_waited and any(since < run.begun and run.ended < retry.run.begun for run in successes)
 
     def _had_another_worker(self, failed: list[Attempt], retry: Attempt) -> bool:
         """Return whether a retry surely had a suitable worker on which its job had not failed."""

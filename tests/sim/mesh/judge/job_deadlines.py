@@ -7,9 +7,9 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 from tests.sim.mesh.judge import faults as kinds
-from tests.sim.mesh.judge.attempts import AVOID_S, retry_delay
+from tests.sim.mesh.judge.attempts import AVOID_S
 from tests.sim.mesh.judge.faults import APART, DOWN, STILL, Fault, between, hits, recovered_at
-from tests.sim.mesh.judge.jobs import NO_DATABASE, ROLL_CALL_S, Job, Jobs, Wait
+from tests.sim.mesh.judge.jobs import NO_DATABASE, POSTPONES, ROLL_CALL_S, Job, Jobs, Wait
 from tests.sim.mesh.judge.judge import Finding
 from tests.sim.mesh.judge.records import now
 
@@ -137,7 +137,10 @@ class Deadlines:
 
     def _may_avoid(self, job: Job, owner: App, worker: App) -> bool:
         """Return whether a retry may still be waiting for a worker on which it has not failed."""
-        failed = [each.run.app for each in job.attempts if each.failure]
+        failed = [each.run.app for each in job.attempts if each.uses_a_retry]
+        if failed and (owner is not job.app or self._jobs.has_moved(job)):
+            # The store names only the last worker, and does not say whether that one postponed the job.
+            failed += [each.run.app for each in job.attempts if each.failure == POSTPONES]
         if not any(each.name == worker.name for each in failed):
             return False
         due_at = self._due_at(job, owner)
@@ -155,14 +158,17 @@ class Deadlines:
     def _due_at(self, job: Job, owner: App) -> float:
         """A delay begins anew at worst when its job is read again, or when the clock has been wrong."""
         failures = [each.run.ended for each in job.attempts if each.failure]
-        delay = max(job.delay, 1.2 * retry_delay(len(failures)))
+        retry_delay = 1.2 * job.backoff(sum(each.uses_a_retry for each in job.attempts))
+        if any(each.failure == POSTPONES for each in job.attempts):
+            retry_delay = max(retry_delay, job.postponement_s)
+        delay = max(job.delay, retry_delay)
         hosts = [app.host for app in self._jobs.owners(job, 0, now())]
         faults = [each for host in hosts for each in hits(host, (kinds.STEP, *STILL), job.begun, now())]
         if faults or self._jobs.losses(job):
             inputs = (each.final_at for each in job.after)
             read_at = max(owner.started_at, self._jobs.tenures(job)[-1][0]) + ROLL_CALL_S
             return max([read_at, *failures, *inputs, *(each.ended for each in faults)]) + delay
-        return failures[-1] + 1.2 * retry_delay(len(failures)) if failures else job.begun + job.delay
+        return failures[-1] + retry_delay if failures else job.begun + job.delay
 
     def _workers_for(self, job: Job, owner: App) -> list[App]:
         jobs = self._jobs

@@ -27,6 +27,8 @@ TRAVEL_S = 2.0
 ROLL_CALL_S = 9.0
 """After a start or a takeover, an owner may need so long to hear from all workers."""
 RAISES, EXITS, OVERFLOWS, RETURNS_JUNK, TIMES_OUT = "Provoked", "SystemExit", "ValueError", "TypeError", "TimeoutError"
+POSTPONES = "RetryLater"
+GIVES_UP = "DoNotRetry"
 KILLS = "WorkerDied"
 """How an attempt goes wrong, named by the type of the error with which its job would fail."""
 
@@ -59,6 +61,8 @@ class Job(Operation):
     mishaps: how its first attempts go wrong. accepted: the peer ids that its function in `where` has accepted at first.
     outcomes: each that anybody has seen, and when first. given_up_at: when its `map` has ended.
     is_abandoned: that `map` has had to cancel it.
+    postponement_s: the delay of each `RetryLater` that its task or hook raises.
+    hook_postponements: how many runs of its hook raise `RetryLater`. postponed_hooks: those that have done so.
     """
 
     def __init__(self, step: Step, kind: str, script: Script, **options: Any) -> None:
@@ -69,6 +73,9 @@ class Job(Operation):
         self.hook_kills = self.is_abandoned = False
         self.stored_at = self.given_up_at = math.inf
         self.mishaps: list[str] = []
+        self.postponement_s = 0.0
+        self.hook_postponements = 0
+        self.postponed_hooks: list[Run] = []
         self.accepted: list[str] = []
         self.after: list[Job] = []
         self.attempts: list[Attempt] = []
@@ -77,6 +84,7 @@ class Job(Operation):
         self.repeats: list[Operation] = []
 
     retries = property(lambda self: self.options.get("retries", 0))
+    retry_delay = property(lambda self: self.options.get("retry_delay", 0.25))
     timeout = property(lambda self: self.options.get("timeout", math.inf))
     delay = property(lambda self: self.options.get("delay", 0))
     where = property(lambda self: self.options.get("where"))
@@ -90,6 +98,10 @@ class Job(Operation):
     def final_at(self) -> float:
         """When it was first seen to have ended."""
         return min(self.outcomes.values(), default=math.inf)
+
+    def backoff(self, failures: int) -> float:
+        """Return how long it waits after so many failures, without the jitter."""
+        return self.retry_delay * 2 ** (failures - 1)
 
     def is_meant_for(self, worker: App) -> bool:
         if callable(self.where):
@@ -122,6 +134,10 @@ class Attempt:
         if self.run.outcome == CANCELLED and self.run.ended > self.run.begun + self.job.timeout - 0.001:
             return TIMES_OUT
         return self.mishap if self.run.outcome == RETURNED else None
+
+    @property
+    def uses_a_retry(self) -> bool:
+        return self.failure not in (None, POSTPONES, GIVES_UP)
 
     @property
     def has_succeeded(self) -> bool:

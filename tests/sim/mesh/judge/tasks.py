@@ -12,12 +12,15 @@ from typing import TYPE_CHECKING
 from tests.sim.mesh.judge.attempts import AttemptRules
 from tests.sim.mesh.judge.faults import APART, DOWN, KILL, POWER, between, hits
 from tests.sim.mesh.judge.job_deadlines import Deadlines
+from tests.sim.mesh.judge.job_listings import JobListings
 from tests.sim.mesh.judge.jobs import (
+    GIVES_UP,
     KILLS,
     MAX_ERROR,
     MAX_INPUTS,
     NO_DATABASE,
     OFF_THE_DATABASE,
+    POSTPONES,
     RAISES,
     TRAVEL_S,
     UNREACHABLE,
@@ -54,12 +57,14 @@ class TaskRules(Rules):
         self.requests: list[Request] = []
         self.queues: list[list[Job]] = []
         self.deadlines, self._attempts = Deadlines(self.jobs), AttemptRules(self.jobs)
+        self.listings = JobListings(self.jobs, self.deadlines)
 
     def excuses_start(self, app: App, begun: float, error: Exception) -> bool:
         return _is_of_a_cut(error, app, begun, now())
 
     def at_rest(self) -> Iterator[Finding]:
         present = [app for app in self.program.present() if app.removed_at == math.inf]
+        yield from self.listings.judge(present)
         for wait in self.jobs.waits:
             if wait.app in present:
                 yield "job-ends", not self.deadlines.can_end(wait.job), wait.job, f"{wait.app} has {wait.handle}"
@@ -67,7 +72,7 @@ class TaskRules(Rules):
             if job.outcomes and job.kind != "Errand" and not self.jobs.losses(job) and self.deadlines.heirs_of(job):
                 since = max((each.begun for each in job.repeats if each.seen), default=0)
                 ended = (each for each in job.hooks if each.outcome in (RETURNED, RAISED) and not was_postponed(each))
-                has_run = any(each.begun > since for each in ended)
+                has_run = any(each.begun > since and each not in job.postponed_hooks for each in ended)
                 yield "hook-runs", has_run or self._is_hook_given_up(job), job
         for app in present:
             stats = app.mesh.tasks.get_stats()
@@ -116,7 +121,10 @@ class TaskRules(Rules):
         # What fails while its worker stops is handed back, and uses up no retry.
         failed = [each for each in attempts if each.failure and each.run.ended < each.run.app.stopping_at]
         is_its_own = any(each.failure == kind and (kind != RAISES or each.text[:MAX_ERROR] == text) for each in failed)
-        return "job-failure", is_its_own and len(failed) > job.retries
+        if kind == GIVES_UP:
+            return "job-do-not-retry", is_its_own
+        has_no_retry_left = sum(each.uses_a_retry for each in failed) > job.retries
+        return "job-failure", is_its_own and has_no_retry_left and kind != POSTPONES
 
     # -- hooks and owners
 
@@ -126,6 +134,10 @@ class TaskRules(Rules):
             yield "hook-once", sum(self._is_hook_stored(job, run) for run in job.hooks[:-1]) < starts, job
         if killed := sum(run.outcome == KILLED for run in job.hooks):
             yield "hook-given-up", killed <= _HOOK_STARTS * starts, job
+        for run, following in itertools.pairwise(job.hooks):
+            is_undisturbed = following.app is run.app and starts == 1 and not self.jobs.has_moved(job)
+            if run in job.postponed_hooks and is_undisturbed:
+                yield "hook-retry-later", following.begun > run.ended + job.postponement_s - 0.001, job
         for run in job.hooks:
             yield "hook-on-owner", run.app.peer_id in (app.peer_id for app in self.jobs.owners(job, 0, run.begun)), job
             if run.outcome == RAISED and run.ended < min(run.app.removed_at, run.app.stopping_at):
@@ -135,6 +147,8 @@ class TaskRules(Rules):
 
     def _is_hook_stored(self, job: Job, run: Run) -> bool:
         """Return whether a hook has finished, and its member has had the time to store that."""
+        if run in job.postponed_hooks:
+            return False
         app, until = run.app, run.ended + TRAVEL_S
         if was_postponed(run) or app.removed_at < until or (app.is_killed and app.ended_at < until):
             return False

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterator
-from contextlib import aclosing, contextmanager
+from contextlib import aclosing, contextmanager, suppress
 from typing import Any
 
 from peercore.errors import NodeClosed, NotPermitted, TaskFailed
@@ -114,7 +114,7 @@ class JobClient:
     async def _wait(self, app: App, job: Job, handle: Handle, request: Request | None = None) -> None:
         self._jobs.waits.append(wait := Wait(job, app, handle))
         try:
-            ending: Any = await handle.result()
+            ending: Any = await _result_of(handle)
         except TaskFailed as error:
             ending = error
         except (NodeClosed, NotPermitted) as error:
@@ -131,3 +131,10 @@ class JobClient:
         if request:
             request.seen = outcome
         app.moment("job ended")
+
+
+async def _result_of(handle: Handle) -> Any:
+    """Wait in two steps, since a timeout must leave the job alone."""
+    with suppress(TimeoutError):
+        return await handle.result(timeout=2)
+    return await handle.result()

@@ -15,15 +15,16 @@ from typing import Any
 from uuid import UUID
 
 from peercore.base import reused_threads
-from peercore.errors import TaskCancelled, TaskFailed
+from peercore.errors import DoNotRetry, RetryLater, TaskCancelled, TaskFailed
 from peercore.mesh.tasks import dispatcher, recovery, submitter, values, worker
 from peercore.tasks import Task
 from tests.sim.mesh.judge.faults import KILL
 from tests.sim.mesh.judge.jobs import (
     EXITS,
+    GIVES_UP,
     KILLS,
-    MAX_ERROR,
     MAX_INPUTS,
+    POSTPONES,
     RAISES,
     RETURNS_JUNK,
     SCALE,
@@ -124,8 +125,7 @@ def see(app: App, job: Job, ending: Any, *, is_input: bool = False) -> Outcome:
     if isinstance(ending, TaskFailed):
         outcome = Outcome("cancelled" if isinstance(ending, TaskCancelled) else "failed", ending.type, ending.text)
         if ending.type == RAISES:
-            trace = ending.traceback
-            app.check("job-traceback", len(trace) == MAX_ERROR or "in _conclude" in trace[-MAX_ERROR:], job)
+            app.check("job-traceback", "in _conclude" in ending.traceback, job)
     else:
         text = ending["text"] if isinstance(ending, dict) else ending.text
         outcome, expected = Outcome("done", "", text.partition(" ")[0]), {"text": text}
@@ -191,6 +191,10 @@ def _check_start(app: App, job: Job, task: Errand) -> None:
 def _conclude(attempt: Attempt, result: Any) -> Any:
     if attempt.mishap == RAISES:
         raise Provoked(attempt.text)
+    if attempt.mishap == POSTPONES:
+        raise RetryLater(attempt.job.postponement_s)
+    if attempt.mishap == GIVES_UP:
+        raise DoNotRetry(attempt.label)
     if attempt.mishap == EXITS:
         sys.exit(1)
     return object() if attempt.mishap == RETURNS_JUNK else result
@@ -204,6 +208,9 @@ def _hooking(task: Errand, ending: Any) -> Iterator[Run]:
         yield run
         if job.hook_kills:
             app.host.end(KILL)
+    if len(job.postponed_hooks) < job.hook_postponements:
+        job.postponed_hooks.append(run)
+        raise RetryLater(job.postponement_s)
 
 
 def _jobs() -> Jobs:

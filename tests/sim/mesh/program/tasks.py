@@ -11,10 +11,12 @@ from uuid import UUID
 from tests.sim.mesh.judge.faults import KILL, STOP
 from tests.sim.mesh.judge.jobs import (
     EXITS,
+    GIVES_UP,
     KILLS,
     MAX_FIELDS,
     MAX_RESULT,
     OVERFLOWS,
+    POSTPONES,
     RAISES,
     RETURNS_JUNK,
     Job,
@@ -37,7 +39,7 @@ if TYPE_CHECKING:
     from tests.sim.mesh.program.program import Program
 
 _KINDS = "Chore", "Errand", "Bill"
-_MISHAPS = {RAISES: 30, EXITS: 1, OVERFLOWS: 1, RETURNS_JUNK: 1}
+_MISHAPS = {RAISES: 26, GIVES_UP: 4, EXITS: 1, OVERFLOWS: 1, RETURNS_JUNK: 1}
 _DEFAULTS = {"concurrency": 1, "grace": 30}
 _LOOK_S = 0.5
 
@@ -95,6 +97,7 @@ class Tasks(Subject):
         app.spawn(end_a_job())
 
     async def before_rest(self) -> None:
+        self.rules.listings.clear()
         for app in self.program.present():
             if app.is_running:
                 await self.program.run_on(app, self._follow_the_rest(app))
@@ -103,6 +106,7 @@ class Tasks(Subject):
         while True:
             await asyncio.sleep(_LOOK_S)
             self.program.judge.take(self.rules.deadlines.look())
+            self.rules.listings.refresh()
 
     async def _follow_the_rest(self, app: App) -> None:
         """Wait for the unfinished jobs for which nobody else does."""
@@ -146,7 +150,19 @@ class Tasks(Subject):
         job.mishaps = dice.choices([*_MISHAPS], [*_MISHAPS.values()], k=failures)
         if dice.random() < 0.6:
             self._disposable.add(job)
+        self._draw_delays(job)
         return job
+
+    def _draw_delays(self, job: Job) -> None:
+        dice = self.program.world.dice(f"delays of {job.id}")
+        if job.retries and dice.random() < 0.5:
+            job.options["retry_delay"] = dice.choice((0, 1, 4)) / job.retries
+        job.postponement_s = dice.choice((0, 1, 6))
+        if dice.random() < 0.2:
+            for _ in range(dice.choice((1, 2))):
+                job.mishaps.insert(dice.randint(0, len(job.mishaps)), POSTPONES)
+        if dice.random() < 0.2:
+            job.hook_postponements = dice.choice((1, 2))
 
     def _draw_where(self, step: Step) -> Any:
         if step.dice.random() < 0.4 and any(each.region == "eu" for each in self.program.plan.seats):
@@ -224,7 +240,10 @@ class Tasks(Subject):
         self._serve(step.app, kind)
         # A map that ends early leaves slow jobs behind.
         seconds, end = [dice.random() ** 3 for _ in range(4)], dice.choice(("complete", "failed", "left"))
-        jobs = [Job(step, kind, Script(each), retries=1) for each in seconds + [0 if end == "complete" else 10] * 2]
+        jobs = [
+            Job(step, kind, Script(each), retries=1, retry_delay=0.5)
+            for each in seconds + [0 if end == "complete" else 10] * 2
+        ]
         jobs[3].mishaps = [RAISES] * (2 if end == "failed" else 1)
         await self._client.map(step, jobs, dice.choice((2, 3, 256)), leaves_after=4 if end == "left" else 99)
 
