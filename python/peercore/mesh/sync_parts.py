@@ -6,6 +6,7 @@ import copy
 from collections import deque
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
 from contextlib import suppress
+from datetime import timedelta
 from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Generic, TypedDict, TypeVar, cast, overload
@@ -32,14 +33,17 @@ _Item = TypeVar("_Item")
 _END = object()
 
 
-class _Options(TypedDict, total=False):
+class _JobOptions(TypedDict, total=False):
     priority: int
     retries: int
     retry_delay: float
     timeout: float | None
-    delay: float
     needs: Mapping[str, float] | None
     where: Callable[[Member], object] | Iterable[str] | None
+
+
+class _Options(_JobOptions, total=False):
+    delay: float
     after: Iterable[SyncJob]
 
 
@@ -93,9 +97,16 @@ class SyncJob(Generic[Result]):
 class SyncTasks:
     """Submits and serves tasks as `Tasks` does. Use it as ``mesh.tasks`` of a `SyncMesh`."""
 
-    def __init__(self, run: Run, tasks: Callable[[], Tasks], serve: Callable[..., None] | None = None) -> None:
+    def __init__(
+        self,
+        run: Run,
+        tasks: Callable[[], Tasks],
+        serve: Callable[..., None] | None = None,
+        schedule: Callable[..., None] | None = None,
+    ) -> None:
         self._run, self._tasks = run, tasks
         self._serve = serve or (lambda cls, **options: run(partial(tasks().serve, cls, **options)))
+        self._schedule = schedule or (lambda task, **options: run(partial(tasks().schedule, task, **options)))
 
     def serve(
         self,
@@ -126,6 +137,19 @@ class SyncTasks:
     def submit(self, task: Any, **options: Unpack[_SubmitOptions]) -> SyncJob[Any]:
         """Submit a task, and return its job once that is on disk. The options are those of `Tasks.submit`."""
         return SyncJob(self._run, self._run(partial(self._tasks().submit, task, **_with_plain_jobs(options))))
+
+    def schedule(
+        self,
+        task: BaseTask,
+        *,
+        id: str,
+        every: float | timedelta | None = None,
+        cron: str | None = None,
+        timezone: str | None = None,
+        **options: Unpack[_JobOptions],
+    ) -> None:
+        """Submit a task periodically, as `Tasks.schedule` does. It applies to each start, also in a fork."""
+        self._schedule(task, id=id, every=every, cron=cron, timezone=timezone, **options)
 
     def get(self, id: str) -> SyncJob[Any]:
         """Return the job with this id, as `Tasks.get` does."""

@@ -63,6 +63,18 @@ async def test_a_job_has_its_times_and_its_cause(meshes):
     assert (jobs["later"]["started_at"], jobs["later"]["ended_at"], "private" in str(jobs)) == (None, None, False)
 
 
+async def test_it_has_the_last_and_next_run_of_another_members_schedule(meshes):
+    server = await meshes.found()
+    laptop = await meshes.join(server, "laptop")
+    laptop.tasks.schedule(Shown(), id="tick", every=3e9)
+    declared = {"id": "tick", "task": "Shown", "timing": "every 3000000000 s", "member": "laptop"}
+    await until(lambda: server._overview.read()["schedules"] == [declared | {"last_run": None, "next_run": 3e9}])
+    laptop.tasks.schedule(Shown(), id="tick", every=0.05)
+    await until(lambda: server._overview.read()["schedules"][0]["last_run"])
+    [row] = server._overview.read()["schedules"]
+    assert row["last_run"] < row["next_run"] < 3e9
+
+
 def test_a_row_may_lack_its_times_or_have_impossible_ones():
     row = ["id", "Shown", "done", "laptop", 0]
     old, odd = _tables_in([[row, [*row, math.nan, -1.0, 1e300, None, "later"]], []], "laptop")["jobs"]
@@ -140,6 +152,9 @@ async def test_a_browser_signs_in_follows_the_mesh_and_calls_a_tool(meshes, tmp_
             await tab.shows("#jobs", f"Shownwaiting{'first' * 20}laptopsubmitted")
             await tab.shows("#jobs", "no running member serves it")
             await tab.shows("#spaces", MARKUP)
+            for member in (server, laptop):
+                member.tasks.schedule(Shown(), id=MARKUP, cron="0 7 29 2 *")
+            await tab.shows("#schedules", f"{MARKUP}Shown0 7 29 2 * (UTC)laptop, serverno run yetnext run")
             await tab.shows(".chip", "echo")
             await tab.run("$('.chip').click()")
             await tab.shows("#description", MARKUP)

@@ -21,7 +21,7 @@ from peercore.base.logs import printable
 from peercore.cli import agent
 from peercore.cli.commands import Seconds, Text, Texts, argument, exit_codes, new_app, option, wrong_usage
 from peercore.cli.failures import reported
-from peercore.cli.mesh import dead_letters, jobs, space, worker
+from peercore.cli.mesh import dead_letters, jobs, schedules, space, worker
 from peercore.cli.mesh.http import Http, Origins, serving_http
 from peercore.cli.mesh.options import (
     Advertise,
@@ -458,6 +458,7 @@ def connect(
 
 app.command()(worker.worker)
 app.command()(jobs.jobs)
+app.command()(schedules.schedules)
 app.command()(dead_letters.dead_letters)
 
 

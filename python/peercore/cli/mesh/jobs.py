@@ -31,6 +31,15 @@ _WATCH_S, _POLL_S, _OWNER_TIMEOUT_S = 0.5, 0.05, 2.0
 _BAR_WIDTH, _MIN_CELL_WIDTH = 20, 9
 _CLEAR = "\x1b[H\x1b[J"
 
+TasksUrl = Annotated[
+    Text,
+    option(
+        "URL",
+        "The PostgreSQL database that holds the jobs, if the member runs with tasks_url=. Default: the "
+        "variable PEERCORE_TASKS_URL, or else the jobs in the member's folder.",
+    ),
+]
+
 
 def jobs(
     action: Annotated[
@@ -50,14 +59,7 @@ def jobs(
         bool, typer.Option("--watch", help="List the jobs again after each change, until Ctrl-C.")
     ] = False,
     as_json: Annotated[bool, typer.Option("--json", help="Print the list of jobs as JSON.")] = False,
-    tasks_url: Annotated[
-        Text,
-        option(
-            "URL",
-            "The PostgreSQL database that holds the jobs, if the member runs with tasks_url=. Default: the "
-            "variable PEERCORE_TASKS_URL, or else the jobs in the member's folder.",
-        ),
-    ] = None,
+    tasks_url: TasksUrl = None,
     home: Home = None,
 ) -> None:
     """List, show, cancel or repeat this member's jobs.
@@ -71,7 +73,7 @@ def jobs(
     _check_usage(action, ids or [], status or [], watch)
 
     async def run() -> None:
-        async with _opened(home, tasks_url) as table:
+        async with open_jobs(home, tasks_url) as table:
             if not ids:
                 statuses = [each for each in _STATUSES if not status or each in status]
                 await run_until(termination(), _list(table, statuses, limit, as_json, watch))
@@ -98,7 +100,8 @@ def _check_usage(action: str, ids: list[str], statuses: list[str], watch: bool) 
 
 
 @asynccontextmanager
-async def _opened(home: Path | None, url: str | None) -> AsyncIterator[JobTable]:
+async def open_jobs(home: Path | None, url: str | None) -> AsyncIterator[JobTable]:
+    """Open the job store that the --home and --tasks-url options select."""
     from peercore.mesh.tasks.store.table import JobTable, backend_for
 
     with closing(Folder(home or default_home(), may_be_new=False)) as folder:

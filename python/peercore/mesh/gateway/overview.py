@@ -27,6 +27,7 @@ _COLUMNS: dict[str, dict[str, Any]] = {
     "jobs": {"id": str, "task": str, "status": str, "worker": str, "percent": int}
     | {"submitted_at": _TIME, "started_at": _TIME, "ended_at": _TIME, "cause": (str, type(None))},
     "spaces": {"name": str, "is_private": bool, "copies": int, "state_bytes": int, "event_bytes": int},
+    "schedules": {"id": str, "task": str, "timing": str, "last_run": _TIME, "next_run": _TIME},
 }
 
 _Tables = dict[str, list[dict[str, Any]]]
@@ -64,7 +65,11 @@ class Overview(Protocol):
         return {table: [row for each in known for row in each[table]] for table in _COLUMNS}
 
     def _rows_for(self, peer_id: str) -> list[Any]:
-        return [self._tasks.overview(_MAX_ROWS), self._spaces.overview(peer_id)[:_MAX_ROWS]]
+        return [
+            self._tasks.overview(_MAX_ROWS),
+            self._spaces.overview(peer_id)[:_MAX_ROWS],
+            self._tasks._schedule_overview()[:_MAX_ROWS],
+        ]
 
     async def _ask_all(self) -> None:
         living = [each for each in Members.of(self.node).all() if each.is_living and each.peer_id in self._members]
@@ -82,7 +87,9 @@ class Overview(Protocol):
 def _tables_in(response: Any, member: str) -> _Tables:
     """Check a response, and name its cells. Raises ValueError."""
     tables: _Tables = {table: [] for table in _COLUMNS}
-    for (table, columns), rows in zip(_COLUMNS.items(), fields(response, list, list), strict=True):
+    if type(response) is list:
+        response = [*response, []]  # 0.9.0 sends no schedules
+    for (table, columns), rows in zip(_COLUMNS.items(), fields(response, list, list, list), strict=True):
         for row in rows[:_MAX_ROWS]:
             padded = row + [None] * len(columns) if type(row) is list else row  # 0.7.0 sends no times and no cause
             cells = [_bounded(each) for each in fields(padded, *columns.values())]

@@ -31,6 +31,7 @@ from weakref import WeakValueDictionary
 from peercore.base import clock, randomness
 from peercore.base.log_throttle import LogThrottle
 from peercore.mesh.member_list import Member, logger
+from peercore.mesh.tasks import authors
 from peercore.mesh.tasks.blame import Blame
 from peercore.mesh.tasks.dispatcher import Dispatcher
 from peercore.mesh.tasks.hooks import Hooks
@@ -121,6 +122,15 @@ class Submitter:
 
     # -- taking jobs on
 
+    def prepare(self, job: JobState, trace: str) -> None:
+        """Complete a new job before it is stored: add its eligible workers, its signature and its tracing context."""
+        if job.where:
+            job.allowed = accepted_by(job.where, *self._host.members.values())
+        if self.store.is_shared:
+            job.spec = job.spec._replace(signature=authors.sign(self._host, job.id, job.kind, job.spec.fields))
+        if trace:
+            job.spec = job.spec._replace(trace=trace)
+
     def add(self, job: JobState) -> asyncio.Future[Record | None]:
         """Store and run a job. If a stored job has its id already, the future has that one's record."""
         stored = self.store.add(job.record(has_spec=True), job.spec.after)
@@ -129,16 +139,20 @@ class Submitter:
 
     def _on_added(self, job: JobState, stored: asyncio.Future[Record | None]) -> None:
         if self.is_open and not stored.cancelled() and not stored.exception() and stored.result() is None:
-            self._counters["submitted"] += 1
-            if job.id not in self.jobs:
-                if (seen := self.foreign.get(job.id)) and seen.generation == job.generation:
-                    # A `get` has overtaken the response to the commit, and its handle has to follow the same object.
-                    seen.inputs, seen.cls, seen.where = job.inputs, job.cls, job.where
-                    job = self.foreign.pop(job.id)
-                self.own(job)
-                if job.where:
-                    self.select(job, job.where)  # a worker may have come during the write
-                self.await_inputs(job)
+            self.accept(job)
+
+    def accept(self, job: JobState) -> None:
+        """Run a new job that this member has just stored."""
+        self._counters["submitted"] += 1
+        if job.id not in self.jobs:
+            if (seen := self.foreign.get(job.id)) and seen.generation == job.generation:
+                # A `get` has overtaken the response to the commit, and its handle has to follow the same object.
+                seen.inputs, seen.cls, seen.where = job.inputs, job.cls, job.where
+                job = self.foreign.pop(job.id)
+            self.own(job)
+            if job.where:
+                self.select(job, job.where)  # a worker may have come during the write
+            self.await_inputs(job)
 
     def own(self, job: JobState) -> None:
         """Make a stored job one of `jobs`."""

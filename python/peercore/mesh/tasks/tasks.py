@@ -7,6 +7,7 @@ import inspect
 from collections import Counter, deque
 from collections.abc import AsyncGenerator, Callable, Iterable, Iterator, Mapping
 from contextlib import AsyncExitStack, nullcontext, suppress
+from datetime import timedelta
 from itertools import chain, count, islice
 from typing import Any, Generic, TypeVar, overload
 
@@ -17,7 +18,7 @@ from peercore.base.options import check_int, check_seconds, check_text, read_fla
 from peercore.base.waiting import wait_for
 from peercore.groups.errors import NotPermitted
 from peercore.mesh.member_list import REMOVED, Member, logger
-from peercore.mesh.tasks import authors, classes
+from peercore.mesh.tasks import classes
 from peercore.mesh.tasks.base_task import BaseTask, has_hooks, route_of
 from peercore.mesh.tasks.heir import Heir
 from peercore.mesh.tasks.host import Host
@@ -25,8 +26,11 @@ from peercore.mesh.tasks.job_state import DEFAULT_RETRY_DELAY_S, FINAL, JobState
 from peercore.mesh.tasks.recovery import Recovery
 from peercore.mesh.tasks.room import read_names, read_needs
 from peercore.mesh.tasks.run import job_span
+from peercore.mesh.tasks.schedules.schedule import Schedule
+from peercore.mesh.tasks.schedules.scheduler import Scheduler
+from peercore.mesh.tasks.schedules.timing import read_timing
 from peercore.mesh.tasks.store import JobStore, Record
-from peercore.mesh.tasks.submitter import Submitter, accepted_by
+from peercore.mesh.tasks.submitter import Submitter
 from peercore.mesh.tasks.typed import AsyncTaskOf, Result, TaskOf
 from peercore.mesh.tasks.values import encode_fields
 from peercore.mesh.tasks.wire import Wire
@@ -183,6 +187,8 @@ class Tasks:
         self._counters = Counter(dict.fromkeys(_COUNTERS, 0))
         self._submitter: Submitter | None = None
         self._worker: Worker | None = None
+        self._schedules: dict[str, Schedule] = {}
+        self._scheduler: Scheduler | None = None
         self._repeating: set[str] = set()
         self._id_clashes = LogThrottle(10, 60.0)
         self._exit, self._is_stopping = AsyncExitStack(), False
@@ -202,6 +208,9 @@ class Tasks:
             if self._store.is_shared:
                 self._wire.spawn(Heir(submitter, self._host, recovery.knows).run())
             stack.push_async_callback(self._stop_worker)
+            stack.push_async_callback(self._stop_scheduler)
+            self._scheduler = Scheduler(submitter, recovery, self._host, self._wire)
+            self._scheduler.start(self._schedules.values())
             self._is_stopping = False
             self._submitter, self._recovery, self._worker, self._exit = submitter, recovery, None, stack.pop_all()
         if self._services:
@@ -215,6 +224,12 @@ class Tasks:
         self._is_stopping = True
         if self._worker:
             self._worker.begin_stop()
+        await self._stop_scheduler()
+
+    async def _stop_scheduler(self) -> None:
+        if scheduler := self._scheduler:
+            self._scheduler = None
+            await scheduler.stop()
 
     async def _stop_worker(self) -> None:
         """Finish or hand back the running tasks. Jobs can still be submitted."""
@@ -381,39 +396,74 @@ class Tasks:
         self._check_not_removed()
         if not isinstance(task, BaseTask):
             raise TypeError(f"submit takes an instance of a Task, not {task!r:.100}")
-        fields, shape = encode_fields(task)
-        job_id, cls = next(submitter.new_ids) if id is None else _check_id(id), type(task)
+        job_id = next(submitter.new_ids) if id is None else _check_id(id)
+        job = _new_job(task, job_id, priority, retries, retry_delay, timeout, needs, where)
         if isinstance(after, Job):
             raise TypeError("after takes a list of jobs: write after=[job]")
-        inputs = () if after == () else await recovery.latest([await self._read_input(each) for each in after])
-        spec = Spec(
-            fields,
-            check_int("priority", priority, minimum=0),
-            check_int("retries", retries, minimum=0),
-            None if timeout is None else check_seconds("timeout", timeout, allow_infinite=True),
-            None if needs is None else dict(read_needs(needs)) or None,
-            tuple(each.id for each in inputs) if inputs else (),
-            has_hooks(cls),
-            authors.sign(self._host, job_id, cls.__name__, fields) if self._store.is_shared else None,
-            origin=classes.origin_of(cls),
-            retry_delay=None if retry_delay == DEFAULT_RETRY_DELAY_S else _check_retry_delay(retry_delay),
-        )
-        job = JobState(job_id, cls.__name__, spec)
-        job.inputs, job.cls, job.shape = inputs, cls, shape
+        if after != ():
+            job.inputs = await recovery.latest([await self._read_input(each) for each in after])
+            job.spec = job.spec._replace(after=tuple(each.id for each in job.inputs))
         if check_seconds("delay", delay, allow_zero=True):
             job.postpone(delay)
-        if callable(where) and not inspect.iscoroutinefunction(where):
-            job.where, job.allowed = where, accepted_by(where, *self._host.members.values())
-        elif where is not None:
-            job.allowed, spec = read_names("where", where), spec._replace(has_worker_list=True)
         with job_span("send", job.kind, job_id) as trace:
-            job.spec = spec._replace(trace=trace) if trace else spec
+            submitter.prepare(job, trace)
             existing = await submitter.add(job)
         if existing is not None:
             stored = recovery.resubmitted(existing, job.where)
             self._warn_if_class_differs(job, stored)
             return Job(self, submitter, stored)
         return Job(self, submitter, submitter.jobs.get(job.id, job))
+
+    def schedule(
+        self,
+        task: BaseTask,
+        *,
+        id: str,
+        every: float | timedelta | None = None,
+        cron: str | None = None,
+        timezone: str | None = None,
+        priority: int = 5,
+        retries: int = 0,
+        retry_delay: float = DEFAULT_RETRY_DELAY_S,
+        timeout: float | None = None,
+        needs: Mapping[str, float] | None = None,
+        where: Callable[[Member], object] | Iterable[str] | None = None,
+    ) -> None:
+        """Submit a task periodically, whenever the mesh runs. A new schedule first runs at its next due time.
+
+        Members that share ``tasks_url`` may all declare the same schedule, and each occurrence becomes one job. An
+        occurrence is skipped while the previous job is unfinished. After downtime, one late occurrence runs.
+
+        Parameters
+        ----------
+        task
+            An instance of a subclass of `Task`. Its fields are serialized once, by this call.
+        id
+            The schedule's id, of 1 to 175 printable characters. Declaring an id again replaces that schedule. Its jobs
+            have ids such as ``report@2030-01-31T07:00:00Z``.
+        every
+            The interval, in seconds or as a timedelta. It counts from the Unix epoch, so 3600 means on the hour in UTC.
+        cron
+            A cron expression with five fields, instead of `every`. It requires the ``cron`` extra.
+        timezone
+            The IANA name of the time zone for `cron`, such as ``"Europe/Berlin"``. The default is UTC.
+        priority, retries, retry_delay, timeout, needs, where
+            The options of each job, as in `submit`.
+
+        Raises
+        ------
+        TypeError, ValueError
+            An argument is invalid, or the task's fields cannot be encoded in 1 MiB.
+        """
+        if not isinstance(task, BaseTask):
+            raise TypeError(f"schedule takes an instance of a Task, not {task!r:.100}")
+        template = _new_job(task, id, priority, retries, retry_delay, timeout, needs, where)
+        schedule = Schedule(template, read_timing(every, cron, timezone))
+        if self._scheduler:
+            if self._wire.loop.is_running():  # between two runs of the loop, its thread may call this method
+                self._check_loop()
+            self._scheduler.declare(schedule)
+        self._schedules[id] = schedule
 
     async def get(self, id: str) -> Job:
         """Return the job with this id. A job can be found until a day after its end.
@@ -492,6 +542,9 @@ class Tasks:
             each.summary(submitter.dispatcher.why_waiting(each)) for each in chain(*submitter.placed.values(), waiting)
         )
         return list(islice(chain(submitter.last_ended, unfinished), limit))
+
+    def _schedule_overview(self) -> list[list[Any]]:
+        return self._scheduler.overview() if self._scheduler else []
 
     def _running(self) -> Submitter:
         self._check_loop()
@@ -578,6 +631,40 @@ class Tasks:
             return await (job if job._tasks is self else await self.get(job.id))._current()
         except KeyError:
             raise ValueError(f"after takes jobs from this member's store, which has no job {job.id!r}") from None
+
+
+def _new_job(
+    task: BaseTask,
+    job_id: str,
+    priority: int,
+    retries: int,
+    retry_delay: float,
+    timeout: float | None,
+    needs: Mapping[str, float] | None,
+    where: Callable[[Member], object] | Iterable[str] | None,
+) -> JobState:
+    """Check the options that `submit` and `schedule` share, and return a job that is not stored yet."""
+    cls = type(task)
+    fields, shape = encode_fields(task)
+    spec = Spec(
+        fields,
+        check_int("priority", priority, minimum=0),
+        check_int("retries", retries, minimum=0),
+        None if timeout is None else check_seconds("timeout", timeout, allow_infinite=True),
+        None if needs is None else dict(read_needs(needs)) or None,
+        has_hooks=has_hooks(cls),
+        origin=classes.origin_of(cls),
+        retry_delay=None if retry_delay == DEFAULT_RETRY_DELAY_S else _check_retry_delay(retry_delay),
+    )
+    job = JobState(job_id, cls.__name__, spec)
+    job.cls = cls
+    job.shape = shape
+    if callable(where) and not inspect.iscoroutinefunction(where):
+        job.where = where
+    elif where is not None:
+        job.allowed = read_names("where", where)
+        job.spec = spec._replace(has_worker_list=True)
+    return job
 
 
 def _check_retry_delay(seconds: float) -> float:

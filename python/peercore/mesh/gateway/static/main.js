@@ -6,7 +6,7 @@ import { byId } from "./dom.js";
 import { showHostEntry } from "./host.js";
 import { showMembers } from "./members.js";
 import { addSample } from "./plots.js";
-import { showJobs, showSpaces } from "./work.js";
+import { showJobs, showSchedules, showSpaces } from "./work.js";
 
 const INTERVAL_MS = 1000;
 const main = document.querySelector("main");
@@ -25,6 +25,7 @@ function render() {
   showMembers(state, names);
   showAgents(agents);
   showJobs(state.jobs.filter((job) => matches(job.id, job.task, job.status, job.member, job.worker, job.cause)));
+  showSchedules(state.schedules.filter((schedule) => matches(schedule.id, schedule.task, schedule.member)));
   showSpaces(state.spaces.filter((space) => matches(space.name, space.member)));
 }
 

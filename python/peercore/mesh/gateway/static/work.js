@@ -1,4 +1,4 @@
-// The list of jobs and the table of spaces.
+// The lists of jobs and schedules, and the table of spaces.
 
 import { byId, html, item, moment, show } from "./dom.js";
 
@@ -16,6 +16,31 @@ export function showJobs(jobs) {
     ["submitted", "started", "ended"].map((step) => job[`${step}_at`] && `${step} ${moment(job[`${step}_at`])}`),
     [job.cause && html("span", { class: job.status }, job.status === "waiting" ? `Waits, as ${job.cause}` : job.cause)],
   )));
+}
+
+/** Members that declare the same schedule share one item. */
+export function showSchedules(schedules) {
+  const groups = new Map();
+  for (const schedule of schedules) {
+    const key = JSON.stringify([schedule.id, schedule.task, schedule.timing]);
+    groups.set(key, [...(groups.get(key) ?? []), schedule]);
+  }
+  showRows("schedules", [...groups.keys()].sort().map((key) => scheduleItem(groups.get(key))));
+}
+
+function scheduleItem(reports) {
+  const { id, task, timing } = reports[0];
+  const members = new Set(reports.map((report) => report.member));
+  const lastRun = Math.max(...reports.map((report) => report.last_run ?? 0));
+  const nextRun = Math.max(...reports.map((report) => report.next_run ?? 0));
+  return item(
+    [html("b", {}, id)],
+    [task, html("code", {}, timing), [...members].sort().join(", ")],
+    [
+      lastRun ? `last run ${moment(lastRun)}` : "no run yet",
+      nextRun ? `next run ${moment(nextRun)}` : "waiting for the job store",
+    ],
+  );
 }
 
 /** Several members report one space, and the first report counts. */

@@ -37,9 +37,7 @@ _SHARED_TABLES = (
 )
 _CREATION_LOCK = int.from_bytes(b"peerjobs", "big")
 # Not to_regclass(), whose cache may not know yet what another session has just made.
-_EXISTS = (
-    "SELECT true FROM pg_tables WHERE tablename = 'peercore_job_store' AND schemaname = ANY(current_schemas(false))"
-)
+_HAS_TABLE = "SELECT true FROM pg_tables WHERE tablename = ? AND schemaname = ANY(current_schemas(false))"
 _HAS_EXTRA = "SELECT true FROM pg_attribute WHERE attrelid = 'peercore_jobs'::regclass AND attname = 'extra'"
 _MISSING_GRANT = """SELECT format('GRANT USAGE ON SEQUENCE %s TO %I', sequence, current_user)
     FROM pg_attribute, pg_get_serial_sequence('peercore_jobs', 'number') AS sequence
@@ -114,7 +112,7 @@ class _MainSession(_JobSession):
     async def _version(self) -> Any:
         async with self.transaction():
             await self.connection.execute(f"{_BEGIN.format(_IDLE_MS)}; SELECT pg_advisory_xact_lock({_CREATION_LOCK})")
-            if not await self.connection.fetchval(_EXISTS):
+            if not await self.connection.fetchval(_translated(_HAS_TABLE), "peercore_job_store"):
                 first_row = f"INSERT INTO peercore_job_store VALUES ({VERSION}, '{randomness.token(16).hex()}')"
                 await self.connection.execute(_translated(";".join([*TABLES, *_SHARED_TABLES, first_row])))
             return await self.connection.fetchval("SELECT max(version) FROM peercore_job_store")
@@ -142,6 +140,20 @@ class Postgres:
     async def read(self, query: Statement) -> list[Any]:
         """See `Backend`."""
         return await self._in_thread(self._read, [query])
+
+    async def has_table(self, name: str) -> bool:
+        """See `Backend`."""
+        return bool(await self.run((_HAS_TABLE, [name])))
+
+    async def create_table(self, sql: str) -> None:
+        """See `Backend`."""
+        # Without the lock, concurrent statements collide in the system catalog despite IF NOT EXISTS.
+        lock = f"SELECT pg_advisory_xact_lock({_CREATION_LOCK})"
+        try:
+            await self.run((lock, ()), (sql, ()))
+        except OSError as error:
+            remedy = f"If this role may not create tables, run `{sql}` and grant the role access to that table"
+            raise OSError(f"{error}. {remedy}") from None
 
     async def _in_thread(
         self, work: Callable[[Sequence[Statement]], Coroutine[Any, Any, list[Any]]], statements: Sequence[Statement]

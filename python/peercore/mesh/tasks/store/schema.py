@@ -47,6 +47,12 @@ class Backend(Protocol):
     async def read(self, query: Statement) -> list[Any]:
         """Return the rows of a SELECT, which may overtake the transactions that have not returned. Raises OSError."""
 
+    async def has_table(self, name: str) -> bool:
+        """Return whether a table exists. Raises OSError."""
+
+    async def create_table(self, sql: str) -> None:
+        """Run a CREATE TABLE IF NOT EXISTS, which other members may be running too. Raises OSError."""
+
     def save_clock(self, max_lag_s: float = math.inf) -> None:
         """As `AgeClock.save`. Only the running member calls it."""
 

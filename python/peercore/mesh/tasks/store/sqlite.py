@@ -55,6 +55,14 @@ class Sqlite:
         """See `Backend`."""
         return await self.run(query)
 
+    async def has_table(self, name: str) -> bool:
+        """See `Backend`."""
+        return bool(await self.run(("SELECT 1 FROM sqlite_master WHERE name = ?", [name])))
+
+    async def create_table(self, sql: str) -> None:
+        """See `Backend`."""
+        await self.run((sql, ()))
+
     async def transact(self, work: Callable[[sqlite3.Connection], _Result]) -> _Result:
         """As `Database.transact`."""
         async with self._opening:

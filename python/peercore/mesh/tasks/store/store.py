@@ -15,6 +15,7 @@ from peercore.base.age_clock import MAX_LAG_S
 from peercore.base.log_throttle import LogThrottle
 from peercore.base.waiting import end_task
 from peercore.mesh.member_list import logger
+from peercore.mesh.tasks.store.schedule_table import ScheduleRow, ScheduleTable
 from peercore.mesh.tasks.store.sqlite import Sqlite
 from peercore.mesh.tasks.store.table import KEEP_S, MAX_ROWS, JobTable, Record, backend_for
 from peercore.mesh.tasks.store.takeover import GONE_ROUNDS, MAX_MOVED, SILENT_ROUNDS, GivenUp, Takeover
@@ -66,6 +67,8 @@ class JobStore:
     ----------
     scope
         Names the set within which ids are unique: the member's peer id, or a secret of those who share the database.
+    schedules
+        The rows of periodic tasks. Use it only while the store is open.
     """
 
     def __init__(self, folder: Path | None, url: str | None) -> None:
@@ -92,6 +95,7 @@ class JobStore:
         Raises OSError only for PostgreSQL. A full disk must not keep a member from starting.
         """
         self._table, self._owner, self.scope = JobTable(self._backend, mesh_id, peer_id), owner, peer_id
+        self.schedules = ScheduleTable(self._table)
         self._takeover = Takeover(self._table, owner.is_living, owner.knows)
         self._is_open, self._loop = True, asyncio.get_running_loop()
         self._adding, self._serving = asyncio.Lock(), asyncio.Lock()
@@ -139,6 +143,23 @@ class JobStore:
         self._additions.append(addition := _Addition(record, after, self._loop.create_future()))
         self._start(self._write_additions)
         return addition.future
+
+    async def add_scheduled(self, record: Record, row: ScheduleRow) -> bool:
+        """Store a waiting job together with its schedule's row. Return whether the job is new, and so this member's.
+
+        Raises OSError. If the job was stored in spite of that error, the owner adopts it.
+        """
+        self._check_open()
+        self._start_upkeep()
+        try:
+            async with self._adding:
+                is_inserted = await self.schedules.write_with_job(row, record)
+        except OSError:
+            self._plan_reloads()
+            raise
+        if is_inserted:
+            self._held.add(record.id)
+        return is_inserted
 
     def save(self, record: Record) -> asyncio.Future[bool]:
         """Store what can change of a job, trying until it works. Calls for one job may share a future and a write.

@@ -1,0 +1,46 @@
+"""A schedule as the application declares it, and the jobs that are made from it."""
+
+from __future__ import annotations
+
+import hashlib
+
+from peercore import cbor
+from peercore.base.options import check_text
+from peercore.mesh.tasks.job_state import JobState
+from peercore.mesh.tasks.schedules.timing import Timing, format_time
+from peercore.mesh.tasks.values import plain_fields
+
+_MAX_ID_LENGTH = 175
+"""A job's id has at most 200 characters, of which the due time takes up to 25."""
+
+
+class Schedule:
+    """A timing, and a `template` job that is copied for each occurrence. The template has the schedule's id.
+
+    `digest` is a hash of the task and its options. It shows whether a stored job came from an equal declaration.
+    """
+
+    def __init__(self, template: JobState, timing: Timing) -> None:
+        check_text(id=template.id)
+        if not 0 < len(template.id) <= _MAX_ID_LENGTH or not template.id.isprintable():
+            raise ValueError(f"id must have 1 to {_MAX_ID_LENGTH} printable characters, not {template.id!r:.100}")
+        self.id = template.id
+        self.template = template
+        self.timing = timing
+        self.digest = _digest_of(template)
+
+    def job_at(self, due_ms: int) -> JobState:
+        """Return a new job for one occurrence."""
+        job = JobState(f"{self.id}@{format_time(due_ms)}", self.template.kind, self.template.spec)
+        job.cls = self.template.cls
+        job.shape = self.template.shape
+        job.where = self.template.where
+        job.allowed = self.template.allowed
+        return job
+
+
+def _digest_of(job: JobState) -> str:
+    # The options count too, since an outdated `where` or `needs` blocks a job just as a renamed class does.
+    # The fields are encoded again, with sorted keys, because the order of a dict may differ between processes.
+    spec = job.spec._replace(fields=cbor.encode(plain_fields(job.spec.fields)))
+    return hashlib.sha256(cbor.encode([job.kind, job.allowed, *spec])).hexdigest()

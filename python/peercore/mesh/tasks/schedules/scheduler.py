@@ -1,0 +1,263 @@
+"""Submits one job for each due time of a schedule, however many members declare it.
+
+There is no leader, and members exchange no messages about schedules. At a due time, every declaring member reads the
+schedule's row, and tries to advance it and insert the job in one transaction. One of them succeeds, and owns the job
+like any other that it has submitted. Nothing is submitted ahead of time, so a schedule ends with its last declaration.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import Iterable
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Any
+
+from peercore.base import clock
+from peercore.base.backoff import backoff_delay
+from peercore.base.log_throttle import LogThrottle
+from peercore.base.task_group import TaskGroup
+from peercore.base.waiting import is_set_within, poll_until
+from peercore.mesh.member_list import logger
+from peercore.mesh.tasks.host import Host
+from peercore.mesh.tasks.job_state import FINAL
+from peercore.mesh.tasks.recovery import Recovery
+from peercore.mesh.tasks.run import job_span
+from peercore.mesh.tasks.schedules.schedule import Schedule
+from peercore.mesh.tasks.schedules.timing import format_time, wall_ms
+from peercore.mesh.tasks.store import Record
+from peercore.mesh.tasks.store.schedule_table import ScheduleRow
+from peercore.mesh.tasks.submitter import Submitter
+from peercore.mesh.tasks.wire import Wire
+
+_MAX_SLEEP_S = 30.0
+"""Timers follow the monotonic clock. This bounds how long a clock step or a suspend goes unnoticed."""
+_FIRST_RETRY_S = 0.1
+_MAX_RETRY_S = 5.0
+_MAX_SKEW_MS = 60_000
+"""A last due time that is further ahead of this member's clock is worth a warning."""
+_MAX_AHEAD_MS = 86_400_000
+"""A last due time that is further ahead came from a wrong clock, and is reset."""
+_PRUNE_INTERVAL_S = 3600.0
+_KEEP_OVERDUE_S = 30 * 86400
+"""How long an overdue row is kept. The store cannot tell a removed schedule from one whose members are offline."""
+
+
+@dataclass
+class _Entry:
+    """What this member knows about one schedule. `row` is the latest row that it has read or written."""
+
+    schedule: Schedule
+    declared_ms: int = field(default_factory=wall_ms)
+    row: ScheduleRow | None = None
+    check_at: float = -math.inf  # by the monotonic clock
+    retries: int = 0
+    is_cancelling: bool = False
+    log_throttles: dict[str, LogThrottle] = field(default_factory=dict)
+
+    def warn(self, message: str, *values: object) -> None:
+        """Log a warning about the schedule. Each kind of message appears at most once a minute."""
+        if message not in self.log_throttles:
+            self.log_throttles[message] = LogThrottle(1, 60.0)
+        suppressed = self.log_throttles[message].admit()
+        if suppressed is not None:
+            more = f" ({suppressed} similar warnings were suppressed)" if suppressed else ""
+            logger.warning("The schedule %r %s%s", self.schedule.id, message % values, more)
+
+
+class Scheduler:
+    """Runs a member's schedules, from one start of the mesh until its shutdown begins."""
+
+    def __init__(self, submitter: Submitter, recovery: Recovery, host: Host, wire: Wire) -> None:
+        self._submitter = submitter
+        self._store = submitter.store
+        self._recovery = recovery
+        self._host = host
+        self._wire = wire
+        self._entries: dict[str, _Entry] = {}
+        self._declared = asyncio.Event()
+        self._tasks = TaskGroup()
+
+    def start(self, schedules: Iterable[Schedule]) -> None:
+        """Start with the schedules that have been declared so far."""
+        self._tasks.keep(self._wire.spawn(self._prune_periodically()))
+        for schedule in schedules:
+            self.declare(schedule)
+
+    async def stop(self) -> None:
+        """Submit no more jobs. A job that is being stored is recovered at the next start, or by another member."""
+        await self._tasks.stop()
+
+    def declare(self, schedule: Schedule) -> None:
+        """Add a schedule, or replace the one with the same id."""
+        if not self._entries:
+            self._tasks.keep(self._wire.spawn(self._run()))
+        if self._store.is_in_memory and schedule.id not in self._entries:
+            logger.warning(
+                "The schedule %r is declared on an ephemeral member without tasks_url, so every process that declares "
+                "it runs its own copy. Set tasks_url, or declare it on one member with a state directory.",
+                schedule.id,
+            )
+        self._entries[schedule.id] = _Entry(schedule)
+        self._declared.set()
+
+    def overview(self) -> list[list[Any]]:
+        """Return the dashboard's rows: id, task, timing, and the Unix times of the last and the next run."""
+        rows = []
+        for entry in self._entries.values():
+            schedule = entry.schedule
+            last_run = entry.row.job_ms / 1000 if entry.row and entry.row.job_ms else None
+            next_run = entry.row.next_ms / 1000 if entry.row else None
+            rows.append([schedule.id, schedule.template.kind, schedule.timing.description, last_run, next_run])
+        return rows
+
+    async def _run(self) -> None:
+        await poll_until(self._host.is_running)
+        self._submitter.dispatcher.activate()  # the dashboard asks only the members that are known as submitters
+        while True:
+            self._declared.clear()
+            for schedule_id in list(self._entries):
+                entry = self._entries[schedule_id]
+                if entry.check_at <= clock.monotonic():
+                    delay = await self._check(entry)
+                    entry.check_at = clock.monotonic() + delay
+            wake_at = min(entry.check_at for entry in self._entries.values())
+            await is_set_within(self._declared, wake_at - clock.monotonic())
+
+    async def _check(self, entry: _Entry) -> float:
+        """Do what is due for a schedule, and return the seconds until its next check."""
+        if self._host.is_removed():
+            return _MAX_SLEEP_S
+        try:
+            row = await self._advance(entry)
+        except OSError as error:
+            entry.warn("is delayed until the job store works: %s", error)
+            row = None
+        if row is None:
+            delay = backoff_delay(entry.retries, _FIRST_RETRY_S, _MAX_RETRY_S)
+            entry.retries += 1
+            return delay
+        if entry.is_cancelling:
+            entry.is_cancelling = False
+            self._submitter.dispatcher.call_roll()  # if the job's owner is dead, nobody else stops its attempt
+        entry.row = row
+        entry.retries = 0
+        return min((row.next_ms - wall_ms()) / 1000, _MAX_SLEEP_S)
+
+    async def _advance(self, entry: _Entry) -> ScheduleRow | None:
+        """Bring a schedule's row up to date, and return it. Return None if that has to be tried again."""
+        schedule = entry.schedule
+        stored = await self._store.schedules.get(schedule.id)
+        now_ms = wall_ms()
+        row = _reconcile(entry, stored, now_ms)
+        if schedule.template.where:
+            await self._restore_where(schedule, row)
+        due_ms = schedule.timing.latest_between(row.due_ms, now_ms)
+        if due_ms is not None:
+            assert row.due_ms < due_ms <= now_ms, "an occurrence is handled once, and never early"
+            row = row._replace(due_ms=due_ms, next_ms=schedule.timing.next_after(due_ms))
+            # After a reset, the last job's due time may come again, when that job has long been deleted.
+            if due_ms != row.job_ms:
+                return await self._run_or_skip(entry, row)
+        if row == stored or await self._store.schedules.write(row):
+            return row
+        return None
+
+    async def _run_or_skip(self, entry: _Entry, row: ScheduleRow) -> ScheduleRow | None:
+        """Handle the occurrence at `row.due_ms`. Returns as `_advance` does."""
+        previous = await self._unfinished_job(row)
+        if previous is None:
+            return await self._submit(entry.schedule, row)
+        has_changed = row.job_digest != entry.schedule.digest
+        if has_changed and self._is_waiting(previous):
+            if previous.request != "cancel":
+                entry.warn("has changed, so its waiting job %r is cancelled", previous.id)
+                entry.is_cancelling = True
+                await self._store.request(previous.id, "cancel")
+                self._store.hurry()
+            return None  # the occurrence stays due until the job's owner has cancelled it
+        if not await self._store.schedules.write(row):
+            return None
+        entry.warn("skips its run at %s, because the job %r has not finished", format_time(row.due_ms), previous.id)
+        return row
+
+    async def _submit(self, schedule: Schedule, row: ScheduleRow) -> ScheduleRow | None:
+        job = schedule.job_at(row.due_ms)
+        row = row._replace(job=job.id, job_ms=row.due_ms, job_digest=schedule.digest)
+        with job_span("send", job.kind, job.id) as trace:
+            self._submitter.prepare(job, trace)
+            if not await self._store.add_scheduled(job.record(has_spec=True), row):
+                return None
+        self._submitter.accept(job)
+        return row
+
+    async def _unfinished_job(self, row: ScheduleRow) -> Record | None:
+        if row.job is None:
+            return None
+        job = (await self._store.get([row.job])).get(row.job)
+        if job and (job.status not in FINAL or job.request == "repeat"):
+            return job
+        return None
+
+    def _is_waiting(self, job: Record) -> bool:
+        """Return whether an unfinished job waits, either for a worker or for an owner."""
+        # A dead member's job stays "running" in the store until a member that has its class takes it over.
+        is_orphaned = not self._recovery.is_living(job.owner) and not self._recovery.knows(job.kind)
+        # The store learns of an attempt a moment after it starts.
+        status = self._submitter.jobs.get(job.id, job).status
+        return status != "running" or is_orphaned
+
+    async def _restore_where(self, schedule: Schedule, row: ScheduleRow) -> None:
+        """Give the last job its `where` function back after a restart or a takeover.
+
+        The store keeps only the workers that the function has accepted. If they were replaced, the job would block its
+        schedule forever.
+        """
+        if row.job_digest == schedule.digest and (job := await self._unfinished_job(row)):
+            with suppress(ValueError):  # the owner of an unreadable job reports it
+                self._recovery.resubmitted(job, schedule.template.where)
+
+    async def _prune_periodically(self) -> None:
+        while True:
+            await asyncio.sleep(_PRUNE_INTERVAL_S)  # first, since a schedule may be declared after the start
+            if not self._host.is_removed():
+                with suppress(OSError):  # the store reports an outage itself
+                    await self._prune()
+
+    async def _prune(self) -> None:
+        """Delete the rows of removed schedules, and cancel the waiting jobs that they have left."""
+        for row in await self._store.schedules.overdue(_KEEP_OVERDUE_S):
+            if row.id in self._entries:
+                continue
+            job = await self._unfinished_job(row)
+            if job and self._is_waiting(job):
+                logger.warning("The schedule %r was removed, so its waiting job %r is cancelled", row.id, job.id)
+                await self._store.request(job.id, "cancel")
+            await self._store.schedules.delete(row)
+
+
+def _reconcile(entry: _Entry, stored: ScheduleRow | None, now_ms: int) -> ScheduleRow:
+    """Return the stored row, corrected for this member's declaration and clock."""
+    schedule = entry.schedule
+    kind = schedule.template.kind
+    timing = schedule.timing.description
+    declared_ms = min(entry.declared_ms, now_ms)
+
+    row = stored or entry.row or ScheduleRow(schedule.id, kind, timing, due_ms=declared_ms, next_ms=declared_ms)
+    if entry.row and entry.row.due_ms > row.due_ms:  # a failover has lost the last write
+        row = entry.row._replace(revision=row.revision)
+
+    due_ms = row.due_ms
+    has_new_timing = entry.row is None and row.timing != timing
+    has_missed_a_run = row.next_ms <= now_ms
+    if has_new_timing and not has_missed_a_run:
+        # Otherwise, moving a daily job from 07:00 to 08:00 at noon would run it again at once.
+        due_ms = max(due_ms, declared_ms)
+
+    if due_ms > now_ms + _MAX_AHEAD_MS:
+        entry.warn("is reset, because its last due time %s is over a day ahead of the clock", format_time(due_ms))
+        due_ms = now_ms
+    elif due_ms > now_ms + _MAX_SKEW_MS:
+        entry.warn("is paused, because its last due time %s is ahead of the clock", format_time(due_ms))
+    return row._replace(kind=kind, timing=timing, due_ms=due_ms, next_ms=schedule.timing.next_after(due_ms))
