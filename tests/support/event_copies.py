@@ -75,7 +75,7 @@ class Source:
     async def learn_authors(self, keys):
         pass
 
-    async def let_others_go_first(self):
+    async def let_others_go_first(self, missing):
         pass
 
     def _carry(self, value):

@@ -30,3 +30,15 @@ async def test_news_and_syncs_reach_the_holders_of_both_releases(team, old):
         await members[name].ask(WRITE.format(10))
         assert await members[name].ask(f"await {SPACE}.sync()") == sorted(members.keys() - {name})
         assert [await each.ask(CONTENT) for each in members.values()] == [[count, count]] * 10
+
+
+@pytest.mark.parametrize("old", ["0.8.0", LAST])
+async def test_an_older_hub_takes_the_last_writes_of_a_member_that_stops(team, old):
+    hub = await team.start(old, "hub", create=True, hub=True)
+    worker = await team.join(NEW, "worker", hub)
+    # Without news and digests, only the handover can bring the writes to the hub.
+    await worker.ask(f"setattr({SPACE}._replica.channel, 'reserve', lambda *_: False)")
+    await worker.ask(f"setattr({SPACE}._replica.exchange, '_tell_digests', lambda *_, **__: None)")
+    await worker.ask(WRITE.format(10))
+    await worker.stop()
+    assert await hub.ask(CONTENT) == [1, 1]

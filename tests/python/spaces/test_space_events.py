@@ -316,7 +316,7 @@ async def test_nothing_is_skipped_that_another_partner_has(copies, ann, ben):
     await ann.prune_all()
     await ann.write(2)
     source = Source(ann)
-    source.let_others_go_first = lambda: ben.fetch(hub)
+    source.let_others_go_first = lambda missing: ben.fetch(hub)
     await ben.pull(source)
     assert (payloads(ben.history()), ben.frame.read_now("SELECT gaps FROM event_totals")) == ([1, 2], [(0,)])
 

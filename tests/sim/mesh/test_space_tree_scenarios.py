@@ -3,10 +3,11 @@
 import asyncio
 import itertools
 from collections import Counter
-from contextlib import ExitStack
+from contextlib import ExitStack, nullcontext
 
 import pytest
 
+from peercore.mesh.spaces.channel import Channel
 from peercore.mesh.spaces.exchange import Exchange
 from peercore.mesh.spaces.overlay import DIGESTS, NEWS
 from tests.sim.mesh.scenario import simulated, until
@@ -224,3 +225,122 @@ async def test_a_newcomer_gets_the_events_that_only_a_distant_holder_has_kept(te
     counts = count_messages()
     await asyncio.sleep(15)
     assert not counts, "the search for the lost event ends"
+
+
+@pytest.mark.parametrize("hub_has_pruned", [False, True])
+@simulated
+async def test_new_members_read_the_events_that_only_the_hub_has_kept(team, hub_has_pruned):
+    async def read_first_event(host):
+        newcomer = await team.join(holders.members["m0"], host, folder=None)
+        await asyncio.sleep(1)
+        space = await newcomer.space("plan", keep=3600)
+        return (await anext(space.events())).kind
+
+    holders = await Holders.start(team, 10, options=lambda number: {"hub": number == 1})
+    for member in holders.members.values():
+        await member.space("plan", keep=4)
+    if hub_has_pruned:
+        await holders.spaces["m2"].append("pruned everywhere")
+        await asyncio.sleep(6)
+    await holders.members["m1"].space("plan", keep=3600)
+    await holders.spaces["m2"].append("old")
+    await asyncio.sleep(6)
+    await holders.spaces["m2"].append("new")
+    with team.slow("m1", delay_s=0.3):  # so that the replicas that have pruned respond first
+        assert await asyncio.gather(*map(read_first_event, "abcd")) == ["old"] * 4
+
+
+# -- graceful shutdowns
+
+
+def has_warned(team):
+    return any("has confirmed the last writes" in line for line in team.logged())
+
+
+@pytest.mark.parametrize("survivor", [{"hub": True}, {}, {"folder": None}], ids=["hub", "persistent", "ephemeral"])
+@simulated
+async def test_the_last_writes_of_workers_that_stop_together_reach_the_remaining_replica(team, survivor):
+    async def work(name, steps):
+        for step in range(steps):
+            await asyncio.sleep(0.02)
+            keys.append(f"{name}/{step}")
+            await holders.write(name, keys[-1])
+        await holders.members[name].stop()
+        holders.drop(name)
+
+    holders = await Holders.start(team, options=lambda number: survivor if number == 1 else {"folder": None})
+    keys = []
+    # The root of the tree has the lowest id, and stops first.
+    workers = sorted(holders.members.keys() - {"m1"}, key=lambda name: holders.members[name].node.peer_id)
+    await asyncio.gather(*(work(name, 1 + place // 2) for place, name in enumerate(workers)))
+    assert [key for key in keys if not holders.have(key)] == []
+    assert not has_warned(team)
+
+
+@pytest.mark.parametrize("options", [{}, {"listen": None}], ids=["listens", "only dials"])
+@simulated
+async def test_a_distant_hub_gets_a_space_that_was_opened_just_before_the_shutdown(team, options):
+    hub = await team.start("hub", create=True, hub=True)
+    worker = await team.join(hub, "worker", folder=None, **options)
+    with team.slow("hub", delay_s=0.3):
+        space = await worker.space("plan")
+        space.map("notes")["last"] = True
+        await worker.stop()
+    assert "last" in (await hub.space("plan")).map("notes")
+
+
+@pytest.mark.parametrize("fault", ["freeze", "full disk"])
+@simulated
+async def test_another_replica_takes_the_last_writes_if_the_hub_cannot(team, fault):
+    holders = await Holders.start(team, 3, options=lambda number: {"hub": number == 0})
+    holders.drop("m0")
+    team.disk("m0").is_full = fault == "full disk"
+    Channel.reserve = lambda *_: False  # as under backpressure, when writes are not pushed
+    with team.frozen("m0") if fault == "freeze" else nullcontext():
+        await holders.write("m1", "last")
+        stopping = asyncio.create_task(holders.members["m1"].stop())
+        await until(lambda: not holders.spaces["m1"]._replica.is_open, within=4)
+        await stopping
+    holders.drop("m1")
+    assert holders.have("last")
+    assert not has_warned(team)
+
+
+@simulated
+async def test_a_shutdown_waits_five_seconds_for_all_spaces_together_and_then_warns(team):
+    hub = await team.start("hub", create=True, hub=True)
+    worker = await team.join(hub, "worker", folder=None)
+    spaces = [await worker.space(name) for name in "abc"]
+    team.disk(hub).sync_s = 30
+    for space in spaces:
+        await space.append("last")
+    begun = team.now
+    await worker.stop()
+    assert 5 <= team.now - begun < 5.5
+    assert has_warned(team)
+    team.disk(hub).sync_s = 0
+
+
+@simulated
+async def test_a_shutdown_asks_one_replica_and_only_for_unconfirmed_writes(team):
+    holders = await Holders.start(team, 5, options=lambda number: {"hub": number == 0})
+    await holders.write("m1", "confirmed by digests")
+    await asyncio.sleep(5)
+    await holders.assert_sync("m2", "confirmed by a sync")
+    counts = count_messages()
+    for name in ("m1", "m2", "m3"):
+        await holders.members[name].stop()
+    assert counts["sync"] == 0
+    await holders.write("m4", "unconfirmed")
+    await holders.members["m4"].stop()
+    assert counts["sync"] == 1
+
+
+@simulated
+async def test_members_that_all_stop_do_not_wait_for_each_other(team):
+    holders = await Holders.start(team, 10)
+    await asyncio.gather(*(holders.write(name, name) for name in holders.members))
+    begun = team.now
+    await asyncio.gather(*(member.stop() for member in holders.members.values()))
+    assert team.now - begun < 1
+    assert not has_warned(team)

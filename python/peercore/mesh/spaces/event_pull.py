@@ -7,7 +7,7 @@ Step      Requests                 Purpose
 tips      "tips"                   Learn where the source's chains end, if they differ.
 fetch     "locate", "list", "get"  Store what is lacking, until a batch lacks a parent.
 holes     "locate", "holes"        Find out whether the source has pruned what is lacking. If not, go to "branches".
-others    those of other pulls     Let the other partners supply it, and fetch again.
+others    those of other pulls     Let the hubs and the other partners supply it, and fetch again.
 skip      "holes", and a fetch     Record what is still lacking as gaps, and fetch what follows, until no hole is left.
 branches  those of a fetch         Go through the chains whose tips are still unknown.
 """
@@ -63,9 +63,10 @@ class Pull:
         """Raises ValueError for bad responses, and what the source and the disk raise."""
         await self._compare_tips()
         await self._fetch_lacking()
-        if await self._holes():
+        if holes := await self._holes():
             # After a skip, readers go on without those events. So it is the last resort.
-            await self._source.let_others_go_first()
+            missing = sum(end.seq - self._log.tips.reach(end.chain) for end, _ in holes)
+            await self._source.let_others_go_first(missing)
             await self._fetch_lacking()
             while holes := await self._holes():
                 await self._check_authors(proof for _, proof in holes)

@@ -23,7 +23,7 @@ from collections import deque
 from collections.abc import Callable, Coroutine, Iterable, Set
 from contextlib import ExitStack, suppress
 from functools import partial
-from typing import Any, Protocol
+from typing import Any, Literal, Protocol
 
 from peercore import cbor
 from peercore.base import randomness
@@ -43,6 +43,11 @@ _AUDIT_DELAY_S = 1.0
 _STALLED_S = 2.0
 _MAX_PROOFS, _MAX_REACHED = 32, 16_384
 _DIGITS = 12  # of a peer id, in the lists of those who need not be told
+_HANDOVER = "handover"
+_STOPPING = "stopping"
+
+_IfPruned = Literal["ask others", "give up", "skip"]
+"""What a pull does when its source has pruned events that this replica lacks."""
 
 
 class Copy(Protocol):
@@ -56,21 +61,35 @@ class Copy(Protocol):
     holders: set[str]
     is_open: bool
 
+    @property
+    def is_stopping(self) -> bool: ...
     def knows_trees(self, peer_id: str) -> bool: ...
     def name_of(self, key: bytes) -> str | None: ...
     async def flush(self) -> None: ...
-    async def connect(self) -> None: ...
+    async def connect(self, *, with_hubs: bool = False) -> None: ...
     def count(self, counter: str) -> None: ...
     def spawn(self, work: Coroutine[Any, Any, None]) -> object: ...
     def call_later(self, delay: float, callback: Callable[[], object]) -> object: ...
 
 
 class Exchange:
-    """`partners` are the linked peers that hold the space. Its methods raise ValueError for bad input."""
+    """The replication of one space. Its methods raise ValueError for bad input.
+
+    Attributes
+    ----------
+    partners
+        The linked peers that hold the space.
+    has_writes
+        Whether this member has written to the space since its start, or accepted another member's handover.
+    confirmed_by
+        The holders that are known to have all of those writes.
+    """
 
     def __init__(self, replica: Copy, own_id: str) -> None:
         self.overlay = Overlay(own_id)
         self.partners = self.overlay.partners
+        self.has_writes = False
+        self.confirmed_by: set[str] = set()
         self._replica, self._parts, self._tag = replica, replica.parts, replica.tag
         self._channel, self._own_id = replica.channel, own_id
         self._turns = [asyncio.Lock() for _ in self._parts]
@@ -97,6 +116,8 @@ class Exchange:
     def publish(self, part: int, news: bytes, told: Iterable[str] = ()) -> None:
         """Send news to its receivers that were not `told`. Those that lag behind get a digest, and pull later."""
         self._news_count += 1
+        if not told:
+            self._note_write()
         peer_ids = self.overlay.receivers(NEWS)
         are_branches = self.overlay.are_branches(peer_ids)
         receivers, now_told = self._remaining(peer_ids, told, are_branches)
@@ -112,10 +133,22 @@ class Exchange:
     async def sync(self) -> set[str]:
         """Exchange all changes with the partners, and through them with theirs. Return whom. Raises OSError."""
         holders, along_tree = set(self._replica.holders), self.overlay.is_tree
+        confirmed_by = self.confirmed_by
         reached = await self._pass_wave(randomness.token(8), [], along_tree)
         if along_tree and (holders & self._replica.holders) - reached:  # the tree is broken, so try every link
             reached |= await self._pass_wave(randomness.token(8), [], False)
+        confirmed_by.update(reached & self._replica.holders)
         return reached
+
+    async def hand_over(self, peer_id: str) -> bool:
+        """Have one holder pull from this replica. Return False if it is shutting down too. Raises ConnectionError."""
+        # Older releases take this for an ordinary sync. Listing all holders keeps them from passing it on.
+        told = [each[:_DIGITS] for each in (self._own_id, *self._replica.holders)]
+        request: list[object] = ["sync", randomness.token(8), told]
+        if self._replica.knows_trees(peer_id):
+            request += [False, _HANDOVER]
+        response: object = await self._channel.request(peer_id, self._tag, *request)
+        return response != _STOPPING
 
     def on_notice(self, peer_id: str, notice: list[Any]) -> None:
         """Take news or digests. The kinds, parts and fields of later releases are skipped."""
@@ -133,6 +166,8 @@ class Exchange:
                 for part, (own, other) in enumerate(zip(ours, theirs, strict=True)):
                     if own != other:
                         self.pull_soon(peer_id, part)
+                if ours == theirs and peer_id in self._replica.holders:
+                    self.confirmed_by.add(peer_id)
                 # A digest does not say who is ahead, so both sides pull.
                 if (ours != theirs or lacks_wish) and not is_reply:
                     self._tell_digests(peer_id, ours, is_reply=True)
@@ -151,6 +186,8 @@ class Exchange:
                 return [await self._replica.authors.proof_of(key, self._replica.definition) for key in keys]
             case ["sync", bytes(wave), told, *further] if len(wave) == 8:
                 fields([told], [str])
+                if further[1:2] == [_HANDOVER]:
+                    return await self._accept_handover(peer_id)
                 await self._pull_all(peer_id)
                 if wave in self._waves:  # or a sync would go round each circle of partners for ever
                     return []
@@ -173,6 +210,22 @@ class Exchange:
         known = {*told, own := self._own_id[:_DIGITS]}
         remaining = [peer_id for peer_id in peer_ids if peer_id[:_DIGITS] not in known]
         return remaining, [own] if are_branches else [*known, *(peer_id[:_DIGITS] for peer_id in remaining)]
+
+    # -- handovers
+
+    def _note_write(self) -> None:
+        self.has_writes = True
+        self.confirmed_by = set()  # a new object, so that a sync that began earlier does not confirm this write
+
+    async def _accept_handover(self, peer_id: str) -> str | None:
+        if not self._replica.is_stopping:
+            await self._pull_all(peer_id)
+            await self._replica.flush()
+        # If the shutdown began during the pull, this member's own handover may have missed these writes.
+        if self._replica.is_stopping:
+            return _STOPPING
+        self._note_write()
+        return None
 
     # -- syncs
 
@@ -276,7 +329,9 @@ class Exchange:
         for part in range(len(self._parts)):
             await self.pull(peer_id, part, is_for_sync=True)
 
-    async def pull(self, peer_id: str, part: int, *, is_nested: bool = False, is_for_sync: bool = False) -> None:
+    async def pull(
+        self, peer_id: str, part: int, *, if_pruned: _IfPruned = "ask others", is_for_sync: bool = False
+    ) -> None:
         """Fetch what a peer has more. Pulls take turns, or a newcomer would fetch everything from everybody."""
         summary = await self._channel.request(peer_id, self._tag, "summary", part)
         with ExitStack() as turn:
@@ -287,7 +342,7 @@ class Exchange:
                 # This is asked only with the turn, since the pull before may have brought everything.
                 if self._parts[part].lacks(summary):
                     self._replica.count("pulls")
-                    source = _Source(self, self._replica, peer_id, part, turn, is_nested)
+                    source = _Source(self, self._replica, peer_id, part, turn, if_pruned)
                     source.is_for_sync = is_for_sync
                     await self._parts[part].pull(source)
             except ValueError as error:
@@ -299,7 +354,11 @@ class Exchange:
 
 
 class _HasPrunedToo(Exception):
-    """Ends a pull that another has let go first."""
+    """Ends a pull that another has let go first. `missing` is how many events it would have to skip."""
+
+    def __init__(self, missing: int) -> None:
+        super().__init__(missing)
+        self.missing = missing
 
 
 class _Source:
@@ -307,9 +366,13 @@ class _Source:
 
     is_for_sync = False
 
-    def __init__(self, exchange: Exchange, replica: Copy, peer_id: str, part: int, turn: ExitStack, is_nested: bool):
+    def __init__(
+        self, exchange: Exchange, replica: Copy, peer_id: str, part: int, turn: ExitStack, if_pruned: _IfPruned
+    ):
         self._exchange, self._replica, self._peer_id = exchange, replica, peer_id
-        self._part, self._turn, self._is_nested = part, turn, is_nested
+        self._part = part
+        self._turn = turn
+        self._if_pruned = if_pruned
 
     async def request(self, request: Any) -> Any:
         return await self._ask("pull", self._part, request)
@@ -324,14 +387,25 @@ class _Source:
                 if self._replica.name_of(key) is None:
                     raise ValueError("an author is not among the members of the private space")
 
-    async def let_others_go_first(self) -> None:
-        if self._is_nested:
-            raise _HasPrunedToo
+    async def let_others_go_first(self, missing: int) -> None:
+        if self._if_pruned == "give up":
+            raise _HasPrunedToo(missing)
+        if self._if_pruned == "skip":
+            return
         self._turn.close()
-        await self._replica.connect()
+        await self._replica.connect(with_hubs=True)
+        missing_at = {self._peer_id: missing}
         for peer_id in self._exchange.partners - {self._peer_id}:
-            with suppress(Gone, _HasPrunedToo):
-                await self._exchange.pull(peer_id, self._part, is_nested=True)
+            try:
+                with suppress(Gone):
+                    await self._exchange.pull(peer_id, self._part, if_pruned="give up")
+            except _HasPrunedToo as pruned:
+                missing_at[peer_id] = pruned.missing
+        # Readers do not go back for skipped events, so the replica that has pruned the fewest decides what to skip.
+        most_complete = min(missing_at, key=missing_at.__getitem__)
+        if most_complete != self._peer_id:
+            with suppress(Gone):
+                await self._exchange.pull(most_complete, self._part, if_pruned="skip")
 
     async def _ask(self, *request: object) -> Any:
         stalled = asyncio.get_running_loop().call_later(_STALLED_S, self._turn.close)

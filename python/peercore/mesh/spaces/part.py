@@ -36,8 +36,8 @@ class Source(Protocol):
     async def learn_authors(self, keys: Iterable[bytes]) -> None:
         """Fetch the proofs that `Frame.name_of` lacks for these public keys. Raises ValueError if one does not hold."""
 
-    async def let_others_go_first(self) -> None:
-        """Pull from the other partners, which may have what this one has pruned. Those pulls end at this call."""
+    async def let_others_go_first(self, missing: int) -> None:
+        """Pull from the hubs and the other partners, which may have the `missing` events that this one has pruned."""
 
 
 class Frame(Protocol):

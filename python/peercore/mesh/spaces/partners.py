@@ -99,6 +99,20 @@ class Partners(Protocol):
         """Return whether a space is open both to this member, and to the one that a peer is or acts for."""
         return _is_shared(replica, self._members.acting(peer_id))
 
+    def hubs_of(self, replica: Replica) -> set[str]:
+        """Return the live hubs to which a space is open, including those that have no replica yet."""
+        return {each for each in self._hubs if self.may_hold(each, replica)}
+
+    def by_durability(self, replica: Replica) -> list[str]:
+        """Return the hubs, then the holders with a state directory, then the rest. Unreachable peers come last."""
+
+        def rank(peer_id: str) -> tuple[bool, ...]:
+            member = self._members.acting(peer_id)
+            is_ephemeral = member is None or not member.is_lasting
+            return peer_id in self._unreachable, peer_id not in self._hubs, is_ephemeral, peer_id not in self._linked
+
+        return sorted(replica.holders | self.hubs_of(replica), key=rank)
+
     def is_announced(self, tag: bytes) -> bool:
         """Return whether any peer's record has a space's tag."""
         sections = (entry.sections.get(SECTION) for entry in self._membership.all())
@@ -118,9 +132,12 @@ class Partners(Protocol):
             nearby = (nearby & self._linked) | self._wanted(replica)
         await self._greet_all(nearby - self._unreachable, replica, _GREETING_S)
 
-    async def connect(self, replica: Replica) -> None:
-        """Try now to reach those that ought to be partners."""
-        missing = self._wanted(replica) - replica.exchange.partners
+    async def connect(self, replica: Replica, with_hubs: bool) -> None:
+        """Try now to reach those that ought to be partners, and optionally all hubs."""
+        wanted = self._wanted(replica)
+        if with_hubs:
+            wanted |= self.hubs_of(replica)
+        missing = wanted - replica.exchange.partners
         await self._greet_all(missing, replica, _GREETING_S if missing <= self._unreachable else _DIAL_S)
 
     def seek_events(self, replica: Replica) -> None:
@@ -129,9 +146,10 @@ class Partners(Protocol):
             replica.asked_for.clear()
             return
         unasked = [each for each in replica.holders if replica.asked_for.get(each) != sought]
+        unasked.sort(key=lambda each: each not in self._hubs)
         for peer_id in unasked[:_ASKED_AT_ONCE]:
             replica.asked_for[peer_id] = sought
-            self.spawn(self._greet(peer_id, replica))
+            self.spawn(self.greet(peer_id, replica))
 
     def _write_record(self) -> None:
         self._is_record_due = False
@@ -192,7 +210,7 @@ class Partners(Protocol):
 
     def _wanted(self, replica: Replica) -> set[str]:
         """Return the chosen holders, and the hubs that have yet to take a copy."""
-        hubs = {each for each in self._hubs - replica.holders if self.may_hold(each, replica)}
+        hubs = self.hubs_of(replica) - replica.holders
         return replica.exchange.overlay.choose(replica.holders, self._unreachable) | hubs
 
     def _review_soon(self) -> None:
@@ -235,15 +253,16 @@ class Partners(Protocol):
     async def _keep_greeting(self, peer_id: str) -> None:
         async for _ in Attempts(0.5, 120.0):
             for replica in self._missing[peer_id]:
-                await self._greet(peer_id, replica)
+                await self.greet(peer_id, replica)
                 if peer_id in self._unreachable:
                     break
 
     async def _greet_all(self, peer_ids: set[str], replica: Replica, timeout: float) -> None:
         if peer_ids:
-            await asyncio.wait([self.spawn(self._greet(each, replica)) for each in peer_ids], timeout=timeout)
+            await asyncio.wait([self.spawn(self.greet(each, replica)) for each in peer_ids], timeout=timeout)
 
-    async def _greet(self, peer_id: str, replica: Replica) -> None:
+    async def greet(self, peer_id: str, replica: Replica) -> None:
+        """Tell a peer that this member holds a space, and make it a partner if it holds the space too."""
         if self._membership.is_standing_by:  # a dial would take a link from the newer run with this key
             return
         if peer_id not in self._linked:
@@ -267,4 +286,5 @@ def _tags_in(section: bytes) -> set[bytes]:
 def _drop(peer_id: str, replica: Replica) -> None:
     replica.holders.discard(peer_id)
     replica.asked_for.pop(peer_id, None)
+    replica.exchange.confirmed_by.discard(peer_id)
     replica.exchange.set_partner(peer_id, False)

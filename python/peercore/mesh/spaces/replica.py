@@ -41,7 +41,7 @@ class Shared:
     store: Store
     authors: Authors
     channel: Channel
-    connect: Callable[[Replica], Awaitable[None]]
+    connect: Callable[[Replica, bool], Awaitable[None]]
     quota: int
     size: int = 0
     sizes: dict[int, list[int]] = field(default_factory=dict)  # of each space's parts; `size` is their sum
@@ -68,6 +68,7 @@ class Replica:
         self.count, self.spawn, self.call_later = shared.count, shared.protocol.spawn, shared.protocol.call_later
         self._connect, self._roster, self._own_id = shared.connect, shared.roster, shared.identity.peer_id
         self._members = shared.members
+        self._shared = shared
         self.holders: set[str] = set()
         self.asked_for: dict[str, int] = {}  # by holder, `Events.sought` when it was last greeted for those events
         self.is_open, self.refusal = True, self._find_refusal()
@@ -78,6 +79,11 @@ class Replica:
         self.exchange = Exchange(self, shared.protocol.node.peer_id)
         reset_after_fork(self, lambda replica: setattr(replica, "_thread", 0))
 
+    @property
+    def is_stopping(self) -> bool:
+        """Whether this member's spaces are shutting down."""
+        return self._shared.is_stopping
+
     async def load(self) -> None:
         """Read the copy on disk. Raises OSError."""
         try:
@@ -87,9 +93,9 @@ class Replica:
             self.close()
             raise
 
-    async def connect(self) -> None:
+    async def connect(self, *, with_hubs: bool = False) -> None:
         """As `Partners.connect`."""
-        await self._connect(self)
+        await self._connect(self, with_hubs)
 
     async def sync(self) -> set[str]:
         """As `Space.sync`, but return peer ids."""

@@ -11,6 +11,7 @@ from peercore.base import age_clock
 from peercore.base.attempts import Attempts
 from peercore.base.log_throttle import LogThrottle
 from peercore.groups.errors import NotPermitted
+from peercore.members import Members
 from peercore.mesh.folder import Folder
 from peercore.mesh.member_list import REMOVED, Member, MemberList, logger
 from peercore.mesh.roster import Roster
@@ -18,6 +19,7 @@ from peercore.mesh.spaces.authors import Authors
 from peercore.mesh.spaces.channel import Channel, Gone
 from peercore.mesh.spaces.definition import TAG_BYTES, Definition
 from peercore.mesh.spaces.folder_lock import FolderLock
+from peercore.mesh.spaces.handover import Handover
 from peercore.mesh.spaces.partners import Partners
 from peercore.mesh.spaces.replica import TABLES, Replica, Shared
 from peercore.mesh.spaces.store import Store
@@ -86,14 +88,28 @@ class Replicas(Protocol):
             for replica in self._by_tag.values():
                 stack.callback(replica.close)
                 stack.callback(_warn_of_unhandled, replica)
-            async with self._changing:
-                for replica in self._by_tag.values():
-                    replica.events.save_clock(is_last=True)
-                flushes = [self.store.save(), *(each.flush() for each in self._by_tag.values())]
-                if failure := next(filter(None, await asyncio.gather(*flushes, return_exceptions=True)), None):
-                    logger.error("The last changes to this member's spaces are not on its disk: %s", failure)
+            failure = await self._flush_all()
+            if handovers := self._needed_handovers():
+                await _hand_over(handovers)
+                failure = await self._flush_all()  # other members' changes have kept arriving
+            if failure:
+                logger.error("The last changes to this member's spaces are not on its disk: %s", failure)
         await self.partners.stop()
         await super().stop()
+
+    async def _flush_all(self) -> BaseException | None:
+        """Publish and store all pending changes, and return the first failure."""
+        async with self._changing:
+            for replica in self._by_tag.values():
+                replica.events.save_clock(is_last=True)
+            flushes = [self.store.save(), *(each.flush() for each in self._by_tag.values())]
+            return next(filter(None, await asyncio.gather(*flushes, return_exceptions=True)), None)
+
+    def _needed_handovers(self) -> list[Handover]:
+        if not self.running or self.has_outlived_its_loop or Members.of(self.node).is_standing_by:
+            return []  # this process cannot dial, or would take links from a newer process with the same key
+        handovers = (Handover(each, self.partners) for each in self._by_tag.values())
+        return [each for each in handovers if each.is_needed]
 
     def handlers(self) -> HandlerKind:
         """Return the handlers of changes, for a mesh that stops."""
@@ -275,6 +291,16 @@ def _read_definition(value: Any) -> Definition:
     name, members = fields(value, str, (list, type(None)))
     fields([members or []], [str])
     return Definition.checked(name, members)
+
+
+async def _hand_over(handovers: list[Handover]) -> None:
+    await asyncio.gather(*(each.run() for each in handovers))
+    if names := [each.replica.definition.name for each in handovers if each.has_failed]:
+        logger.warning(
+            "This member is shutting down, and no other replica has confirmed the last writes to the spaces %.200r. "
+            "A member with a state directory sends them after its next start. Otherwise they may be lost.",
+            names,
+        )
 
 
 def _warn_of_unhandled(replica: Replica) -> None:

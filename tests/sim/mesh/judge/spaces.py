@@ -73,6 +73,12 @@ class SpaceRules(Rules):
             if copy.app.mesh.is_removed:
                 yield "space-removed", entry not in copy.has, copy, entry
 
+    def judge_handover(self, stopped: Copy) -> Iterator[Finding]:
+        """Judge that a member's writes are at the only hub after a graceful shutdown without faults."""
+        (hub,) = (each for each in self._present(stopped.room) if each.app.host.seat.is_hub)
+        written = [entry for entry in stopped.has if entry.copy is stopped]
+        yield from self._demand("space-handover", hub, written, stopped.room.pruned_until(), stopped)
+
     def judge_sync(self, sync: Use, names: list[str]) -> Iterator[Finding]:
         """Judge a `sync` as it returns."""
         own, room = sync.copy, sync.copy.room

@@ -45,6 +45,7 @@ _CONSUMERS = Query(consumer="all"), Query("inbox", consumer="mine"), Query("outb
 _KEEPS = 3.0, 3.0, 15.0, math.inf
 _ENDINGS = "stop", "stop with a backlog", "crash after a flush", "crash after a save", "crash after a full disk"
 _UNOPENED_S = 15.0
+_TREE_FORMS_S = 3.0
 _MAX_LOAD = 22
 """Pieces of work a second, times the pairs of members that compare their copies after each."""
 
@@ -65,7 +66,7 @@ class Spaces(Subject):
         self.has_small_limits = self.dice.random() < 0.4
         for limit in _SMALL_LIMITS if self.has_small_limits else ():
             setattr(*limit)
-        if self.dice.random() < 0.5:  # so that even three holders form a tree
+        if self.dice.random() < 0.5 and not program.plan.has_many_replicas:  # so that even three holders form a tree
             overlay.FEW = self.dice.choice((1, 1, 3))
 
     def options(self, app: App) -> dict[str, Any]:
@@ -86,6 +87,9 @@ class Spaces(Subject):
     async def prepare(self) -> None:
         """Chance seldom brings this subject's faults, so a run with faults begins with them."""
         program = self.program
+        if program.plan.has_many_replicas:
+            await self._stop_writers_together()
+            return
         apps = sorted(program.present(), key=lambda app: self.dice.random() + 0.7 * app.host.seat.is_hub)
         names = [*dict.fromkeys(app.name for app in apps)]
         self.rules.rooms += [Room("plan", names[:count]) for count in (2, 3) if count <= len(names)]
@@ -93,6 +97,24 @@ class Spaces(Subject):
             for story in (self.restart_alone, self.dice.choice((self.fork, self.fill_disk))):
                 await story(6 * self.dice.random())
             await asyncio.sleep(max(recovered_at(each) for each in program.faults if each.ended < now()) - now())
+
+    async def _stop_writers_together(self) -> None:
+        """Let the ephemeral members write and shut down, while their neighbours in the tree do the same."""
+
+        async def write_and_stop(user: SpaceUser) -> None:
+            await user.append()
+            user.write()
+            user.step.app.host.end(STOP)
+
+        await self.open_everywhere()
+        await asyncio.sleep(_TREE_FORMS_S)
+        writers = [app for app in self.program.present() if not app.host.folder]
+        await asyncio.gather(*(self._do(app.host, write_and_stop) for app in writers))
+        await self.program.until(lambda: all(app.ended_at < now() for app in writers), "the writers have stopped")
+        for app in writers:
+            self.program.judge.take(self.rules.judge_handover(self._plan.copy_of(app)))
+        await self.program.until(lambda: all(app.host.app.is_running for app in writers), "the writers are back")
+        await self.open_everywhere()
 
     async def open_everywhere(self) -> None:
         """Let all members hold "plan", and leave out no work from now on."""
