@@ -11,6 +11,7 @@ from typing import Any
 
 from peercore import _core
 from peercore.base import clock, randomness
+from peercore.base.log_throttle import LogThrottle
 from peercore.members import records
 from peercore.members.dial_back import DialBack
 from peercore.members.joiner import Joiner
@@ -28,6 +29,8 @@ FRAMES, PROBE = "members.1", "members.probe"
 _TICK_S = 0.25
 _REFRESH_S = 1.0
 _PROBE_DEADLINE_S = 5.0
+_BLOCKED_S = 4.0
+"""The shortest silence after which peers may declare a member dead: a probe's timeout plus a suspicion's."""
 _REFUSAL_TICKS = 13
 """Three whole seconds of refusal prove a death. They are counted in ticks, so a blocked loop proves nothing."""
 _SHELVE_FROM = 64
@@ -127,6 +130,9 @@ class Driver:
         self.dial_back = DialBack(protocol, view, self.links.linked, shared.set_dial_requests)
         self._twins = Twins(protocol, view, self.links)
         self._is_busy = self._is_flush_due = self._has_left = False
+        self._ticked_at = clock.monotonic()
+        self._had_neighbours = False  # at any time since that tick, because a blocked member loses them
+        self._blocked_warnings = LogThrottle(1, 60.0)
         self._timer = protocol.call_later(0, self.flush)
         self._own.status = "alive"
         protocol.call_later(0, self._tick)
@@ -245,6 +251,7 @@ class Driver:
         self.flush()
 
     def _tick(self) -> None:
+        self._warn_if_blocked()
         self.joiner.tick()
         self.links.tick()
         self.dial_back.tick()
@@ -252,6 +259,19 @@ class Driver:
             self._refusals[peer_id] -= 1
         for peer_id in [peer_id for peer_id, ticks in self._refusals.items() if ticks <= 0]:
             self._confirm_death(peer_id)
+
+    def _warn_if_blocked(self) -> None:
+        now = clock.monotonic()
+        silence = now - self._ticked_at
+        if silence >= _BLOCKED_S and self._had_neighbours and self._blocked_warnings.admit() is not None:
+            logger.warning(
+                "The event loop was blocked, or the process was paused, for %.1f s. Other members may have declared "
+                "this one dead, which fails their calls to it. Look for blocking calls in async code, and move them "
+                "to `await asyncio.to_thread(...)`.",
+                silence,
+            )
+        self._ticked_at = now
+        self._had_neighbours = bool(self._shared.neighbours)
 
     def _refresh(self) -> None:
         self.announce()
@@ -363,6 +383,7 @@ class Driver:
         self._subscribers.entries(entry)
 
     def _set_neighbour(self, peer_id: str, up: bool) -> None:
+        self._had_neighbours |= up
         self.joiner.on_outcome(peer_id, up)
         if up and (entry := self.entries.get(peer_id)):
             entry.rtt = self.core.round_trip(peer_id)

@@ -25,14 +25,15 @@ _ABSENT = "peercore.mesh.1.absent"
 _MAX_ASKED, _MAX_RESPONSE_BYTES = 256, 4 << 20
 _ASK_S = 5.0
 _SAVE_S = 0.5
-_MAX_FLEET_SAVED, _FLEET_RETURN_S = 4, 60.0
+_MAX_FLEET_SAVED = 8
+_FLEET_RETURN_S = 60.0
 
 
 class AddressBook(Protocol):
     """Stores the records of the members that have a folder. This one's is among them, so commands find it.
 
-    A hub also stores where a few members without a folder listen. After a restart it would otherwise show newcomers
-    an empty mesh, until its fleet tries it again.
+    It also stores the addresses of a few ephemeral members, the *fleet*. If only ephemeral members are running, a
+    restarted member would otherwise see an empty mesh until one of them dials it.
     """
 
     def __init__(self, node: Node, roster: Roster, folder: Folder) -> None:
@@ -81,6 +82,11 @@ class AddressBook(Protocol):
         others = [each for each in others if each != self.node.peer_id]
         return {each: list(dict.fromkeys([*known.get(each, ()), *hints.get(each, ())])) for each in others}
 
+    @property
+    def sees_fleet(self) -> bool:
+        """Whether any live ephemeral member with an address is listed."""
+        return bool(self._fleet)
+
     async def save(self) -> None:
         """Write the records that have changed. A failure is logged, and the next call tries again."""
         self._archive.note(self._members.own)
@@ -93,7 +99,9 @@ class AddressBook(Protocol):
 
     async def _save_fleet(self) -> None:
         fleet = dict(itertools.islice(self._fleet.items(), _MAX_FLEET_SAVED))
-        if fleet != self._saved_fleet and "hub" in self._members.own.sections:
+        # This is false for an ephemeral member, and for a command, which shares its member's state directory.
+        owns_state_directory = self._lasts(self.node.peer_id)
+        if owns_state_directory and fleet != self._saved_fleet:
             await self._folder.set(fleet=fleet)
             self._saved_fleet = fleet
 

@@ -94,6 +94,10 @@ class Knocker(Protocol):
             who = "its inviter" if application.invitation.uses else "its inviter or a hub"
             raise ConnectionError(f"cannot join: the ticket needs {who} to be up and reachable ({error})") from None
 
+    async def enter(self, contacts: Contacts) -> None:
+        """Join through the first contact that responds. Raises ConnectionError."""
+        await _first_of(contacts, self._enter)
+
     def keep_entering(self, contacts: Callable[[], Contacts]) -> asyncio.Future[bool]:
         """Join through the first contact that responds, now and whenever there is no neighbour.
 
@@ -108,7 +112,7 @@ class Knocker(Protocol):
             is_in = False
             with suppress(ConnectionError):
                 if not Members.of(self.node).neighbours:
-                    await _first_of(contacts(), self._enter)
+                    await self.enter(contacts())
                 is_in = True
                 attempt.succeeded()
             if not first.done():

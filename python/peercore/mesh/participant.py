@@ -15,7 +15,7 @@ from peercore.agents.interruption import Interruption
 from peercore.agents.items import Items
 from peercore.base import clock, life_cycle
 from peercore.base.options import check_int, check_seconds, check_text, read_flag
-from peercore.base.waiting import is_set_within
+from peercore.base.waiting import is_set_within, poll_until, wait_for
 from peercore.identity import Identity
 from peercore.members import Members
 from peercore.mesh.access import Access
@@ -39,6 +39,8 @@ from peercore.node.node import Node
 _FIRST_EXCHANGE_S = 15.0
 """For the link and the lists, from a member that has responded to a knock. They take up to eight round trips."""
 _SPREAD_S, _SPREAD_NAME_S = 5.0, 2.0
+_FLEET_DIAL_S = 1.0  # short, because ephemeral members are often gone for good
+_FLEET_EXCHANGE_S = 2.0
 _ENDLESS = 2**62
 
 
@@ -168,8 +170,9 @@ class Participant:
         if not (self.is_removed and has_new_ticket):
             await self._start_parts(stack)
             hints = _merged(self._ticket.contacts if self._ticket else {}, settings.get("contacts", {}))
-            hints = _merged(hints, settings.get("fleet", {}))
-            await self._meet(hints, _FIRST_EXCHANGE_S if is_new else self._search_s)
+            fleet = settings.get("fleet", {})
+            await self._meet(_merged(hints, fleet), _FIRST_EXCHANGE_S if is_new else self._search_s)
+            await self._find_fleet(fleet)
             await self._address_book.save()
         return not (self.is_removed and has_new_ticket)
 
@@ -237,6 +240,15 @@ class Participant:
             await self._membership.joined(_FIRST_EXCHANGE_S)
             await self._sync.settle(_SPREAD_NAME_S)  # the notes follow the record of whoever has them
             await self._address_book.ask_for_absent()
+
+    async def _find_fleet(self, fleet: Contacts) -> None:
+        """Dial the last run's ephemeral members if none is listed, as when two restarted members meet first."""
+        is_command = self._delegation is not None
+        if is_command or not fleet or self._address_book.sees_fleet:
+            return
+        with suppress(ConnectionError, asyncio.TimeoutError):
+            await wait_for(self._knocker.enter(fleet), _FLEET_DIAL_S)
+            await poll_until(lambda: self._address_book.sees_fleet, _FLEET_EXCHANGE_S)
 
     def _check_running(self) -> None:
         if not self.running:

@@ -106,6 +106,47 @@ async def test_whoever_joins_at_a_restarted_hub_finds_the_members_without_folder
     assert len(await newcomer.find_agents("probe")) == 2
 
 
+@pytest.mark.parametrize("hosts", [["web"], ["web", "web2"]], ids=["alone", "two at once"])
+@pytest.mark.parametrize("crashes", [False, True])
+@simulated
+async def test_a_restarted_member_lists_its_ephemeral_workers_at_once(team, hosts, crashes):
+    members = [await team.start("web", create=True)]
+    members += [await team.join(members[0], host) for host in hosts[1:]]
+    for host in "ab":
+        (await team.join(members[0], host, folder=None)).register_agent("probe", Probe())
+    await asyncio.sleep(5)
+    for member in members:
+        await (team.kill(member) if crashes else member.stop())
+    await asyncio.sleep(20)
+
+    async def restart(host):
+        member = await team.restart(host)
+        assert {"a", "b"} <= {each.name for each in member.members.values() if each.is_living}
+        assert len(await member.find_agents("probe")) == 2
+
+    await asyncio.gather(*map(restart, hosts))
+
+
+@simulated
+async def test_a_member_warns_once_a_minute_if_its_loop_was_blocked_for_long(team):
+    async def count_warnings_after(pause, seconds):
+        with pause("ann"):
+            await asyncio.sleep(seconds)
+        await asyncio.sleep(20)
+        return sum("event loop was blocked" in line for line in team.logged())
+
+    ann = await team.start("ann", create=True)
+    assert await count_warnings_after(team.frozen, 12) == 0, "no peer could have noticed"
+    await team.join(ann, "bob")
+    assert await count_warnings_after(team.frozen, 12) == 1
+    assert await count_warnings_after(team.frozen, 12) == 1, "throttled"
+    assert await count_warnings_after(team.frozen, 10) == 2
+    await asyncio.sleep(60)
+    assert await count_warnings_after(team.frozen, 3) == 2
+    assert await count_warnings_after(team.suspended, 12) == 2
+    assert await count_warnings_after(team.frozen, 5) == 3
+
+
 @simulated
 async def test_a_hub_forgets_a_fleet_that_has_ended_in_its_absence(team):
     hub = await team.start("hub", create=True, hub=True)

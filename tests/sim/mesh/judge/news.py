@@ -5,7 +5,19 @@ from __future__ import annotations
 import math
 from typing import TYPE_CHECKING
 
-from tests.sim.mesh.judge.faults import APART, DOWN, JOIN, MOVE, RESET, between, hits, recovered_at
+from tests.sim.mesh.judge.faults import (
+    APART,
+    DOWN,
+    FULL_DISK,
+    JOIN,
+    MOVE,
+    RESET,
+    RESTORE,
+    SLOW_DISK,
+    between,
+    hits,
+    recovered_at,
+)
 from tests.sim.mesh.judge.records import now
 
 if TYPE_CHECKING:
@@ -15,6 +27,8 @@ if TYPE_CHECKING:
 TRAVEL_S = 1.0
 DETOUR_S = 15.0
 """Until a member has replaced neighbours that have fallen silent."""
+_SAVE_S = 2.0
+"""The time in which a member hears of another and stores its address."""
 
 
 def is_calm(since: float, but_for: Host) -> bool:
@@ -35,7 +49,17 @@ def is_calm(since: float, but_for: Host) -> bool:
 def remembers_address(app: App, host: Host) -> bool:
     """Return whether a restarted member's folder says where to dial a host. Otherwise it has to be found."""
     away_since = max((each.ended_at for each in app.host.lives[: app.number] if each.peer_id), default=now())
-    return bool(host.folder) and host.seat.listens and not hits(host, (JOIN, MOVE), away_since - TRAVEL_S, now())
+    if not host.seat.listens or hits(host, (JOIN, MOVE), away_since - TRAVEL_S, now()):
+        return False
+    if host.folder:
+        return True
+    # An ephemeral member's address is stored only while that member is listed as live.
+    since = away_since - _SAVE_S
+    has_kept_running = host.app.started_at < since
+    was_apart = between(app.host, host, since, away_since, APART)
+    was_running = any(each.started_at < since < each.ended_at for each in app.host.lives)
+    has_lost_writes = hits(app.host, (FULL_DISK, SLOW_DISK, RESTORE), since, now())
+    return has_kept_running and was_running and not (was_apart or has_lost_writes)
 
 
 def is_in_touch(app: App, source: Host, since: float) -> bool:
