@@ -26,3 +26,13 @@ async def set_state(order_id, state):
     with retry_during_outage():
         async with fresh_async_connections():
             await Order.objects.filter(id=order_id).aupdate(state=state)
+
+
+class CountOrders(Task):
+    state: str
+
+    @retry_during_outage()
+    @fresh_connections()
+    def process(self):
+        count = Order.objects.filter(state=self.state).count()
+        print(f"{self.id}: {count} orders are {self.state}", flush=True)

@@ -98,6 +98,12 @@ class SteadyConnection:
 
     read = run
 
+    async def has_table(self, name: str) -> bool:
+        return bool(await self.run(("SELECT 1 FROM sqlite_master WHERE name = ?", [name])))
+
+    async def create_table(self, sql: str) -> None:
+        await self.run((sql, ()))
+
     def save_clock(self, max_lag_s: float = math.inf) -> None:
         """Jobs age by the server's clock."""
 

@@ -31,6 +31,7 @@ from tests.sim.mesh.program.drills import cast
 from tests.sim.mesh.program.job_client import JobClient
 from tests.sim.mesh.program.job_drills import JobDrills, jobs_in_each_state
 from tests.sim.mesh.program.job_server import URL, JobServer
+from tests.sim.mesh.program.schedule_drill import run_a_schedule
 from tests.sim.mesh.program.subject import Subject, Work, fault
 from tests.sim.mesh.program.task_classes import CLASSES, Errand, OutdatedBill
 
@@ -84,7 +85,10 @@ class Tasks(Subject):
         self.program.spawn(self._watch_deadlines())
 
     async def drill(self) -> None:
-        if len(apps := [app for app in cast(self) if app.host in self.jobs.sharing]) > 1:
+        everyone = cast(self)
+        apps = [app for app in everyone if app.host in self.jobs.sharing]
+        await run_a_schedule(apps or everyone[:1])
+        if len(apps) > 1:
             await JobDrills(self.jobs, self._client, self._server).run(apps)
 
     async def occupy(self, _: Step, app: App, script: Script) -> None:
