@@ -192,9 +192,11 @@ class Inbox:
     def _open(self, batch: _Batch, item: Any) -> Letter | None:
         """Return a letter, or None for a repeat. Raises ValueError."""
         match item:
-            case Letter():
+            case _ if type(item) is Letter:  # class patterns are slow, and every letter passes here
                 letter = item
-            case [serial, str(message_type), bytes(payload), *_] if batch.holder == batch.sender:
+            case [serial, message_type, payload, *_] if (
+                type(message_type) is str and type(payload) is bytes and batch.holder == batch.sender
+            ):
                 letter = Letter(Serial.read(serial), message_type, payload, [])
             case [serial, bytes(sealed), *_]:
                 if self._store.is_handled(batch.sender, Serial.read(serial)):  # which saves opening it

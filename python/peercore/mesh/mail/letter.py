@@ -35,7 +35,7 @@ class Serial(NamedTuple):
 
     def message_id(self, sender: str) -> str:
         """Return the id of the letter's row, which its handler sees too."""
-        return f"{sender}.{bytes(self).hex()}"
+        return f"{sender}.{self.session.hex()}{self.number:016x}"
 
     @classmethod
     def of(cls, message_id: str) -> Serial:
