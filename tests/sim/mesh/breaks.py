@@ -54,7 +54,7 @@ BREAKS = {
     "a-known-target-skips-where": Break("mesh/agents.py", "where is None and type(target)", "type(target)", ("calls",)),
     "calls-carry-no-depth": Break("agents/server.py", "depth = read_depth(stated)", "depth = 0", ("calls",)),
     "a-stop-waits-for-no-handler": Break(
-        "mesh/mesh.py", "await self._gate.finish(kinds, deadline)", "pass", ("calls", "stop")
+        "mesh/shutdown.py", "await self.gate.finish(kinds, deadline)", "pass", ("calls", "stop")
     ),
     "handlers-begin-during-the-start": Break(
         "node/gate.py", "while self.is_starting:", "while False:", ("mail", "stop")
