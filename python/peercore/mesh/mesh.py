@@ -129,8 +129,8 @@ class Mesh(Participant):
         The push services to which this hub may post, such as ``["https://ntfy.example"]``.
     grace
         The seconds in which running calls, handlers and hooks may finish at a stop. They all share this period, in
-        which the member takes no new calls. By default each kind gets a few seconds in turn. Tasks have the ``grace``
-        of `Tasks.serve`.
+        which the member accepts only callbacks from other members' agents. By default each kind gets a few seconds in
+        turn. Tasks have the ``grace`` of `Tasks.serve`.
     max_calls
         How many calls, and separately how many streams, one caller may run at this member. Further ones wait. The calls
         that agents make count apart from the calls that they serve.

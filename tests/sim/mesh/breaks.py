@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 import peercore
+from tests.sim.mesh.plan import MANY_REPLICAS_SEED
 
 PACKAGE = Path(peercore.__file__).parent
 _SEEDS = range(1, 21)
@@ -31,6 +32,7 @@ class Break(NamedTuple):
     old: str
     new: str
     only: tuple[str, ...]
+    seeds: Iterable[int] = _SEEDS
 
 
 BREAKS = {
@@ -52,6 +54,9 @@ BREAKS = {
         "node/gate.py", "if self._stage is Stage.OPEN or", "if not self.is_closed or", ("mail", "stop")
     ),
     "a-known-target-skips-where": Break("mesh/agents.py", "where is None and type(target)", "type(target)", ("calls",)),
+    "a-stop-refuses-callbacks": Break(
+        "agents/server.py", "depth > 0 and by_capability is not True", "False", ("calls", "stop")
+    ),
     "calls-carry-no-depth": Break("agents/server.py", "depth = read_depth(stated)", "depth = 0", ("calls",)),
     "a-stop-waits-for-no-handler": Break(
         "mesh/shutdown.py", "await self.gate.finish(kinds, deadline)", "pass", ("calls", "stop")
@@ -140,6 +145,9 @@ BREAKS = {
     "spaces-compare-no-digests": Break("mesh/spaces/exchange.py", "if own != other:", "if False:", ("spaces",)),
     "news-floods-every-link": Break("mesh/spaces/overlay.py", "(parents[:1], NEWS)", "(parents, NEWS)", ("spaces",)),
     "a-parent-ignores-its-children": Break("mesh/spaces/overlay.py", "] = wish", "] = DIGESTS", ("spaces",)),
+    "last-writes-are-not-handed-over": Break(
+        "mesh/spaces/replicas.py", "await _hand_over(handovers)", "pass", ("spaces",), [MANY_REPLICAS_SEED]
+    ),
     "a-failed-save-is-forgotten": Break(
         "mesh/spaces/state/storage.py", "(self._unsaved | self._store", "({} | self._store", ("spaces", "kill")
     ),
@@ -154,6 +162,7 @@ BREAKS = {
         "mesh/tasks/backlog.py", " job.spec.priority,", " -job.spec.priority,", ("tasks",)
     ),
     "retries-return-to-their-worker": Break("mesh/tasks/retries.py", "_AVOID_S = 30.0", "_AVOID_S = 0.0", ("tasks",)),
+    "postponed-jobs-do-not-wait": Break("mesh/tasks/submitter.py", "job.postpone(advice)", "pass", ("tasks",)),
     "only-one-worker-is-asked": Break("mesh/tasks/search.py", "_GROWTH = 4", "_GROWTH = 1", ("tasks",)),
     "equal-needs-count-once": Break("mesh/tasks/room.py", "need * count", "need", ("tasks",)),
     "after-is-ignored": Break(
@@ -180,7 +189,7 @@ def search(name: str) -> str | None:
     with tempfile.TemporaryDirectory(prefix="break-") as folder:
         path = shutil.copytree(PACKAGE, Path(folder, "peercore")) / each.file
         path.write_text(path.read_text().replace(each.old, each.new))
-        failure = _first_failure(Path(folder), _SEEDS, each.only)
+        failure = _first_failure(Path(folder), each.seeds, each.only)
     if failure and not _first_failure(PACKAGE.parent, [int(failure["seed"])], each.only):
         return f"with seed {failure['seed']}: {failure['problem']:.120}"
     return None

@@ -29,7 +29,9 @@ _REASONS = {
         *("Mesh.mcp_transport", "Mesh.a2a_card", "Mesh.a2a_factory", "Mesh.register_agent(roots=)"),
     ),
     "It needs real HTTP.": ("Mesh.asgi_app", "Mesh(wake=)", "Mesh(push_origins=)"),
-    "No seed would repeat the timing of a child process.": ("Mesh.load_config", "Tasks.serve(processes=)"),
+    "No seed would repeat the timing of a child process.": (
+        *("Mesh.load_config", "Tasks.serve(processes=)", "Tasks.serve(max_tasks_per_child=)"),
+    ),
     "Only the mesh and its node call it.": (
         *("Groups.attach", "Groups.detach", "Groups.find_addresses", "Groups.on_link", "Groups.on_start"),
         *("Groups.on_stop", "Topics.on_link", "Topics.on_start", "Topics.on_stop"),
