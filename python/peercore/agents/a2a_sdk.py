@@ -88,6 +88,8 @@ class A2aAgent(Agent):
     """A `DefaultRequestHandler`, with the methods of A2A's JSON-RPC binding. A session carries one streaming call."""
 
     kind = "a2a"
+    runs_user_code = True
+    """If so, a refusal comes from a call that this code has made, and must not cause a failover."""
 
     def __init__(self, name: str, handler: Any, node_name: Callable[[], str]) -> None:
         super().__init__(name)
@@ -128,6 +130,8 @@ class A2aAgent(Agent):
         """Give the SDK's errors the SDK's codes."""
         if isinstance(error, A2AError):
             return RpcError.from_json(build_error_response(None, error)["error"])
+        if self.runs_user_code and isinstance(error, rpc.Refused):
+            return rpc.after_running(error)
         return super().as_rpc_error(error, method)
 
     def _begin(self, methods: dict[str, tuple[Any, str]], method: str, params: Any) -> Any:

@@ -1,6 +1,7 @@
 """A2A agents on the mesh, with the SDK's own client."""
 
 import asyncio
+from contextlib import aclosing
 
 import httpx
 import pytest
@@ -15,7 +16,8 @@ from a2a.types import a2a_pb2 as types
 from a2a.utils.errors import PushNotificationNotSupportedError, TaskNotCancelableError, TaskNotFoundError
 from starlette.applications import Starlette
 
-from peercore.agents import caller
+from peercore import Mesh
+from peercore.agents import RpcError, caller
 
 
 class Executor(AgentExecutor):
@@ -117,3 +119,22 @@ async def test_errors_are_the_sdks(mesh):
     for work in (anext(events), client.get_task(types.GetTaskRequest(id="t")), near.a2a_card(f"{far.node_id}:a b")):
         with pytest.raises(A2AClientError, match="a b"):
             await work
+
+
+async def test_a_call_does_not_run_again_when_its_executors_own_call_is_refused():
+    class Delegating(Executor):
+        async def execute(self, context, event_queue):
+            runs.append(context.message.message_id)
+            await member.call("solo:missing", "go")
+
+    runs = []
+    handler = DefaultRequestHandler(Delegating(), InMemoryTaskStore(), types.AgentCard(name="Writer"))
+    member = Mesh(None, create=True, name="solo", listen="tcp://127.0.0.1:0")
+    member.register_agent("first", handler, ["write"])
+    member.register_agent("second", handler, ["write"])
+    message = {"messageId": "once", "role": "ROLE_USER", "parts": [{"text": "hello"}]}
+    async with member, aclosing(handler):
+        with pytest.raises(RpcError, match="no agent 'missing'") as failure:
+            await member.call("write", "SendMessage", {"message": message})
+    assert runs == ["once"]
+    assert failure.value.data == {"may_have_run": True}

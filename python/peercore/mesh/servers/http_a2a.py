@@ -54,6 +54,7 @@ class _Client(httpx.AsyncClient):
 class HttpA2aAgent(A2aAgent):
     """Passes each request on. Calls go to the origin of the entry's URL, whichever host the card names."""
 
+    runs_user_code = False
     _http: _Client | None = None
 
     def __init__(self, name: str, entry: Entry, mask: Mask, node_name: Callable[[], str]) -> None:
