@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Awaitable, Callable, Collection
 from typing import TypeVar
 
@@ -32,6 +33,7 @@ class Balancer:
     ) -> None:
         self.outliers = Outliers(name_of)
         self._responds = responds
+        self._call_numbers = itertools.count()
         self._turns: dict[str, int] = {}
         self._suspects: dict[str, float] = {}  # until when
         self._loads = {} if loads is None else loads
@@ -78,16 +80,17 @@ class Balancer:
                 self._suspects[node_id] = clock.monotonic() + _SUSPECT_S
                 last.add(node_id)
                 continue
+            number = next(self._call_numbers)
             try:
                 result = await call(node_id, name)
             except Refused as refusal:
                 refusals[provider] = refusal
             except RpcError as error:
                 if has_choice:
-                    self.outliers.on_error(capability, provider, error)
+                    self.outliers.on_error(capability, provider, number, error)
                 raise
             else:
-                self.outliers.on_success(capability, provider)
+                self.outliers.on_success(capability, provider, number)
                 return result
             left.remove(provider)
             if find_others:

@@ -8,7 +8,7 @@ from contextlib import suppress
 
 from peercore.agents import rpc
 from peercore.agents.access import logger
-from peercore.agents.records import SECTION, Details, Offers, Peer, read_details, read_section
+from peercore.agents.records import SECTION, Details, Offers, Peer, is_stopping, read_details, read_section
 from peercore.base import clock
 from peercore.members import Entry, Members
 from peercore.node.errors import NodeError
@@ -35,6 +35,7 @@ class Directory(Protocol):
         self.starting: set[str] = set()
         """The nodes with an agent that has yet to name its tools."""
         self._index: dict[str, set[tuple[str, str]]] = {}  # by capability or agent's name
+        self._withdrawn: dict[str, Offers] = {}  # what each stopping node offered before its shutdown
         self._members, self._on_invalid = Members.of(node), on_invalid
         self._members.watch(self._on_member)
         for message_type in (_OLD_JOIN, _OLD_RECORDS):
@@ -54,6 +55,15 @@ class Directory(Protocol):
     def find(self, key: str) -> list[tuple[str, str]]:
         """Return node id and name of the agents with a name or capability, sorted, this node's too."""
         return sorted(self._index.get(key, ()))
+
+    def find_withdrawn(self, key: str) -> list[tuple[str, str]]:
+        """As `find`, for the agents that other nodes have withdrawn because they are stopping."""
+        return sorted(
+            (node_id, name)
+            for node_id, offers in self._withdrawn.items()
+            for name, capabilities in offers.items()
+            if key == name or key in capabilities
+        )
 
     def providers(self, capability: str) -> list[tuple[str, str]]:
         """As `find`, without the agents that only have this name, and those of disconnected nodes."""
@@ -81,6 +91,10 @@ class Directory(Protocol):
             watcher()
 
     def _on_member(self, entry: Entry) -> None:
+        if entry.is_living and is_stopping(entry.sections.get(SECTION)):
+            self._withdrawn.setdefault(entry.peer_id, self.offers.get(entry.peer_id, {}))
+        else:
+            self._withdrawn.pop(entry.peer_id, None)
         if not entry.is_living or SECTION not in entry.sections:
             return self.put(entry.peer_id, None)
         try:
@@ -96,7 +110,7 @@ class Directory(Protocol):
 
     def on_stop(self) -> None:
         """Forget all nodes."""
-        for table in (self.offers, self.details, self.starting, self._index):
+        for table in (self.offers, self.details, self.starting, self._index, self._withdrawn):
             table.clear()
 
     def on_link(self, peer_id: str, up: bool) -> None:

@@ -209,10 +209,11 @@ class Host(Protocol):
     def _publish(self, offers: Offers, is_starting: bool, details: dict[str, Details]) -> None:
         """Put the agents into the node's record, without the largest if they do not all fit."""
         while True:
+            section = [offers, is_starting, {name: list(details[name]) for name in offers}]
+            if self._server.is_draining:
+                section.append(True)  # see `records.is_stopping`
             try:
-                self._members.set_section(
-                    SECTION, [offers, is_starting, {name: list(details[name]) for name in offers}]
-                )
+                self._members.set_section(SECTION, section)
                 return self._members.announce()
             except ValueError as error:
                 if not offers:

@@ -21,6 +21,7 @@ Provider = tuple[str, str]
 """A node's id, and the name of one of its agents."""
 
 _ERRORS_TO_EJECT = 5
+_ERRORS_TO_SUSPECT = 3  # fewer, since providers that fail for the same cause do not reach the limit together
 _FIRST_EJECTION_S = 10.0
 _MAX_EJECTION_S = 60.0
 _MAX_STREAKS = 10_000
@@ -30,6 +31,7 @@ _MAX_STREAKS = 10_000
 class _Streak:
     """A provider's consecutive internal errors."""
 
+    first_call: int
     errors: int = 0
     ejected_until: float = -math.inf
 
@@ -41,7 +43,8 @@ class _Streak:
 class Outliers:
     """Tracks each capability separately, since an agent may fail at only one. `name_of` names a node in the log.
 
-    Responses during an ejection are ignored, because most belong to calls that began before it.
+    Calls are numbered in the order in which they begin. Errors during an ejection are ignored, because most belong to
+    calls that began before it.
     """
 
     def __init__(self, name_of: Callable[[str], str]) -> None:
@@ -50,31 +53,33 @@ class Outliers:
         self._throttle = LogThrottle(3, 60.0)
 
     def ejected(self, capability: str, providers: list[Provider]) -> list[Provider]:
-        """Return the providers to avoid. If that would be all of them, end their ejections instead."""
+        """Return the providers to avoid. If all providers are failing, end their ejections instead."""
         if not self._streaks:
             return []
         ejected = [each for each in providers if self._is_ejected(capability, each)]
-        if len(ejected) < len(providers):
+        if not ejected or not all(self._is_failing(capability, each) for each in providers):
             return ejected
-        # The cause is shared, such as a database that is down. If the ejections kept growing, the first provider to
-        # return would carry the whole load long after the outage.
+        # The cause is shared, such as bad requests or a database that is down. Otherwise the one provider that
+        # happened not to be ejected would carry the whole load afterwards.
         for provider in providers:
             self._streaks.pop((capability, provider), None)
         return []
 
-    def on_success(self, capability: str, provider: Provider) -> None:
+    def on_success(self, capability: str, provider: Provider, call_number: int) -> None:
         """Record that a provider has responded properly."""
-        if self._streaks and not self._is_ejected(capability, provider):
-            self._streaks.pop((capability, provider), None)
+        streak = self._streaks.get((capability, provider)) if self._streaks else None
+        # Bad requests fail faster than good ones succeed, so a few in a batch look like consecutive errors at first.
+        if streak and (call_number > streak.first_call or not streak.is_ejected):
+            del self._streaks[capability, provider]
 
-    def on_error(self, capability: str, provider: Provider, error: rpc.RpcError) -> None:
+    def on_error(self, capability: str, provider: Provider, call_number: int, error: rpc.RpcError) -> None:
         """Record the error of a call that the provider did not refuse."""
         if isinstance(error, rpc.Interrupted):  # a lost link says nothing about the agent
             return
         if error.code != rpc.INTERNAL_ERROR:  # a healthy agent rejects bad requests too
-            self.on_success(capability, provider)
+            self.on_success(capability, provider, call_number)
         elif not self._is_ejected(capability, provider):
-            self._count_error(capability, provider, error)
+            self._count_error(capability, provider, call_number, error)
 
     def forget(self, node_id: str) -> None:
         """Forget a node's errors, because its next process may be healthy."""
@@ -86,10 +91,14 @@ class Outliers:
         streak = self._streaks.get((capability, provider))
         return streak is not None and streak.is_ejected
 
-    def _count_error(self, capability: str, provider: Provider, error: rpc.RpcError) -> None:
+    def _is_failing(self, capability: str, provider: Provider) -> bool:
+        streak = self._streaks.get((capability, provider))
+        return streak is not None and streak.errors >= _ERRORS_TO_SUSPECT
+
+    def _count_error(self, capability: str, provider: Provider, call_number: int, error: rpc.RpcError) -> None:
         if len(self._streaks) > _MAX_STREAKS:
             self._streaks.clear()
-        streak = self._streaks.setdefault((capability, provider), _Streak())
+        streak = self._streaks.setdefault((capability, provider), _Streak(call_number))
         streak.errors += 1
         if streak.errors < _ERRORS_TO_EJECT:
             return

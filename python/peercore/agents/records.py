@@ -58,6 +58,14 @@ def read_section(section: object) -> tuple[Offers, bool]:
     raise ValueError("expected the names of agents, each with a list of capabilities")
 
 
+def is_stopping(section: object) -> bool:
+    """Return whether a node has withdrawn its agents for a shutdown, during which it may accept callbacks."""
+    match section:
+        case [_, _, _, True, *_]:
+            return True
+    return False
+
+
 def read_details(section: object) -> dict[str, Details]:
     """Return the details of a node's agents, without those that are malformed."""
     found = {}

@@ -69,7 +69,7 @@ class Caller:
 class Server(Protocol):
     """Runs the calls and sessions of a node's agents.
 
-    A *callback* is a call or session that another node's agent addresses to this node by name. Code that is finishing
+    A *callback* is a call or session that another node's agent can send only to this node. Code that is finishing
     during a shutdown may be waiting for that agent, so callbacks are accepted for as long as the gate says.
 
     Parameters

@@ -11,6 +11,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from peercore.agents import rpc
+from peercore.agents.access import current_caller
 from peercore.agents.core import Agents
 from peercore.agents.interruption import Interruption
 from peercore.agents.items import Items, Reader
@@ -202,8 +203,10 @@ class MeshAgents:
                     return await core.client.call(known[0], known[1], method, body, trace, reader)
                 choices = self._resolve(target, where) or await self._resolve_later(target, where)
                 send: Callable[..., Awaitable[Any]] = core.call
+                if current_caller.get() is not None:
+                    send = partial(self._call_from_agent, target, where)
                 if method in _WITH_ROUNDS:
-                    send = partial(self._call_round, target)
+                    send = partial(self._call_round, send, target)
                     if begun := self._rounds.get(_round_in(target, params)):
                         if begun not in choices:
                             raise Refused(rpc.INVALID_PARAMS, "the member that began this request is away now")
@@ -232,8 +235,31 @@ class MeshAgents:
             if timer:
                 timer.cancel()
 
-    async def _call_round(self, target: str, peer_id: str, name: str, *rest: Any, **options: Any) -> Any:
-        result = await self._core.call(peer_id, name, *rest, **options)
+    async def _call_from_agent(
+        self,
+        target: str,
+        where: Where,
+        peer_id: str,
+        name: str,
+        method: str,
+        body: bytes,
+        trace: str | None,
+        reader: Reader | None,
+        by_capability: bool = False,
+    ) -> Any:
+        """As `Agents.call`, but send the call as a callback if only stopping members provide the target."""
+        if by_capability and (peer_id, name) not in self._stopping_providers(target, where):
+            try:
+                return await self._core.call(peer_id, name, method, body, trace, reader, by_capability=True)
+            except rpc.Stopping:  # the shutdown began while the call was on its way, or waited for a slot
+                if (peer_id, name) not in self._stopping_providers(target, where):
+                    raise
+        return await self._core.call(peer_id, name, method, body, trace, reader)
+
+    async def _call_round(
+        self, send: Callable[..., Awaitable[Any]], target: str, peer_id: str, name: str, *rest: Any, **options: Any
+    ) -> Any:
+        result = await send(peer_id, name, *rest, **options)
         if (key := _round_in(target, result)) is not None:
             self._rounds[key] = peer_id, name
             if len(self._rounds) > _MAX_ROUNDS:
@@ -345,6 +371,8 @@ class MeshAgents:
     async def _resolve_later(self, target: str, where: Where) -> list[tuple[str, str]]:
         if not self._core.running:
             raise Refused(rpc.INTERNAL_ERROR, "this mesh is not running: use `async with mesh`, or await mesh.start()")
+        if stopping := self._stopping_providers(target, where):
+            return stopping
         await self._core.wait_for_news(partial(self._resolve, target, where))
         if choices := self._resolve(target, where):
             return choices
@@ -360,7 +388,16 @@ class MeshAgents:
         return await self._core.find_others(partial(self._providers, target, where), refused)
 
     def _providers(self, key: str, where: Where) -> list[tuple[str, str]]:
-        found = self._core.directory.find(key)
+        return self._matching(self._core.directory.find(key), where)
+
+    def _stopping_providers(self, key: str, where: Where) -> list[Provider]:
+        """Return the withdrawn agents that may take a call as a callback, unless a listed provider can take it."""
+        withdrawn = self._core.directory.find_withdrawn(key)
+        if not withdrawn or current_caller.get() is None or self._providers(key, where):
+            return []
+        return self._matching(withdrawn, where)
+
+    def _matching(self, found: list[Provider], where: Where) -> list[Provider]:
         return [each for each in found if (member := self._members.get(each[0])) and (where is None or where(member))]
 
     def _rank(self, peer_id: str) -> tuple[bool, ...]:

@@ -56,6 +56,8 @@ class Service:
             self.served[member.name] += 1
             if code := self.errors.get(member.name):
                 raise RpcError(code, "the key has expired")
+            if method == "bad":
+                raise RpcError(rpc.INTERNAL_ERROR, "KeyError: 'text'")
             await asyncio.sleep(0.2)
 
         async def stream(method, params):
@@ -130,6 +132,24 @@ async def test_all_providers_get_calls_during_and_after_a_shared_outage(team):
         assert (await service.load()).total() == 30
         await asyncio.sleep(10)
     service.errors.clear()
+    assert await service.load() == {"a": 10, "b": 10, "c": 10}
+
+
+@simulated
+async def test_a_series_of_bad_requests_leaves_no_provider_ejected(team):
+    service = await Service(team).start()
+    for _ in range(14):
+        with pytest.raises(RpcError):
+            await service.web.call("call", "bad")
+    assert await service.load() == {"a": 10, "b": 10, "c": 10}
+
+
+@simulated
+async def test_bad_requests_in_a_batch_leave_no_provider_ejected(team):
+    service = await Service(team).start()
+    options = {"where": lambda member: member.name != "c"}
+    batch = [service.web.call("call", method, **options) for method in ["bad"] * 12 + ["go"] * 12]
+    await asyncio.gather(*batch, return_exceptions=True)
     assert await service.load() == {"a": 10, "b": 10, "c": 10}
 
 
@@ -230,3 +250,34 @@ async def test_accepted_callbacks_finish_but_do_not_admit_further_ones(team, gra
     assert outcomes[:14] == ["done"] * 14
     assert all(isinstance(each, RpcError) for each in outcomes[14:])
     assert bob.agents.get_stats()["calls_cancelled"] == 0
+
+
+@pytest.mark.parametrize("target", ["memory", "recall"])
+@pytest.mark.parametrize("grace", [None, 30])
+@simulated
+async def test_callbacks_need_not_name_the_member_if_it_is_the_only_provider(team, grace, target):
+    async def remember(method, params):
+        served.append(method)
+        await asyncio.sleep(0.5)
+        return "bob"
+
+    served = []
+    ann, bob = await start_busy_pair(team, grace=grace, max_calls=1)
+    bob.register_agent("memory", remember, ["recall"])
+    ann.register_agent("ask", lambda method, params: ann.call(target, method))
+    ann.register_agent("session", lambda *_: call_in_session(ann, target))
+    calls = [await begin(ann.call("ask", method)) for method in ("running", "waiting")]
+    stop = await begin(bob.stop())
+    from_program = await begin(ann.call(target, "from a program"))
+    assert await asyncio.gather(*calls, ann.call("ask", "late")) == ["bob"] * 3
+    assert (await ann.call("session", "go"))["result"] == "bob"
+    assert await ann.find_agents(target) == []
+    with pytest.raises(RpcError, match="no living member"):
+        await from_program
+
+    ann.register_agent("memory", lambda *_: "ann", ["recall"])
+    await ann.find_agents(target)
+    assert await ann.call("ask", "elsewhere") == "ann"
+    assert not stop.done()
+    await stop
+    assert served == ["running", "waiting", "late", "go"]

@@ -141,14 +141,12 @@ async def test_a_handler_that_stops_its_member_is_neither_waited_for_nor_cancell
 async def test_work_that_a_stop_has_spoilt_comes_again(team, kind, ending):
     async def code(bob):
         await asyncio.sleep(0.5 if ending == "refused" else 20)
-        await bob.call("ann:back", "go")
+        await story.ann.call("bob:echo", "echo", [])  # not a callback, since no agent makes it
 
     await (story := Story(team, kind, code)).begin()
-    story.ann.register_agent("back", lambda *_: story.ann.call("memory", "get"))
-    story.bob.register_agent("memory", lambda *_: None)  # a stop withdraws it, so only "bob:memory" would work
     await story.set_off()
     await story.bob.stop()
-    assert (ending == "refused") == any("no living member" in each for each in team.errors)
+    assert (ending == "refused") == any("is stopping" in each for each in team.errors)
     team.errors.clear()
     await story.bob.start()
     await asyncio.sleep(60)

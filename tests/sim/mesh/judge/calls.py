@@ -171,7 +171,7 @@ class CallRules(Rules):
         if offer and offer.allowed is not None:
             yield "call-allow", self._is_allowed(call, run.app), call
         if host.seat.grace is not None and run.app is not call.app and run.app.stopping_at < call.ended:
-            yield "call-at-stop", run.begun < run.app.stopping_at + 0.01 or call.is_callback, call
+            yield "call-at-stop", run.begun < run.app.stopping_at + 0.01 or self._may_call_back(call), call
         if sum(call.item_lengths) > _MAX_UNREAD_BYTES:
             ahead = max(number - bisect.bisect(call.read, at) for number, at in enumerate(call.yielded or [0]))
             yield "stream-pauses", ahead * call.item_lengths[0] < _MAX_UNREAD_BYTES, call
@@ -181,6 +181,15 @@ class CallRules(Rules):
         is_gone = run.outcome == KILLED and run.app.ended_by == KILL and refuses and not call.is_stream
         if is_gone and not between(call.app.host, host, call.begun, call.ended, APART):
             yield "call-notices-kill", call.ended < run.ended + _AFTER_A_KILL_S + _TRAVEL_S, call
+
+    def _may_call_back(self, call: Call) -> bool:
+        """Return whether a stopping member may serve a call: an agent has made it, and had no other provider."""
+        if call.to is not None or call.depth == 0:
+            return call.is_callback
+        run = call.runs[0]
+        hosts = [host for host in self.program.hosts if host.seat.gpus >= call.needs_gpu]
+        others = [app for host in hosts for app in host.lives if app is not run.app]
+        return not any(self._offers_all_along(call.app, app, call.agent, call.begun, run.begun) for app in others)
 
     def _judge_loss(self, call: Call, run: Run) -> Iterator[Finding]:
         """Judge the failure of a call that has reached its agent."""
