@@ -83,14 +83,15 @@ class SyncMesh:
         self._start_error: Exception | None = None
         self._registrations: dict[tuple[str, str], Callable[[Mesh], object]] = {}  # by kind and name
         self._functions = PlainFunctions(lambda: self._thread is None or self._mesh._gate.is_closed)
-        self.tasks = SyncTasks(self._run, lambda: self._mesh.tasks, self._serve)
+        self.tasks = SyncTasks(self._run, lambda: self._mesh.tasks, self._serve, self._schedule)
         self.topics = SyncTopics(self._run, lambda: self._mesh.topics)
 
     def start(self) -> None:
         """Start the mesh as `Mesh.start` does, unless it runs. It then runs until `stop`, or until the program exits.
 
         Threads that call this at the same time share one attempt, and its error. A later call tries anew. In the child
-        of a fork this starts a new `Mesh`, which has only what `register_agent`, `on` and ``tasks.serve`` were given.
+        of a fork this starts a new `Mesh`, which has only what `register_agent`, `on`, ``tasks.serve`` and
+        ``tasks.schedule`` were given.
         """
         self._check_thread()
         earlier_error = self._start_error
@@ -291,6 +292,9 @@ class SyncMesh:
 
     def _serve(self, cls: Any, **options: Any) -> None:
         self._register("task", name_of(cls), lambda mesh, **given: mesh.tasks.serve(cls, **given), **options)
+
+    def _schedule(self, task: Any, **options: Any) -> None:
+        self._register("schedule", options["id"], lambda mesh, **given: mesh.tasks.schedule(task, **given), **options)
 
     def _register(self, kind: str, name: str, register: Callable[..., object], **options: Any) -> None:
         """Call ``register(the_mesh, **options)`` whether or not that runs, and again for the new mesh of a fork."""

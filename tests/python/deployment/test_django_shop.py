@@ -143,6 +143,7 @@ def test_no_accepted_order_is_lost_while_everything_restarts(shop, options):
 
     shop.until(shop.poll)
     shop.check(shop.accepted)
+    shop.until(lambda: re.search(r"count-billed@\S+: [1-9]\d* orders are billed", shop.worker.log))
     for program in (web, shop.worker, shop.ledger):
         shop.stop(program)
     assert web.log.count("Cannot serve /orders") == len(shop.refused)

@@ -36,6 +36,9 @@ class Break(NamedTuple):
 
 
 BREAKS = {
+    "occurrences-overlap": Break(
+        "mesh/tasks/schedules/scheduler.py", "if previous is None:", "if True:", ("tasks", "kill")
+    ),
     "allow-admits-everybody": Break("agents/access.py", "return bool(allowed)", "return True", ("calls",)),
     "a-lost-stream-just-ends": Break("agents/items.py", "    call.result()\n", "    return False\n", ("calls", "kill")),
     "items-keep-no-order": Break(
@@ -165,9 +168,7 @@ BREAKS = {
     "postponed-jobs-do-not-wait": Break("mesh/tasks/submitter.py", "job.postpone(advice)", "pass", ("tasks",)),
     "only-one-worker-is-asked": Break("mesh/tasks/search.py", "_GROWTH = 4", "_GROWTH = 1", ("tasks",)),
     "equal-needs-count-once": Break("mesh/tasks/room.py", "need * count", "need", ("tasks",)),
-    "after-is-ignored": Break(
-        "mesh/tasks/tasks.py", "inputs = () if after == () else", "inputs = () if True else", ("tasks",)
-    ),
+    "after-is-ignored": Break("mesh/tasks/tasks.py", "if after != ():", "if False:", ("tasks",)),
     "an-heir-keeps-its-jobs": Break("mesh/tasks/heir.py", "_GIVE_UP_S = 10.0", "_GIVE_UP_S = 1e9", ("tasks",)),
     "an-heir-takes-what-it-cannot-place": Break("mesh/tasks/heir.py", " if lane in admitted", "", ("tasks",)),
     "a-job-to-repeat-is-final": Break(
