@@ -22,6 +22,7 @@ import asyncpg
 from asyncpg.connect_utils import SessionAttribute
 
 from peercore.base.waiting import wait_for
+from peercore.postgres.default_files import skipping_unreadable_defaults
 from peercore.postgres.libpq import Host, ServerUrl
 
 CONNECT_TIMEOUT_S = 5.0
@@ -166,15 +167,16 @@ class Server:
         """
         parameters = self.url.parameters
         _address.set(host.address)
-        connection: Any = await asyncpg.connect(
-            f"postgresql://?{urlencode(parameters.for_asyncpg)}",
-            host=host.name,
-            port=host.port,
-            server_settings=parameters.startup,
-            target_session_attrs=SessionAttribute.any,
-            statement_cache_size=100 if prepares else 0,
-            timeout=self.timeout or timeout,
-        )
+        with skipping_unreadable_defaults():
+            connection: Any = await asyncpg.connect(
+                f"postgresql://?{urlencode(parameters.for_asyncpg)}",
+                host=host.name,
+                port=host.port,
+                server_settings=parameters.startup,
+                target_session_attrs=SessionAttribute.any,
+                statement_cache_size=100 if prepares else 0,
+                timeout=self.timeout or timeout,
+            )
         channel = connection._transport.get_extra_info("socket")
         with contextlib.suppress(OSError):  # a Unix socket has none of these
             channel.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, parameters.numbers.get("keepalives", 1))
