@@ -19,8 +19,8 @@ from typing import TYPE_CHECKING, Any
 from peercore.base import submodules
 from peercore.overlay import OverlayError, install, installed, uninstall
 
-# A wheel brings a SQLite for a Python that has none. Where Python has one, both have to use that, or they undo each
-# other's file locks. The one that is loaded first is used, and every way to the core leads through this module.
+# A wheel bundles SQLite, but should share Python's library where it can, so that the process has only one copy.
+# The library that is loaded first is used, and every import of the core leads through this module.
 with contextlib.suppress(ImportError):
     importlib.import_module("_sqlite3")
 

@@ -8,6 +8,7 @@
 #include "base/bindings.hpp"
 #include "base/gil.hpp"
 #include "peercore/net/fork_guard.hpp"
+#include "peercore/storage/ofd_locks.hpp"
 #include "peercore/wire/json/value.hpp"
 #include "queue/queue_calls.hpp"
 #include "queue/queue_messages.hpp"
@@ -423,6 +424,11 @@ using Class = py::class_<Engine>;
 }  // namespace
 
 [[gnu::cold]] void register_queue_engine(py::module_& module) {
+  module.def(
+      "uses_our_sqlite", [](const py::function& connect) { return storage::uses_our_sqlite([&] { connect(); }); },
+      py::arg("connect"), "Return whether `connect()` opens a connection with the core's copy of SQLite.");
+  module.def("enable_ofd_locks", storage::enable_ofd_locks,
+             "Use open file description locks for queue files. Return False if the system has none.");
   Class type(module, "QueueEngine",
              "The offline queue's engine on one file. Calls that give it work return (future, ticket).");
   type.def(py::init([](const std::string& path, const py::dict& options) {

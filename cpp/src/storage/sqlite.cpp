@@ -11,6 +11,8 @@
 #include <thread>
 #include <utility>
 
+#include "peercore/storage/ofd_locks.hpp"
+
 namespace peercore::storage {
 namespace {
 
@@ -115,6 +117,7 @@ Result<Database> Database::open(const std::string& path, OpenMode mode, const st
   flags |= mode == OpenMode::read ? SQLITE_OPEN_READONLY : SQLITE_OPEN_READWRITE;
   flags |= mode == OpenMode::create ? SQLITE_OPEN_CREATE : 0;
   sqlite3* handle = nullptr;
+  const OpeningDatabase opening;
   const int status = sqlite3_open_v2(path.c_str(), &handle, flags, vfs.empty() ? nullptr : vfs.c_str());
   if (handle == nullptr) {
     return Errc::out_of_memory;

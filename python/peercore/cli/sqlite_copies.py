@@ -1,9 +1,7 @@
-"""Whether this process has one copy of SQLite, and whether it is one to trust with WAL. Part of ``doctor``."""
+"""The warnings of ``doctor`` about SQLite: unsafe file locks, and the WAL-reset bug."""
 
 from __future__ import annotations
 
-import ctypes
-import importlib
 import sqlite3
 from collections.abc import Mapping
 from typing import Any
@@ -18,11 +16,14 @@ def warnings(build: Mapping[str, Any]) -> list[str]:
     ours = linked(build)
     if ours is None:
         return []
+    from peercore.queue import file_engine  # it needs the core, and doctor also runs without one
+
     found = []
-    if not one_copy(ours):
+    if not file_engine.IS_SAFE_WITH_SQLITE3:
         found.append(
             f"two copies of SQLite in one process: {ours} here, {sqlite3.sqlite_version} in Python's sqlite3 module. "
-            "Do not open one file with both: when one copy closes it, the POSIX locks of the other are gone."
+            "This system has no open file description locks, so opening a queue's file with sqlite3 in the process "
+            "that uses the queue can lose messages."
         )
     if wal_can_corrupt(ours):
         found.append(
@@ -40,18 +41,6 @@ def linked(build: Mapping[str, Any]) -> str | None:
     return None
 
 
-def one_copy(ours: str) -> bool:
-    """Whether Python's sqlite3 and the core run the same code.
-
-    Two libraries of one version are still two, so the address of a function decides where both can be asked; a library
-    that is linked into its user without showing its names leaves only the version to go by.
-    """
-    if ours != sqlite3.sqlite_version:
-        return False
-    theirs_at, ours_at = (_address(module) for module in ("_sqlite3", "peercore._core"))
-    return theirs_at is None or ours_at is None or theirs_at == ours_at
-
-
 def wal_can_corrupt(version: str) -> bool:
     """Whether SQLite `version` has the WAL-reset bug, https://sqlite.org/wal.html#walresetbug (3.7.0 to 3.51.2)."""
     major, minor, patch = (*map(int, version.split(".")[:3]), 0, 0)[:3]
@@ -59,12 +48,3 @@ def wal_can_corrupt(version: str) -> bool:
     if fixed_from is not None and patch >= fixed_from:
         return False
     return (3, 7, 0) <= (major, minor, patch) < _WAL_FIXED
-
-
-def _address(module: str) -> int | None:
-    """Return where the extension `module` finds SQLite's ``sqlite3_open_v2``, or None where it does not tell."""
-    try:
-        library = ctypes.CDLL(importlib.import_module(module).__file__)
-        return ctypes.cast(library.sqlite3_open_v2, ctypes.c_void_p).value
-    except (ImportError, AttributeError, OSError):  # AttributeError: built in, or the name is not visible
-        return None

@@ -9,7 +9,15 @@ import time
 from collections.abc import Callable
 from typing import Any, Concatenate, Generic, ParamSpec, TypeVar
 
-from peercore._core import RECORD_COLUMNS, LoopIo, MessageFactory, QueueEngine, withdraw_queue_call
+from peercore._core import (
+    RECORD_COLUMNS,
+    LoopIo,
+    MessageFactory,
+    QueueEngine,
+    enable_ofd_locks,
+    uses_our_sqlite,
+    withdraw_queue_call,
+)
 from peercore.base import loop_io
 from peercore.outbox.store import ClaimRequest, Verdict
 from peercore.queue import codec
@@ -21,6 +29,21 @@ from peercore.queue.records import Record
 _P = ParamSpec("_P")
 _T = TypeVar("_T")
 _ATTEMPT_COLUMNS = ("id", "message_id", "attempted_at", "error_message")
+
+
+def _share_locks_with_sqlite3() -> bool:
+    """Make the core and the `sqlite3` module respect each other's file locks, and return whether they do.
+
+    Some Python builds, such as uv's, contain their own copy of SQLite. Two copies in one process do not see each
+    other's POSIX locks, so the core then needs open file description locks.
+    """
+    # Not sqlite3.connect, which applications instrument and tests replace.
+    has_one_copy = uses_our_sqlite(lambda: sqlite3.Connection(":memory:").close())
+    return has_one_copy or enable_ofd_locks()
+
+
+IS_SAFE_WITH_SQLITE3 = _share_locks_with_sqlite3()
+"""Whether this process may also open a queue's file with the `sqlite3` module. Settled before any file is open."""
 
 
 def _with_io(

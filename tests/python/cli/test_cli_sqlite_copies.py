@@ -2,12 +2,12 @@
 
 import json
 import sqlite3
-import types
 
 import pytest
 
 from peercore import _core, cli
 from peercore.cli import sqlite_copies
+from peercore.queue import file_engine
 
 
 def build(version):
@@ -24,18 +24,14 @@ def test_the_core_says_which_sqlite_it_uses():
     assert sqlite_copies.linked(_core.build_info()) == sqlite3.sqlite_version
 
 
-def test_this_process_has_one_sqlite():
-    assert sqlite_copies.one_copy(sqlite3.sqlite_version)
-    assert sqlite_copies._address("_sqlite3") == sqlite_copies._address("peercore._core") is not None
-
-
 def test_doctor_shows_the_linked_version(capsys):
     code, printed = doctor(capsys, "--verbose")
     assert code == 0
     assert f"SQLite {sqlite3.sqlite_version}" in printed
 
 
-def test_another_version_is_a_warning_and_no_failure(capsys, monkeypatch):
+def test_two_copies_without_ofd_locks_are_a_warning_and_no_failure(capsys, monkeypatch):
+    monkeypatch.setattr(file_engine, "IS_SAFE_WITH_SQLITE3", False)
     info = _core.build_info() | build("3.99.0")
     monkeypatch.setattr(_core, "build_info", lambda: info)
     code, printed = doctor(capsys, "--json")
@@ -46,24 +42,6 @@ def test_another_version_is_a_warning_and_no_failure(capsys, monkeypatch):
     assert "3.99.0" in warning
     assert sqlite3.sqlite_version in warning
     assert "warning" in doctor(capsys)[1]
-
-
-def test_two_libraries_of_one_version_are_two_copies(monkeypatch):
-    monkeypatch.setattr(sqlite_copies, "_address", {"_sqlite3": 1, "peercore._core": 2}.get)
-    assert not sqlite_copies.one_copy(sqlite3.sqlite_version)
-
-
-def test_where_the_address_is_hidden_the_version_decides(monkeypatch):
-    monkeypatch.setattr(sqlite_copies, "_address", {"peercore._core": 2}.get)
-    assert sqlite_copies.one_copy(sqlite3.sqlite_version)
-    assert not sqlite_copies.one_copy("3.7.0")
-
-
-def test_an_address_is_unknown_where_nothing_can_be_asked(monkeypatch):
-    assert sqlite_copies._address("no_such_module") is None
-    assert sqlite_copies._address("sys") is None
-    monkeypatch.setattr(sqlite_copies.importlib, "import_module", lambda name: types.SimpleNamespace(__file__="/none"))
-    assert sqlite_copies._address("anything") is None
 
 
 @pytest.mark.parametrize(

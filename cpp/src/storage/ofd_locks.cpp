@@ -1,0 +1,338 @@
+#include "peercore/storage/ofd_locks.hpp"
+
+#include <fcntl.h>
+#include <pthread.h>
+#include <sqlite3.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+#include <algorithm>
+#include <cerrno>
+#include <cstdarg>
+#include <map>
+#include <new>
+#include <optional>
+#include <string>
+#include <string_view>
+#include <utility>
+#include <vector>
+
+#include "peercore/base/mutex.hpp"
+
+namespace peercore::storage {
+namespace {
+
+thread_local bool is_opening_database = false;
+thread_local bool saw_connection = false;
+
+using Inode = std::pair<dev_t, ino_t>;
+
+std::optional<Inode> inode_if_regular(const struct stat& status) {
+  return S_ISREG(status.st_mode) ? std::optional(Inode{status.st_dev, status.st_ino}) : std::nullopt;
+}
+
+std::optional<Inode> inode_of(int fd) {
+  struct stat status {};
+  return ::fstat(fd, &status) == 0 ? inode_if_regular(status) : std::nullopt;
+}
+
+std::optional<Inode> inode_of(const char* path) {
+  struct stat status {};
+  return ::stat(path, &status) == 0 ? inode_if_regular(status) : std::nullopt;
+}
+
+bool is_deleted(int fd) {
+  struct stat status {};
+  return ::fstat(fd, &status) == 0 && status.st_nlink == 0;
+}
+
+int access_mode_of(int fd) { return ::fcntl(fd, F_GETFL) & O_ACCMODE; }
+
+struct flock whole_file(decltype(flock::l_type) type) {
+  struct flock range {};
+  range.l_type = type;
+  range.l_whence = SEEK_SET;
+  return range;
+}
+
+// Our descriptors of one database file or WAL index. Not thread-safe.
+//
+// SQLite arbitrates between its own connections, and may release a lock through another descriptor than the one that
+// took it. All locks are therefore taken on one extra descriptor. SQLite never gets that one: a memory mapping of it
+// would keep the locks alive in a forked child.
+//
+// Closing a descriptor would release the application's POSIX locks. A descriptor that SQLite closes therefore stays
+// open for reuse until nobody has a lock on the file.
+class LockedFile {
+ public:
+  void add_idle(int fd) { descriptors_.push_back({.fd = fd, .in_use = false}); }
+
+  // A second one is added only if the file was read-only at first, and has become writable.
+  void add_lock_descriptor(int fd) { lock_fds_.push_back(fd); }
+
+  [[nodiscard]] bool can_lock(int access_mode) const {
+    return !lock_fds_.empty() && (access_mode == O_RDONLY || access_mode_of(lock_fds_.back()) == O_RDWR);
+  }
+
+  [[nodiscard]] bool in_use() const { return std::ranges::any_of(descriptors_, &Descriptor::in_use); }
+
+  // Returns an idle descriptor for SQLite to use, or -1.
+  int acquire(int access_mode) {
+    for (Descriptor& each : descriptors_) {
+      if (!each.in_use && access_mode_of(each.fd) == access_mode) {
+        each.in_use = true;
+        return each.fd;
+      }
+    }
+    return -1;
+  }
+
+  // Takes a descriptor back. False if it did not come from `acquire`.
+  bool release(int fd) {
+    const auto found = std::ranges::find(descriptors_, fd, &Descriptor::fd);
+    if (found == descriptors_.end()) {
+      return false;
+    }
+    found->in_use = false;
+    if (!in_use()) {
+      set_lock(whole_file(F_UNLCK));  // SQLite relies on close() to unlock a WAL index
+    }
+    return true;
+  }
+
+  int set_lock(struct flock range) {
+    range.l_pid = 0;  // OFD locks require it, and SQLite leaves it uninitialized
+    if (range.l_type == F_UNLCK && lock_fds_.size() > 1) {
+      ::fcntl(lock_fds_.front(), F_OFD_SETLK, &range);
+    }
+    return ::fcntl(lock_fds_.back(), F_OFD_SETLK, &range);
+  }
+
+  int get_lock(struct flock& range) const {
+    range.l_pid = 0;
+    return ::fcntl(lock_fds_.back(), F_OFD_GETLK, &range);
+  }
+
+  // Closes all descriptors, unless one is in use or the application might lose a lock.
+  bool try_close() {
+    if (in_use()) {
+      return false;
+    }
+    // Merely testing for locks would let another thread take one just before we close.
+    const bool is_exclusive = !lock_fds_.empty() && set_lock(whole_file(F_WRLCK)) == 0;
+    if (!is_exclusive && !descriptors_.empty() && !is_deleted(descriptors_.front().fd)) {
+      return false;
+    }
+    close_unused();
+    return true;
+  }
+
+  // Closes the descriptors that SQLite does not have, and the one with the locks last. Discard the object afterwards.
+  void close_unused() const {
+    for (const Descriptor& each : descriptors_) {
+      if (!each.in_use) {
+        ::close(each.fd);
+      }
+    }
+    for (const int fd : lock_fds_) {
+      ::close(fd);
+    }
+  }
+
+ private:
+  struct Descriptor {
+    int fd;
+    bool in_use;
+  };
+
+  std::vector<Descriptor> descriptors_;
+  std::vector<int> lock_fds_;
+};
+
+// Replaces three system calls of SQLite, and passes them through for files that are not ours. Thread-safe.
+// SQLite may hold its own mutexes when it calls, so nothing here calls SQLite.
+class LockedFiles {
+ public:
+  static int open(const char* path, int flags, int mode) noexcept {
+    try {
+      if (!is_opening_database && !is_ours(path)) {
+        return ::open(path, flags, mode);
+      }
+      const MutexLock lock(mutex_);
+      close_idle_files();
+      return open_ours(path, flags, mode);
+    } catch (const std::bad_alloc&) {
+      errno = ENOMEM;
+      return -1;
+    }
+  }
+
+  static int close(int fd) noexcept { return release(fd) ? 0 : ::close(fd); }
+
+  static int fcntl(int fd, int command, ...) noexcept {
+    // SQLite always passes a third argument. As in the C library, a pointer also carries an integer.
+    va_list arguments;
+    va_start(arguments, command);
+    void* const argument = va_arg(arguments, void*);
+    va_end(arguments);
+
+    if (command == F_SETLK || command == F_GETLK) {
+      const auto inode = inode_of(fd);
+      const MutexLock lock(mutex_);
+      if (LockedFile* file = find(inode); file != nullptr && file->in_use()) {
+        auto& range = *static_cast<struct flock*>(argument);
+        return command == F_SETLK ? file->set_lock(range) : file->get_lock(range);
+      }
+    }
+    return ::fcntl(fd, command, argument);
+  }
+
+  static void before_fork() PEERCORE_THREAD_ATTRIBUTE(acquire_capability(mutex_)) { mutex_.lock(); }
+  static void after_fork_in_parent() PEERCORE_THREAD_ATTRIBUTE(release_capability(mutex_)) { mutex_.unlock(); }
+
+  // A child shares the OFD locks of the descriptors that it inherits: it could release them, or keep them after its
+  // parent has died. Closing its copies does not affect the parent, and the child has no POSIX locks to lose yet.
+  static void after_fork_in_child() PEERCORE_THREAD_ATTRIBUTE(release_capability(mutex_)) {
+    for (const auto& [inode, file] : files()) {
+      file.close_unused();
+    }
+    files().clear();
+    mutex_.unlock();
+  }
+
+ private:
+  // Never destroyed, because a thread may still use SQLite while the process exits.
+  static std::map<Inode, LockedFile>& files() PEERCORE_REQUIRES(mutex_) {
+    static auto* const files = new std::map<Inode, LockedFile>;
+    return *files;
+  }
+
+  static LockedFile* find(const std::optional<Inode>& inode) PEERCORE_REQUIRES(mutex_) {
+    const auto found = inode ? files().find(*inode) : files().end();
+    return found != files().end() ? &found->second : nullptr;
+  }
+
+  // Whether `path` is one of our databases or its WAL index. SQLite locks neither journals nor the WAL itself.
+  static bool is_ours(std::string_view path) {
+    constexpr std::string_view kWalIndexSuffix = "-shm";
+    if (path.ends_with(kWalIndexSuffix)) {
+      path.remove_suffix(kWalIndexSuffix.size());
+    }
+    const auto inode = inode_of(std::string(path).c_str());
+    const MutexLock lock(mutex_);
+    return find(inode) != nullptr;
+  }
+
+  static int open_ours(const char* path, int flags, int mode) PEERCORE_REQUIRES(mutex_) {
+    const int access_mode = flags & O_ACCMODE;
+    if (LockedFile* known = find(inode_of(path)); known != nullptr && known->can_lock(access_mode)) {
+      if (const int reused = known->acquire(access_mode); reused >= 0) {
+        return reused;
+      }
+    }
+    const int fd = ::open(path, flags, mode);
+    // SQLite rejects the numbers of the standard streams: it closes such a descriptor, and tries again.
+    const auto inode = fd > STDERR_FILENO ? inode_of(fd) : std::nullopt;
+    if (!inode) {
+      return fd;
+    }
+    LockedFile& file = files()[*inode];
+    file.add_idle(fd);
+    if (!file.can_lock(access_mode) && !open_lock_descriptor(path, *inode, access_mode)) {
+      return -1;
+    }
+    return file.acquire(access_mode);
+  }
+
+  // Sets errno if it fails.
+  static bool open_lock_descriptor(const char* path, const Inode& expected, int access_mode) PEERCORE_REQUIRES(mutex_) {
+    // Write locks need write access. Ask for it even for a reader, because a writer may follow.
+    int fd = ::open(path, O_RDWR | O_CLOEXEC);
+    if (fd < 0 && access_mode == O_RDONLY) {
+      fd = ::open(path, O_RDONLY | O_CLOEXEC);
+    }
+    if (fd < 0) {
+      return false;
+    }
+    if (inode_of(fd) != expected) {
+      ::close(fd);
+      errno = EINTR;  // the file was replaced just now, and this makes SQLite try again
+      return false;
+    }
+    files()[expected].add_lock_descriptor(fd);
+    return true;
+  }
+
+  static bool release(int fd) {
+    const auto inode = inode_of(fd);
+    const MutexLock lock(mutex_);
+    LockedFile* file = find(inode);
+    if (file == nullptr || !file->release(fd)) {
+      return false;
+    }
+    close_idle_files();
+    return true;
+  }
+
+  static void close_idle_files() PEERCORE_REQUIRES(mutex_) {
+    for (auto each = files().begin(); each != files().end();) {
+      each = each->second.try_close() ? files().erase(each) : std::next(each);
+    }
+  }
+
+  static inline Mutex mutex_;
+};
+
+// Linux has had them since 3.15, but a sandbox that emulates Linux may not.
+bool system_has_ofd_locks() {
+  const int fd = ::open("/dev/null", O_RDONLY | O_CLOEXEC);
+  if (fd < 0) {
+    return true;  // a wrong yes causes errors, whereas a wrong no could lose data
+  }
+  struct flock range = whole_file(F_RDLCK);
+  const bool is_known_command = ::fcntl(fd, F_OFD_GETLK, &range) == 0 || errno != EINVAL;
+  ::close(fd);
+  return is_known_command;
+}
+
+int note_connection(sqlite3* /*connection*/, char** /*error*/, const sqlite3_api_routines* /*api*/) {
+  saw_connection = true;
+  return SQLITE_OK;
+}
+
+}  // namespace
+
+// Neither versions nor symbols can tell: two copies may have one version, and a static copy may hide its symbols.
+bool uses_our_sqlite(const std::function<void()>& connect) {
+  const auto on_connection = reinterpret_cast<void (*)()>(&note_connection);
+  saw_connection = false;
+  sqlite3_auto_extension(on_connection);
+  try {
+    connect();
+  } catch (...) {
+    sqlite3_cancel_auto_extension(on_connection);
+    throw;
+  }
+  sqlite3_cancel_auto_extension(on_connection);
+  return saw_connection;
+}
+
+bool enable_ofd_locks() {
+  sqlite3_vfs* vfs = sqlite3_vfs_find("unix");
+  if (vfs == nullptr || !system_has_ofd_locks()) {
+    return false;
+  }
+  [[maybe_unused]] static const int registered =
+      pthread_atfork(&LockedFiles::before_fork, &LockedFiles::after_fork_in_parent, &LockedFiles::after_fork_in_child);
+  const auto replace = [vfs](const char* name, auto* function) {
+    return vfs->xSetSystemCall(vfs, name, reinterpret_cast<sqlite3_syscall_ptr>(function)) == SQLITE_OK;
+  };
+  // `open` is last, because the others have no effect without it.
+  return replace("fcntl", &LockedFiles::fcntl) && replace("close", &LockedFiles::close) &&
+         replace("open", &LockedFiles::open);
+}
+
+OpeningDatabase::OpeningDatabase() noexcept { is_opening_database = true; }
+OpeningDatabase::~OpeningDatabase() { is_opening_database = false; }
+
+}  // namespace peercore::storage
