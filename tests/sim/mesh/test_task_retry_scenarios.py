@@ -69,6 +69,26 @@ async def test_retry_later_uses_up_no_retry_and_holds_no_slot(team):
     assert any("asks to be retried in 10 s" in line for line in team.logged("worker", logging.WARNING))
 
 
+class Webhook(Task):
+    is_reachable: bool
+
+    async def process(self):
+        if not self.is_reachable:
+            await asyncio.sleep(5)
+            raise RetryLater(6)
+
+
+@simulated
+async def test_jobs_that_keep_raising_retry_later_do_not_starve_newer_ones(team):
+    steps = await steps_of(team)
+    await steps.worker(cls=Webhook)
+    for _ in range(4):
+        await steps.tasks.submit(Webhook(is_reachable=False))
+    for _ in range(2):
+        job = await steps.tasks.submit(Webhook(is_reachable=True))
+        await job.result(timeout=30)
+
+
 @simulated
 async def test_a_postponed_job_can_be_cancelled(team):
     steps = await flaky_team(team, [RetryLater(10)])

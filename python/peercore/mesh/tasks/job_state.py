@@ -100,7 +100,7 @@ class JobState:
     placement: Placement | None = None
 
     # These last for one run of the submitter.
-    number = 0  # in order of submission
+    number = 0  # in order of submission, or of the last `RetryLater`
     is_final = False  # the outcome is on disk
     cls: type[BaseTask] | None = None  # if it was submitted in this run
     shape = Shape()

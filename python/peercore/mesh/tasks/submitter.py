@@ -334,10 +334,17 @@ class Submitter:
             if isinstance(advice, float):
                 job.postpone(advice)
                 job.last_failed = key[2]
+                self._move_to_back_of_queue(job)
             elif status == "failed":
                 job.count_failure(peer_id, key[2], self._wire.loop.time())
             self.on_lost(job, may_have_died=False)
             self._drop_when_saved(job, peer_id, key)
+
+    def _move_to_back_of_queue(self, job: JobState) -> None:
+        """`RetryLater` has no limit, so a few old jobs that keep raising it would otherwise starve all newer ones."""
+        # While an adopted job waits for its inputs, the callbacks that will resume it recognize it by its number.
+        if not job.missing_inputs:
+            job.number = next(self._numbers)
 
     def on_lost(self, job: JobState, *, may_have_died: bool) -> None:
         """Let a job wait again."""
