@@ -251,3 +251,45 @@ def test_a_child_sets_django_up_if_its_worker_did_so_from_a_module(tmp_path, set
     (tmp_path / "manage.py").write_text(DJANGO_WORKER.format(setup=setup))
     output = subprocess.check_output([sys.executable, "manage.py"], cwd=tmp_path, text=True, timeout=SAFETY_S)
     assert output == f"{is_set_up}\n"
+
+
+DJANGO_APP = """
+import django.apps, sys
+
+class Config(django.apps.AppConfig):
+    name = "site_app"
+
+    def ready(self):
+        {ready}
+"""
+DJANGO_TASKS_WITH_MODEL = """
+import django, sqlite3, sys
+from peercore.tasks import Task
+
+sys.modules["site_driver"] = sqlite3  # as pymysql.install_as_MySQLdb() does
+{setup}
+from django.contrib.contenttypes.models import ContentType
+
+class Check(Task):
+    def process(self):
+        return ContentType._meta.app_config.label
+"""
+
+
+@pytest.mark.parametrize(
+    ("ready", "worker_setup", "module_setup"),
+    [
+        ("import site_driver", "", "django.setup()"),
+        ("import site_tasks", "", "django.setup()"),
+        ("sys.modules['__main__'].SyncMesh", "django.setup()", ""),
+    ],
+    ids=["the module prepares the setup", "the setup imports the module", "ready() fails only in a child"],
+)
+def test_a_task_can_use_models_after_the_automatic_setup_has_failed(tmp_path, ready, worker_setup, module_setup):
+    pytest.importorskip("django")
+    (tmp_path / "site_settings.py").write_text("INSTALLED_APPS = ['django.contrib.contenttypes', 'site_app.Config']")
+    (tmp_path / "site_app.py").write_text(DJANGO_APP.format(ready=ready))
+    (tmp_path / "site_tasks.py").write_text(DJANGO_TASKS_WITH_MODEL.format(setup=module_setup))
+    (tmp_path / "manage.py").write_text(DJANGO_WORKER.format(setup=worker_setup))
+    output = subprocess.check_output([sys.executable, "manage.py"], cwd=tmp_path, text=True, timeout=SAFETY_S)
+    assert output == "contenttypes\n"

@@ -10,6 +10,7 @@ import importlib
 import os
 import sys
 import traceback
+from collections.abc import Iterable
 
 
 def settings_module() -> str | None:
@@ -22,10 +23,30 @@ def settings_module() -> str | None:
 
 
 def set_up(settings: str) -> None:
-    """Call ``django.setup()``. A failure is only printed, because the task may not need Django."""
+    """Call ``django.setup()``. A failure is only printed, because the task may not need Django, or set it up itself."""
     os.environ["DJANGO_SETTINGS_MODULE"] = settings
     try:
         importlib.import_module("django").setup()
     except Exception:
-        print("A worker's child process continues without Django, because django.setup() failed:", file=sys.stderr)
+        print("django.setup() failed in a worker's child process, which imports the task anyway:", file=sys.stderr)
         traceback.print_exc()
+        _allow_another_setup()
+
+
+def _allow_another_setup() -> None:
+    """Let the task's module call ``django.setup()`` itself, for example after it has installed a database driver.
+
+    Django rejects any setup after a failed one. Its registry is reset only when the next setup begins, because the
+    models remain usable if only an app's ``ready()`` has failed.
+    """
+    registry = getattr(sys.modules.get("django.apps"), "apps", None)
+    if registry is None:
+        return
+
+    def reset_and_populate(installed_apps: Iterable[str]) -> None:
+        del registry.populate
+        registry.loading = False
+        registry.app_configs.clear()
+        registry.populate(installed_apps)
+
+    registry.populate = reset_and_populate
