@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 from mesh_commands import ending, error_of, output_of, own_folders  # noqa: F401
+from small_disk import small_disk
 from typer.testing import CliRunner
 from waiting import SAFETY_S, until
 
@@ -108,6 +109,21 @@ async def test_the_command_works_whether_or_not_the_member_runs(meshes, monkeypa
     await server.start()
     await until(lambda: not dead_count(server))
     assert handled == [0, 2]
+
+
+@pytest.mark.integration
+async def test_dead_letters_leave_disk_space_for_sending_and_for_their_own_removal(meshes, tmp_path):
+    with small_disk(tmp_path / "disk") as disk:
+        server = await meshes.found()
+        clerk = await meshes.start(disk.folder / "clerk", join=await server.invite("clerk"))
+        clerk.on("note", lambda message: 1 / 0)
+        for _ in range(50):
+            await server.send("clerk", "note", bytes(100_000))
+        await server.stop()
+        await clerk.send("server", "note", bytes(100_000))
+        ids = [letter.id for letter in await clerk.dead_letters()]
+        assert await clerk.discard(ids) >= 10
+        await clerk.stop()
 
 
 @asynccontextmanager

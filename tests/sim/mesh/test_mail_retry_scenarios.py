@@ -7,8 +7,9 @@ import math
 
 import pytest
 
-from peercore.errors import DoNotRetry, RetryLater
+from peercore.errors import DoNotRetry, RequestFailed, RetryLater
 from peercore.mesh.mail import dead_letters, retries
+from peercore.mesh.mail.channel import Channel
 from tests.sim.mesh.scenario import simulated, until
 from tests.sim.mesh.test_mail_loss_scenarios import lines
 from tests.sim.mesh.test_mail_scenarios import collect, count, hub_and_absent_bob, pair
@@ -112,6 +113,34 @@ async def test_many_retrying_senders_hold_up_no_other_sender_at_a_hub(team):
     notes = collect(bob)
     await bob.start()
     await until(lambda: notes, within=15)
+
+
+@simulated
+async def test_a_hub_repeats_a_failed_offer_while_another_senders_message_is_retried(team, monkeypatch):
+    hub = await hub_and_absent_bob(team)
+    for name, message_type in [("ann", "order"), ("cat", "note")]:
+        sender = await team.join(hub, name)
+        await sender.send("bob", message_type)
+        await sender.stop()
+    offer = Channel.offer
+    failing_sender = sender.node.peer_id
+    offered_at = []
+
+    async def fail_twice(channel, receiver, skipped_in, sender_id, *arguments):
+        if sender_id == failing_sender:
+            offered_at.append(team.now)
+            if len(offered_at) <= 2:
+                raise RequestFailed("the handler was cancelled")  # as a 0.9.0 receiver responds
+        return await offer(channel, receiver, skipped_in, sender_id, *arguments)
+
+    monkeypatch.setattr(Channel, "offer", fail_twice)
+    bob = team.make("bob")
+    attempts = fail(team, bob, [RetryLater(600)])
+    notes = collect(bob)
+    await bob.start()
+    await until(lambda: notes, within=15)
+    assert delays(offered_at) == pytest.approx([3, 3], abs=0.5)
+    assert len(attempts) == 1
 
 
 @pytest.mark.parametrize("is_killed", [False, True])
@@ -264,6 +293,24 @@ async def test_a_damaged_file_does_not_keep_a_member_from_working(team):
     assert lines(team, ben, "dead_letters.db")
     with pytest.raises(OSError, match=r"dead_letters\.db"):
         await ben.dead_letters()
+
+
+@simulated
+async def test_the_file_can_be_moved_away_and_restored_while_the_member_runs(team):
+    ann, ben = await pair(team)
+    attempts = fail(team, ben, [KeyError, OSError])
+    await ann.send("ben", "order")
+    path = team.folder(ben) / "mail/dead_letters.db"
+    backup = path.rename(path.with_name("backup.db"))
+    await ann.send("ben", "order")
+    assert await errors_of(ben) == ["OSError"]
+
+    path.unlink()
+    await until(lambda: not count(ben, "dead_letters"))
+    backup.replace(path)
+    assert await ben.replay() == 1
+    await until(lambda: len(attempts) == 3)
+    expect_failures(team, 2)
 
 
 @simulated

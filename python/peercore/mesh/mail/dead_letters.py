@@ -7,6 +7,7 @@ and discard them at any time. A replay is only a flag in the file. The running m
 from __future__ import annotations
 
 import asyncio
+import shutil
 import sqlite3
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
@@ -22,6 +23,7 @@ _Result = TypeVar("_Result")
 COUNT_SECTION = "dead letters"  # in the membership record, for the dashboards of other members
 MAX_COUNT = 10_000
 MAX_BYTES = 64 << 20
+_SPARE_BYTES = 1 << 20  # of the disk, for the member's other files
 _FILE = "dead_letters.db"
 _VERSION = 1
 _SCHEMA = (
@@ -82,6 +84,7 @@ class DeadLetterStore:
         self._lock = asyncio.Lock()
         self._is_open = False
         self._is_connected = False
+        self._connected_inode: int | None = None
         self._unsaved_results: dict[str, str | None] = {}  # see `finish_replay`
 
     async def open(self) -> None:
@@ -111,6 +114,7 @@ class DeadLetterStore:
                     f"there are {count} dead letters of {total_size:.0f} bytes, and the limit is {MAX_COUNT} or "
                     f"{MAX_BYTES} bytes: replay or discard some"
                 )
+            self._check_disk_space(size)
             db.execute(
                 "INSERT INTO dead_letters (id, size, sender, type, error, payload) VALUES (?, ?, ?, ?, ?, ?)",
                 (message_id, size, sender, message_type, error, payload),
@@ -164,6 +168,8 @@ class DeadLetterStore:
     async def refresh(self) -> None:
         """Update `count` and `requested` from the file."""
         if not self._exists():
+            self.count = 0
+            self.requested = {}
             return
         self.count, flagged = await self._transact(lambda db: (_count(db), _summaries(db, "WHERE replay = 1")))
         self.requested = {each.id: each for each in flagged if each.id not in self._unsaved_results}
@@ -190,6 +196,20 @@ class DeadLetterStore:
             return 0
         return await self._transact(lambda db: db.executemany(statement, rows).rowcount)
 
+    def _check_disk_space(self, size: int) -> None:
+        """Raise OSError if a new dead letter would leave too little space to replay or discard all of them."""
+        if (path := self._database.path) is None:
+            return
+        largest_journal = path.stat().st_size + size
+        needed = size + largest_journal + _SPARE_BYTES
+        disk = shutil.disk_usage(path)
+        if disk.total and disk.free < needed:  # some file systems report no sizes
+            raise OSError(f"the disk of {path} has {disk.free} bytes free, and {needed} are needed")
+
+    def _inode(self) -> int | None:
+        path = self._database.path
+        return path.stat().st_ino if path is not None and path.exists() else None
+
     def _exists(self) -> bool:
         if self._is_connected or self._lock.locked():
             return True
@@ -201,9 +221,12 @@ class DeadLetterStore:
             if self._database.path is None and not self._is_open:
                 raise self._database.unusable("the member has stopped")
             try:
+                if self._is_connected and self._inode() != self._connected_inode:
+                    self._disconnect()  # SQLite cannot write to a file that was deleted or replaced
                 if not self._is_connected:
                     await self._database.open()
                     self._is_connected = True
+                    self._connected_inode = self._inode()
                 return await self._database.transact(work)
             finally:
                 if not self._is_open:  # a handler that stops the mesh can still fail afterwards

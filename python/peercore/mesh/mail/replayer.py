@@ -30,7 +30,6 @@ class Replayer:
         self._dispatcher = dispatcher
         self._tasks: dict[str, asyncio.Task[None]] = {}  # by the sender's name
         self._reported_types: set[str] = set()  # those that had no handler
-        self._is_stale = False  # the last read of the store has failed
         self._throttle = LogThrottle(1, 600.0)
 
     async def open(self) -> None:
@@ -60,12 +59,10 @@ class Replayer:
 
     async def refresh(self) -> None:
         """Act on the replays and discards of this process or another one."""
-        if self._dead_letters.count or self._is_stale:  # other processes add no dead letters
-            self._is_stale = False
-            try:
-                await self._dead_letters.refresh()
-            except OSError as error:
-                self._on_store_error(error)
+        try:
+            await self._dead_letters.refresh()
+        except OSError as error:
+            self._on_store_error(error)
         self._dispatcher.recall_unstored()
         self.start_replays()
 
@@ -116,6 +113,5 @@ class Replayer:
         await self._dispatcher.finish(Delivery(sender_of(dead.id), letter, message, registration, is_replay=True))
 
     def _on_store_error(self, error: Exception) -> None:
-        self._is_stale = True
         if self._throttle.admit() is not None:
             logger.error("Cannot access the dead letters: %s", error)
