@@ -22,7 +22,7 @@ async def main(state: Path) -> None:
 
         laptop = Mesh(state / "laptop", listen=None)
 
-        @laptop.on("build", retries=10)
+        @laptop.on("build", retries=3)
         def show(mail: MailMessage) -> None:
             print(f"{mail.sender}: build {mail.payload['number']} {mail.payload['outcome']}")
 
