@@ -18,7 +18,6 @@ from pathlib import Path
 
 from asyncpg import connect_utils
 
-_LOCATOR = "_dot_postgresql_path"
 _is_our_login: ContextVar[bool] = ContextVar("is_our_login", default=False)
 
 
@@ -50,5 +49,5 @@ def _locate(original: Callable[[str], Path | None], filename: str) -> Path | Non
     return path
 
 
-if hasattr(connect_utils, _LOCATOR):  # it is private, so a later asyncpg may lack it
-    setattr(connect_utils, _LOCATOR, partial(_locate, getattr(connect_utils, _LOCATOR)))
+if hasattr(connect_utils, "_dot_postgresql_path"):  # it is private, so a later asyncpg may lack it
+    connect_utils._dot_postgresql_path = partial(_locate, connect_utils._dot_postgresql_path)

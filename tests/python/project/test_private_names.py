@@ -46,6 +46,7 @@ IN_PYTHON = [
     ("bench/hop_node.py", "_url_of", "Gives the baseline a URL for each peer."),
     ("overlay/replay.py overlay/replay_check.py", "_nonce_timestamps _seen_nonces", "The graft replaces their scan."),
     ("pool/body.py", "_value", "Reaches the file in an aiohttp payload, to check that it can be rewound."),
+    ("postgres/default_files.py", "_dot_postgresql_path", "asyncpg has no option to skip its default TLS files."),
     ("postgres/server.py", "_transport", "Reaches asyncpg's socket."),
     ("ratelimit/redis_pipeline.py", "_sock", "Lets the event loop watch redis-py's socket."),
     ("transports/brokers/redis.py", "_writer", "Reaches redis-py's transport."),
