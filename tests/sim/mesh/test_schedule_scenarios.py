@@ -301,6 +301,28 @@ async def test_a_change_spares_a_running_job_and_a_restart_spares_a_waiting_one(
     assert [await status_of(ann, time) for time in ("08:00:10", "08:00:30")] == ["done", "waiting"]
 
 
+@pytest.mark.parametrize("ending", ["changes", "removes", "dies"])
+@simulated
+async def test_other_field_values_spare_a_waiting_job_while_its_owner_declares_it(team, ending):
+    ann = await start(team, URL)
+    owner = await team.join(ann, "owner", tasks_url=URL)
+    owner.tasks.schedule(OldTick(seconds=1), id="tick", every=20)
+    await at(team, 25)
+    team.step_clock(ann, 1)  # so that ann reaches each due time first
+    ann.tasks.schedule(OldTick(seconds=2), id="tick", every=20)
+    await at(team, 70)
+    assert await status_of(ann, "08:00:20") == "waiting"
+
+    if ending == "changes":
+        owner.tasks.schedule(OldTick(seconds=2), id="tick", every=20)
+    elif ending == "removes":
+        await team.restart(owner)
+    else:
+        await team.kill(owner)
+    await at(team, 95)
+    assert [await status_of(ann, time) for time in ("08:00:20", "08:01:20")] == ["cancelled", "waiting"]
+
+
 @both_stores
 @simulated
 async def test_a_where_function_still_finds_new_workers_after_a_restart(team, url):

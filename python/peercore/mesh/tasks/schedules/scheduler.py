@@ -28,6 +28,7 @@ from peercore.mesh.tasks.schedules.schedule import Schedule
 from peercore.mesh.tasks.schedules.timing import format_time, wall_ms
 from peercore.mesh.tasks.store import Record
 from peercore.mesh.tasks.store.schedule_table import ScheduleRow
+from peercore.mesh.tasks.store.table import class_name
 from peercore.mesh.tasks.submitter import Submitter
 from peercore.mesh.tasks.wire import Wire
 
@@ -35,6 +36,8 @@ _MAX_SLEEP_S = 30.0
 """Timers follow the monotonic clock. This bounds how long a clock step or a suspend goes unnoticed."""
 _FIRST_RETRY_S = 0.1
 _MAX_RETRY_S = 5.0
+_OWNER_RETRIES = 6
+"""How many retries, about 6 s in total, another member has to decide whether its own job is outdated."""
 _MAX_SKEW_MS = 60_000
 """A last due time that is further ahead of this member's clock is worth a warning."""
 _MAX_AHEAD_MS = 86_400_000
@@ -171,16 +174,26 @@ class Scheduler:
             return await self._submit(entry.schedule, row)
         has_changed = row.job_digest != entry.schedule.digest
         if has_changed and self._is_waiting(previous):
-            if previous.request != "cancel":
+            if previous.request != "cancel" and not self._defers_to_owner(entry, previous):
                 entry.warn("has changed, so its waiting job %r is cancelled", previous.id)
                 entry.is_cancelling = True
                 await self._store.request(previous.id, "cancel")
                 self._store.hurry()
-            return None  # the occurrence stays due until the job's owner has cancelled it
+            return None  # the occurrence stays due until the job's owner cancels the job, or skips the occurrence
         if not await self._store.schedules.write(row):
             return None
         entry.warn("skips its run at %s, because the job %r has not finished", format_time(row.due_ms), previous.id)
         return row
+
+    def _defers_to_owner(self, entry: _Entry, job: Record) -> bool:
+        """Return whether to wait for the owner of a job that differs from this member's declaration.
+
+        A field such as a timestamp differs in every process. If members cancelled each other's jobs for that, a job
+        behind a backlog would keep losing its place. An owner that still declares the job skips the occurrence instead.
+        """
+        has_same_class = class_name(job.kind) == entry.schedule.template.kind
+        has_other_owner = job.owner != self._host.node.peer_id
+        return has_same_class and has_other_owner and entry.retries < _OWNER_RETRIES
 
     async def _submit(self, schedule: Schedule, row: ScheduleRow) -> ScheduleRow | None:
         job = schedule.job_at(row.due_ms)
