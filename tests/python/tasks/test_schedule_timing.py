@@ -31,6 +31,8 @@ def due_times(timing, after_ms, until_ms):
         (Interval(timedelta(weeks=1)), "2027-01-07T00:00:00Z"),  # the epoch was a Thursday
         (Cron("20 9 * * *", "UTC"), "2027-01-03T09:20:00Z"),
         (Cron("0 7 * * mon-fri", "Europe/Berlin"), "2027-01-04T06:00:00Z"),
+        (Cron("0 7 * * sat-sun", "UTC"), "2027-01-03T07:00:00Z"),
+        (Cron("0 12 * * SUN-SUN", "UTC"), "2027-01-03T12:00:00Z"),
         (Cron("0 0 29 2 *", "Asia/Kolkata"), "2028-02-28T18:30:00Z"),
     ],
 )

@@ -6,6 +6,7 @@ same value, which floating-point seconds would not guarantee.
 
 from __future__ import annotations
 
+import re
 from abc import ABC, abstractmethod
 from datetime import datetime, timedelta, timezone, tzinfo
 
@@ -71,6 +72,8 @@ class Cron(Timing):
         fields = expression.upper().split()
         if len(fields) != len(_CRON_FIELDS):
             raise ValueError(f"cron must have five fields ({', '.join(_CRON_FIELDS)}), not {expression!r}")
+        # cronsim reads SUN as 0, and so would reject a range such as SAT-SUN for running backwards.
+        fields[-1] = re.sub(r"(MON|TUE|WED|THU|FRI|SAT)-SUN", r"\1-7", fields[-1])
         self._expression = " ".join(fields)
         self._zone = _find_zone(zone_name)
         self._matches_after = CronSim
