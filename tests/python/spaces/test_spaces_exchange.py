@@ -51,6 +51,9 @@ class Copy:
         self.items.add(item)
         self.exchange.publish(0, item)
 
+    def is_persistent(self, peer_id):
+        return True
+
     def knows_trees(self, peer_id):
         return True
 

@@ -2,8 +2,10 @@
 
 import asyncio
 import itertools
+import logging
 from collections import Counter
 from contextlib import ExitStack, nullcontext
+from functools import partial
 
 import pytest
 
@@ -254,7 +256,7 @@ async def test_new_members_read_the_events_that_only_the_hub_has_kept(team, hub_
 
 
 def has_warned(team):
-    return any("has confirmed the last writes" in line for line in team.logged())
+    return any("has confirmed the last writes" in line for line in team.logged(level=logging.WARNING))
 
 
 @pytest.mark.parametrize("survivor", [{"hub": True}, {}, {"folder": None}], ids=["hub", "persistent", "ephemeral"])
@@ -343,4 +345,77 @@ async def test_members_that_all_stop_do_not_wait_for_each_other(team):
     begun = team.now
     await asyncio.gather(*(member.stop() for member in holders.members.values()))
     assert team.now - begun < 1
+    assert not has_warned(team)
+
+
+async def start_fleet(team, size, **options):
+    """Return the holders, of which all but "m0" are ephemeral."""
+    return await Holders.start(team, size, options=lambda number: {"folder": None} if number else options)
+
+
+@pytest.mark.parametrize(("size", "is_hub", "work_s"), [(10, True, 1), (3, False, 1), (3, True, 8)])
+@simulated
+async def test_a_stopping_hub_waits_five_seconds_for_workers_that_stop_with_it(team, size, is_hub, work_s):
+    async def work(name, change):
+        if change.key == "begin":
+            await asyncio.sleep(work_s)
+            await holders.write(name, name)
+
+    async def stop_hub():
+        begun = team.now
+        await hub.stop()
+        assert team.now - begun < min(work_s, 5) + 0.5
+
+    holders = await Holders.start(
+        team, size, options=lambda number: {"folder": None, "grace": 30} if number else {"hub": is_hub}
+    )
+    hub = holders.members.pop("m0")
+    holders.spaces["m0"].on_change(lambda change: None)  # with a handler, nothing is merged after the grace period
+    for name in holders.members:
+        holders.spaces[name].on_change(partial(work, name))
+    await holders.spread("m0", "begin")
+    await asyncio.gather(stop_hub(), *(worker.stop() for worker in holders.members.values()))
+    async with hub:
+        holders.spaces = {"m0": await hub.space("plan")}
+        assert all(map(holders.have, holders.members)) == (work_s < 5)
+    assert has_warned(team) == (work_s > 5)
+
+
+@pytest.mark.parametrize("idle_s", [0, 5])
+@simulated
+async def test_a_hub_and_its_idle_workers_stop_promptly_together(team, idle_s):
+    holders = await start_fleet(team, 10, hub=True)
+    for name in holders.members:
+        await holders.write(name, name)
+    await asyncio.sleep(idle_s)
+    begun = team.now
+    await asyncio.gather(*(member.stop() for member in holders.members.values()))
+    assert team.now - begun < 1.5, "at most one probe of a worker that has left unnoticed"
+    assert not has_warned(team)
+
+
+@pytest.mark.parametrize("is_stored", [True, False])
+@simulated
+async def test_the_last_ephemeral_replica_warns_only_of_writes_that_the_hub_has_missed(team, is_stored):
+    holders = await start_fleet(team, 3, hub=True)
+    await holders.write("m0", "from the hub")
+    await holders.write("m1", "stored")
+    begun = team.now
+    await holders.members["m0"].stop()
+    assert team.now - begun < 0.5, "workers that keep running are not waited for"
+    if not is_stored:
+        await holders.write("m1", "too late")
+    await asyncio.sleep(5)
+    await holders.members["m1"].stop()
+    assert not has_warned(team)
+    await holders.members["m2"].stop()
+    assert has_warned(team) != is_stored
+
+
+@simulated
+async def test_a_mesh_of_ephemeral_members_ends_without_a_warning(team):
+    holders = await start_fleet(team, 2, folder=None)
+    await holders.write("m1", "last")
+    for member in holders.members.values():
+        await member.stop()
     assert not has_warned(team)

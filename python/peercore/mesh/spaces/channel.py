@@ -117,6 +117,10 @@ class Channel:
             peer.is_relinking = True
             self._protocol.call_later(_RELINK_S, check)
 
+    def has_just_lost_link(self, peer_id: str) -> bool:
+        """Return whether a request would wait for the link to come back, instead of failing with the first dial."""
+        return peer_id in self._peers and self._peers[peer_id].is_relinking
+
     def _check_link(self, peer_id: str) -> None:
         """Fail the requests to a peer if it has no link and a dial fails."""
         if (peer := self._peers.get(peer_id)) and peer.requests and not peer.is_relinking:

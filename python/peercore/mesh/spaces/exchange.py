@@ -64,6 +64,7 @@ class Copy(Protocol):
     @property
     def is_stopping(self) -> bool: ...
     def knows_trees(self, peer_id: str) -> bool: ...
+    def is_persistent(self, peer_id: str) -> bool: ...
     def name_of(self, key: bytes) -> str | None: ...
     async def flush(self) -> None: ...
     async def connect(self, *, with_hubs: bool = False) -> None: ...
@@ -83,15 +84,19 @@ class Exchange:
         Whether this member has written to the space since its start, or accepted another member's handover.
     confirmed_by
         The holders that are known to have all of those writes.
+    has_volatile_writes
+        Whether some of those writes are not known to have reached any member with a state directory.
     """
 
     def __init__(self, replica: Copy, own_id: str) -> None:
         self.overlay = Overlay(own_id)
         self.partners = self.overlay.partners
         self.has_writes = False
+        self.has_volatile_writes = False
         self.confirmed_by: set[str] = set()
         self._replica, self._parts, self._tag = replica, replica.parts, replica.tag
         self._channel, self._own_id = replica.channel, own_id
+        self._is_ephemeral = not replica.is_persistent(own_id)
         self._turns = [asyncio.Lock() for _ in self._parts]
         self._followed: dict[tuple[str, int], bool] = {}  # by peer and part: whether another pull is due
         self._to_compare: set[str] = set()
@@ -102,7 +107,7 @@ class Exchange:
         """Note that a peer has come or gone."""
         if is_partner and peer_id not in self.partners:
             self.partners.add(peer_id)
-            self._compare_soon([peer_id])
+            self.compare_soon([peer_id])
         elif not is_partner:
             if self.overlay.carries(peer_id, DIGESTS):
                 self._audit_soon()
@@ -111,13 +116,13 @@ class Exchange:
 
     def arrange(self, compared: Set[str]) -> None:
         """As `Overlay.arrange`. The digests that tell a new wish also bring what was missed before it."""
-        self._compare_soon(self.overlay.arrange(self._replica.holders, compared))
+        self.compare_soon(self.overlay.arrange(self._replica.holders, compared))
 
     def publish(self, part: int, news: bytes, told: Iterable[str] = ()) -> None:
         """Send news to its receivers that were not `told`. Those that lag behind get a digest, and pull later."""
         self._news_count += 1
         if not told:
-            self._note_write()
+            self._note_write(is_volatile=True)
         peer_ids = self.overlay.receivers(NEWS)
         are_branches = self.overlay.are_branches(peer_ids)
         receivers, now_told = self._remaining(peer_ids, told, are_branches)
@@ -127,7 +132,7 @@ class Exchange:
             if is_pushed and self._channel.reserve(peer_id, self._tag, size):
                 self._channel.tell(peer_id, self._tag, "news", part, news, now_told)
             else:
-                self._compare_soon([peer_id])
+                self.compare_soon([peer_id])
         self._audit_soon()
 
     async def sync(self) -> set[str]:
@@ -137,7 +142,8 @@ class Exchange:
         reached = await self._pass_wave(randomness.token(8), [], along_tree)
         if along_tree and (holders & self._replica.holders) - reached:  # the tree is broken, so try every link
             reached |= await self._pass_wave(randomness.token(8), [], False)
-        confirmed_by.update(reached & self._replica.holders)
+        if confirmed_by is self.confirmed_by:
+            self._note_confirmed(reached)
         return reached
 
     async def hand_over(self, peer_id: str) -> bool:
@@ -146,7 +152,7 @@ class Exchange:
         told = [each[:_DIGITS] for each in (self._own_id, *self._replica.holders)]
         request: list[object] = ["sync", randomness.token(8), told]
         if self._replica.knows_trees(peer_id):
-            request += [False, _HANDOVER]
+            request += [False, _HANDOVER, self.has_volatile_writes]
         response: object = await self._channel.request(peer_id, self._tag, *request)
         return response != _STOPPING
 
@@ -166,8 +172,8 @@ class Exchange:
                 for part, (own, other) in enumerate(zip(ours, theirs, strict=True)):
                     if own != other:
                         self.pull_soon(peer_id, part)
-                if ours == theirs and peer_id in self._replica.holders:
-                    self.confirmed_by.add(peer_id)
+                if ours == theirs:
+                    self._note_confirmed({peer_id})
                 # A digest does not say who is ahead, so both sides pull.
                 if (ours != theirs or lacks_wish) and not is_reply:
                     self._tell_digests(peer_id, ours, is_reply=True)
@@ -187,7 +193,7 @@ class Exchange:
             case ["sync", bytes(wave), told, *further] if len(wave) == 8:
                 fields([told], [str])
                 if further[1:2] == [_HANDOVER]:
-                    return await self._accept_handover(peer_id)
+                    return await self._accept_handover(peer_id, is_volatile=further[2:3] == [True])
                 await self._pull_all(peer_id)
                 if wave in self._waves:  # or a sync would go round each circle of partners for ever
                     return []
@@ -213,18 +219,24 @@ class Exchange:
 
     # -- handovers
 
-    def _note_write(self) -> None:
+    def _note_write(self, *, is_volatile: bool) -> None:
         self.has_writes = True
+        self.has_volatile_writes |= is_volatile and self._is_ephemeral
         self.confirmed_by = set()  # a new object, so that a sync that began earlier does not confirm this write
 
-    async def _accept_handover(self, peer_id: str) -> str | None:
+    def _note_confirmed(self, peer_ids: set[str]) -> None:
+        self.confirmed_by.update(peer_ids & self._replica.holders)
+        if self.has_volatile_writes and any(map(self._replica.is_persistent, peer_ids)):
+            self.has_volatile_writes = False
+
+    async def _accept_handover(self, peer_id: str, *, is_volatile: bool) -> str | None:
         if not self._replica.is_stopping:
             await self._pull_all(peer_id)
             await self._replica.flush()
         # If the shutdown began during the pull, this member's own handover may have missed these writes.
         if self._replica.is_stopping:
             return _STOPPING
-        self._note_write()
+        self._note_write(is_volatile=is_volatile)
         return None
 
     # -- syncs
@@ -265,7 +277,8 @@ class Exchange:
     def _digests(self) -> list[bytes]:
         return [hashlib.sha256(cbor.encode(part.summary())).digest()[:16] for part in self._parts]
 
-    def _compare_soon(self, peer_ids: Iterable[str]) -> None:
+    def compare_soon(self, peer_ids: Iterable[str]) -> None:
+        """Send the digests to those of the peers that are partners."""
         was_due = bool(self._to_compare)
         self._to_compare.update(peer_ids)
         if self._to_compare and not was_due:
@@ -293,12 +306,12 @@ class Exchange:
         if self._news_count != news_count:
             peer_ids = randomness.source.sample(peer_ids, min(len(peer_ids), 1))
             self._audit_soon()
-        self._compare_soon(peer_ids)
+        self.compare_soon(peer_ids)
 
     def _pass_on(self, source: str, news_count: int) -> None:
         """Tell the others that a part has changed during a pull. If news came meanwhile, that may be all it was."""
         if self._news_count == news_count:
-            self._compare_soon(self.overlay.receivers(DIGESTS) - {source})
+            self.compare_soon(self.overlay.receivers(DIGESTS) - {source})
         else:
             self._audit_soon()
 

@@ -3,21 +3,27 @@
 Writes are pushed without an acknowledgement, and among many replicas only to the neighbours in a tree. Those may be
 shutting down too, or may need to pull from the author first. So the author asks one replica to pull from it, and waits
 for the response. That replica is then responsible for the writes, and hands them over at its own shutdown.
+
+When a whole mesh is stopped at once, an idle hub would be gone before its workers have finished. So ephemeral members
+announce their shutdown, and the hub waits for them.
 """
 
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Iterable
 from contextlib import suppress
 
 from peercore.base.race import first_success
 from peercore.base.waiting import wait_for
+from peercore.mesh.spaces.channel import Gone
 from peercore.mesh.spaces.partners import Partners
 from peercore.mesh.spaces.replica import Replica
 
 _TIMEOUT_S = 5.0
 _HEAD_START_S = 1.0  # the delay before the next replica is asked in parallel
 _ROUNDS = 2  # a request also fails when its peer has just restarted
+_ANNOUNCEMENT_S = 0.2  # the time to hear from members that have got the same signal
 
 
 class Handover:
@@ -27,21 +33,31 @@ class Handover:
         self.replica = replica
         self._partners = partners
         self._stopping_peers: set[str] = set()
+        self._gone_peers: set[str] = set()  # still listed, because the news that they have left can come late
         self._is_accepted = False
 
     @property
     def is_needed(self) -> bool:
-        """Whether a running replica may lack writes of this member, and no hub is known to have them."""
+        """Whether the writes may be on no disk, or a running replica may lack them and no hub has confirmed them."""
         exchange = self.replica.exchange
         if self._is_accepted or not exchange.has_writes:
             return False
+        if exchange.has_volatile_writes:
+            return True
         is_at_hub = not exchange.confirmed_by.isdisjoint(self._partners.hubs_of(self.replica))
         return not is_at_hub and not exchange.confirmed_by.issuperset(self._candidates())
 
     @property
-    def has_failed(self) -> bool:
-        """Whether, after `run`, other replicas are running but none is known to have the writes."""
-        return self.is_needed and not self.replica.exchange.confirmed_by
+    def may_lose_writes(self) -> bool:
+        """Whether, after `run`, the writes may be on no disk, and no replica has taken responsibility for them."""
+        return self.is_needed and self.replica.exchange.has_volatile_writes
+
+    @property
+    def delays_writes(self) -> bool:
+        """Whether, after `run`, the writes are on a disk, but none of the running replicas is known to have them."""
+        if not self.is_needed or self.may_lose_writes or self.replica.exchange.confirmed_by:
+            return False
+        return not self._gone_peers.issuperset(self._candidates())
 
     async def run(self) -> None:
         """Return when a replica has accepted the writes, when none can, or at the timeout."""
@@ -49,7 +65,16 @@ class Handover:
             await wait_for(self._ask_candidates(), _TIMEOUT_S)
 
     def _candidates(self) -> list[str]:
-        return [each for each in self._partners.by_durability(self.replica) if each not in self._stopping_peers]
+        peer_ids = [each for each in self._partners.by_durability(self.replica) if each not in self._stopping_peers]
+        if self.replica.exchange.has_volatile_writes:
+            return peer_ids  # one that is still in its grace period may yet reach a hub
+        return [each for each in peer_ids if not self._is_leaving(each)]
+
+    def _is_leaving(self, peer_id: str) -> bool:
+        """Return whether an ephemeral peer has announced its shutdown, or seems to have just completed it."""
+        replica = self.replica
+        has_disconnected = peer_id not in replica.exchange.partners and replica.channel.has_just_lost_link(peer_id)
+        return self._partners.is_shutting_down(peer_id) or (has_disconnected and not replica.is_persistent(peer_id))
 
     async def _ask_candidates(self) -> None:
         for _ in range(_ROUNDS):
@@ -63,8 +88,28 @@ class Handover:
             await self._partners.greet(peer_id, self.replica)  # this makes the hub create its replica
         if peer_id not in self.replica.holders:
             return None
-        with suppress(ConnectionError):
+        try:
             if await self.replica.exchange.hand_over(peer_id):
                 return peer_id
             self._stopping_peers.add(peer_id)
+        except ConnectionError as error:
+            if isinstance(error, Gone):
+                self._gone_peers.add(peer_id)
         return None
+
+
+async def wait_for_handovers(replicas: Iterable[Replica], partners: Partners) -> None:
+    """Wait for the ephemeral holders that are shutting down at the same time as this member."""
+    holders: dict[str, Replica] = {}
+    for replica in replicas:
+        ephemeral = [each for each in replica.holders if not replica.is_persistent(each)]
+        holders.update(dict.fromkeys(ephemeral, replica))
+        replica.exchange.compare_soon(ephemeral)  # equal digests tell them that their writes are stored
+    with suppress(asyncio.TimeoutError):
+        await wait_for(_until_closed(holders, partners), _TIMEOUT_S)
+
+
+async def _until_closed(holders: dict[str, Replica], partners: Partners) -> None:
+    await asyncio.sleep(_ANNOUNCEMENT_S)
+    while stopping := [each for each in holders if partners.is_shutting_down(each)]:
+        await asyncio.gather(*(partners.until_closed(each, holders.pop(each)) for each in stopping))

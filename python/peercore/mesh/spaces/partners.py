@@ -32,11 +32,14 @@ from peercore.node.node import Node
 from peercore.node.protocol import Protocol
 
 SECTION = "spaces"
+_STOPPING_SECTION = "spaces.stopping"
 _RUN_BYTES = 8
 _REVIEW_DELAY_S, _RELEASE_DELAY_S = 0.05, 10.0
 _MANY_SPACES, _RECORD_DELAY_S = 32, 0.25
 _GREETING_S, _DIAL_S = 0.5, 5.0
 _ASKED_AT_ONCE = 4
+_POLL_S = 0.05
+_PROBE_S = 1.0
 
 
 def count_held(entry: Entry) -> int:
@@ -72,6 +75,7 @@ class Partners(Protocol):
         """Tell the others, because a command's node runs on."""
         for stop_watching in self._watches:
             stop_watching()
+        self._membership.remove_section(_STOPPING_SECTION)
         self._membership.remove_section(SECTION)
 
     def on_link(self, peer_id: str, up: bool) -> None:
@@ -95,6 +99,25 @@ class Partners(Protocol):
         for entry in self._membership.all():
             self._refresh(entry.peer_id, new)
 
+    def announce_shutdown(self) -> None:
+        """Tell the others that this member has begun to shut down, and may yet hand over writes."""
+        self._membership.set_section(_STOPPING_SECTION, True)
+
+    def is_shutting_down(self, peer_id: str) -> bool:
+        """Return whether a live peer has announced its shutdown, and has not closed its spaces yet."""
+        entry = self._membership.get(peer_id)
+        return entry is not None and entry.is_living and _STOPPING_SECTION in entry.sections
+
+    async def until_closed(self, peer_id: str, replica: Replica) -> None:
+        """Wait until a holder that is shutting down has closed its spaces, or cannot be reached."""
+        while self.is_shutting_down(peer_id):
+            # The news that it has left is lost if its neighbours leave too, so only a link shows that it still runs.
+            if peer_id not in self._linked:
+                await self._greet_all({peer_id}, replica, _PROBE_S)
+            if peer_id not in self._linked:
+                return
+            await asyncio.sleep(_POLL_S)
+
     def may_hold(self, peer_id: str, replica: Replica) -> bool:
         """Return whether a space is open both to this member, and to the one that a peer is or acts for."""
         return _is_shared(replica, self._members.acting(peer_id))
@@ -107,8 +130,7 @@ class Partners(Protocol):
         """Return the hubs, then the holders with a state directory, then the rest. Unreachable peers come last."""
 
         def rank(peer_id: str) -> tuple[bool, ...]:
-            member = self._members.acting(peer_id)
-            is_ephemeral = member is None or not member.is_lasting
+            is_ephemeral = not replica.is_persistent(peer_id)
             return peer_id in self._unreachable, peer_id not in self._hubs, is_ephemeral, peer_id not in self._linked
 
         return sorted(replica.holders | self.hubs_of(replica), key=rank)

@@ -136,6 +136,12 @@ class Replica:
         """Return whether a peer takes the fields that the `Overlay` needs, which 0.7.0 would refuse."""
         return self._members.understands(peer_id, SPACE_TREES)
 
+    def is_persistent(self, peer_id: str) -> bool:
+        """Return whether a peer, or this node, is or acts for a member with a state directory."""
+        is_own = peer_id == self._shared.protocol.node.peer_id
+        member = self._members.own if is_own else self._members.acting(peer_id)
+        return member is not None and member.is_lasting
+
     def name_of(self, key: bytes) -> str | None:
         """As `Frame.name_of`."""
         return self.authors.name_of(key, self.definition)

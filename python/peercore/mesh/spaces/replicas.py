@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 from contextlib import ExitStack, suppress
 from typing import Any
 
@@ -19,7 +20,7 @@ from peercore.mesh.spaces.authors import Authors
 from peercore.mesh.spaces.channel import Channel, Gone
 from peercore.mesh.spaces.definition import TAG_BYTES, Definition
 from peercore.mesh.spaces.folder_lock import FolderLock
-from peercore.mesh.spaces.handover import Handover
+from peercore.mesh.spaces.handover import Handover, wait_for_handovers
 from peercore.mesh.spaces.partners import Partners
 from peercore.mesh.spaces.replica import TABLES, Replica, Shared
 from peercore.mesh.spaces.store import Store
@@ -89,9 +90,12 @@ class Replicas(Protocol):
                 stack.callback(replica.close)
                 stack.callback(_warn_of_unhandled, replica)
             failure = await self._flush_all()
-            if handovers := self._needed_handovers():
-                await _hand_over(handovers)
+            handovers = [Handover(each, self.partners) for each in self._by_tag.values()]
+            if self._can_dial() and (needed := [each for each in handovers if each.is_needed]):
+                await asyncio.gather(*(each.run() for each in needed))
+                _warn_of_delayed(needed)
                 failure = await self._flush_all()  # other members' changes have kept arriving
+            self._log_lost([each.replica.definition for each in handovers if each.may_lose_writes])
             if failure:
                 logger.error("The last changes to this member's spaces are not on its disk: %s", failure)
         await self.partners.stop()
@@ -105,20 +109,43 @@ class Replicas(Protocol):
             flushes = [self.store.save(), *(each.flush() for each in self._by_tag.values())]
             return next(filter(None, await asyncio.gather(*flushes, return_exceptions=True)), None)
 
-    def _needed_handovers(self) -> list[Handover]:
-        if not self.running or self.has_outlived_its_loop or Members.of(self.node).is_standing_by:
-            return []  # this process cannot dial, or would take links from a newer process with the same key
-        handovers = (Handover(each, self.partners) for each in self._by_tag.values())
-        return [each for each in handovers if each.is_needed]
+    def _can_dial(self) -> bool:
+        """A process that stands by would take links from a newer process with the same key."""
+        return self.running and not self.has_outlived_its_loop and not Members.of(self.node).is_standing_by
 
-    def handlers(self) -> HandlerKind:
-        """Return the handlers of changes, for a mesh that stops."""
+    def _log_lost(self, spaces: list[Definition]) -> None:
+        if not spaces:
+            return
+        # Nobody expects a space to outlive its members if all of them are ephemeral.
+        persistent = [member.name for member in self._members.values() if member.is_lasting]
+        could_be_stored = any(space.is_open_to(name) for space in spaces for name in persistent)
+        logger.log(
+            logging.WARNING if could_be_stored else logging.INFO,
+            "This ephemeral member is shutting down, and no member with a state directory has confirmed the last "
+            "writes to the spaces %.200r. They may be lost. Keep a hub running until ephemeral members have stopped.",
+            [space.name for space in spaces],
+        )
+
+    def _stored_for_others(self) -> list[Replica]:
+        """Return the replicas for which ephemeral members rely on this member's disk."""
+        own = self._members.own
+        if not own.is_lasting or not self._can_dial():
+            return []
+        shared = [each for each in self._by_tag.values() if not all(map(each.is_persistent, each.holders))]
+        return [each for each in shared if own.is_hub or not self.partners.hubs_of(each)]
+
+    def begin_stop(self) -> HandlerKind:
+        """Begin a graceful shutdown, and return what it waits for: the handlers of changes, and others' handovers."""
+        if self._by_tag and not self._members.own.is_lasting and self._can_dial():
+            self.partners.announce_shutdown()
+        stored = self._stored_for_others()
+        waiting = self.spawn(wait_for_handovers(stored, self.partners)) if stored else None
         replicas, tasks = self._by_tag.values(), self._shared.handler_tasks
         return HandlerKind(
             "handlers of on_change",
             _GRACE_S,
             tasks.others,
-            lambda: any(each.state.is_handler_due() for each in replicas),
+            lambda: (waiting and not waiting.done()) or any(each.state.is_handler_due() for each in replicas),
         )
 
     async def hold(self, definition: Definition) -> Replica:
@@ -293,12 +320,11 @@ def _read_definition(value: Any) -> Definition:
     return Definition.checked(name, members)
 
 
-async def _hand_over(handovers: list[Handover]) -> None:
-    await asyncio.gather(*(each.run() for each in handovers))
-    if names := [each.replica.definition.name for each in handovers if each.has_failed]:
+def _warn_of_delayed(handovers: list[Handover]) -> None:
+    if names := [each.replica.definition.name for each in handovers if each.delays_writes]:
         logger.warning(
             "This member is shutting down, and no other replica has confirmed the last writes to the spaces %.200r. "
-            "A member with a state directory sends them after its next start. Otherwise they may be lost.",
+            "The others get them when a member that has stored them runs again.",
             names,
         )
 

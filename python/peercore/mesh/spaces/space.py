@@ -197,8 +197,8 @@ class Spaces:
         await self._run.stop()
 
     def handlers(self) -> HandlerKind:
-        """As `Replicas.handlers`."""
-        return self._run.handlers()
+        """As `Replicas.begin_stop`."""
+        return self._run.begin_stop()
 
     async def sync(self) -> None:
         """As `Space.sync`, for every space of which this member has a copy."""
