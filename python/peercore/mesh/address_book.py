@@ -55,7 +55,7 @@ class AddressBook(Protocol):
         self._archive.start(self._checked.has)
         self.attach()
         self.every(_SAVE_S, self.save)
-        self.call_later(_FLEET_RETURN_S, self._expire_saved_fleet)
+        self.call_later(_FLEET_RETURN_S, self.expire_saved_fleet)
         self.spawn(self._save_checked())
         return self
 
@@ -105,7 +105,7 @@ class AddressBook(Protocol):
             await self._folder.set(fleet=fleet)
             self._saved_fleet = fleet
 
-    def _expire_saved_fleet(self) -> None:
+    def expire_saved_fleet(self) -> None:
         """Have the next save replace an earlier run's fleet, or every start would wait for one that is gone."""
         self._saved_fleet = None
 

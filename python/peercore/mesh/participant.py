@@ -41,6 +41,7 @@ _FIRST_EXCHANGE_S = 15.0
 _SPREAD_S, _SPREAD_NAME_S = 5.0, 2.0
 _FLEET_DIAL_S = 1.0  # short, because ephemeral members are often gone for good
 _FLEET_EXCHANGE_S = 2.0
+_FEW_MEMBERS = 16  # among more, the first search may end before it gets to the ephemeral ones
 _ENDLESS = 2**62
 
 
@@ -246,9 +247,13 @@ class Participant:
         is_command = self._delegation is not None
         if is_command or not fleet or self._address_book.sees_fleet:
             return
-        with suppress(ConnectionError, asyncio.TimeoutError):
-            await wait_for(self._knocker.enter(fleet), _FLEET_DIAL_S)
-            await poll_until(lambda: self._address_book.sees_fleet, _FLEET_EXCHANGE_S)
+        has_dialled_all = not self._membership.neighbours and len(self.members) <= _FEW_MEMBERS
+        if not has_dialled_all:
+            with suppress(ConnectionError, asyncio.TimeoutError):
+                await wait_for(self._knocker.enter(fleet), _FLEET_DIAL_S)
+                await poll_until(lambda: self._address_book.sees_fleet, _FLEET_EXCHANGE_S)
+        if not self.members.own.is_hub:  # a short-lived program would otherwise wait for them at every start
+            self._address_book.expire_saved_fleet()
 
     def _check_running(self) -> None:
         if not self.running:

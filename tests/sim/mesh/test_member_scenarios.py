@@ -148,6 +148,18 @@ async def test_a_member_warns_once_a_minute_if_its_loop_was_blocked_for_long(tea
 
 
 @simulated
+async def test_a_short_lived_member_waits_only_once_for_workers_that_have_vanished(team):
+    script = await team.start("script", create=True)
+    await team.join(script, "worker", folder=None)
+    await script.stop()
+    await team.kill("worker", loses_power=True)
+    for limit_s in (3.5, 0.5):
+        begun = team.now
+        async with script:
+            assert team.now - begun < limit_s
+
+
+@simulated
 async def test_a_hub_forgets_a_fleet_that_has_ended_in_its_absence(team):
     hub = await team.start("hub", create=True, hub=True)
     await team.join(hub, "worker", folder=None)
