@@ -8,7 +8,7 @@ import itertools
 import sqlite3
 import time
 from collections import Counter, deque
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Awaitable, Callable, Collection, Hashable
 
 from peercore.base.backoff import backoff_delay
 from peercore.base.log_throttle import LogThrottle
@@ -38,7 +38,7 @@ class FullDiskStore:
         self.now, self.watch, self.unwatch, self.cleanup = store.now, store.watch, store.unwatch, store.cleanup
         self.is_failing = False
         self._throttle = LogThrottle(4, 60.0)  # a disk that is nearly full fails and recovers all the time
-        self._unleased: set[str] = set()  # ids of the messages that were claimed in memory
+        self._unleased: dict[str, Hashable] = {}  # the messages that were claimed in memory: id -> generation
         self._deferred: dict[str, Callable[[], Awaitable[object]]] = {}  # by message id
         self._ended: set[str] = set()  # delivered or dead, though the file may not say so
         self._retries: dict[str, tuple[int, float]] = {}  # message id -> failures, and when it is due
@@ -56,7 +56,7 @@ class FullDiskStore:
                 if claim.messages and self.is_failing:  # a claim of nothing has written nothing
                     self._recover()
                 if self._unleased:
-                    self._unleased.difference_update(each.message_id for each in claim.messages)
+                    self._forget_unleased(claim.messages)
                 return claim
         return await self._claim_in_memory(request)
 
@@ -77,15 +77,19 @@ class FullDiskStore:
             count = len(messages)
             for message in messages:
                 self._defer_release(owner, message)
-        self._unleased.difference_update(each.message_id for each in messages)
+        self._forget_unleased(messages)
         return count
 
     async def record(self, owner: str, message: Message, result: SendResult) -> Verdict:
         message_id = message.message_id
         try:
-            verdict = await self._store.record("" if message_id in self._unleased else owner, message, result)
+            if message_id in self._unleased:
+                verdict = await self._record_unleased(message, result)
+            else:
+                verdict = await self._store.record(owner, message, result)
         except sqlite3.Error as error:
             self._defer_or_raise(error)
+            sent_generation = self._unleased.get(message_id) or generation(message)
             verdict = "delivered" if result.error is None else "dead" if result.final else "retry"
             if verdict == "retry":
                 failures, _ = self._retries.get(message_id, (message.retry_count, 0.0))
@@ -100,12 +104,12 @@ class FullDiskStore:
                 self._defer_release(owner, message)
             elif result.error is None:  # the deferred writes keep no payload, which may be large
                 record = self._store.record_late_delivery
-                self._deferred[message_id] = functools.partial(record, message_id, generation(message))
+                self._deferred[message_id] = functools.partial(record, message_id, sent_generation)
             else:
-                self._deferred[message_id] = functools.partial(self._queue._give_up, message_id, result.error)
+                self._deferred[message_id] = functools.partial(self._give_up, message_id, sent_generation, result.error)
         if self.is_failing and verdict in ("delivered", "dead"):
             self._ended.add(message_id)
-        self._unleased.discard(message_id)
+        self._unleased.pop(message_id, None)
         return verdict
 
     async def flush(self) -> int:
@@ -120,6 +124,24 @@ class FullDiskStore:
                 break
             size = min(2 * size, _MAX_BATCH)
         return len(self._deferred)
+
+    async def _record_unleased(self, message: Message, result: SendResult) -> Verdict:
+        """Record a result, unless the message was purged. Its id may belong to a new message by now."""
+        sent_generation = self._unleased[message.message_id]
+        if result.error is None:
+            await self._store.record_late_delivery(message.message_id, sent_generation)
+            return "delivered"
+        if not await self._store.is_stored(message.message_id, sent_generation):
+            return "lost"
+        return await self._store.record("", message, result)
+
+    async def _give_up(self, message_id: str, sent_generation: Hashable, error: str) -> None:
+        if await self._store.is_stored(message_id, sent_generation):
+            await self._queue._give_up(message_id, error)
+
+    def _forget_unleased(self, messages: list[Message]) -> None:
+        for message in messages:
+            self._unleased.pop(message.message_id, None)
 
     def _defer_or_raise(self, error: sqlite3.Error) -> None:
         if not (is_write_failure(error) or is_disk_full(error)):
@@ -162,7 +184,7 @@ class FullDiskStore:
             if recipients <= 0 and not named:
                 cursor = f">{recipient}"  # in the engine's format, so that the engine can continue the scan
                 break
-        self._unleased.update(each.message_id for each in messages)
+        self._unleased.update({each.message_id: generation(each) for each in messages})
         return Claim(messages, cursor, min(due_times, default=None))
 
     async def _due_messages(

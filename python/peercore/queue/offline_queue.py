@@ -296,7 +296,7 @@ class QueueStore:
     async def record(self, owner: str, message: Message, result: SendResult) -> Verdict:
         message_id, now = message.message_id, self._now_us()
         if result.error is None:
-            had_lease = owner != "" and await self._write(lambda engine: engine.complete(message_id, owner, now))
+            had_lease = await self._write(lambda engine: engine.complete(message_id, owner, now))
             if not had_lease:
                 await self.record_late_delivery(message_id, generation(message))
             return "delivered"
@@ -310,9 +310,13 @@ class QueueStore:
 
     async def record_late_delivery(self, message_id: str, sent_generation: Hashable) -> None:
         """Record a delivery without a lease, unless the message was purged and its id now belongs to another."""
-        stored = await self._read(lambda engine: engine.find(message_id))
-        if stored is not None and generation(stored) == sent_generation:
+        if await self.is_stored(message_id, sent_generation):
             await self._write(lambda engine: engine.mark_delivered(message_id, self._now_us()))
+
+    async def is_stored(self, message_id: str, sent_generation: Hashable) -> bool:
+        """Return whether the id still belongs to the message that was sent."""
+        stored = await self._read(lambda engine: engine.find(message_id))
+        return stored is not None and generation(stored) == sent_generation
 
     async def cleanup(self) -> int:
         return await self._queue.cleanup_expired()

@@ -11,7 +11,7 @@ from small_disk import small_disk
 from waiting import until
 
 from peercore import Node
-from peercore.errors import RetryLater
+from peercore.errors import DoNotRetry, RetryLater
 from peercore.node.spill import Spill
 from peercore.outbox.sender import Undeliverable
 from peercore.queue.delivery import DeliveryWorker
@@ -97,6 +97,47 @@ async def test_a_postponement_holds_on_a_full_disk(disk, open_queue, wall_clock)
             await worker.idle()
             assert (worker.stats()["postponed"], worker.stats()["retried"]) == (postponed, 0)
     assert worker.stats()["queue_errors"] > 0
+
+
+@pytest.mark.parametrize("error", [DoNotRetry("never"), RetryLater(60)], ids=["rejected", "postponed"])
+@pytest.mark.parametrize("during_send", [True, False], ids=["during the send", "after the send"])
+async def test_a_failure_on_a_full_disk_spares_a_message_that_reuses_the_id(disk, error, during_send):
+    async def replace():
+        disk.free()
+        async with PersistentOfflineQueue(disk.folder / "q.db") as other:
+            await other.purge(message_ids=["reused"])
+            await other.enqueue("s", "b", "t", {}, message_id="reused")
+
+    async def send(message):
+        if during_send and message.recipient_id == "a":
+            await replace()
+        raise error
+
+    async with PersistentOfflineQueue(disk.folder / "q.db") as queue:
+        await queue.enqueue("s", "a", "t", {}, message_id="reused")
+        await queue.mark_peer_offline("b")
+    disk.fill()
+    async with queue:
+        async with DeliveryWorker(queue, send, poll_interval=60) as worker:
+            await worker.idle()
+            if not during_send:
+                await replace()
+        replacement = await queue.find("reused")
+    assert (replacement.status.value, replacement.next_retry_at) == ("pending", None)
+
+
+async def test_a_delivery_on_a_full_disk_is_recorded_although_send_has_changed_the_message(disk):
+    async def send(message):
+        message.created_at = message.created_at.isoformat()
+        return True
+
+    async with PersistentOfflineQueue(disk.folder / "q.db") as queue:
+        await store(queue, 1, "a")
+        disk.fill()
+        async with DeliveryWorker(queue, send) as worker:
+            await worker.idle()
+            disk.free()
+        assert worker.stats()["delivered"] == (await queue.get_stats()).delivered == 1
 
 
 async def test_deleting_makes_room_on_a_full_disk(disk):
