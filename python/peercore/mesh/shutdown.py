@@ -48,7 +48,7 @@ class Shutdown:
             self.groups._handlers(),
             self.topics._handlers(),
             self.agents.handlers(),
-            self.spaces.handlers(),
+            self.spaces.begin_stop(),
             HandlerKind("callbacks of on_member", _CALLBACKS_S, self.member_callbacks.others),
         ]
         try:

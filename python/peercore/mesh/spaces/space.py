@@ -196,7 +196,7 @@ class Spaces:
         """Flush and close all spaces."""
         await self._run.stop()
 
-    def handlers(self) -> HandlerKind:
+    def begin_stop(self) -> HandlerKind:
         """As `Replicas.begin_stop`."""
         return self._run.begin_stop()
 
