@@ -243,20 +243,15 @@ Result<bool> Queue::mark_delivered(const std::string& message_id, Instant now, c
     return false;
   }
   const MessageState& state = *found.value();
-  if (!owner.empty()) {
-    const auto lease = store_.lease(state.row);
-    if (!lease) {
-      return lease.error();
-    }
-    if (!lease.value() || !lease.value()->belongs_to(owner)) {
-      return false;
-    }
-  }
   if (state.status == Status::delivered && !config_.reopen_final) {
-    return true;
+    return owner.empty();  // a delivered message has no lease
+  }
+  if (owner.empty()) {
+    PEERCORE_RETURN_IF_ERROR(store_.drop_lease(state.row));
+  } else if (auto had_lease = store_.drop_lease_of(state.row, owner); !had_lease || !had_lease.value()) {
+    return had_lease;
   }
   PEERCORE_RETURN_IF_ERROR(store_.set_delivered(state.row, to_text(now)));
-  PEERCORE_RETURN_IF_ERROR(store_.drop_lease(state.row));
   if (state.status == Status::pending) {
     usage_.removed(state.recipient_id, state.payload_bytes);
   }

@@ -355,6 +355,16 @@ Result<void> SqliteQueueStore::drop_lease(std::int64_t row) {
   return extras_.leases ? done(statement("DELETE FROM peercore_leases WHERE message = ?").run(row)) : Result<void>();
 }
 
+Result<bool> SqliteQueueStore::drop_lease_of(std::int64_t row, std::string_view owner) {
+  if (!extras_.leases) {
+    return false;
+  }
+  const auto deleted =
+      statement("DELETE FROM peercore_leases WHERE message = ?1 AND (owner = ?2 OR owner IN (?2 || ?3, ?2 || ?4))")
+          .run(row, owner, Lease::kSuspect, Lease::kAlone);
+  return deleted ? Result<bool>(deleted.value() > 0) : deleted.error();
+}
+
 Result<void> SqliteQueueStore::pull_retries(std::string_view latest, std::string_view now) {
   return done(statement("UPDATE messages SET next_retry_at = ?2 WHERE next_retry_at > ?1 AND status = 'pending'")
                   .run(latest, now));

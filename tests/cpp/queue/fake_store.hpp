@@ -228,6 +228,17 @@ class FakeStore final : public QueueStore, public FakeTable {
     return found != leases.end() ? std::optional(found->second) : std::nullopt;
   }
 
+  Result<bool> drop_lease_of(std::int64_t number, std::string_view owner) override {
+    const auto held = lease(number);
+    if (!held) {
+      return held.error();
+    }
+    if (!held.value() || !held.value()->belongs_to(owner)) {
+      return false;
+    }
+    PEERCORE_RETURN_IF_ERROR(drop_lease(number));
+    return true;
+  }
   Result<void> drop_lease(std::int64_t number) override {
     if (fails()) {
       return Errc::store_io;

@@ -125,6 +125,8 @@ class QueueStore {
   virtual Result<void> set_lease(std::int64_t row, std::string_view recipient, const Lease& lease) = 0;
   virtual Result<std::optional<Lease>> lease(std::int64_t row) = 0;
   virtual Result<void> drop_lease(std::int64_t row) = 0;
+  /// Drops the lease only if it belongs to `owner`, and returns whether it did.
+  virtual Result<bool> drop_lease_of(std::int64_t row, std::string_view owner) = 0;
   /// Makes pending messages whose retry is scheduled later than `latest` due at `now`.
   virtual Result<void> pull_retries(std::string_view latest, std::string_view now) = 0;
   /// Earliest `next_retry_at` after `now` among pending messages.

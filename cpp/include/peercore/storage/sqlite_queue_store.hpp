@@ -65,6 +65,7 @@ class SqliteQueueStore final : public queue::QueueStore {
   Result<void> set_lease(std::int64_t row, std::string_view recipient, const queue::Lease& lease) override;
   Result<std::optional<queue::Lease>> lease(std::int64_t row) override;
   Result<void> drop_lease(std::int64_t row) override;
+  Result<bool> drop_lease_of(std::int64_t row, std::string_view owner) override;
   Result<void> pull_retries(std::string_view latest, std::string_view now) override;
   Result<std::optional<std::string>> next_due(std::string_view now) override;
 
