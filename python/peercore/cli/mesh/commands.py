@@ -436,7 +436,7 @@ def connect(
     home: Home = None,
     network_key: NetworkKey = None,
 ) -> None:
-    """Act as a stdio MCP server for the whole mesh or for one agent.
+    """Act as a stdio MCP server for the mesh or for one agent.
 
     Put this command into an MCP client's configuration file, such as an editor's. The command reconnects whenever it
     loses an agent. It exits when its input has ended and every request has a response.
