@@ -149,7 +149,11 @@ BREAKS = {
     "news-floods-every-link": Break("mesh/spaces/overlay.py", "(parents[:1], NEWS)", "(parents, NEWS)", ("spaces",)),
     "a-parent-ignores-its-children": Break("mesh/spaces/overlay.py", "] = wish", "] = DIGESTS", ("spaces",)),
     "last-writes-are-not-handed-over": Break(
-        "mesh/spaces/replicas.py", "await _hand_over(handovers)", "pass", ("spaces",), [MANY_REPLICAS_SEED]
+        "mesh/spaces/replicas.py",
+        "await asyncio.gather(*(each.run() for each in needed))",
+        "pass",
+        ("spaces",),
+        [MANY_REPLICAS_SEED],
     ),
     "a-failed-save-is-forgotten": Break(
         "mesh/spaces/state/storage.py", "(self._unsaved | self._store", "({} | self._store", ("spaces", "kill")
