@@ -53,11 +53,9 @@ target_link_libraries(peercore_storage PUBLIC peercore_queue Threads::Threads PR
 # Sans-I/O codecs of what goes over a connection. zlib and zstd are the shared ones; Python has the former too.
 require_package(ZLIB DEBIAN zlib1g-dev 1.2)
 require_package(zstd DEBIAN libzstd-dev 1.5 CONFIG)
-# RFC 6455's frames. Its version macro is wrong, so no version is asked for.
-require_package(wslay DEBIAN libwslay-dev CONFIG)
 add_component(wire)
 target_link_libraries(peercore_wire PUBLIC peercore_base
-                      PRIVATE peercore_crypto ZLIB::ZLIB ${zstd_library} wslay peercore_flags)
+                      PRIVATE peercore_crypto ZLIB::ZLIB ${zstd_library} peercore_flags)
 
 add_component(bandwidth)
 target_link_libraries(peercore_bandwidth PUBLIC peercore_base PRIVATE peercore_flags)

@@ -59,7 +59,7 @@ if(PEERCORE_PORTABLE)
   set_target_properties(_core PROPERTIES INSTALL_RPATH "$ORIGIN/lib")
   file(REAL_PATH "${SQLite3_LIBRARY}" sqlite_file)
   install(FILES "${sqlite_file}" DESTINATION peercore/lib RENAME libsqlite3.so.0)
-  foreach(package libssl-dev libsodium-dev zlib1g-dev libzstd-dev libwslay-dev libsqlite3-dev libasio-dev)
+  foreach(package libssl-dev libsodium-dev zlib1g-dev libzstd-dev libsqlite3-dev libasio-dev)
     install(FILES "${CMAKE_SYSROOT}/usr/share/doc/${package}/copyright"
             DESTINATION peercore/lib/licences RENAME "${package}.txt")
   endforeach()

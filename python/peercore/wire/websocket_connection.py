@@ -53,7 +53,7 @@ class WebSocketConnection(_core.WebSocketStream, asyncio.BufferedProtocol):
     subprotocol: str, what the server chose, "" for none. closed: bool.
     When it is over, the methods raise WebSocketClosed (with `code` and `reason`), or WebSocketError if the peer broke
     the protocol or sent a message above the limit; both are taken from the module `errors`. Messages that came before
-    are received first. permessage-deflate is not supported: wslay, which frames the messages, does not have it.
+    are received first. permessage-deflate is not supported.
     """
 
     def __init__(

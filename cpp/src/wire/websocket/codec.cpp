@@ -1,11 +1,7 @@
 #include "peercore/wire/websocket/codec.hpp"
 
-#include <sys/types.h>
-#include <wslay/wslay.h>
-
 #include <algorithm>
-#include <cstring>
-#include <new>
+#include <optional>
 #include <utility>
 
 #include "peercore/base/assert.hpp"
@@ -19,8 +15,6 @@ constexpr std::uint8_t kContinuation = 0;
 // again at once, and fresh memory costs more than everything else about a message.
 constexpr std::size_t kKeptBytes = std::size_t{64} << 10U;
 
-bool is_control(std::uint8_t opcode) noexcept { return (opcode & 8U) != 0; }
-
 bool is_known(std::uint8_t opcode) noexcept { return opcode <= 2 || (opcode >= 8 && opcode <= 10); }
 
 }  // namespace
@@ -29,127 +23,91 @@ bool is_close_code(std::uint16_t code) noexcept {
   return (code >= 1000 && code <= 1003) || (code >= 1007 && code <= 1014) || (code >= 3000 && code <= 4999);
 }
 
-// A part of a frame's payload, unmasked; the fields of the header are those of the frame.
+// The part of the current frame's payload that one input contains, still masked.
 struct WebSocketCodec::Chunk {
-  std::uint8_t opcode;
-  bool fin;
-  std::uint8_t reserved;
-  bool masked;
-  std::uint64_t frame_bytes;
   std::string_view bytes;
-  bool last;  // of this frame
-};
+  std::uint64_t offset;  // within the payload
+  bool last;
 
-// wslay reads and writes through callbacks; here those are memory copies.
-struct WebSocketCodec::Frames {
-  explicit Frames(WebSocketCodec& owner) : codec(owner) {
-    const wslay_frame_callbacks callbacks{&Frames::send, &Frames::receive, &Frames::mask};
-    if (wslay_frame_context_init(&context, &callbacks, this) != 0) {
-      throw std::bad_alloc();
-    }
-  }
-  Frames(const Frames&) = delete;
-  Frames& operator=(const Frames&) = delete;
-  ~Frames() { wslay_frame_context_free(context); }
-
-  static ssize_t send(const std::uint8_t* data, std::size_t size, int /*flags*/, void* self) {
-    static_cast<Frames*>(self)->out->append(reinterpret_cast<const char*>(data), size);
-    return static_cast<ssize_t>(size);
-  }
-
-  static ssize_t receive(std::uint8_t* buffer, std::size_t size, int /*flags*/, void* self) {
-    std::string_view& in = static_cast<Frames*>(self)->in;
-    const std::size_t taken = std::min(size, in.size());
-    std::memcpy(buffer, in.data(), taken);
-    in.remove_prefix(taken);
-    return taken == 0 ? -1 : static_cast<ssize_t>(taken);
-  }
-
-  static int mask(std::uint8_t* key, std::size_t /*size: 4*/, void* self) {
-    static_cast<Frames*>(self)->codec.masks_(std::span<std::uint8_t, 4>(key, 4));
-    return 0;
-  }
-
-  WebSocketCodec& codec;
-  wslay_frame_context_ptr context = nullptr;
-  std::string_view in;
-  std::string* out = nullptr;
-  std::uint64_t begun = 0;  // bytes of the present frame's payload that have come
+  [[nodiscard]] bool first() const noexcept { return offset == 0; }
 };
 
 WebSocketCodec::WebSocketCodec(Role role, const CodecLimits& limits, MaskSource masks)
-    : role_(role), limits_(limits), masks_(std::move(masks)), frames_(std::make_unique<Frames>(*this)) {}
-
-WebSocketCodec::~WebSocketCodec() = default;
+    : role_(role), limits_(limits), masks_(std::move(masks)) {}
 
 WebSocketCodec::Event WebSocketCodec::next(std::string_view& input) {
   payload_ = {};
   Event event = Event::need_more;
-  Frames& frames = *frames_;
-  frames.in = input;
-  while (event == Event::need_more && !has_ended()) {
-    wslay_frame_iocb frame{};
-    const ssize_t size = wslay_frame_recv(frames.context, &frame);
-    if (size == WSLAY_ERR_WANT_READ) {
-      break;
-    }
-    if (size < 0) {
-      event = fail(Errc::websocket_protocol, kProtocolError, "a frame's length or a control frame's form is wrong");
-      break;
-    }
-    frames.begun += frame.data_length;
-    PEERCORE_ASSERT(frames.begun <= frame.payload_length);
-    Chunk chunk{frame.opcode, frame.fin != 0, frame.rsv, frame.mask != 0, frame.payload_length, {}, false};
-    chunk.bytes = {reinterpret_cast<const char*>(frame.data), frame.data_length};
-    chunk.last = frames.begun == frame.payload_length;
-    event = on_chunk(chunk);
-    frame_begun_ = !chunk.last;
-    frames.begun = chunk.last ? 0 : frames.begun;
+  while (event == Event::need_more && !input.empty() && !has_ended()) {
+    event = unread_bytes_ == 0 ? read_header(input) : read_payload(input);
   }
-  input = has_ended() ? std::string_view{} : frames.in;
+  if (has_ended()) {
+    input = {};
+  }
   return event;
 }
 
-WebSocketCodec::Event WebSocketCodec::on_chunk(const Chunk& chunk) {
-  if (!frame_begun_) {
-    if (const char* wrong = check_frame(chunk); wrong != nullptr) {
+WebSocketCodec::Event WebSocketCodec::read_header(std::string_view& input) {
+  const FrameHeaderReader::Status status = headers_.read(input);
+  if (status == FrameHeaderReader::Status::incomplete) {
+    return Event::need_more;
+  }
+  if (status == FrameHeaderReader::Status::malformed) {
+    return fail(Errc::websocket_protocol, kProtocolError, "a frame's length or a control frame's form is wrong");
+  }
+  unread_bytes_ = frame().payload_bytes;
+  // An empty frame is already complete, so it must not wait for more input.
+  return unread_bytes_ == 0 ? read_payload(input) : Event::need_more;
+}
+
+WebSocketCodec::Event WebSocketCodec::read_payload(std::string_view& input) {
+  const std::size_t size = std::min<std::uint64_t>(unread_bytes_, input.size());
+  const Chunk chunk{
+      .bytes = input.substr(0, size),
+      .offset = frame().payload_bytes - unread_bytes_,
+      .last = size == unread_bytes_,
+  };
+  input.remove_prefix(size);
+  unread_bytes_ -= size;
+  if (chunk.first()) {
+    if (const char* wrong = check_frame(); wrong != nullptr) {
       return fail(Errc::websocket_protocol, kProtocolError, wrong);
     }
   }
-  return is_control(chunk.opcode) ? on_control(chunk) : on_data(chunk);
+  return is_control(frame().opcode) ? on_control(chunk) : on_data(chunk);
 }
 
-// What a frame's header does wrong; null for nothing. wslay has seen to the lengths and to the form of control frames.
-const char* WebSocketCodec::check_frame(const Chunk& chunk) const noexcept {
-  if (chunk.reserved != 0) {
+// Returns why the current frame, whose header is well-formed, is not allowed here. Returns null if it is allowed.
+const char* WebSocketCodec::check_frame() const noexcept {
+  if (frame().has_reserved_bits) {
     return "a reserved bit is set, and no extension was agreed upon";
   }
-  if (!is_known(chunk.opcode)) {
+  if (!is_known(frame().opcode)) {
     return "unknown opcode";
   }
-  if (chunk.masked != (role_ == Role::server)) {
+  if (frame().mask.has_value() != (role_ == Role::server)) {
     return role_ == Role::server ? "a client's frame is not masked" : "a server's frame is masked";
   }
-  if (!is_control(chunk.opcode) && (chunk.opcode == kContinuation) != (state_ != State::idle)) {
+  if (!is_control(frame().opcode) && (frame().opcode == kContinuation) != (state_ != State::idle)) {
     return state_ != State::idle ? "a message begins before the last one ended" : "a continuation of no message";
   }
   return nullptr;
 }
 
 WebSocketCodec::Event WebSocketCodec::on_control(const Chunk& chunk) {
-  if (!frame_begun_) {
+  if (chunk.first()) {
     control_.clear();
     if (state_ == State::idle && message_.capacity() > kKeptBytes) {
       message_.clear();
       message_.shrink_to_fit();
     }
   }
-  control_.append(chunk.bytes);
+  append_payload(control_, chunk.bytes, frame().mask, chunk.offset);
   if (!chunk.last) {
     return Event::need_more;
   }
   payload_ = control_;
-  switch (static_cast<Opcode>(chunk.opcode)) {
+  switch (static_cast<Opcode>(frame().opcode)) {
     case Opcode::ping:
       return Event::ping;
     case Opcode::pong:
@@ -182,30 +140,32 @@ WebSocketCodec::Event WebSocketCodec::on_close() {
 }
 
 WebSocketCodec::Event WebSocketCodec::on_data(const Chunk& chunk) {
-  if (!frame_begun_ && chunk.opcode != kContinuation) {
-    state_ = static_cast<Opcode>(chunk.opcode) == Opcode::text ? State::text : State::binary;
+  if (chunk.first() && frame().opcode != kContinuation) {
+    state_ = static_cast<Opcode>(frame().opcode) == Opcode::text ? State::text : State::binary;
     utf8_.reset();
     message_.clear();
   }
   const bool is_text = state_ == State::text;
   PEERCORE_ASSERT((is_text || state_ == State::binary) && message_.size() <= limits_.message_bytes);
   // What the header announces counts: a message that is going to be too large is refused before it has come.
-  if (!frame_begun_ && chunk.frame_bytes > limits_.message_bytes - message_.size()) {
+  if (chunk.first() && frame().payload_bytes > limits_.message_bytes - message_.size()) {
     return fail(Errc::websocket_too_large, kMessageTooBig, "a message is larger than the limit");
   }
-  if (is_text && !utf8_.feed(chunk.bytes)) {
-    return fail(Errc::websocket_protocol, kInvalidPayload, "a text message is not UTF-8");
+  const bool done = frame().fin && chunk.last;
+  // A message that arrives unmasked and in one piece is not copied.
+  const bool in_place = done && message_.empty() && !frame().mask;
+  if (!in_place) {
+    append_payload(message_, chunk.bytes, frame().mask, chunk.offset);
   }
-  const bool done = chunk.fin && chunk.last;
-  if (done && message_.empty()) {
-    payload_ = chunk.bytes;  // the whole message as it lies in wslay's buffer
-  } else {
-    message_.append(chunk.bytes);
-    payload_ = done ? std::string_view(message_) : std::string_view{};
+  const std::string_view message = in_place ? chunk.bytes : std::string_view(message_);
+  const std::string_view added = message.substr(message.size() - chunk.bytes.size());
+  if (is_text && !utf8_.feed(added)) {
+    return fail(Errc::websocket_protocol, kInvalidPayload, "a text message is not UTF-8");
   }
   if (!done) {
     return Event::need_more;
   }
+  payload_ = message;
   state_ = State::idle;
   if (is_text && !utf8_.complete()) {
     return fail(Errc::websocket_protocol, kInvalidPayload, "a text message ends inside a character");
@@ -255,18 +215,11 @@ Result<void> WebSocketCodec::append_close(std::string& out, std::uint16_t code, 
 
 void WebSocketCodec::append_frame(std::string& out, Opcode opcode, std::string_view payload) {
   PEERCORE_ASSERT(!close_sent_);
-  wslay_frame_iocb frame{};
-  frame.fin = 1;
-  frame.opcode = static_cast<std::uint8_t>(opcode);
-  frame.payload_length = payload.size();
-  frame.mask = role_ == Role::client ? 1 : 0;
-  frame.data = reinterpret_cast<const std::uint8_t*>(payload.data());
-  frame.data_length = payload.size();
-  constexpr std::size_t kMaxHeaderBytes = 14;
-  out.reserve(out.size() + kMaxHeaderBytes + payload.size());
-  frames_->out = &out;
-  // Cannot fail: the callbacks take everything, and the arguments were checked.
-  static_cast<void>(wslay_frame_send(frames_->context, &frame));
+  std::optional<MaskKey> mask;
+  if (role_ == Role::client) {
+    masks_(mask.emplace());
+  }
+  write_frame(out, static_cast<std::uint8_t>(opcode), payload, mask);
 }
 
 }  // namespace peercore::wire::websocket

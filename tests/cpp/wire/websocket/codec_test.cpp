@@ -156,7 +156,8 @@ TEST(WebSocketCodecTest, WhatHeldALargeMessageIsGivenBackWithTheNextPing) {
   const auto held = [] { return ::mallinfo2().uordblks + ::mallinfo2().hblkhd; };
   constexpr std::size_t kLittle = 100'000;
   WebSocketCodec codec(Role::client);
-  const std::string frames = bytes_of({{2, std::string(1'000'000, 'b')}, {2, "small"}, {9, ""}});
+  // The large message is fragmented, because the codec does not buffer one that arrives in one piece.
+  const std::string frames = bytes_of({{2, std::string(1'000'000, 'b'), false}, {0, ""}, {2, "small"}, {9, ""}});
   const std::size_t before = held();
   std::string_view input = frames;
   EXPECT_EQ(codec.next(input), WebSocketCodec::Event::binary);

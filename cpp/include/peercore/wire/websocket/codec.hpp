@@ -3,12 +3,12 @@
 #include <cstddef>
 #include <cstdint>
 #include <functional>
-#include <memory>
 #include <span>
 #include <string>
 #include <string_view>
 
 #include "peercore/base/result.hpp"
+#include "peercore/wire/websocket/frame.hpp"
 #include "peercore/wire/websocket/utf8.hpp"
 
 namespace peercore::wire::websocket {
@@ -25,9 +25,6 @@ inline constexpr std::uint16_t kNoStatus = 1005;  ///< a close frame without a c
 inline constexpr std::uint16_t kInvalidPayload = 1007;
 inline constexpr std::uint16_t kMessageTooBig = 1009;
 
-/// Bytes of a control frame's payload, at most (RFC 6455 §5.5); of a close reason two less.
-inline constexpr std::size_t kControlBytes = 125;
-
 /// Whether a close frame may carry this code: 1000-1003, 1007-1014, 3000-4999 (RFC 6455 §7.4 and the IANA registry).
 [[nodiscard]] bool is_close_code(std::uint16_t code) noexcept;
 
@@ -40,7 +37,7 @@ struct CodecLimits {
 /// Fills a masking key with unpredictable bytes (RFC 6455 §10.3). Called once for each frame of a client.
 using MaskSource = std::function<void(std::span<std::uint8_t, 4>)>;
 
-/// Frames and messages of one WebSocket connection after its handshake (RFC 6455 §5, by wslay): bytes in, events out;
+/// Frames and messages of one WebSocket connection after its handshake (RFC 6455 §5): bytes in, events out;
 /// messages in, bytes out. No extension is known, so every reserved bit is an error.
 ///
 /// The caller responds: to a `ping` with `append(pong)`, a `close` with `append_close`, an `error` with
@@ -59,7 +56,7 @@ class WebSocketCodec {
 
   /// `masks` is needed by a client only.
   explicit WebSocketCodec(Role role, const CodecLimits& limits = {}, MaskSource masks = {});
-  ~WebSocketCodec();
+  ~WebSocketCodec() = default;
   WebSocketCodec(const WebSocketCodec&) = delete;
   WebSocketCodec& operator=(const WebSocketCodec&) = delete;
 
@@ -67,7 +64,7 @@ class WebSocketCodec {
   /// `error` every further byte is dropped.
   [[nodiscard]] Event next(std::string_view& input);
 
-  /// Of the last event. Valid until the next call of `next`.
+  /// The last event's payload. It may point into the input, so it is valid until that changes or `next` is called.
   [[nodiscard]] std::string_view payload() const noexcept { return payload_; }
   [[nodiscard]] std::uint16_t close_code() const noexcept { return close_code_; }
   [[nodiscard]] const Error& error() const noexcept { return error_; }
@@ -85,8 +82,8 @@ class WebSocketCodec {
   [[nodiscard]] bool close_received() const noexcept { return state_ == State::closed; }
 
  private:
-  struct Frames;  // wslay's side
-  struct Chunk;   // a part of a frame's payload
+  struct Chunk;
+
   /// The receiving side. Control frames may arrive in each of the first three states, and the last two are final.
   enum class State : std::uint8_t {
     idle,    ///< Between messages. The next data frame leads to `text` or `binary`.
@@ -97,8 +94,10 @@ class WebSocketCodec {
   };
 
   [[nodiscard]] bool has_ended() const noexcept { return state_ == State::closed || state_ == State::failed; }
-  [[nodiscard]] Event on_chunk(const Chunk& chunk);
-  [[nodiscard]] const char* check_frame(const Chunk& chunk) const noexcept;
+  [[nodiscard]] const FrameHeader& frame() const noexcept { return headers_.header(); }
+  [[nodiscard]] Event read_header(std::string_view& input);
+  [[nodiscard]] Event read_payload(std::string_view& input);
+  [[nodiscard]] const char* check_frame() const noexcept;
   [[nodiscard]] Event on_control(const Chunk& chunk);
   [[nodiscard]] Event on_data(const Chunk& chunk);
   [[nodiscard]] Event on_close();
@@ -108,9 +107,9 @@ class WebSocketCodec {
   const Role role_;
   const CodecLimits limits_;
   MaskSource masks_;
-  std::unique_ptr<Frames> frames_;
+  FrameHeaderReader headers_;
+  std::uint64_t unread_bytes_ = 0;  // in the current frame's payload; 0 between frames
   State state_ = State::idle;
-  bool frame_begun_ = false;  // a frame's payload has come in part
   bool close_sent_ = false;
   std::uint16_t close_code_ = kNoStatus;
   Utf8Check utf8_;
