@@ -184,8 +184,9 @@ class JobState:
         """Return what every member may know: its row of the page. That of a final job is made as it ends."""
         row = [self.id, self.kind, self.status, self.worker or "", round(100 * (self.progress or 0))]
         cause = why_waiting
-        with suppress(ValueError):  # an input's outcome comes from the store unchecked
-            cause = read_error(self.outcome or b"")[0] if self.status == "failed" else cause
+        if self.status == "failed":
+            with suppress(ValueError):  # an input's outcome comes from the store unchecked
+                cause = read_error(self.outcome or b"")[0]
         return [*row, self.submitted_at, self.started_at, clock.wall() if self.is_final else None, cause]
 
     def demand(self) -> Demand:

@@ -254,7 +254,7 @@ class Worker:
                     raise ValueError("a timeout must be a float above zero")
                 if signature is not None and not isinstance(signature, list):
                     raise ValueError("an author's signature must be a list")
-                demand = Demand(route, read_needs(needs), is_alone)
+                demand = Demand(route, read_needs(needs) if needs else (), is_alone)
                 self._start(client, _Order(read_key(key), demand, timeout, fields, inputs, signature, trace, origin))
             case ["drop", key, *_]:
                 self._drop(client.scope, read_key(key), client)
