@@ -229,6 +229,12 @@ REFUSED: dict[str, list[tuple[list[str], int, str]]] = {
         (["json", *NO_MESH], 2, "no subclass of Task"),
         (["json", "--label", "gpu", *NO_MESH], 2, "KEY=VALUE"),
     ],
+    "mesh dead-letters": [
+        (NO_MESH, 1, "no mesh"),
+        (["nonsense", *NO_MESH], 2, "nonsense"),
+        (["discard", *NO_MESH], 2, "--all"),
+    ],
+    "mesh schedules": [(NO_MESH, 1, "no mesh")],
     "mesh jobs": [
         (NO_MESH, 1, "no mesh"),
         (["nonsense", *NO_MESH], 2, "nonsense"),

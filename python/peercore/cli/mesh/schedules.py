@@ -10,7 +10,6 @@ from peercore.base.logs import printable
 from peercore.cli.mesh.jobs import TasksUrl, open_jobs
 from peercore.cli.mesh.options import Home, table_of
 from peercore.cli.node import print_json, run_async
-from peercore.mesh.tasks.schedules.timing import format_time, wall_ms
 
 if TYPE_CHECKING:
     from peercore.mesh.tasks.store.schedule_table import ScheduleRow
@@ -57,6 +56,8 @@ def _as_dict(row: ScheduleRow, status: str | None) -> dict[str, Any]:
 
 
 def _as_cells(row: ScheduleRow, status: str | None) -> list[str]:
+    from peercore.mesh.tasks.schedules.timing import format_time, wall_ms
+
     last_run = "-" if row.job_ms is None else format_time(row.job_ms)
     next_run = format_time(row.next_ms)
     if wall_ms() > row.next_ms + _OVERDUE_MS:
