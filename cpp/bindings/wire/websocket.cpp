@@ -1,5 +1,6 @@
 // The methods of a WebSocketStream that run for every message.
 #include "wire/websocket.hpp"
+
 #include <memory>
 
 #include "base/byte_view.hpp"
