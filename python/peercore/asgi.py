@@ -105,7 +105,8 @@ class MessageApplication(Application):
 
     async def _read(self, receive: Receive, send: Send) -> bytes | None:
         """Return the whole body; None after sending a 413, or if the client disconnected."""
-        parts, size = [], 0
+        parts = []
+        size = 0
         while True:
             event = await receive()
             if event["type"] == "http.disconnect":

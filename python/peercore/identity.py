@@ -20,7 +20,8 @@ logger = get_logger(__name__)
 SEED_BYTES = 32
 PUBLIC_KEY_BYTES = 32
 
-_PEM_BEGIN, _PEM_END = "-----BEGIN PRIVATE KEY-----", "-----END PRIVATE KEY-----"
+_PEM_BEGIN = "-----BEGIN PRIVATE KEY-----"
+_PEM_END = "-----END PRIVATE KEY-----"
 _PKCS8_HEAD = bytes.fromhex("302e020100300506032b657004220420")
 """The prefix of the seed in PKCS #8 (RFC 8410): version 0, Ed25519, 32 bytes."""
 _MAX_FILE_BYTES = 2**20

@@ -15,7 +15,8 @@ class Originals:
 
     def overridden(self, instance: object, *names: str) -> bool:
         """Whether one of these is another one in `instance`, which is of that class or of a subclass."""
-        cls, own = type(instance), instance.__dict__
+        cls = type(instance)
+        own = instance.__dict__
         for name in names:  # noqa: SIM110  # `any` takes three times as long, at each registration
             if name in own or getattr(cls, name) is not self._methods[name]:
                 return True

@@ -39,7 +39,8 @@ _Call = Callable[[str, str, Any], Awaitable[dict[str, Any]]]
 """Returns the JSON-RPC response for a target, a method and params."""
 _Open = Callable[[str], Awaitable[Stream]]
 
-BINDING, SCHEME = "peercore", "peercore://"
+BINDING = "peercore"
+SCHEME = "peercore://"
 _GET_CARD = "GetAgentCard"
 _HEADERS = "_serviceParameters"
 """The member of params with what HTTP would carry in headers."""
@@ -114,7 +115,8 @@ class A2aAgent(Agent):
     async def serve(self, session: Session) -> None:
         """Send a response for each event, and then one whose result is null."""
         request, _ = await session.receive()
-        request_id, method = request.get("id"), str(request.get("method"))
+        request_id = request.get("id")
+        method = str(request.get("method"))
         try:
             async with aclosing(self._begin(_STREAMING_METHODS, method, request.get("params", {}))) as events:
                 async for event in events:
@@ -159,7 +161,8 @@ class A2aAgent(Agent):
         return self._handler.agent_card
 
     def _card_json(self, original: types.AgentCard) -> Any:
-        card, url = copy.deepcopy(original), f"{SCHEME}{quote(self._node_name())}/{quote(self.name)}"
+        card = copy.deepcopy(original)
+        url = f"{SCHEME}{quote(self._node_name())}/{quote(self.name)}"
         del card.supported_interfaces[:]
         card.supported_interfaces.add(url=url, protocol_binding=BINDING, protocol_version=PROTOCOL_VERSION_CURRENT)
         card.supported_interfaces.extend(each for each in original.supported_interfaces if each.url != url)
@@ -172,8 +175,11 @@ class _Transport(JsonRpcTransport):
 
     def __init__(self, call: _Call, open_session: _Open, card: types.AgentCard, url: str) -> None:
         node_id, _, name = url.removeprefix(SCHEME).partition("/")
-        self.url, self.agent_card = url, card
-        self._call, self._open_session, self._target = call, open_session, f"{unquote(node_id)}:{unquote(name)}"
+        self.url = url
+        self.agent_card = card
+        self._call = call
+        self._open_session = open_session
+        self._target = f"{unquote(node_id)}:{unquote(name)}"
 
     async def close(self) -> None:
         """The link belongs to the node."""

@@ -34,7 +34,8 @@ def with_host(address: str, host: str | None, port: int | None) -> str:
 
 def public_address(given: str, asked: str, bound: str) -> str | None:
     """Return what others are to dial when a node was asked to bind elsewhere; None if the bound address will do."""
-    url, actual = urlsplit(public_form(given)), urlsplit(bound)
+    url = urlsplit(public_form(given))
+    actual = urlsplit(bound)
     if url.hostname in ("0.0.0.0", "::", actual.hostname):
         return None
     return with_host(given, None, actual.port if 0 in (url.port, urlsplit(asked).port) else None)

@@ -29,7 +29,8 @@ _END = object()
 class Agent:
     """Base of the kinds of agents."""
 
-    kind, has_lifespan = "function", False
+    kind = "function"
+    has_lifespan = False
     mask = Mask(())
     """Has the secrets that the agent was given."""
     may_yield = must_yield = False
@@ -40,7 +41,8 @@ class Agent:
         self.capabilities: list[str] = []
         self.allow: Callable[[str], bool] | None = None
         self.tools: list[str] = []
-        self.spread, self.failure = False, ""
+        self.spread = False
+        self.failure = ""
         self._revision = randomness.source.getrandbits(
             30
         )  # so that it differs from that of a predecessor with this name
@@ -169,7 +171,8 @@ class FunctionAgent(Agent):
         role = f"the agent {name!r}"
         self._function = warning_if_blocking(function, role, logger)
         self._next = warning_if_blocking(next, role, logger, name_of(function))
-        self.must_yield, self.may_yield = _yields(function, False), _yields(function, True)
+        self.must_yield = _yields(function, False)
+        self.may_yield = _yields(function, True)
 
     def call(self, method: str, params: Any) -> Coroutine[Any, Any, Any]:
         """Return what the function returns. Its own coroutine is awaited without another around it."""

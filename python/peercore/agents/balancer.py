@@ -63,9 +63,11 @@ class Balancer:
 
         After a refusal, `find_others` gets the providers that have refused, and returns those that are left to try.
         """
-        now, turn = clock.monotonic(), self._next_turn(capability)
+        now = clock.monotonic()
+        turn = self._next_turn(capability)
         self._suspects = {node_id: until for node_id, until in self._suspects.items() if until > now}
-        left, last = list(providers), set(self._suspects)
+        left = list(providers)
+        last = set(self._suspects)
         refusals: dict[Provider, Refused] = {}
         has_choice = len(providers) > 1
         while left:

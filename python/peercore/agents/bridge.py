@@ -18,7 +18,8 @@ from peercore.base.waiting import end_task, wait_for
 _HANDSHAKE_TIMEOUT_S = 60.0  # `npx` and `uvx` download first
 _STABLE_S = 10.0
 """A session that ends sooner counts as a failed attempt."""
-_MAX_DELAY_S, _MAX_DELAY_FOR_REQUESTS_S = 5.0, 1.0
+_MAX_DELAY_S = 5.0
+_MAX_DELAY_FOR_REQUESTS_S = 1.0
 
 
 class Bridge:
@@ -63,7 +64,8 @@ class Bridge:
 
         Raises ConnectionError if the agent was never reached, or if requests have failed and it has not returned since.
         """
-        host, connecting = self._host, asyncio.create_task(self._keep_session())
+        host = self._host
+        connecting = asyncio.create_task(self._keep_session())
         connecting.add_done_callback(lambda _: self._notify())
         try:
             while not connecting.done() and not (host.is_done() and (self._was_open or self._has_failed)):
@@ -88,7 +90,8 @@ class Bridge:
 
     async def _keep_session(self) -> None:
         """Return only if the first response of the agent's node is a refusal that waiting does not mend."""
-        host, attempts = self._host, Attempts(0.05, _MAX_DELAY_S, stable_s=_STABLE_S)
+        host = self._host
+        attempts = Attempts(0.05, _MAX_DELAY_S, stable_s=_STABLE_S)
         while True:
             try:
                 stream = await self._open_session()

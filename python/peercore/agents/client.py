@@ -98,7 +98,9 @@ class Client(Protocol):
         """Returns why a node is out of reach, if the owner knows better than the link."""
         self.refusal: str | None = None
         """Why no call can be made at all, while there is such a reason."""
-        self._members, self._name_of, self._on_fault = Members.of(node), name_of, on_fault
+        self._members = Members.of(node)
+        self._name_of = name_of
+        self._on_fault = on_fault
         self._has_successor = has_successor
         self._loop: asyncio.AbstractEventLoop | None = None
         self._callees: dict[str, _Callee] = {}
@@ -179,7 +181,8 @@ class Client(Protocol):
 
     async def open(self, node_id: str, name: str) -> Stream:
         """Return a session with an agent. Raises RpcError."""
-        callee, number = await self._greeted(node_id), next(self._numbers)
+        callee = await self._greeted(node_id)
+        number = next(self._numbers)
         stream = callee.streams[number] = Stream(number, callee.sender)
         stream.on_close = partial(callee.streams.pop, number)
         try:
@@ -231,7 +234,9 @@ class Client(Protocol):
     def on_link(self, peer_id: str, up: bool) -> None:
         """Link again to a node that has work of this one, and learn whether it is still the same process."""
         if not up and (callee := self._callees.get(peer_id)):
-            callee.fresh_until, callee.is_stopping, callee.is_replaced = 0.0, False, False
+            callee.fresh_until = 0.0
+            callee.is_stopping = False
+            callee.is_replaced = False
             for stream in callee.streams.values():
                 stream.pause(True)
             if callee.calls or callee.streams or callee.hello:
@@ -257,7 +262,8 @@ class Client(Protocol):
                 bool(callee.run) and is_elsewhere,
                 clock.monotonic() + HANDOVER_S,
             )
-            callee.run, callee.fresh_until = entry.run, 0.0
+            callee.run = entry.run
+            callee.fresh_until = 0.0
 
     def on_gone(self, node_id: str) -> None:
         """End the calls and sessions with a node whose process has ended, or which was removed."""

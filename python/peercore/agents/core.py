@@ -56,7 +56,8 @@ class Agents(Protocol):
         self.encode = rpc.BodyEncoder().encode
         """For `rpc.encode_params`."""
         self.calls_made = self.calls_made_failed = 0
-        self._own_id, self._give_up_after = node.peer_id, give_up_after
+        self._own_id = node.peer_id
+        self._give_up_after = give_up_after
         self.members.watch(self._on_member)
         for protocol in (self.server, self.client, self.directory, self):
             protocol.attach()

@@ -18,7 +18,8 @@ from peercore.node.protocol import Protocol
 PROPAGATION_S = 1.0
 """A look-up waits so long for a record that may be on its way."""
 _POLL_S = 0.01
-_OLD_JOIN, _OLD_RECORDS = "agents.join", "agents.records"
+_OLD_JOIN = "agents.join"
+_OLD_RECORDS = "agents.records"
 
 
 class Directory(Protocol):
@@ -36,7 +37,8 @@ class Directory(Protocol):
         """The nodes with an agent that has yet to name its tools."""
         self._index: dict[str, set[tuple[str, str]]] = {}  # by capability or agent's name
         self._withdrawn: dict[str, Offers] = {}  # what each stopping node offered before its shutdown
-        self._members, self._on_invalid = Members.of(node), on_invalid
+        self._members = Members.of(node)
+        self._on_invalid = on_invalid
         self._members.watch(self._on_member)
         for message_type in (_OLD_JOIN, _OLD_RECORDS):
             self.claim_replaced(message_type, "agents", rpc.OLD_VERSION, rpc.VERSION)
@@ -47,7 +49,8 @@ class Directory(Protocol):
 
     def get_peer(self, node_id: str) -> Peer | None:
         """Return the node with this id, if `list_peers` has it."""
-        entry, offers = self._members.get(node_id), self.offers.get(node_id)
+        entry = self._members.get(node_id)
+        offers = self.offers.get(node_id)
         if entry is None or offers is None or node_id == self.node.peer_id or self._members.is_disconnected(node_id):
             return None
         return Peer(node_id, next(iter(entry.addresses), ""), {name: list(each) for name, each in offers.items()})
@@ -100,7 +103,8 @@ class Directory(Protocol):
         try:
             offers, is_starting = read_section(entry.sections[SECTION])
         except ValueError:
-            offers, is_starting = {}, False
+            offers = {}
+            is_starting = False
             self._on_invalid(entry.peer_id)
         if is_starting:  # in a rolling restart, the predecessor's tools stand in for those that are not yet known
             before = self.offers.get(entry.peer_id, {})

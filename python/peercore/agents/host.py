@@ -30,7 +30,8 @@ from peercore.node.protocol import Protocol
 
 NODE = "node"
 """The name under which a node responds itself."""
-START_WAIT_S, _LIFESPANS_S = 5.0, 1.0
+START_WAIT_S = 5.0
+_LIFESPANS_S = 1.0
 _DRAIN_S = 2.0
 """For running calls, when their agent is withdrawn."""
 _IDLE_CHECK_S = 0.05
@@ -48,7 +49,9 @@ class Host(Protocol):
         super().__init__(server.node)
         self.launch: Launch | None = None
         """How commands are started."""
-        self._server, self._agents, self._directory = server, server.agents, directory
+        self._server = server
+        self._agents = server.agents
+        self._directory = directory
         self._members = Members.of(self.node)
         self._runs: dict[Agent, asyncio.Task[None]] = {}
         self._ending = TaskGroup()
@@ -124,7 +127,8 @@ class Host(Protocol):
             raise TypeError(f"capabilities must be printable strings, not {offered!r}")
         passes = None if roots is None else read_flag("roots", roots)
         made = _make_agent(name, agent, self._server, Roots(name, passes), self.launch)
-        made.capabilities, made.allow = offered, allow
+        made.capabilities = offered
+        made.allow = allow
         made.on_change = self._announce_soon
         self._agents[name] = made
         if self._server.is_open:
@@ -193,8 +197,10 @@ class Host(Protocol):
         self._is_due = False
         agents = [self._agents[name] for name in self.names()] if self._server.is_open else []
         offers = {agent.name: list(dict.fromkeys(agent.capabilities + agent.tools)) for agent in agents}
-        own_id, is_starting = self.node.peer_id, self._is_starting()
-        details, known = {agent.name: agent.details() for agent in agents}, self._directory
+        own_id = self.node.peer_id
+        is_starting = self._is_starting()
+        details = {agent.name: agent.details() for agent in agents}
+        known = self._directory
         before = (known.offers.get(own_id), own_id in known.starting, known.details.get(own_id))
         if (offers, is_starting, details) != before:
             self._directory.put(own_id, offers, is_starting, details)
@@ -203,7 +209,8 @@ class Host(Protocol):
 
     def _public_details(self, agent: Agent) -> Details:
         """Keep the cause of a failure from peers that may not call. Outside a mesh, any peer can read the record."""
-        details, is_open_to_all = agent.details(), agent.allow is None and self.launch is not None
+        details = agent.details()
+        is_open_to_all = agent.allow is None and self.launch is not None
         return details if is_open_to_all or not details.failure else details._replace(failure=_HAS_FAILED)
 
     def _publish(self, offers: Offers, is_starting: bool, details: dict[str, Details]) -> None:

@@ -50,11 +50,15 @@ class Writer:
         send_large: Callable[[int, int, Any], Awaitable[object]] | None = None,
         drain: Callable[[], Awaitable[None]] | None = None,
     ) -> None:
-        self._post, self._send_large, self._drain = post, send_large, drain
+        self._post = post
+        self._send_large = send_large
+        self._drain = drain
         self._batch: list[bytes] = []
         self._sending = TaskGroup()
-        self._sequence, self._credit = 0, _WINDOW
-        self._has_receipt, self._changed = False, asyncio.Event()
+        self._sequence = 0
+        self._credit = _WINDOW
+        self._has_receipt = False
+        self._changed = asyncio.Event()
         self._failure: str | None = None
 
     async def run(self, items: AsyncGenerator[Any, None], shares_frames: bool) -> None:
@@ -87,8 +91,10 @@ class Writer:
     async def _pump(self, items: AsyncGenerator[Any, None], shares_frames: bool, call: object) -> None:
         work_for(call)
         encode: Callable[[Any], bytes] = cbor.encode
-        batch, now = self._batch, clock.monotonic
-        room, slice_end = 0, 0.0
+        batch = self._batch
+        now = clock.monotonic
+        room = 0
+        slice_end = 0.0
         async with aclosing(items):
             async for item in items:
                 if batch and now() < slice_end:  # the common case in a burst
@@ -175,12 +181,15 @@ class Reader:
     _post: Post
 
     def __init__(self, target: str, timeout: float | None, check_loop: Callable[[], None] = lambda: None) -> None:
-        self._target, self._timeout, self._check_loop = target, timeout, check_loop
+        self._target = target
+        self._timeout = timeout
+        self._check_loop = check_loop
         self._context = contextvars.copy_context()  # with the caller's span, which may end before the first read
         self._frames: dict[int, tuple[int, list[bytes], int]] = {}  # by sequence: kind, parts and cost
         self._arrived = self._taken = 0  # the sequence up to which all have
         self._unread = self._unreported = 0  # bytes; the first include the second
-        self._is_complete, self._changed = False, asyncio.Event()
+        self._is_complete = False
+        self._changed = asyncio.Event()
         self.failure: RpcError | None = None
         """Why this end has given up."""
         self.was_left = False
@@ -277,11 +286,13 @@ class Items(AsyncIterator[Any]):
 
     def __init__(self, reader: Reader, call: Callable[[], Coroutine[Any, Any, Any]]) -> None:
         generator: Any = reader.read(call)
-        self._reader, self._held = reader, generator
+        self._reader = reader
+        self._held = generator
         self._find = weakref.ref(generator)
 
     def __aiter__(self) -> AsyncIterator[Any]:
-        iteration, self._held = self._iteration(), None
+        iteration = self._iteration()
+        self._held = None
         return iteration
 
     def __anext__(self) -> Coroutine[Any, Any, Any]:
@@ -303,7 +314,9 @@ class _Iteration(AsyncIterator[Any]):
     """A generator that an error or a cancelled wait has closed would seem to have reached its end."""
 
     def __init__(self, reader: Reader, generator: AsyncGenerator[Any, None]) -> None:
-        self._reader, self._next, self.aclose = reader, generator.__anext__, generator.aclose
+        self._reader = reader
+        self._next = generator.__anext__
+        self.aclose = generator.aclose
 
     def __anext__(self) -> Coroutine[Any, Any, Any]:
         return _refuse() if self._reader.was_left else self._next()

@@ -13,7 +13,8 @@ from peercore.agents.masking import INHERITED, without_usual_secrets
 from peercore.base.logs import printable
 
 _MAX_LINE_BYTES = 1 << 16
-_TAIL_LINES, _TAIL_CHARS = 10, 600
+_TAIL_LINES = 10
+_TAIL_CHARS = 600
 
 
 @dataclass(frozen=True, repr=False)
@@ -33,7 +34,8 @@ class Stderr:
     """Passes a server's stderr on to ours, and keeps its end. It masks whole lines, since a read may split a secret."""
 
     def __init__(self, mask: Callable[[str], str]) -> None:
-        self._mask, self._rest = mask, b""
+        self._mask = mask
+        self._rest = b""
         self._last: deque[str] = deque(maxlen=_TAIL_LINES)
 
     def feed(self, data: bytes) -> None:

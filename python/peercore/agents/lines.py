@@ -48,7 +48,8 @@ class LineDecoder:
     """
 
     def __init__(self, on_noise: Callable[[bytes], object], respond: Callable[[dict[str, Any]], object]) -> None:
-        self._on_noise, self._respond = on_noise, respond
+        self._on_noise = on_noise
+        self._respond = respond
         self._line = bytearray()
         self._skipped = 0  # bytes from the middle of a line above the limit
 
@@ -95,9 +96,11 @@ class LineDecoder:
 
     def _salvage(self, line: bytes, problem: str, *, is_certain: bool) -> list[Output]:
         """Return an error in place of a response that cannot be read, so that its call ends."""
-        head, tail = line[:_EDGE_BYTES], line[-_EDGE_BYTES:]
+        head = line[:_EDGE_BYTES]
+        tail = line[-_EDGE_BYTES:]
         self._on_noise(head)
-        found, request_id = _LEADING_ID.match(head) or _TRAILING_ID.search(tail), None
+        found = _LEADING_ID.match(head) or _TRAILING_ID.search(tail)
+        request_id = None
         with suppress(ValueError):
             request_id = rpc.decode(found[1]) if found else None
         if not _RESPONSE.match(head) or not (found or b'"jsonrpc"' in head + tail):

@@ -15,7 +15,8 @@ INHERITED = ("HOME", "LOGNAME", "PATH", "SHELL", "TERM", "USER")
 """The variables that the official SDKs pass to a server. They are no secrets."""
 _SECRET_NAME = re.compile(r"key|token|secret|pass|pwd|auth|credential|cookie|pin\b", re.IGNORECASE)
 _MIN_CHARS, _MIN_NAMED_CHARS = 6, 3  # to mask every "1" and "true" would leave nothing to read
-_MIN_SEGMENT_CHARS, _PREFIX_CHARS = 10, 24
+_MIN_SEGMENT_CHARS = 10
+_PREFIX_CHARS = 24
 _ASSIGNMENT = re.compile(r"""(?<![\w-])([\w-]+)(?:=|: *(?!//))(?:"([^"]*)"|'([^']*)'|((?:Bearer |Basic )?\S+))""")
 _SETTING = re.compile(r"""(?<![\w-])([\w-]+) *= *(?=(?:"([^"]*)"|'([^']*)'|\{([^}]*)\}|([^\s;&]+)))""")
 _JSON_MEMBER = re.compile(r'"([\w.-]+)"\s*:\s*("(?:[^"\\]|\\.)*")')
@@ -99,7 +100,8 @@ class Mask:
     """
 
     def __init__(self, secrets: Iterable[str], names: Iterable[str] = ()) -> None:
-        self._secrets, self._names = set(secrets), set(names) - {""}
+        self._secrets = set(secrets)
+        self._names = set(names) - {""}
         forms = {
             form for each in self._secrets for form in (each, json.dumps(each)[1:-1], quote(each, "", errors="replace"))
         }
@@ -155,5 +157,6 @@ _log_masks: WeakSet[Mask] = WeakSet()
 def _mask_record(record: logging.LogRecord) -> bool:
     for mask in list(_log_masks):
         if (masked := mask(text := record.getMessage())) != text:
-            record.msg, record.args = masked, ()
+            record.msg = masked
+            record.args = ()
     return True

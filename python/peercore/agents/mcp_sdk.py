@@ -55,7 +55,8 @@ class _Lifespan:
         self.agents = 0
         self.state: Any = None
         self.failure: str | None = None
-        self.started, self._wanted = asyncio.Event(), asyncio.Event()
+        self.started = asyncio.Event()
+        self._wanted = asyncio.Event()
         self.task = asyncio.create_task(self._run(server, previous))
 
     async def settle(self) -> None:
@@ -98,13 +99,17 @@ _lifespans: WeakValueDictionary[object, _Lifespan] = WeakValueDictionary()  # by
 class McpAgent(Agent):
     """An MCP server in this process. Its calls and sessions share one run of its lifespan."""
 
-    kind, has_lifespan = "mcp", True
+    kind = "mcp"
+    has_lifespan = True
     _lifespan: _Lifespan
     _threads: anyio.CapacityLimiter
 
     def __init__(self, name: str, server: Any, roots: Roots, gate: Gate, max_calls: int) -> None:
         super().__init__(name)
-        self._server, self._roots, self._gate, self._max_calls = server, roots, gate, max_calls
+        self._server = server
+        self._roots = roots
+        self._gate = gate
+        self._max_calls = max_calls
         self._lowlevel: Server[Any] = server
         if not isinstance(server, Server):
             self._lowlevel = server._lowlevel_server if isinstance(server, MCPServer) else server._mcp_server
@@ -133,7 +138,8 @@ class McpAgent(Agent):
 
     async def _follow_tools(self, lifespan: _Lifespan) -> None:
         """An `MCPServer` has its list at hand. The others run code for it, so they are asked ever more seldom."""
-        self._was_used, quiet = asyncio.Event(), 0
+        self._was_used = asyncio.Event()
+        quiet = 0
         while not lifespan.task.done():
             self._was_used.clear()
             with suppress(Exception):  # `tools/list` reports it
@@ -168,7 +174,8 @@ class McpAgent(Agent):
             meta.get(types.CLIENT_CAPABILITIES_META_KEY),
         )
         context: Any = _CallContext()
-        scope, outcome = anyio.CancelScope(), asyncio.get_running_loop().create_future()
+        scope = anyio.CancelScope()
+        outcome = asyncio.get_running_loop().create_future()
 
         async def respond(call: object) -> None:
             work_for(call)
@@ -200,7 +207,8 @@ class McpAgent(Agent):
 
     async def serve(self, session: Session) -> None:
         """Run the SDK's own loop, in the protocol that the client opens with."""
-        state, streams = await self._lifespan_state(), _ServerStreams(session, self._roots)
+        state = await self._lifespan_state()
+        streams = _ServerStreams(session, self._roots)
         own_id = anyio.get_current_task().id  # the SDK starts a task for each request
         awaited_by.set(lambda: anyio.get_current_task().parent_id == own_id and session)
         with self._worker_threads():
@@ -216,7 +224,8 @@ class McpAgent(Agent):
     @contextmanager
     def _worker_threads(self) -> Iterator[None]:
         """Add threads for the caller: tools that are not async share anyio's 40, which one peer could use up."""
-        limiter, key = self._threads, (caller(), served_depth())
+        limiter = self._threads
+        key = (caller(), served_depth())
         if key not in self._work_by_caller:
             limiter.total_tokens += self._max_calls
         self._work_by_caller[key] += 1
@@ -279,7 +288,8 @@ class MessageStreams:
 
 class _ServerStreams(MessageStreams):
     def __init__(self, session: Session, roots: Roots) -> None:
-        self._session, self._roots = session, roots
+        self._session = session
+        self._roots = roots
 
     async def receive(self) -> SessionMessage:
         with suppress(StreamClosed):

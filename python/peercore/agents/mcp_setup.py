@@ -14,7 +14,8 @@ LISTS = ("tools", "prompts", "resources")
 LIST_CHANGES = {f"notifications/{kind}/list_changed": kind for kind in LISTS}
 INITIALIZED = {"jsonrpc": "2.0", "method": "notifications/initialized"}
 CANCELLED = "notifications/cancelled"
-ACKNOWLEDGED, SUBSCRIPTION_ID = "notifications/subscriptions/acknowledged", "io.modelcontextprotocol/subscriptionId"
+ACKNOWLEDGED = "notifications/subscriptions/acknowledged"
+SUBSCRIPTION_ID = "io.modelcontextprotocol/subscriptionId"
 
 
 class Setup:

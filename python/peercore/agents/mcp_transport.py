@@ -37,7 +37,8 @@ class _ClientStreams(MessageStreams):
     async def send(self, item: SessionMessage, /) -> None:
         if self._has_ended:
             raise anyio.BrokenResourceError
-        message, request_id = item.message, None
+        message = item.message
+        request_id = None
         data = message.model_dump_json(by_alias=True, exclude_unset=True).encode()
         if isinstance(message, types.JSONRPCRequest):
             self._may_have_run[request_id := message.id] = False

@@ -10,7 +10,8 @@ from peercore.agents.roots import CLIENT_CAPABILITIES
 HANDSHAKE_VERSIONS = ("2025-11-25", "2025-06-18", "2025-03-26", "2024-11-05")
 STATELESS_VERSION = "2026-07-28"
 """It has no `initialize`: each request carries an envelope in `_meta`."""
-VERSION_KEY, SERVER_INFO = "io.modelcontextprotocol/protocolVersion", "io.modelcontextprotocol/serverInfo"
+VERSION_KEY = "io.modelcontextprotocol/protocolVersion"
+SERVER_INFO = "io.modelcontextprotocol/serverInfo"
 CLIENT = {"name": "peercore", "version": str(rpc.VERSION)}
 ENVELOPE = {VERSION_KEY: STATELESS_VERSION, CLIENT_CAPABILITIES: {}, "io.modelcontextprotocol/clientInfo": CLIENT}
 _CACHEABLE = {

@@ -352,7 +352,8 @@ class P2PNode:
             except ValueError as error:
                 return rpc.error_response(None, Refused(rpc.PARSE_ERROR, f"the request is not JSON: {error}"))
         fields = request if isinstance(request, Mapping) else {}
-        request_id, method = fields.get("id"), fields.get("method")
+        request_id = fields.get("id")
+        method = fields.get("method")
         is_valid = fields.get("jsonrpc", "2.0") == "2.0" and (request_id is None or rpc.is_id(request_id))
         if not is_valid or not isinstance(method, str):
             text = 'a request is an object with "jsonrpc": "2.0", a text as "method", and a text or number as "id"'

@@ -44,14 +44,17 @@ class Process(asyncio.SubprocessProtocol):
         self.ending: asyncio.Task[None] | None = None
         """Exists once the server is being ended, and is done when nothing of it is left."""
         self.has_responded = False
-        self._name, self._loop = name, asyncio.get_running_loop()
+        self._name = name
+        self._loop = asyncio.get_running_loop()
         self._chunks: deque[bytes] = deque()
-        self._readable, self._writable = asyncio.Event(), asyncio.Event()
+        self._readable = asyncio.Event()
+        self._writable = asyncio.Event()
         self._writable.set()
         self._has_output = self._is_read = True
         self._has_died = self._was_signalled = False
         self._watchdog: subprocess.Popen[bytes] | None = None
-        self._mask, self._stderr = mask, Stderr(mask)
+        self._mask = mask
+        self._stderr = Stderr(mask)
         self._noise = LogThrottle(5, 60.0)
 
     @staticmethod

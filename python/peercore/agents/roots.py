@@ -18,7 +18,8 @@ class Roots:
     """
 
     def __init__(self, name: str, passes: bool | None) -> None:
-        self._name, self.passes = name, passes
+        self._name = name
+        self.passes = passes
 
     def screen(self, message: dict[str, Any]) -> None:
         """Take the roots out of a caller's message, in place, unless they may pass."""

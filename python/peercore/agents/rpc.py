@@ -16,9 +16,11 @@ from peercore import _core
 from peercore.agents import texts
 from peercore.node.errors import version_mismatch
 
-OLD_VERSION, VERSION = 1, 2
+OLD_VERSION = 1
+VERSION = 2
 HELLO, CHECK, CALL, OPEN, UP, DOWN = (f"agents.{name}" for name in ("hello", "check", "call", "open", "up", "down"))
-STREAM, ITEM = "agents.stream", "agents.item"
+STREAM = "agents.stream"
+ITEM = "agents.item"
 RESULT, ERROR, REFUSED, STALE, STOPPING = range(5)
 """The status of a response. REFUSED: the call did not run. STALE: its token is of an earlier process or link."""
 READS_TEXTS = "+texts"
@@ -26,7 +28,11 @@ READS_TEXTS = "+texts"
 HAS_STREAMS = "+streams"
 """In the token of a node that serves streams, and takes the context of a trace and further fields."""
 
-PARSE_ERROR, INVALID_REQUEST, METHOD_NOT_FOUND, INVALID_PARAMS, INTERNAL_ERROR = -32700, -32600, -32601, -32602, -32603
+PARSE_ERROR = -32700
+INVALID_REQUEST = -32600
+METHOD_NOT_FOUND = -32601
+INVALID_PARAMS = -32602
+INTERNAL_ERROR = -32603
 MAX_MESSAGE_BYTES = 16 << 20
 _SEARCHES = 256
 """So many searches in vain cost about what one that finds 100 kB of text saves."""
@@ -43,7 +49,9 @@ class RpcError(Exception):
 
     def __init__(self, code: int, message: str, data: Any = None) -> None:
         super().__init__(message)
-        self.code, self.message, self.data = code, message, data
+        self.code = code
+        self.message = message
+        self.data = data
 
     def as_json(self) -> dict[str, Any]:
         """Return this error as the ``error`` object of a JSON-RPC response."""

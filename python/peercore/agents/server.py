@@ -90,7 +90,8 @@ class Server(Protocol):
     ) -> None:
         super().__init__(node)
         self.agents: dict[str, Agent] = {}
-        self.gate, self.max_calls = node._gate, MAX_CALLS
+        self.gate = node._gate
+        self.max_calls = MAX_CALLS
         self.is_open = self.was_open = False
         self.is_draining = False
         """Whether new calls are refused, apart from callbacks and this node's own, which its running work may need."""
@@ -98,7 +99,9 @@ class Server(Protocol):
         """Why no call is taken at all, while there is such a reason."""
         self.counts = dict.fromkeys(_COUNTERS, 0)
         self.on_success: Callable[[str], object] | None = None  # gets the peer id of the caller
-        self._allow, self._give_up_after, self._name_of = allow, give_up_after, name_of
+        self._allow = allow
+        self._give_up_after = give_up_after
+        self._name_of = name_of
         self._callers: dict[str, Caller] = {}
         self._quotas: weakref.WeakValueDictionary[tuple[str, bool, int], Quota] = weakref.WeakValueDictionary()
         self._throttle = LogThrottle(3, 60.0)
@@ -122,7 +125,8 @@ class Server(Protocol):
         self, name: str, method: str, body: bytes, trace: str | None = None, reader: Reader | None = None
     ) -> Any:
         """Return the result of a local agent. With a `reader`, the call is a stream. Raises RpcError."""
-        own, writer = self._own, None
+        own = self._own
+        writer = None
         if reader is not None:
             writer = Writer(reader.on_frame)
             reader.connect(writer.on_frame)
@@ -291,7 +295,9 @@ class Server(Protocol):
         if type(payload := message.payload) is not list or len(payload) < 5:
             return _STALE
         if len(payload) == 6:
-            (token, number, name, method, body, reads_texts), trace, depth = payload, None, 0
+            (token, number, name, method, body, reads_texts) = payload
+            trace = None
+            depth = 0
             is_callback = False
         else:
             padded = [*payload, None, None, None, None]
@@ -330,10 +336,12 @@ class Server(Protocol):
         is_callback: bool,
     ) -> list[Any]:
         # Naming the loop saves a system call before CPython 3.12. An own call may also come while the node is stopped.
-        task, quota = asyncio.current_task(None if request is None else self._loop), caller.quota
+        task = asyncio.current_task(None if request is None else self._loop)
+        quota = caller.quota
         assert task is not None
         key = id(task) if number is None else number
-        caller.calls[key], outcome = task, "calls_cancelled"
+        caller.calls[key] = task
+        outcome = "calls_cancelled"
         if writer is not None:
             caller.writers[key] = writer
         if (depth or writer is not None) and request is not None:

@@ -28,8 +28,12 @@ class Session:
         is_away: Callable[[], bool],
         counts: dict[str, int],
     ) -> None:
-        self.is_away, self.close = is_away, stream.close
-        self._stream, self._quota, self._check, self._counts = stream, quota, check, counts
+        self.is_away = is_away
+        self.close = stream.close
+        self._stream = stream
+        self._quota = quota
+        self._check = check
+        self._counts = counts
         self._running: dict[Any, str] = {}  # the method of each request
 
     def running_calls(self) -> list[Any]:

@@ -56,8 +56,12 @@ class Quota:
     """The slots of one peer at one depth. `asyncio.Semaphore` is too slow to pass for each call."""
 
     def __init__(self, limit: int = MAX_CALLS, depth: int = 0, on_long_wait: Callable[[], object] = bool) -> None:
-        self.free_calls, self.free_sessions, self.free_listens = limit, MAX_SESSIONS, MAX_LISTENS
-        self._limit, self._may_wait, self._on_long_wait = limit, depth <= MAX_DEPTH, on_long_wait
+        self.free_calls = limit
+        self.free_sessions = MAX_SESSIONS
+        self.free_listens = MAX_LISTENS
+        self._limit = limit
+        self._may_wait = depth <= MAX_DEPTH
+        self._on_long_wait = on_long_wait
         self._waiters: OrderedDict[asyncio.Future[bool], _Wait] = OrderedDict()
         self._waiting_bytes = 0
         self._watch: asyncio.TimerHandle | None = None

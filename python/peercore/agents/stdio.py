@@ -28,8 +28,10 @@ START_TIMEOUT_S = 60.0  # `npx` and `uvx` download first
 _STABLE_S = 10.0
 """A process that ends sooner is started again with back-off, or by the next call."""
 _MAX_RESTART_DELAY_S = 30.0
-_MIN_LIST_INTERVAL_S, _MAX_LIST_INTERVAL_S = 1.0, 60.0
-_MIN_DISCOVER_DELAY_S, _MAX_DISCOVER_DELAY_S = 10.0, 600.0
+_MIN_LIST_INTERVAL_S = 1.0
+_MAX_LIST_INTERVAL_S = 60.0
+_MIN_DISCOVER_DELAY_S = 10.0
+_MAX_DISCOVER_DELAY_S = 600.0
 _ROOM_WAIT_S = 5.0
 """How long a new session waits for the shared process: for its tools, and for its calls to end."""
 
@@ -48,12 +50,15 @@ class StdioAgent(Agent):
         self, name: str, connect: Connect, roots: Roots, *, start_timeout: float | None = None, runs_twice: bool = False
     ) -> None:
         super().__init__(name)
-        self._open, self._roots, self._start_timeout = connect, roots, start_timeout or START_TIMEOUT_S
+        self._open = connect
+        self._roots = roots
+        self._start_timeout = start_timeout or START_TIMEOUT_S
         self._processes: list[Connection] = []
         self._shared: StdioClient | None = None
         self._stateless: StdioClient | None = None  # for the calls that `_shared` cannot translate
         self._waiters: list[asyncio.Future[StdioClient | str]] = []  # get the next process, or why there is none
-        self._wanted, self._starting = asyncio.Event(), asyncio.Lock()
+        self._wanted = asyncio.Event()
+        self._starting = asyncio.Lock()
         self._sessions: dict[Session, Connection | None] = {}
         self._calls = 0
         self._is_used = False  # the shared process has had calls, and may hold their state
@@ -153,7 +158,8 @@ class StdioAgent(Agent):
         try:
             await asyncio.wait([client.reading])
         finally:
-            was_taken, self._shared = self._shared is None, None
+            was_taken = self._shared is None
+            self._shared = None
             client.close()
             await end_task(following)
         if not was_taken:
@@ -178,7 +184,8 @@ class StdioAgent(Agent):
 
     async def _read_lists(self, client: StdioClient) -> None:
         """Announce only real changes: some servers send `list_changed` whenever they are asked for a list."""
-        kinds, client.changed_lists = client.changed_lists - {"tools"}, set()
+        kinds = client.changed_lists - {"tools"}
+        client.changed_lists = set()
         for kind in ("tools", *kinds):
             items = await client.read_list(kind)
             if kind == "tools":

@@ -30,7 +30,8 @@ class FrameSender:
 
     def __init__(self, frames: OrderedStream, peer_id: str) -> None:
         self._post = partial(frames.post, peer_id)
-        self.is_congested, self.drain = partial(frames.is_congested, peer_id), partial(frames.drain, peer_id)
+        self.is_congested = partial(frames.is_congested, peer_id)
+        self.drain = partial(frames.drain, peer_id)
 
     def post(self, frame: list[Any]) -> None:
         """Send a frame. If the peer is lost, so is the frame: streams learn that from their link."""
@@ -46,20 +47,24 @@ class Stream:
 
     def __init__(self, number: int, sender: FrameSender | None = None) -> None:
         self.on_close: Callable[[], object] = lambda: None
-        self._number, self._sender = number, sender
+        self._number = number
+        self._sender = sender
         self._post: Callable[[list[Any]], None] = sender.post if sender else lambda frame: None
         self._closed: str | None = None
         self._is_paused = False
         self._frames_sent = self._frames_received = 0
-        self._credit, self._sending = _WINDOW, asyncio.Lock()
+        self._credit = _WINDOW
+        self._sending = asyncio.Lock()
         self._inbox: deque[bytes] = deque()
         self._uncredited = self._read = 0
-        self._readable, self._writable = asyncio.Event(), asyncio.Event()
+        self._readable = asyncio.Event()
+        self._writable = asyncio.Event()
 
     @staticmethod
     def pair() -> tuple[Stream, Stream]:
         """Return the two ends of a stream within this node."""
-        near, far = Stream(0), Stream(0)
+        near = Stream(0)
+        far = Stream(0)
         near._post, far._post = lambda frame: far.on_frame(*frame[1:]), lambda frame: near.on_frame(*frame[1:])
         return near, far
 

@@ -66,9 +66,11 @@ def unpack(body: bytes) -> Any:
     try:
         root = [_core.read_json(rest)]
         for path, text in texts:
-            container, key = root, 0
+            container = root
+            key = 0
             for step in path:
-                container, key = container[key], step
+                container = container[key]
+                key = step
             if container[key] is not None:
                 raise ValueError("the place of a text is taken")
             container[key] = str(text, "utf-8")

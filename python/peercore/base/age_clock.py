@@ -51,7 +51,8 @@ class AgeClock:
     _first_lead: float
 
     def __init__(self, transact: _Transact, name: str | int) -> None:
-        self._transact, self._name = transact, name
+        self._transact = transact
+        self._name = name
         self._begin(*_NO_ROW)
 
     async def load(self, newest: _Newest = lambda _: None, move: str | None = None) -> None:
@@ -62,7 +63,8 @@ class AgeClock:
 
         def read(move: str | None, db: sqlite3.Connection) -> tuple[float, float, float, float | None]:
             has_table = db.execute("SELECT 1 FROM sqlite_master WHERE name = 'age_clocks'").fetchall()
-            query, wall = "SELECT reading, lead, since FROM age_clocks WHERE name = ?", clock.wall()
+            query = "SELECT reading, lead, since FROM age_clocks WHERE name = ?"
+            wall = clock.wall()
             reading, lead, since = (has_table and db.execute(query, [self._name]).fetchone()) or _NO_ROW
             if move and _STEP_S < lead <= wall - reading + _STEP_S:
                 db.execute(move, (lead, wall))
@@ -93,7 +95,8 @@ class AgeClock:
 
         It shares the commit of the work that follows. After a failure, the next call tries again.
         """
-        reading, former = self.now(), self._saved
+        reading = self.now()
+        former = self._saved
         lead = max(clock.wall() - reading, self._first_lead)
         if abs(lead - former[1]) <= _STEP_S and reading - former[0] <= max_lag_s:
             return
@@ -110,7 +113,8 @@ class AgeClock:
         self._transact(write).add_done_callback(on_done)
 
     def _begin(self, reading: float, lead: float, since: float, newest: float | None = None) -> None:
-        self._saved, self._first_lead = (reading, lead), lead
+        self._saved = (reading, lead)
+        self._first_lead = lead
         lower = clock.wall() - lead
         start = max(lower, reading, -math.inf if newest is None else newest)
         self._offset, self._doubt = start - clock.uptime(), start - lower

@@ -31,7 +31,10 @@ class Attempts:
 
     def __init__(self, first_s: float, max_s: float, *, stable_s: float = 0.0, wake: asyncio.Event | None = None):
         self.failures = 0
-        self._first_s, self._max_s, self._stable_s, self._wake = first_s, max_s, stable_s, wake
+        self._first_s = first_s
+        self._max_s = max_s
+        self._stable_s = stable_s
+        self._wake = wake
         self._succeeded_at: float | None = None
         self._has_begun = False
 

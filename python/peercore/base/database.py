@@ -48,7 +48,10 @@ class Database:
     def __init__(
         self, path: Path | None, version: int = 1, tables: Sequence[str] = (), *, has_log: bool = True
     ) -> None:
-        self.path, self._version, self._tables, self._has_log = path, version, tables, has_log
+        self.path = path
+        self._version = version
+        self._tables = tables
+        self._has_log = has_log
         self._waiting: deque[tuple[_Work, asyncio.Future[Any]]] = deque()
         self._thread: SerialThread | None = None
         self._commits = 0

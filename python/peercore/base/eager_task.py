@@ -37,7 +37,8 @@ else:
             return False
 
         def call_soon(self, step: Callable[[], None], *, context: Context) -> None:
-            self.step, self.context = step, context
+            self.step = step
+            self.context = context
 
     def _stepped(work: Work, loop: asyncio.AbstractEventLoop) -> asyncio.Task[None]:
         # Stepping the bare coroutine would not do: `asyncio.timeout`, TaskGroup and anyio need a Task from the start.

@@ -93,5 +93,7 @@ class JsonStream:
             self.line += rest.count("\n") + error.object.count(b"\n", 0, error.start)
             byte = error.object[error.start]
             raise ValueError(f"byte 0x{byte:02x} is not valid {error.encoding}; save the file as UTF-8") from None
-        self._text, self._position, self._head = rest + more, 0, b""
+        self._text = rest + more
+        self._position = 0
+        self._head = b""
         return True

@@ -12,4 +12,5 @@ if sys.version_info >= (3, 14):
     own_annotations = partial(inspect.get_annotations, format=Format.FORWARDREF)
     signature_of = partial(inspect.signature, annotation_format=Format.FORWARDREF)
 else:
-    own_annotations, signature_of = inspect.get_annotations, inspect.signature
+    own_annotations = inspect.get_annotations
+    signature_of = inspect.signature

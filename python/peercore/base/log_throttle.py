@@ -29,7 +29,8 @@ class LogThrottle:
         with self._lock:
             now = self._now()
             if now >= self._period_end:
-                self._period_end, self._written = now + self._period_s, 0
+                self._period_end = now + self._period_s
+                self._written = 0
             if self._written == self._lines:
                 self._suppressed += 1
                 return None

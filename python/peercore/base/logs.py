@@ -31,7 +31,8 @@ def _escape(record: logging.LogRecord) -> bool:
     except Exception:  # an argument whose __str__ fails: the handler reports it, as for any record
         return True
     if not message.isprintable():
-        record.msg, record.args = printable(message), ()
+        record.msg = printable(message)
+        record.args = ()
     if record.exc_info and record.exc_info[1] is not None:
         _escape_traceback(record, record.exc_info[1])
     return True

@@ -69,7 +69,8 @@ class LoopThread:
     """
 
     def __init__(self, name: str, stopped: Callable[[], Exception]) -> None:
-        self._stopped, self._pid = stopped, os.getpid()
+        self._stopped = stopped
+        self._pid = os.getpid()
         self._calls: set[_Call] = set()
         self._is_open = self._is_serving = True
         self._failure: Exception | None = None
@@ -147,7 +148,9 @@ class LoopThread:
             self._calls.remove(call)
         except KeyError:  # it has its outcome
             return
-        call.result, call.error, call.task = result, error, None
+        call.result = result
+        call.error = error
+        call.task = None
         call.ended.release()
 
     def _serve(self) -> None:

@@ -31,7 +31,8 @@ class MarkedLock:
     """
 
     def __init__(self) -> None:
-        self._lock, self._get_ident = threading.RLock(), threading.get_ident
+        self._lock = threading.RLock()
+        self._get_ident = threading.get_ident
         self._marked: set[int] = set()  # threads inside
         self.entries: list[int | None] = []
         """One for each time that the holder has taken the lock: the mark that this entry has set, if any."""

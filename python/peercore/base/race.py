@@ -22,7 +22,8 @@ async def first_success(
 
     The next attempt begins when one has failed, or after `head_start_s`.
     """
-    waiting, tasks = deque(candidates), TaskGroup()
+    waiting = deque(candidates)
+    tasks = TaskGroup()
     pending: set[asyncio.Task[_Result | None]] = set()
     try:
         while waiting or pending:

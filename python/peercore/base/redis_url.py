@@ -107,13 +107,15 @@ class RedisUrl:
         if not (parts := _PARTS.fullmatch(with_escaped_options(url))) or not (path := re.fullmatch(pattern, parts[3])):
             raise refusal
         userinfo, hosts, _, query = parts.groups("")
-        self._library, self._class = library, "SSLConnection" if name in ("rediss", "valkeys") else "Connection"
+        self._library = library
+        self._class = "SSLConnection" if name in ("rediss", "valkeys") else "Connection"
         self.sentinels: list[Address] = []
         self._service = ""
         if kind == "sentinel":
             if re.search("@.*,", userinfo):  # a login for each sentinel would pass for one long password
                 raise refusal
-            self._service, self.sentinels = unquote(path["service"]), read_sentinels(hosts)
+            self._service = unquote(path["service"])
+            self.sentinels = read_sentinels(hosts)
             fields = query.split("&")
             query = "&".join(field for field in fields if not field.startswith("sentinel_"))
             own = [field.removeprefix("sentinel_") for field in fields if field.startswith("sentinel_")]
@@ -162,7 +164,8 @@ class RedisUrl:
         """Return the server's address. Blocks, for up to `timeout` seconds at each sentinel. Raises RedisError."""
         if not self.sentinels:
             return self.address
-        reasons, kind = [], redis.ConnectionError
+        reasons = []
+        kind = redis.ConnectionError
         for sentinel in self.sentinels:
             try:
                 return self._ask(sentinel, timeout)
@@ -240,7 +243,8 @@ def is_about_password(error: BaseException) -> bool:
 
 def take_retried_errors(options: dict[str, Any]) -> tuple[type[BaseException], ...]:
     """Remove the options for retries, and return the errors after which redis-py would try once more."""
-    on_timeout, named = options.pop("retry_on_timeout", False), options.pop("retry_on_error", [])
+    on_timeout = options.pop("retry_on_timeout", False)
+    named = options.pop("retry_on_error", [])
     return (OSError, redis.ConnectionError, redis.TimeoutError, *named) if on_timeout or named else ()
 
 

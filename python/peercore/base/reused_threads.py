@@ -27,7 +27,9 @@ class Lease:
     """The sole use of one thread. Its calls share a copy of the context in which it began."""
 
     def __init__(self, thread: SerialThread, may_abandon: Callable[[], bool]) -> None:
-        self._thread, self._may_abandon, self._context = thread, may_abandon, contextvars.copy_context()
+        self._thread = thread
+        self._may_abandon = may_abandon
+        self._context = contextvars.copy_context()
         self.has_raised = self.is_busy = False
 
     def submit(self, function: Callable[..., Any], *arguments: Any) -> Future[Any]:
@@ -37,7 +39,9 @@ class Lease:
 
     async def call(self, function: Callable[..., Any], *arguments: Any) -> Any:
         """Return what a function returns on the thread."""
-        loop, ended, cancellation = asyncio.get_running_loop(), asyncio.Event(), None
+        loop = asyncio.get_running_loop()
+        ended = asyncio.Event()
+        cancellation = None
 
         def wake(_: Future[Any]) -> None:
             with suppress(RuntimeError):  # a thread may outlast the loop
@@ -75,7 +79,8 @@ class ReusedThreads:
     """
 
     def __init__(self, name: str, may_abandon: Callable[[], bool] = lambda: True) -> None:
-        self._name, self.may_abandon = name, may_abandon
+        self._name = name
+        self.may_abandon = may_abandon
         self._idle: dict[SerialThread, asyncio.TimerHandle] = {}
         reset_after_fork(self, lambda own: own._idle.clear())
 

@@ -37,7 +37,8 @@ class WaitQueue:
 
     def add(self, priority: int = 0) -> Waiter:
         """Return a place behind all waiters that are at least as urgent."""
-        waiter, first = Waiter(priority), self._first()
+        waiter = Waiter(priority)
+        first = self._first()
         self._waiters.setdefault(priority, OrderedDict())[waiter] = None
         if first is None or priority < first.priority:
             if first is not None:

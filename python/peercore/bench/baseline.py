@@ -15,7 +15,8 @@ import peercore
 
 IN_CHECKOUT = Path("benchmarks") / "baseline"
 MODULE_PREFIX = "peercore_measured_"
-OURS, YOURS = "baseline", "your services"
+OURS = "baseline"
+YOURS = "your services"
 """Names of our own opponent, and of the one that a user named."""
 V1_2 = "v1.2 over HTTP"
 """The name of either one's connection pool where it is compared with a node."""

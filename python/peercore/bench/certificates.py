@@ -62,7 +62,8 @@ class Authority:
         purposes = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
         builder = builder.add_extension(x509.ExtendedKeyUsage(purposes), critical=False)
         certificate = builder.sign(self._key, hashes.SHA256())
-        certificate_file, key_file = self._folder / f"{stem}.pem", self._folder / f"{stem}.key"
+        certificate_file = self._folder / f"{stem}.pem"
+        key_file = self._folder / f"{stem}.key"
         certificate_file.write_bytes(certificate.public_bytes(Encoding.PEM))
         key_file.touch(mode=0o600)
         key_file.write_bytes(key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()))

@@ -26,7 +26,8 @@ IN_FLIGHT = 50
 _PEER = "peer"
 
 UNIT = "µs"
-NGINX, TLS = "nginx", "nginx with TLS"
+NGINX = "nginx"
+TLS = "nginx with TLS"
 
 
 @dataclass(frozen=True)
@@ -178,8 +179,10 @@ async def timed_calls(call: Callable[..., Awaitable[Any]], arguments: tuple[Any,
 
 def side(bench: PoolBench, name: str, client: Client, task: Task) -> Side:
     """Make the side that is `client` at `task`; its samples are in µs per request."""
-    call, count = getattr(client, task.method), bench.scale.pick(*task.counts)
-    work, timed = own_code(calls), own_code(timed_calls)
+    call = getattr(client, task.method)
+    count = bench.scale.pick(*task.counts)
+    work = own_code(calls)
+    timed = own_code(timed_calls)
     share = max(1, count // task.in_flight)
     responses: list[Any] = []
     times: list[list[int]] = []
@@ -245,12 +248,14 @@ async def breaker_calls(breaker: Any, count: int) -> float:
 
 def breaker_rows(bench: PoolBench) -> list[Row]:
     """`can_execute` and `record_success` of a closed breaker."""
-    run, count = bench.loop.run_until_complete, bench.scale.pick(20_000, 500)
+    run = bench.loop.run_until_complete
+    count = bench.scale.pick(20_000, 500)
 
     def breaker_side(name: str, module: ModuleType) -> Side:
         if run(_breaker_results(module.CircuitBreaker())) != ([True, True, False], "open"):
             raise ResultsDiffer(f"{name}: the breaker does not open at its threshold")
-        drive, breaker = own_code(breaker_calls), module.CircuitBreaker()
+        drive = own_code(breaker_calls)
+        breaker = module.CircuitBreaker()
         return Side(name, lambda: run(drive(breaker, count)))
 
     samples = interleave([breaker_side(*each) for each in bench.modules.items()], bench.rounds)

@@ -92,7 +92,8 @@ class Newer:
 def gossip_rows(bench: RegistryBench) -> list[Row]:
     """`on_gossip` with 100 entries that are all newer, and with 100 that are known."""
     agents = bench.agents()
-    pair, newer = bench.pair(agents), (Newer(agents), Newer(agents))
+    pair = bench.pair(agents)
+    newer = (Newer(agents), Newer(agents))
     rows = []
     for kind, texts in (("newer", Newer.texts), ("known", Newer.again)):
         works = [partial(texts, each) for each in newer]

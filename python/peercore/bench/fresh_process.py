@@ -19,7 +19,8 @@ from typing import Any, TypeVar
 from peercore.bench.child_environment import without_leak_check
 
 Result = TypeVar("Result")
-_RETURNED, _RAISED = "returned", "raised"
+_RETURNED = "returned"
+_RAISED = "raised"
 
 
 def call(work: Callable[..., Result], *callbacks: Callable[..., object]) -> Result:

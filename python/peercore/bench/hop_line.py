@@ -24,7 +24,8 @@ class HopNode:
 
     def __init__(self, name: str, file: str = "", storage: Path | None = None) -> None:
         self.name = name
-        self._file, self._storage = file, storage
+        self._file = file
+        self._storage = storage
         self._port = 0
         self._process: subprocess.Popen[bytes] | None = None
         self.start()
@@ -76,7 +77,8 @@ class HopNode:
 
     def wait_for(self, numbers: Iterable[int], timeout_s: float = _TIMEOUT_S) -> dict[str, Any]:
         """Wait until these messages have arrived, and return the node's status. Raises TimeoutError."""
-        wanted, end = set(numbers), time.monotonic() + timeout_s
+        wanted = set(numbers)
+        end = time.monotonic() + timeout_s
         while True:
             status: dict[str, Any] = self.ask()
             if wanted <= set(status["received"]):

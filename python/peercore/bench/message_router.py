@@ -107,7 +107,8 @@ class RouterBench(Bench):
         They are made a few at a time, untimed, so that each is as warm in the processor's caches as one that a caller
         has just made.
         """
-        own, messages = own_code(driver), Messages()
+        own = own_code(driver)
+        messages = Messages()
         router: Any = None
 
         def prepare() -> None:
@@ -140,7 +141,8 @@ async def drive_direct(router: Any, module: Any, messages: Sequence[Message]) ->
 
 async def drive_direct_bound(router: Any, module: Any, messages: Sequence[Message]) -> int:
     """Like `drive_direct`, with the strategy in a variable."""
-    before, direct = router.peer_service.sent, module.RoutingStrategy.DIRECT
+    before = router.peer_service.sent
+    direct = module.RoutingStrategy.DIRECT
     start = thread_time_ns()
     for message in messages:
         result = await router.route_message(message, direct, PEER)
@@ -153,7 +155,8 @@ async def drive_direct_bound(router: Any, module: Any, messages: Sequence[Messag
 
 async def drive_broadcast(router: Any, module: Any, messages: Sequence[Message]) -> int:
     """Return nanoseconds for one message to all peers each."""
-    reached, broadcast = 0, module.RoutingStrategy.BROADCAST
+    reached = 0
+    broadcast = module.RoutingStrategy.BROADCAST
     start = thread_time_ns()
     for message in messages:
         reached += len((await router.route_message(message, broadcast)).recipients)
@@ -166,7 +169,8 @@ def by_capability(strategy_name: str, recipients: int) -> Driver:
     """Return the driver that sends each message to `recipients` agents with a skill."""
 
     async def drive(router: Any, module: Any, messages: Sequence[Message]) -> int:
-        reached, strategy = 0, module.RoutingStrategy[strategy_name]
+        reached = 0
+        strategy = module.RoutingStrategy[strategy_name]
         start = thread_time_ns()
         for message in messages:
             reached += len((await router.route_message(message, strategy, capability=SKILL)).recipients)

@@ -87,7 +87,8 @@ def case_rows(bench: HopBench, case: Case) -> list[Row]:
             if case.duplicates:
                 await router.handle_incoming_message("a", items[0])
             taken = await driver(router, items)
-            queued, expected = router.get_stats()["queue_size"], 1 if case.duplicates else len(items)
+            queued = router.get_stats()["queue_size"]
+            expected = 1 if case.duplicates else len(items)
             if queued != expected:
                 raise ResultsDiffer(f"{queued} messages are in the queue, not {expected}")
             return taken

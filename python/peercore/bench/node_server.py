@@ -18,7 +18,9 @@ from peercore.bench.serving import serve, stdin_closed, tcp_listener
 from peercore.identity import Identity
 from peercore.node.node import Node
 
-ASK, NOTE, COUNT = "ask", "note", "count"
+ASK = "ask"
+NOTE = "note"
+COUNT = "count"
 SINGLE = "single"
 """As NOTE, for a handler that is called for each message."""
 
@@ -64,7 +66,8 @@ async def serve_v1_2(host: str) -> None:
     """A service as v1.2 stacks have them: FastAPI under uvicorn."""
     from fastapi import FastAPI
 
-    app, counter = FastAPI(), Counter()
+    app = FastAPI()
+    counter = Counter()
 
     @app.post("/message")
     async def message(data: dict[str, Any]) -> Any:

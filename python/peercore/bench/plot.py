@@ -105,7 +105,8 @@ def _bar(chart: Any, position: int, row: Row) -> None:
     chart.barh(position, spread.median - 1, left=1, height=0.7, color=_COLOUR)
     chart.plot([spread.low, spread.high], [position] * 2, color="black", linewidth=1)
     end = max(spread.high, 1)
-    text, style = ratio(row).partition(" ")[0], {"textcoords": "offset points", "va": "center", "fontsize": 8}
+    text = ratio(row).partition(" ")[0]
+    style = {"textcoords": "offset points", "va": "center", "fontsize": 8}
     if end > _FARTHEST:
         chart.annotate(f"{text} →", (chart.get_xlim()[1], position), xytext=(-4, 0), ha="right", color="white", **style)
     else:

@@ -64,13 +64,15 @@ def file_system_of(path: Path, mounts: Path = Path("/proc/self/mounts")) -> str:
         lines = mounts.read_text(encoding="utf-8", errors="surrogateescape").splitlines()
     except OSError:
         return "unknown"
-    best, kind = -1, "unknown"
+    best = -1
+    kind = "unknown"
     for line in lines:
         _device, point, type_, *_rest = line.split(" ")
         folder = Path(point.replace("\\040", " "))
         # The last mount on the same point covers the ones before it.
         if path.resolve().is_relative_to(folder) and len(folder.parts) >= best:
-            best, kind = len(folder.parts), type_
+            best = len(folder.parts)
+            kind = type_
     return kind
 
 

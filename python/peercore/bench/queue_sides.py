@@ -24,7 +24,8 @@ from peercore.bench.rounds import ResultsDiffer, Samples, Side, divided, interle
 WAITING = 100
 """Callers that wait for the disk at the same time."""
 RECIPIENTS = 50
-DELETE, WAL = "delete", "wal"
+DELETE = "delete"
+WAL = "wal"
 _TEXT = "The figures are in the shared folder; the second table has the quartiles of every round. " * 2
 Work = Callable[[Any, Sequence[int]], Awaitable[Any]]
 

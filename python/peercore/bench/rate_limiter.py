@@ -162,7 +162,8 @@ async def same_results(bench: LimiterBench, requests_per_minute: int, burst_size
     )
     results = []
     for key in keys:
-        mine, yours = await ours.check_rate_limit(key), await theirs.check_rate_limit(key)
+        mine = await ours.check_rate_limit(key)
+        yours = await theirs.check_rate_limit(key)
         if not same_result(mine, yours):
             raise ResultsDiffer(f"check_rate_limit({key!r}): {mine} here, {yours} there")
         if await allow.allow(key) != yours[0]:
@@ -171,7 +172,8 @@ async def same_results(bench: LimiterBench, requests_per_minute: int, burst_size
     if await many.check_many(keys) != results:
         raise ResultsDiffer("check_many differs from check_rate_limit")
     for name in ("allowed", "denied", "active_buckets"):
-        mine, yours = (await ours.get_stats())[name], (await theirs.get_stats())[name]
+        mine = (await ours.get_stats())[name]
+        yours = (await theirs.get_stats())[name]
         if mine != yours:
             raise ResultsDiffer(f"get_stats()[{name!r}]: {mine} here, {yours} there")
 
@@ -181,7 +183,8 @@ def same_result(ours: tuple[bool, dict[str, Any]], theirs: tuple[bool, dict[str,
 
     `retry_after` is rounded up to 0.1 s here and to more than the next second in v1.2.
     """
-    (ok, info), (other_ok, other) = ours, theirs
+    (ok, info) = ours
+    (other_ok, other) = theirs
     return (
         ok == other_ok
         and info.keys() == other.keys()
@@ -255,7 +258,8 @@ async def response_of(app: App, scope: dict[str, Any]) -> tuple[int, dict[bytes,
 async def same_responses(ours: App, theirs: App, scopes: Sequence[dict[str, Any]]) -> None:
     """Raises ResultsDiffer unless both apps respond to every request alike, rate limit headers included."""
     for scope in scopes:
-        mine, yours = await response_of(ours, scope), await response_of(theirs, scope)
+        mine = await response_of(ours, scope)
+        yours = await response_of(theirs, scope)
         same = mine[0] == yours[0] and mine[2] == yours[2]
         same = same and all(mine[1][name] == yours[1][name] for name in _RATE_HEADERS)
         same = same and abs(int(mine[1][b"x-ratelimit-reset"]) - int(yours[1][b"x-ratelimit-reset"])) <= 1

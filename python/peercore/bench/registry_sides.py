@@ -22,7 +22,9 @@ SKILLS = 10
 """Skills that are asked for in turn."""
 MESSAGE = 100
 """Entries in a gossip message."""
-_NODES, _REGIONS, _LOAD = 100, 20, 1000
+_NODES = 100
+_REGIONS = 20
+_LOAD = 1000
 _LEAD_S = 30
 """Heartbeats are this far ahead, so that nothing expires while it is measured. Others accept up to 60 s."""
 
@@ -103,7 +105,8 @@ class RegistryBench(Bench):
 
     def pair(self, agents: Agents) -> tuple[Any, Any]:
         """Return a registry of each side with the same agents. Raises ResultsDiffer unless they hold the same."""
-        ours, theirs = self.filled(self.native, agents), self.filled(self.opponent, agents)
+        ours = self.filled(self.native, agents)
+        theirs = self.filled(self.opponent, agents)
         same_state(ours, theirs, agents.count)
         return ours, theirs
 

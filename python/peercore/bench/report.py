@@ -33,7 +33,8 @@ def compared(
     """Make the row that compares side `ours` with side `opponent`. One without samples is not installed."""
     if opponent not in samples:
         return Row(name, unit, opponent, note=note, absent="not installed")
-    mine, theirs = samples[ours], samples[opponent]
+    mine = samples[ours]
+    theirs = samples[opponent]
     return Row(name, unit, opponent, middle(mine), middle(theirs), Spread.of(ratios(theirs, mine)), note)
 
 

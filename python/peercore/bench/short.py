@@ -27,7 +27,8 @@ class Headline(NamedTuple):
 _LIMITER, _QUEUE, _REGISTRY, _POOL, _ROUTER, _ = SERVICES
 _FIND = "find_by_capability"
 _SERVER = "whole FastAPI server: limiter and registry lookup, 50 connections over loopback"
-_MANY, _ONE = "GET small JSON, 50 in flight", "GET small JSON, one at a time, p50"
+_MANY = "GET small JSON, 50 in flight"
+_ONE = "GET small JSON, one at a time, p50"
 BARS = (
     Headline(f"{_FIND} among 10,000", _REGISTRY, f"{_FIND}, 10,000 entries, 200 hits", part=_FIND),
     Headline("on_gossip with 100 newer entries", _REGISTRY, "on_gossip, 100 newer entries", part="on_gossip"),

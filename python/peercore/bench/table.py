@@ -72,9 +72,11 @@ def figure(value: float | None, unit: str) -> str:
         return f"{value:,.{digits}f} {unit}".rstrip()
     place = _TIMES.index(unit)
     while value >= 999.5 and place < len(_TIMES) - 1:
-        value, place = value / 1000, place + 1
+        value = value / 1000
+        place = place + 1
     while value < 0.9995 and place > 0:
-        value, place = value * 1000, place - 1
+        value = value * 1000
+        place = place - 1
     digits = 0 if value >= 99.95 or (place == 0 and value >= 9.95) else 1
     return f"{value:,.{digits}f} {_TIMES[place]}"
 

@@ -167,14 +167,16 @@ def serve(
     """
     from peercore.agents import P2PNode
 
-    program, servers = program_in(command[0], "COMMAND"), stun_and_turn(stun, turn, listen or [])
+    program = program_in(command[0], "COMMAND")
+    servers = stun_and_turn(stun, turn, listen or [])
     if not allow and network_key is None and (relays or not all(map(is_local, listen or ()))):
         complain("agent serve", "other machines could reach this node: say who may call with --allow PEER_ID (allow=)")
         raise typer.Exit(2)
     logging.basicConfig(format=f"{PROGRAM} agent serve: %(message)s")
 
     async def run() -> None:
-        end, arguments = termination(is_server=True), node_arguments(identity, network_key, relays) | servers
+        end = termination(is_server=True)
+        arguments = node_arguments(identity, network_key, relays) | servers
         node = P2PNode(address=listen or LOOPBACK, bootstrap_nodes=bootstrap, allow=allow or None, **arguments)
         node.register_agent(name, [program, *command[1:]], roots=roots)
         async with node:
@@ -310,11 +312,13 @@ def print_response(method: str, response: Mapping[str, Any]) -> None:
 
 async def bridge_stdio(node: AbstractAsyncContextManager[object], bridge: Bridge) -> None:
     """Run a node or mesh, and its bridge on stdin and stdout, until the bridge ends or SIGTERM comes."""
-    end, unwritten = termination(), bytearray()
+    end = termination()
+    unwritten = bytearray()
     async with node:
         threading.Thread(target=_read_input, args=(bridge, asyncio.get_running_loop()), daemon=True).start()
         running = asyncio.create_task(bridge.run())
-        output, ended = asyncio.create_task(_write_output(bridge, unwritten)), asyncio.create_task(end.wait())
+        output = asyncio.create_task(_write_output(bridge, unwritten))
+        ended = asyncio.create_task(end.wait())
         await asyncio.wait([output, ended], return_when=asyncio.FIRST_COMPLETED)
         await end_task(output)
         await end_task(running)
@@ -347,7 +351,8 @@ async def _write_output(bridge: Bridge, unwritten: bytearray) -> None:
 
 async def write_all(descriptor: int, unwritten: bytearray) -> None:
     """Write in pieces that cannot block. A thread that waits for the reader would keep the program from exiting."""
-    loop, writable = asyncio.get_running_loop(), asyncio.Event()
+    loop = asyncio.get_running_loop()
+    writable = asyncio.Event()
     while unwritten:
         if select.select([], [descriptor], [], 0)[1]:
             del unwritten[: os.write(descriptor, unwritten[: select.PIPE_BUF])]

@@ -29,7 +29,8 @@ from peercore.bench.scale import FULL, QUICK, SHORT, Scale
 from peercore.cli.commands import OptionalPath, Texts, argument, option
 from peercore.cli.queue_view import console
 
-_CHECK_FAILED, _USAGE_ERROR = 1, 2
+_CHECK_FAILED = 1
+_USAGE_ERROR = 2
 _STDOUT = Path("-")
 
 
@@ -151,7 +152,8 @@ def _wanted(components: Sequence[str], against: Path | None, short: bool) -> Map
 def _measure(wanted: Mapping[str, Sequence[str]], against: Path | None, folder: Path | None, scale: Scale) -> Report:
     columns = (SpinnerColumn(), TimeElapsedColumn(), TextColumn("{task.description}"))
     with Progress(*columns, console=Console(stderr=True), transient=True) as progress:
-        task, numbers = progress.add_task("", total=None), count(1)
+        task = progress.add_task("", total=None)
+        numbers = count(1)
 
         def announce(part: str) -> None:
             if scale.short:

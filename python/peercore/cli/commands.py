@@ -66,7 +66,8 @@ def command_of(app: typer.Typer, words: Sequence[str] = ()) -> Any:
     chosen = [each for each in app.registered_commands if words and _name_of(each) == words[0]]
     if chosen and len(app.registered_commands) > 1:
         app = copy.copy(app)
-        app.registered_commands, app.registered_groups = chosen, []
+        app.registered_commands = chosen
+        app.registered_groups = []
         command: Any = typer.main.get_group(app)
     else:
         command = typer.main.get_command(app)

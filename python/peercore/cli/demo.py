@@ -18,7 +18,9 @@ from peercore.cli.queue_view import console as stdout_console
 from peercore.demo import acts
 from peercore.demo.process import ProcessFailed
 
-_CHECK_FAILED, _USAGE_ERROR, _INTERRUPTED = 1, 2, 130
+_CHECK_FAILED = 1
+_USAGE_ERROR = 2
+_INTERRUPTED = 130
 _NEXT = {
     "bench --short": "measures the five services",
     "doctor PATH/TO/STACK": "checks your own stack",

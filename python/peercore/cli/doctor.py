@@ -254,7 +254,8 @@ def _visits(
     nodes: Iterable[str], key_file: Path | None, network_key: Path | None
 ) -> tuple[list[dict[str, Any]], dict[str, Any]]:
     """Return a check for each node, and the links of those that were reached."""
-    checks, links = [], {}
+    checks = []
+    links = {}
     for address in nodes:
         shown = re.sub(r"(?s)://.*@", "://", address)  # a broker's password; `base.url` needs the native core
         try:
@@ -281,7 +282,8 @@ def _version(name: str) -> str | None:
 
 
 def _summary(report: dict[str, Any]) -> Iterator[str]:
-    overlay, checks = report["overlay"], report["checks"]
+    overlay = report["overlay"]
+    checks = report["checks"]
     yield f"peercore {report['peercore'] or 'without its core'} on Python {report['python']['version']}."
     if replaced := [service["name"] for service in overlay["replaced"] if service["file"]]:
         yield f"In {overlay['folder']}, it replaces {', '.join(replaced)}."
@@ -289,7 +291,8 @@ def _summary(report: dict[str, Any]) -> Iterator[str]:
 
 
 def _version_rows(report: dict[str, Any]) -> list[tuple[str, ...]]:
-    python, build = report["python"], report["build"]
+    python = report["python"]
+    build = report["build"]
     rows: list[tuple[str, ...]] = [
         ("peercore", report["peercore"] or "not available"),
         ("Python", f"{python['implementation']} {python['version']}, {python['executable']}"),
@@ -307,7 +310,8 @@ def _overlay_rows(overlay: dict[str, Any]) -> list[tuple[str, ...]]:
     folder = overlay["folder"] or "none found here; the names import natively after install() all the same"
     rows: list[tuple[str, ...]] = [("services folder", folder)]
     for service in (*overlay["replaced"], *overlay["automatic"], *overlay["on_request"]):
-        title, names = "replaces", " and ".join(service["spellings"])
+        title = "replaces"
+        names = " and ".join(service["spellings"])
         if "names" in service:
             names = f"{', '.join(service['names'])} in {names}"
         if service in overlay["on_request"]:

@@ -13,7 +13,9 @@ import typer
 from peercore.base.logs import printable
 from peercore.cli.program import PROGRAM
 
-_FAILED, _MISSING_PACKAGE, _INTERRUPTED = 1, 2, 130
+_FAILED = 1
+_MISSING_PACKAGE = 2
+_INTERRUPTED = 130
 
 
 @contextmanager
@@ -88,7 +90,8 @@ def _flush_or_discard_output() -> None:
 
 def discard_output(*, with_stderr: bool = False) -> None:
     """Redirect stdout to /dev/null, also for a write in progress. with_stderr: stderr too, if it is the same file."""
-    nowhere, stdout = os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno()
+    nowhere = os.open(os.devnull, os.O_WRONLY)
+    stdout = sys.stdout.fileno()
     if with_stderr and sys.stderr is not None and os.path.sameopenfile(stdout, sys.stderr.fileno()):
         os.dup2(nowhere, sys.stderr.fileno())
     os.dup2(nowhere, stdout)

@@ -231,7 +231,8 @@ def check(
     The command prints this machine's public address as relays or STUN servers see it, and whether direct links should
     work.
     """
-    stun, relays = [read_stun(each) for each in servers if _is_stun(each)], list(filterfalse(_is_stun, servers))
+    stun = [read_stun(each) for each in servers if _is_stun(each)]
+    relays = list(filterfalse(_is_stun, servers))
     if identity is not None and not relays:
         raise typer.BadParameter("only a relay grants reservations: name one", param_hint="--identity")
     if stun:
@@ -274,7 +275,8 @@ def termination(*, is_server: bool = False) -> asyncio.Event:
     if is_server:
         raise_limit()
     stopping = asyncio.Event()
-    loop, watch = asyncio.get_running_loop(), reader_watch()
+    loop = asyncio.get_running_loop()
+    watch = reader_watch()
 
     def free_loop(*_: Any) -> None:
         if not select.select([], [sys.stdout], [], 0)[1]:

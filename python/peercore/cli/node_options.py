@@ -46,7 +46,8 @@ def check_node_address(address: str) -> None:
     Transports(Host("", 0, "")).check(address.strip())
 
 
-ADDRESSES, PEER_IDS = checked_by(check_node_address), checked_by(check_peer_id)
+ADDRESSES = checked_by(check_node_address)
+PEER_IDS = checked_by(check_peer_id)
 
 KeyFile = Annotated[
     OptionalPath,

@@ -103,7 +103,8 @@ def ls(
     The table has one line for each message, and shortens long values. With --json, each line has all columns as the
     queue stores them.
     """
-    file, wanted = located(where), Filter(status, recipient, moment_before(older_than), limit)
+    file = located(where)
+    wanted = Filter(status, recipient, moment_before(older_than), limit)
     with reported("queue ls", *_EXPECTED):
         out = view.console()
         show = _print_json if as_json else view.Listing(out).add
@@ -130,7 +131,8 @@ def export(
     true if the recipient is marked as offline. A damaged message gets "verbatim": true, so that `import` copies it
     instead of refusing it.
     """
-    file, wanted = located(where), Filter(status, recipient, moment_before(older_than), limit)
+    file = located(where)
+    wanted = Filter(status, recipient, moment_before(older_than), limit)
     with reported("queue export", *_EXPECTED):
         asyncio.run(_export(file, wanted))
 
@@ -287,7 +289,8 @@ def purge(
     Select the messages with --status, --recipient and --older-than, or give --all. In a terminal, the command first
     shows how many messages it would delete, and asks for confirmation.
     """
-    file, wanted = located(where), Filter(status, recipient, moment_before(older_than))
+    file = located(where)
+    wanted = Filter(status, recipient, moment_before(older_than))
     _need_choice(everything, wanted.narrows, "--status, --recipient, --older-than")
     with reported("queue purge", *_EXPECTED):
         if not (dry_run or yes) and sys.stdin.isatty():

@@ -129,7 +129,8 @@ async def resolved(queue: PersistentOfflineQueue, wanted: Filter) -> Filter:
 
 async def stream(queue: PersistentOfflineQueue, wanted: Filter) -> AsyncIterator[Record]:
     """Yield the wanted records in the order of their insertion, page by page; between pages nothing is locked."""
-    wanted, count = await resolved(queue, wanted), 0
+    wanted = await resolved(queue, wanted)
+    count = 0
     if wanted.limit == 0:
         return
     async for page in pages(queue, status=wanted.status, recipient_id=wanted.recipient):

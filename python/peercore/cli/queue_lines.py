@@ -84,7 +84,8 @@ async def _stage(
 
 
 async def _copy(staged: PersistentOfflineQueue, target: PersistentOfflineQueue) -> int:
-    added, with_history = 0, await staged._history()
+    added = 0
+    with_history = await staged._history()
     try:
         async for page in pages(staged, max_rows=_BATCH_ROWS):
             added += (await target._insert([*map(with_history, page)]))[0]
@@ -97,20 +98,25 @@ async def _copy(staged: PersistentOfflineQueue, target: PersistentOfflineQueue) 
 def _batches(source: IO[bytes], name: str) -> Iterator[list[tuple[int, Record]]]:
     """Yield the normalized records with their line numbers. The text is a sequence of objects, or arrays of them."""
     stream = JsonStream(source)
-    batch, size, line = [], 0, None
+    batch = []
+    size = 0
+    line = None
     try:
         while first := stream.peek():
             for _ in stream.members("[", "]") if first == "[" else (None,):
-                begun, value = stream.line, stream.value()
+                begun = stream.line
+                value = stream.value()
                 line = begun
                 if not isinstance(value, dict):
                     raise ValueError(f"expected an object with a message's columns, got {reprlib.repr(value)}")
                 record = _read({column: _value(each) for column, each in value.items()}, f"{name}, line {line}")
                 batch.append((begun, record))
-                size, line = size + len(str(record["payload"])), None
+                size = size + len(str(record["payload"]))
+                line = None
                 if len(batch) == _BATCH_ROWS or size >= _BATCH_BYTES:
                     yield batch
-                    batch, size = [], 0
+                    batch = []
+                    size = 0
     except ValueError as error:
         raise QueueFileError(f"{name}, line {line or stream.line}: {error}; nothing was imported") from None
     yield batch

@@ -110,7 +110,8 @@ def _cells(record: Mapping[str, Any]) -> dict[str, str]:
 
 def _failures(record: Mapping[str, Any]) -> Any:
     """Return how many attempts have failed. v1.2's file does not count the one with which a message was given up."""
-    count, limit = record["retry_count"], record["max_retries"]
+    count = record["retry_count"]
+    limit = record["max_retries"]
     if record["status"] == "failed" and isinstance(count, int) and isinstance(limit, int) and count == limit - 1:
         return limit
     return count

@@ -70,7 +70,9 @@ def ls(
     stores them, and the agent's state: alive, stale or deleted.
     """
     with reported("registry ls", SourceError):
-        found, moment, out = _read("ls", file), utc_now(), console()
+        found = _read("ls", file)
+        moment = utc_now()
+        out = console()
         shown = [agent for agent in found.agents if Filter(capability or (), alive).admits(agent, moment)]
         _explain_capabilities(capability or [], found)
         if as_json:

@@ -93,7 +93,8 @@ def read(path: Path) -> Snapshot:
     except (ValueError, RecursionError) as error:
         raise SourceError(f"{path}: not JSON: {json_text.syntax_error(error)}") from None
     if isinstance(document, dict) and (not document or document.keys() & {"services", "listings"}):
-        services, listings = document.get("services", []), document.get("listings")
+        services = document.get("services", [])
+        listings = document.get("listings")
         if isinstance(services, list):
             found = _snapshot("registry file", content, "services", services)
             return _with_changes(_with_listings(found, listings) if isinstance(listings, dict) else found, changes)
@@ -186,7 +187,8 @@ def _service(entry: dict[str, Any]) -> Agent:
 
 
 def _entry(entry: dict[str, Any]) -> Agent:
-    version, status = entry.get("version", 1), entry.get("status", "active")
+    version = entry.get("version", 1)
+    status = entry.get("status", "active")
     if not isinstance(version, int):
         raise TypeError(f"version must be an int, not {type(version).__name__}: {version!r:.80}")
     if status not in ("active", "tombstone"):

@@ -42,7 +42,8 @@ class Watch:
             if found is None:
                 self._seen, self._snapshot, self._problem = None, None, f"no such file: {self._path}"
             elif found != self._seen or unsaved_changes(self._path):
-                self._snapshot, self._problem = None, ""
+                self._snapshot = None
+                self._problem = ""
                 self._snapshot = read(self._path)
                 self._seen = found
         except (SourceError, OSError) as error:
@@ -90,7 +91,8 @@ def run(
     if is_stream(path):
         raise SourceError(f"{path}: can be read only once; to watch it takes a file")
     read(path)
-    watch, last = Watch(path, wanted, as_json=as_json, width=out.width), None
+    watch = Watch(path, wanted, as_json=as_json, width=out.width)
+    last = None
     while True:
         text = watch.text(clock())
         if text != last:

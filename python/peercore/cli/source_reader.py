@@ -98,8 +98,12 @@ class SourceReader(ast.NodeVisitor):
         self.uses: dict[str, list[Use]] = {host_of: []} if host_of else {}
         self.private: list[Use] = []
         self.unknown: list[int] = []
-        self._file, self._package, self._host_of = file, package, host_of
-        self._helpers, self._classes, self._is_other = helpers, classes, is_other
+        self._file = file
+        self._package = package
+        self._host_of = host_of
+        self._helpers = helpers
+        self._classes = classes
+        self._is_other = is_other
         self._values: dict[str, Any] = {}  # by name, or dotted name such as self.limiter
         self._members: dict[str, Any] = {}  # of the class that is being read: self.x, and self itself
         self._top = self._values
@@ -141,16 +145,19 @@ class SourceReader(ast.NodeVisitor):
         bases = [self.visit(base) for base in node.bases]
         kind = next((base for base in bases if isinstance(base, _Object) and base.service), _Object(""))
         outer, self._members = self._members, {"self": kind, "cls": kind}
-        scope, own = self._values, dict(self._values)
+        scope = self._values
+        own = dict(self._values)
         for each in (*node.decorator_list, *node.body):
             self._values = scope if isinstance(each, Function) else own  # methods do not see the class's names
             self.visit(each)
         self._values = scope
-        self._members, self._values[node.name] = outer, kind
+        self._members = outer
+        self._values[node.name] = kind
 
     def _run(self, function: Function, scope: dict[str, Any], arguments: dict[str, Any]) -> Any:
         outer = self._values, self._returned
-        self._values, self._returned = dict(scope), None
+        self._values = dict(scope)
+        self._returned = None
         for each in _parameters(function):
             annotated = self.visit(each.annotation) if each.annotation else None
             self._values[each.arg] = arguments.get(each.arg, annotated if isinstance(annotated, _Object) else None)
@@ -180,7 +187,8 @@ class SourceReader(ast.NodeVisitor):
     def visit_Import(self, node: ast.Import) -> None:
         """Bind modules."""
         for each in node.names:
-            module, top = self._import(each.name), each.name.partition(".")[0]
+            module = self._import(each.name)
+            top = each.name.partition(".")[0]
             if inside := self._submodule(each.name):
                 self._use(*inside, node.lineno, self._guarded)
             self._values[each.asname or top] = module if each.asname else _Imported(top)
@@ -254,7 +262,8 @@ class SourceReader(ast.NodeVisitor):
             self.visit(each)
 
     def _loop(self, target: ast.expr, items: ast.expr, body: list[Any]) -> list[list[Any]]:
-        known, results = self.visit(items), []
+        known = self.visit(items)
+        results = []
         for item in list(known) if isinstance(known, (list, dict)) else [None]:
             self._bind(target, item)
             results.append([self.visit(each) for each in body])
@@ -285,7 +294,8 @@ class SourceReader(ast.NodeVisitor):
 
     def visit_BinOp(self, node: ast.BinOp) -> str | None:
         """A sum of texts."""
-        left, right = self.visit(node.left), self.visit(node.right)
+        left = self.visit(node.left)
+        right = self.visit(node.right)
         return _text(left) + _text(right) if isinstance(node.op, ast.Add) else None
 
     def visit_IfExp(self, node: ast.IfExp) -> Any:
@@ -306,7 +316,8 @@ class SourceReader(ast.NodeVisitor):
 
     def visit_Subscript(self, node: ast.Subscript) -> Any:
         """An entry of a table, or of `sys.modules`."""
-        table, key = self.visit(node.value), _text(self.visit(node.slice))
+        table = self.visit(node.value)
+        key = _text(self.visit(node.slice))
         if table == _Imported("sys.modules") and _ANY not in key:
             return self._import(key)
         return table.get(key) if isinstance(table, dict) else None
@@ -323,7 +334,8 @@ class SourceReader(ast.NodeVisitor):
 
     def visit_Attribute(self, node: ast.Attribute) -> Any:
         """What the attribute was bound to, or what its owner has."""
-        found, name = self._attribute(self.visit(node.value), node.attr, node.lineno), _dotted(node)
+        found = self._attribute(self.visit(node.value), node.attr, node.lineno)
+        name = _dotted(node)
         return self._members.get(name) or self._values.get(name) or found
 
     def visit_Call(self, node: ast.Call) -> Any:
@@ -399,7 +411,8 @@ class SourceReader(ast.NodeVisitor):
         return (service, name) if service and service in SUBMODULES else None
 
     def _attribute(self, owner: Any, name: str, line: int, guarded: bool = False) -> Any:
-        line, guarded = self._calls[0] if self._calls else line, guarded or self._guarded
+        line = self._calls[0] if self._calls else line
+        guarded = guarded or self._guarded
         if isinstance(owner, _Imported):
             service = self._service(owner.name)
             if inside := self._submodule(owner.name):

@@ -64,12 +64,14 @@ def status(
       peercore status tcp://127.0.0.1:7400 --identity operator.pem
       peercore status http://127.0.0.1:8000 --json
     """
-    is_url, timeout = _is_url(target), min(timeout, _MAX_TIMEOUT_S)
+    is_url = _is_url(target)
+    timeout = min(timeout, _MAX_TIMEOUT_S)
 
     async def ask() -> None:
         if not is_url:
             own = dialling_node(identity, network_key, connection_timeout=timeout)
-            code, health = 200, await _over_link(own, target, peer_id, timeout)
+            code = 200
+            health = await _over_link(own, target, peer_id, timeout)
         else:
             code, health = await _over_http(target, timeout)
         with whoever_reads():

@@ -66,7 +66,8 @@ def examine(folder: Path, services: dict[str, str]) -> tuple[dict[str, Fit], lis
     readers = []
     different: dict[str, list[tuple[str, str]]] = {}  # hint -> files and places
     for path, tree in trees.items():
-        name, package = str(path.relative_to(folder)), PACKAGE if path.parent in homes else ""
+        name = str(path.relative_to(folder))
+        package = PACKAGE if path.parent in homes else ""
         is_other = partial(_is_other_module, {path.parent} - homes)
         reader = SourceReader(
             name, package, hosts.get(str(path)), by_module | {"": helpers[path]}, class_names, is_other

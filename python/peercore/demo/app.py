@@ -24,7 +24,9 @@ DEFAULT_LIMIT = (600, 20)
 LIMITS = {"/message": (240, 10), "/auth/token": (30, 3)}
 """path -> (requests per minute, burst); everything else has `DEFAULT_LIMIT`."""
 
-NATIVE, BASELINE, BARE = "native", "baseline", "bare"
+NATIVE = "native"
+BASELINE = "baseline"
+BARE = "bare"
 UNREACHABLE_LIMIT = (60_000_000, 1_000_000)
 """For measuring the limiter's overhead."""
 
@@ -85,7 +87,8 @@ def running(stage: Stage, *measured: object) -> Iterator[tuple[Process, int]]:
 
     The socket listens before the process starts, so there is neither a race for the port nor a wait for it."""
     with tcp_listener() as listener:
-        fd, hidden = listener.fileno(), replace(stage, cast={})
+        fd = listener.fileno()
+        hidden = replace(stage, cast={})
         with spawned(hidden, "server", "app", *map(str, (fd, *measured)), pass_fds=[fd]) as server:
             yield server, listener.getsockname()[1]
 

@@ -23,7 +23,8 @@ from peercore.services.connection_pool import (
     PooledConnectionManager,
 )
 
-RESPONDED, STOPPED_CALLING = "{} responded", "stopped calling"
+RESPONDED = "{} responded"
+STOPPED_CALLING = "stopped calling"
 RECOVERY_S = 0.5
 """Seconds after which a breaker that has opened lets a call through again."""
 _PAUSE_S = 0.005
@@ -63,7 +64,8 @@ class Tally:
 
 async def run(task: Task) -> dict[str, Tally]:
     """Call the others until a line arrives on standard input, and serve until it is closed."""
-    stop, end = asyncio.Event(), asyncio.Event()
+    stop = asyncio.Event()
+    end = asyncio.Event()
 
     def listen() -> None:
         stop.set()

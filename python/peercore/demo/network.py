@@ -72,7 +72,8 @@ def play(stage: Stage) -> Network:
         addresses = {name: f"unix://{folder / name}.socket" for name in AGENTS}
         agents = {}
         for name, capability in AGENTS.items():
-            key, fd = folder / f"{name}.pem", listeners[name].fileno()
+            key = folder / f"{name}.pem"
+            fd = listeners[name].fileno()
             peers[name].save(key)
             others = {peers[other].peer_id: addresses[other] for other in AGENTS if other != name}
             known, pieces = ({**others, OLD: urls[OLD]}, PIECES) if name == "planner" else (others, 0)

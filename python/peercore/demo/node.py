@@ -26,7 +26,9 @@ READY = "ready"
 SPEED = 40.0
 """How much faster than real ones the clocks of the act run: 120 s after its last heartbeat an agent is gone, 3 s here.
 """
-GOSSIP_S, HEARTBEAT_S, CLEANUP_S = 0.2, 0.4, 0.5
+GOSSIP_S = 0.2
+HEARTBEAT_S = 0.4
+CLEANUP_S = 0.5
 """Real seconds between two rounds, heartbeats, cleanups."""
 
 

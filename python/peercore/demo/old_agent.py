@@ -21,8 +21,10 @@ from urllib.parse import urlsplit
 from peercore.bench.serving import serve
 from peercore.demo.process import reporting
 
-REPORT, CHECK = "report", "check"
-RESPONSES, REPORTS = "responses", "reports"
+REPORT = "report"
+CHECK = "check"
+RESPONSES = "responses"
+REPORTS = "reports"
 _TIMEOUT_S = 30.0
 _MAX_AGE_S = 60.0
 
@@ -66,7 +68,8 @@ def send_requests(url: str, count: int, correct: list[bool]) -> None:
     parts = urlsplit(url)
     connection = HTTPConnection(str(parts.hostname), parts.port, timeout=_TIMEOUT_S)
     for number in range(count):
-        now, nonce = datetime.now(timezone.utc), secrets.token_hex(16)
+        now = datetime.now(timezone.utc)
+        nonce = secrets.token_hex(16)
         message = asdict(Message("0.3", CHECK, "archive", "checker", {"n": number}, now, nonce))
         body = json.dumps(message, default=datetime.isoformat)
         connection.request("POST", "/message", body, {"Content-Type": "application/json"})

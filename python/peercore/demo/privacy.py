@@ -13,7 +13,8 @@ from peercore.demo.private_agent import BUSY, Outcome
 from peercore.demo.process import spawned
 from peercore.demo.stage import Stage
 
-CLIENT, SERVER = "alice", "bob"
+CLIENT = "alice"
+SERVER = "bob"
 RELAYS = ("relay-1", "relay-2", "relay-3", "relay-4", "relay-5")
 REQUESTS = 400
 

@@ -95,7 +95,8 @@ def _play(stage: Stage) -> Relay:
 
 def _figures(nodes: Mapping[str, HopNode], relay: str = "running") -> dict[str, Figures]:
     """Return the figures of all three nodes; `relay` is the relay's state."""
-    sender, receiver = nodes["alice"].ask()["stats"], nodes["carol"].ask()
+    sender = nodes["alice"].ask()["stats"]
+    receiver = nodes["carol"].ask()
     relay_stats = nodes["relay"].ask()["stats"] if relay != "killed" else None
     unconfirmed = MESSAGES - sender["messages_delivered"]
     return {

@@ -25,7 +25,8 @@ from peercore.demo.http import Connection
 from peercore.demo.process import ProcessFailed, started
 from peercore.demo.stage import Stage
 
-PLAIN, NATIVE = "plain Python", "peercore"
+PLAIN = "plain Python"
+NATIVE = "peercore"
 WORKERS = 3
 LIMIT = 10
 """Logins that the stack admits at once."""
@@ -43,9 +44,11 @@ _NARRATION = {
     "limiter": f"admits {{}} of {_LOGINS} logins",
 }
 _STATUSES = [200, 404, 429]
-_ROUNDS, _REQUESTS = 10, 100
+_ROUNDS = 10
+_REQUESTS = 100
 _TIMEOUT_S = 60.0
-_RUN, _SERVE = "-m peercore run", "-m uvicorn server:app"
+_RUN = "-m peercore run"
+_SERVE = "-m uvicorn server:app"
 # The shell kills its own process group when the server or standard input ends, so no worker outlives the demonstration.
 _TIED_TO_STDIN = ("sh", "-c", '("$@"; kill -9 0) & read line; kill -9 0', "sh")
 
@@ -145,7 +148,8 @@ def _serving(stage: Stage, arguments: str) -> Iterator[int]:
     env = {name: value for name, value in without_leak_check().items() if not name.startswith(settings)}
     with tcp_listener() as listener:
         listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # uvicorn does not, on an inherited socket
-        fd, port = listener.fileno(), listener.getsockname()[1]
+        fd = listener.fileno()
+        port = listener.getsockname()[1]
         env |= {"UVICORN_FD": str(fd), "UVICORN_LOG_LEVEL": "warning", "UVICORN_TIMEOUT_KEEP_ALIVE": "600"}
         env["AGENTS_URL"] = f"http://127.0.0.1:{port}"
         # v1.2's services import each other by their bare names.
@@ -170,7 +174,10 @@ async def _connect(stack: AsyncExitStack, port: int) -> tuple[Connection, dict[s
 
 async def _compare(ports: dict[str, int]) -> Switch:
     """Return the outcome without the workers' logins. peercore's port is the last."""
-    connections, modules, statuses, different = {}, {}, set(), []
+    connections = {}
+    modules = {}
+    statuses = set()
+    different = []
     work: dict[str, Any] = {}
     taken: dict[str, list[float]] = {side: [] for side in ports}
     async with AsyncExitStack() as stack:

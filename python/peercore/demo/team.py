@@ -16,7 +16,10 @@ from peercore.demo.process import Process, spawned
 from peercore.demo.stage import Stage
 from peercore.demo.teammate import HALFWAY, HAS_MCP, TOOL
 
-FOUNDER, CALLER, KILLED, SURVIVOR = "founder", "ann", "ben", "cleo"
+FOUNDER = "founder"
+CALLER = "ann"
+KILLED = "ben"
+SURVIVOR = "cleo"
 CALLS = 10
 GREETINGS = {CALLER: "hello, team", KILLED: "ready", SURVIVOR: "ready too"}
 MISSED = ("ben is gone", "cleo takes over", "all work is done")

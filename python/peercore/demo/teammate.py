@@ -26,7 +26,8 @@ TOOL = "count_words"
 HAS_MCP = importlib.util.find_spec("mcp") is not None and sys.version_info >= (3, 11)
 HALFWAY = "halfway"
 """What the first attempt of `CountPages` prints before it waits to be killed."""
-_SPACE, _MAP = "book", "pages"
+_SPACE = "book"
+_MAP = "pages"
 _POLL_S = 0.02
 
 
@@ -57,7 +58,8 @@ class Teammate:
     _job: Job
 
     def __init__(self, name: str, folder: Path) -> None:
-        self._name, self._folder = name, folder / name
+        self._name = name
+        self._folder = folder / name
         self._running = AsyncExitStack()
         self._figures = {"calls served": 0, "messages heard": 0, "pages in its copy": 0}
 

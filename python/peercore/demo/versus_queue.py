@@ -19,8 +19,11 @@ from peercore.demo.stage import Stage
 from peercore.demo.versus import so_far
 
 _ROUNDS = 5
-_QUICK, _SLOW, _ALONE = 2_000, 100, 50
-_OURS, _THEIRS = "peercore", "plain Python"
+_QUICK = 2_000
+_SLOW = 100
+_ALONE = 50
+_OURS = "peercore"
+_THEIRS = "plain Python"
 _SIDES = {NATIVE: _OURS, BASELINE: _THEIRS}
 
 
@@ -58,7 +61,8 @@ def _with_live_view(side: Side, stage: Stage) -> Side:
 
 def measure(disk: Disk, stage: Stage) -> QueueVersus:
     """Measure both sides, interleaved, with files on `disk`. Raises NoBaseline, ResultsDiffer."""
-    per_second, ratio = {}, {}
+    per_second = {}
+    ratio = {}
     with closing(asyncio.new_event_loop()) as loop:
         bench = QueueBench(Opponent(find().folder, _THEIRS), FULL, loop, disk)
         for waiting, amounts in {WAITING: (_QUICK, _SLOW), 1: (_ALONE, _ALONE)}.items():

@@ -70,7 +70,9 @@ def _table(title: str, headings: Sequence[str], rows: Iterable[Sequence[str]], t
 
 def side_by_side(versus: Versus) -> Table:
     """Return the comparison as a table."""
-    cpu, rate, limited = versus.cpu_us, versus.per_second, (NATIVE, BASELINE)
+    cpu = versus.cpu_us
+    rate = versus.per_second
+    limited = (NATIVE, BASELINE)
     rows = [
         ("CPU per request", *(f"{cpu[side]:.1f} µs" for side in SIDES), f"{cpu[BASELINE] / cpu[NATIVE]:.1f}x"),
         (

@@ -34,7 +34,8 @@ _CLOCK_OFFSET = 2**64 - 1
 """That of the outcome that tells how far another node's clock is ahead."""
 _NAME_WAIT_S = 3.0
 """How long `start` waits for names, which are still looked up afterwards."""
-_FIRST_NAME_RETRY_S, _NAME_INTERVAL_S = 2.0, 30.0
+_FIRST_NAME_RETRY_S = 2.0
+_NAME_INTERVAL_S = 30.0
 _SEED_CHECK_S = 2.0
 """After the start, by when the seeds that are alive have been joined through."""
 _LOOPBACK_FOR = {"0.0.0.0": "127.0.0.1", "::": "::1"}
@@ -233,7 +234,9 @@ class Dht:
         return self._core
 
     async def _call(self, method: Callable[..., None], *arguments: object) -> _Outcome:
-        core, loop, ticket = self._started(), asyncio.get_running_loop(), next(self._tickets)
+        core = self._started()
+        loop = asyncio.get_running_loop()
+        ticket = next(self._tickets)
         if loop is not self._loop:
             raise RuntimeError("this Dht belongs to the event loop, and the process, that started it")
         method(core, ticket, *arguments)

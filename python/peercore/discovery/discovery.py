@@ -212,7 +212,8 @@ class Discovery(Protocol):
         """Make a v1.2 service in the registry a peer at its present endpoint, unless the application has added it."""
         if _PEER_ID.fullmatch(name):
             return
-        known, (registered, added) = self.url_of(name), self._services.get(name, ("", ""))
+        known = self.url_of(name)
+        (registered, added) = self._services.get(name, ("", ""))
         for url in self._registered(name):
             if scheme_of(url) in HTTP_SCHEMES and (known is None or (known == added and url != registered)):
                 self.node.add_peer(name, url)
@@ -235,11 +236,14 @@ class Discovery(Protocol):
             await suggest_members(self.dht, self._members)
 
     async def _keep_published(self, published: tuple[list[str], list[str], int]) -> None:
-        repeats, last, offset = 0, time.monotonic(), _clock_offset()
+        repeats = 0
+        last = time.monotonic()
+        offset = _clock_offset()
         while True:
             await asyncio.sleep(_POLL_S)
             try:
-                state, new_offset = self._state(), _clock_offset()
+                state = self._state()
+                new_offset = _clock_offset()
                 has_changed = state != published or abs(new_offset - offset) > _CLOCK_STEP_S
                 if has_changed or time.monotonic() - last >= _REPEATS_S[repeats]:
                     repeats = 0 if has_changed else min(repeats + 1, len(_REPEATS_S) - 1)

@@ -20,11 +20,13 @@ from peercore.transports.interfaces import Interface, interfaces
 
 logger = get_logger("peercore.discovery")
 
-_FIRST_CONTACT_S, _POLL_S = 1.5, 0.05
+_FIRST_CONTACT_S = 1.5
+_POLL_S = 0.05
 """A responder may delay its response by up to a second."""
 _RESOLVE_MS = 3000
 _WATCH_S = 1.0
-_MAX_JOINING, _MAX_ADDRESSES = 64, 8
+_MAX_JOINING = 64
+_MAX_ADDRESSES = 8
 
 
 @asynccontextmanager
@@ -41,11 +43,13 @@ async def on_lan(dht: Dht, network_key: bytes | None = None) -> AsyncIterator[No
             if (present := _usable_interfaces()) != known:
                 await session.aclose()
                 await session.enter_async_context(_announced(dht, network_key))
-                known, is_logged = present, False
+                known = present
+                is_logged = False
         except (OSError, RuntimeError) as error:  # zeroconf raises the latter if it has no interface
             if not is_logged:
                 logger.warning("The local network cannot be searched by mDNS, which is tried again: %s", error)
-            known, is_logged = None, True
+            known = None
+            is_logged = True
 
     async def follow() -> None:
         while True:
@@ -78,7 +82,8 @@ async def _announced(dht: Dht, network_key: bytes | None) -> AsyncIterator[None]
     mesh = (
         "peercore" if network_key is None else "pc-" + hmac.digest(network_key, b"peercore mdns", "sha256").hex()[:12]
     )
-    service, label = f"_{mesh}._udp.local.", secrets.token_hex(8)
+    service = f"_{mesh}._udp.local."
+    label = secrets.token_hex(8)
     own = read_address("listen", dht.address)
     ranked = [read_address("listen", address).host for address in advertised([dht.address])]
     if not ranked:

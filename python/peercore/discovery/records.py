@@ -15,7 +15,8 @@ from peercore.identity import Identity, peer_id_of
 
 LIFETIME_S = 1800
 _RENEW_AFTER_S = 240
-_MAX_CAPABILITY_BYTES, _MAX_ADDRESS_BYTES = 5000, 2900
+_MAX_CAPABILITY_BYTES = 5000
+_MAX_ADDRESS_BYTES = 2900
 """Of their encoded lists, which together fit in a record."""
 
 
@@ -91,7 +92,8 @@ class Publisher:
 
     async def publish(self, addresses: list[str], capabilities: list[str]) -> None:
         """Store them on the nodes that lack them. They are signed anew if they have changed or aged."""
-        body, now = _body(addresses, capabilities), time.time()
+        body = _body(addresses, capabilities)
+        now = time.time()
         is_new = body != self._body or abs(now + LIFETIME_S - self._expires) >= _RENEW_AFTER_S
         if is_new:
             self._body, self._expires = body, int(now) + LIFETIME_S

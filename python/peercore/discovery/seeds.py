@@ -32,7 +32,8 @@ def load_seeds(environ: Mapping[str, str] = os.environ) -> list[str]:
     named: list[tuple[str, Any]] = [(bootstrap.PEERS_VARIABLE, re.sub(r"^[^@/]*@", "", word)) for word in words]
     if path := bootstrap.file_in(environ):
         named += _in_file(path)
-    seeds, others = [], []
+    seeds = []
+    others = []
     for place, text in named:
         if isinstance(text, str) and scheme_of(text) in _OTHER_SCHEMES and not place.endswith(".dht_endpoint"):
             others.append(public_form(text))

@@ -130,7 +130,8 @@ class View:
 
     def check(self, author: str, target: str, role: str | None) -> None:
         """Raise NotPermitted unless `author` may make this change."""
-        own, old = self.roles.get(author), self.roles.get(target)
+        own = self.roles.get(author)
+        old = self.roles.get(target)
         if own is None:
             raise NotAMember(f"{author} is not a member of the group")
         if RANK[own] < RANK[needed := needed_role(old, role, own=author == target)]:

@@ -41,7 +41,8 @@ class Channel:
         may_forward: Callable[[bytes, str, str], bool],
     ) -> None:
         self.linked: set[str] = set()
-        self._protocol, self._node = protocol, protocol.node
+        self._protocol = protocol
+        self._node = protocol.node
         self._respond, self._may_forward, self._members = respond, may_forward, Members.of(self._node)
         self._waits: dict[str, list[asyncio.Event]] = {}
         self._forwarders: dict[tuple[bytes, str], str] = {}  # the one that worked last

@@ -47,7 +47,8 @@ class Stream:
 
         A member that has forgotten its position, as after a restore, sees a gap before them that nobody will fill.
         """
-        cursor, run = self.cursors.get(peer, 0), self.refused.pop(peer, None)
+        cursor = self.cursors.get(peer, 0)
+        run = self.refused.pop(peer, None)
         if not (is_author_present and self.batches):
             return
         if run is None or run.cursor != cursor or now - run.latest > _REFUSED_S / 2:
@@ -78,7 +79,8 @@ class Copies:
         if stream.batches and batch.first <= stream.batches[-1].last:
             return False
         stream.batches.append(batch)
-        stream.newest, stream.quiet_ticks = batch.header, 0
+        stream.newest = batch.header
+        stream.quiet_ticks = 0
         self.size += batch.size
         self.size_in_memory += 0 if batch.pieces is None else batch.size
         self._drop(stream, slice(bisect.bisect_left(stream.batches, header.oldest, key=_LAST)))
@@ -87,7 +89,8 @@ class Copies:
     def on_progress(self, report: Progress, record: bytes) -> None:
         """Take an author's word for who has a stream."""
         if (stream := self.streams.get((report.author, report.stream))) is not None:
-            stream.progress, stream.quiet_ticks = record, 0
+            stream.progress = record
+            stream.quiet_ticks = 0
             for peer in self.members:
                 stream.confirm(peer, report.cursor_of(peer))
 

@@ -41,7 +41,10 @@ class CrossCheck:
 
     def __init__(self, replica: Replica, contacts: Contacts, delivery: Delivery, spawn: Spawn) -> None:
         self.unheard: set[str] = set()  # a new set for each check, so that responses to earlier requests do not count
-        self._replica, self._contacts, self._delivery, self._spawn = replica, contacts, delivery, spawn
+        self._replica = replica
+        self._contacts = contacts
+        self._delivery = delivery
+        self._spawn = spawn
         self._held: list[_Held] = []
         self._task: asyncio.Task[None] | None = None
         self._checked_at = float("-inf")
@@ -69,7 +72,8 @@ class CrossCheck:
 
     def choose_peers(self, targets: set[str]) -> set[str]:
         """Return the members to compare lists with."""
-        peers, roles = self._replica.log.recipients, self._replica.roles
+        peers = self._replica.log.recipients
+        roles = self._replica.roles
         chosen = {peer for peer in peers if peer in targets or RANK[roles[peer]] >= RANK[ADMIN]}
         return chosen.union(randomness.source.sample(peers, min(len(peers), _SAMPLE)))
 
@@ -89,7 +93,8 @@ class CrossCheck:
 
     def _release(self, _: asyncio.Task[None]) -> None:
         held, self._held, self._task = self._held, [], None
-        roles, targets = self._replica.roles, {target for each in held for target in each.targets}
+        roles = self._replica.roles
+        targets = {target for each in held for target in each.targets}
         # Of two who revoke each other, neither's word counts before a third member's. Between them the first to
         # arrive stays first, or a member could answer its removal by removing its remover.
         held.sort(key=lambda each: each.sender not in roles or (each.is_author and each.sender in targets))

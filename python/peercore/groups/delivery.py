@@ -45,7 +45,9 @@ class Contact(Entry):
     """
 
     def __init__(self, peer: str, exchange: Callable[[Contact], Awaitable[bool]], owner: dict[str, Contact]) -> None:
-        self.peer, self.exchange, self.owner = peer, exchange, owner
+        self.peer = peer
+        self.exchange = exchange
+        self.owner = owner
         self.again = False  # there is news since the last request was made
         self.retry = False  # a failed attempt is repeated; gossip's is not
         self.informed = False  # it has the member list
@@ -62,8 +64,10 @@ class Delivery:
     """
 
     def __init__(self) -> None:
-        self.is_open, self.refusal = False, ""
-        self._bug_throttle, self._refusal_throttle = LogThrottle(5, 60.0), LogThrottle(5, 60.0)
+        self.is_open = False
+        self.refusal = ""
+        self._bug_throttle = LogThrottle(5, 60.0)
+        self._refusal_throttle = LogThrottle(5, 60.0)
 
     def start(self) -> None:
         """Begin a run, with no contacts."""
@@ -75,7 +79,8 @@ class Delivery:
 
     def stop(self) -> None:
         """Cancel the attempts, and end the waits."""
-        self.is_open, self.refusal = False, ""
+        self.is_open = False
+        self.refusal = ""
         self.outbox.abort()
         self.notify()
 
@@ -121,7 +126,9 @@ class Delivery:
         while contact.again and not self.refusal:
             contact.again = False  # before the exchange, so that news during it cause another
             contact.again = await contact.exchange(contact) or contact.again
-            contact.failures, contact.absent, contact.warn_at = 0, False, None
+            contact.failures = 0
+            contact.absent = False
+            contact.warn_at = None
             self.notify()
         return True
 
@@ -141,7 +148,8 @@ class Delivery:
         return backoff_delay(contact.failures - 1, 0.1, 3.0, jitter=0.2)
 
     def _warn_if_lasting(self, contact: Contact, result: SendResult) -> None:
-        now, is_final = clock.monotonic(), isinstance(result.exception, VersionMismatch)
+        now = clock.monotonic()
+        is_final = isinstance(result.exception, VersionMismatch)
         if contact.warn_at is None:
             contact.warn_at = now if is_final else now + _WARN_AFTER_S
         if now >= contact.warn_at and self._refusal_throttle.admit() is not None:
@@ -157,7 +165,8 @@ class Contacts(dict[str, Contact]):
 
     def __init__(self, delivery: Delivery, exchange: Callable[[Contact], Awaitable[bool]]) -> None:
         super().__init__()
-        self._delivery, self._exchange = delivery, exchange
+        self._delivery = delivery
+        self._exchange = exchange
 
     def add(self, peer: str, *, retry: bool = False, news: bool = False) -> None:
         """Send a peer what it lacks. news: there is something that does not wait for a back-off."""

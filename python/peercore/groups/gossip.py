@@ -17,8 +17,11 @@ class Gossip:
     """Spreads one group's member list: quickly to a few random members, and surely round the ring of peer ids."""
 
     def __init__(self, replica: Replica, contacts: Contacts, presence: Presence, channel: Channel) -> None:
-        self._replica, self._contacts, self._presence = replica, contacts, presence
-        self._linked, self._dial = channel.linked, channel.dial_nowait
+        self._replica = replica
+        self._contacts = contacts
+        self._presence = presence
+        self._linked = channel.linked
+        self._dial = channel.dial_nowait
         self._turns = itertools.count()
         self._told: dict[str, object] = {}  # successor -> the member list that it was last given, and in which run
 
@@ -47,7 +50,8 @@ class Gossip:
 
     def tick(self) -> None:
         """Tell new successors, follow dial-backs, and look for one member that would not come back by itself."""
-        peers, presence = self._peers(), self._presence
+        peers = self._peers()
+        presence = self._presence
         self._tell_successors()
         for peer in peers:
             self._follow_dial_back(peer)
@@ -61,7 +65,8 @@ class Gossip:
         """Bring the next members up to date, as far as the first that will do the same."""
         replica, told, self._told = self._replica, self._told, {}
         for peer in filter(self.is_present, sorted(self._peers(), key=lambda peer: (peer < replica.me, peer))):
-            runs_groups, entry = self._presence.runs_groups(peer), self._presence.members.get(peer)
+            runs_groups = self._presence.runs_groups(peer)
+            entry = self._presence.members.get(peer)
             self._told[peer] = replica.history.generation, replica.history.heads, runs_groups, entry and entry.run
             if told.get(peer) != self._told[peer]:
                 self._contacts.add(peer, retry=True)

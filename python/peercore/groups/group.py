@@ -52,8 +52,11 @@ class Group:
         session: Session,
         peer_id_of: Callable[[str, Collection[str]], Awaitable[str]] = plain_peer_id,
     ) -> None:
-        self._peer_id_of, self._check_loop = peer_id_of, protocol.node._runtime.check_loop
-        self._members, self._session, self._replica = Members.of(protocol.node), session, session.replica
+        self._peer_id_of = peer_id_of
+        self._check_loop = protocol.node._runtime.check_loop
+        self._members = Members.of(protocol.node)
+        self._session = session
+        self._replica = session.replica
 
     @property
     def id(self) -> str:
@@ -134,7 +137,8 @@ class Group:
         NotPermitted
             This node may not add members with that role.
         """
-        role, expires = _role_of(role), clock.wall() + check_seconds("ttl", ttl)
+        role = _role_of(role)
+        expires = clock.wall() + check_seconds("ttl", ttl)
         self._session.check_member()
         history = self._replica.history
         history.view.check(self._replica.me, "that joins", role)

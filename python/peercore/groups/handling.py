@@ -51,7 +51,11 @@ class Handling:
         catch_up: Callable[[], Awaitable[None]],
     ) -> None:
         self.tasks: dict[str, asyncio.Task[None]] = {}  # by author
-        self._replica, self._intake, self._store, self._spawn, self._catch_up = replica, intake, store, spawn, catch_up
+        self._replica = replica
+        self._intake = intake
+        self._store = store
+        self._spawn = spawn
+        self._catch_up = catch_up
         self._sources: dict[str, tuple[str, float]] = {}  # author -> who has brought its last piece, and when
 
     def tick(self) -> None:
@@ -108,8 +112,10 @@ class Handling:
             inbox.forget_parts()
 
     async def _handle(self, author: str, stream: bytes, messages: list[Incoming]) -> None:
-        intake, replica = self._intake, self._replica
-        group, inbox = replica.history.id, replica.inbox_of(author)
+        intake = self._intake
+        replica = self._replica
+        group = replica.history.id
+        inbox = replica.inbox_of(author)
         await intake.gate.until_started()
         if not intake.has_handler.is_set():
             intake.counts["unhandled"] += len(messages)

@@ -52,7 +52,8 @@ class History:
         start = Change.read(first)
         if start.parents or start.depth or start.target != start.author or start.role != OWNER or not start.notes:
             raise ValueError("the first change of a group must name it, and make its author the owner")
-        self.id, self.first = start.id, first
+        self.id = start.id
+        self.first = first
         self.name = start.notes[0].decode()
         self.root = checkpoint or Checkpoint(self.id, first, start.author, 0, View({start.author: start}), {}, {}, [])
         self.changes: dict[bytes, Change] = {}  # after the root; parents come first
@@ -105,7 +106,8 @@ class History:
 
     def change(self, identity: Identity, target: str, role: str | None, notes: Sequence[bytes] = ()) -> None:
         """Make a change. Raises NotPermitted, or GroupError at a limit."""
-        view, author = self.view, identity.peer_id
+        view = self.view
+        author = identity.peer_id
         view.check(author, target, role)
         if role is not None and target not in view.roles and len(view.roles) >= MAX_MEMBERS:
             raise GroupError(f"a group may have {MAX_MEMBERS} members: remove one first")
@@ -129,7 +131,8 @@ class History:
         A back-dated change looks like a concurrent one. So a change whose author has lost its role since is taken only
         from a witness, who thereby says that it had the change first; or from a member, if it is void anyway.
         """
-        roles, void_changes = self.view.roles, 0
+        roles = self.view.roles
+        void_changes = 0
         for record in changes:
             if self.knows([id_of(record)]):
                 continue
@@ -137,7 +140,8 @@ class History:
             if not _is_witness(sender, view, roles):
                 roles = self.view.roles
                 if RANK[roles.get(change.author)] < RANK[VIEWER if change.is_leave else change.author_role]:
-                    trial, void_changes = self.copy(), void_changes + 1
+                    trial = self.copy()
+                    void_changes = void_changes + 1
                     trial._insert(change, view)
                     has_room = void_changes <= _MAX_VOID_CHANGES and len(self.changes) < MAX_CHANGES
                     if sender not in roles or not has_room or trial.view.roles != roles:
@@ -153,7 +157,8 @@ class History:
         root = None
         if offered and id_of(offered[0]) == self.id:
             root, offered = _split(self.id, offered)
-        authors, targets = set(), set()
+        authors = set()
+        targets = set()
         is_newer = root is not None and (root.depth, root.id) > (self.root.depth, self.root.id)
         if root and is_newer and (guarantor := self._guarantor(root, sender)):
             authors.add(guarantor)
@@ -213,7 +218,8 @@ class History:
         return change, view
 
     def _check_late(self, change: Change) -> View:
-        view, author = self.root.view, change.author
+        view = self.root.view
+        author = change.author
         needed = needed_role(view.roles.get(change.target), change.role, own=author == change.target)
         basis = self.changes.get(change.rests_on or b"")
         if RANK[view.roles.get(author)] < RANK[needed] and basis is not None and basis.is_late:
@@ -278,7 +284,8 @@ class History:
             history._carry_over(self.view)
             return history, changes
         # Members that had not heard of its author's demotion may have taken it. A deeper one brings them back.
-        view, me = self.view, identity.peer_id
+        view = self.view
+        me = identity.peer_id
         is_owner = view.roles.get(me) == root.view.roles.get(me) == OWNER
         if is_near and is_owner and sender in view.roles and root.author in view.latest:
             return self._with_checkpoint(identity, max(self.depth, root.depth) + 1), []
@@ -306,7 +313,8 @@ class History:
 
     def _owners_after(self, promotions: list[Change]) -> set[str]:
         """Return the owners, and whom they have made one without this history's knowing."""
-        view, seen = self.view, self._seen()
+        view = self.view
+        seen = self._seen()
         owners = {peer for peer, role in view.roles.items() if role == OWNER}
         for change in promotions:
             known = [view.latest[peer].depth for peer in (change.author, change.target) if peer in view.latest]
@@ -376,7 +384,8 @@ class History:
             return view
         # Changes that knew of all others apply one after the other. That is also how `_insert` made the cached views.
         changes = [change for change in self.changes.values() if change.bit & past]
-        rest, later = past, []
+        rest = past
+        later = []
         while changes and changes[-1].past == rest:
             later.append(changes.pop())
             rest ^= later[-1].bit

@@ -24,7 +24,8 @@ class Presence:
     def __init__(self, protocol: Protocol, on_living: Callable[[str], None]) -> None:
         self.members = Members.of(protocol.node)
         self.archive = Archive(self.members, self._describe, self.is_lasting, self._save_soon)
-        self._protocol, self._on_living = protocol, on_living
+        self._protocol = protocol
+        self._on_living = on_living
         self._peers: set[str] = set()
         self._section: list[bool] | None = None
         self._stop_watching: Callable[[], object] = lambda: None
@@ -32,7 +33,8 @@ class Presence:
 
     def start(self, store: Store | None, peers: set[str]) -> None:
         """Follow these peers, and look for them where they were last seen."""
-        self._store, self._peers = store, peers
+        self._store = store
+        self._peers = peers
         self.keep_only(peers)  # the section starts the membership, which the archive needs
         self.archive.start()
         self._stop_watching = self.members.watch(self._on_entry)
@@ -107,7 +109,8 @@ class Presence:
             self._on_living(entry.peer_id)
 
     def _describe(self, entry: Entry) -> Sighting | None:
-        peer, old = entry.peer_id, self.archive.seen.get(entry.peer_id)
+        peer = entry.peer_id
+        old = self.archive.seen.get(entry.peer_id)
         if peer not in self._peers or peer == self.members.own.peer_id:
             return old  # only `keep_only` deletes, since no peer is followed while `Groups` is stopped
         record = entry.signed if len(entry.signed) <= _MAX_RECORD_BYTES else b""

@@ -186,7 +186,8 @@ class Groups(Protocol):
             This node has already created or joined ``max_groups`` groups.
         """
         self.node._runtime.check_loop()
-        invitation, end = read_token(token), clock.monotonic() + check_seconds("timeout", timeout)
+        invitation = read_token(token)
+        end = clock.monotonic() + check_seconds("timeout", timeout)
         self._delivery.check_open()
         if invitation.group not in self._groups:
             self._check_room("")
@@ -383,7 +384,8 @@ class Groups(Protocol):
 
     def _restore(self, restored: Restored) -> Group:
         saved = restored.saved
-        identity, cursors = self.node.identity, saved.cursors or {}
+        identity = self.node.identity
+        cursors = saved.cursors or {}
         history = History.of([record for _, record in saved.changes])
         log = SendLog(identity, saved.id, max([saved.last, *cursors.values(), *(each.last for each in saved.batches)]))
         log.restore(saved.batches, cursors)
@@ -512,7 +514,8 @@ class Groups(Protocol):
 
     async def _on_join(self, message: Any) -> str:
         try:
-            invitation, joiner = read_token(*fields([message.payload], str), is_strict=True), message.sender
+            invitation = read_token(*fields([message.payload], str), is_strict=True)
+            joiner = message.sender
             if invitation.inviter != self.node.peer_id or (group := self.get(invitation.group.hex())) is None:
                 raise InvalidToken("the inviter is no longer in the group: ask another admin")
             session = group._session

@@ -35,7 +35,10 @@ class Inbox:
         self.positions: dict[bytes, int] = {}  # stream -> the last message that was handled
         self.parts: list[bytes] = []  # of an incomplete batch
         self.announced = 0  # its size
-        self._identity, self._group, self._sender, self._keep = identity, group, sender, keep
+        self._identity = identity
+        self._group = group
+        self._sender = sender
+        self._keep = keep
         self._header = self._sealed_key = self._key = b""
 
     def handled(self, stream: bytes, number: int) -> None:
@@ -46,7 +49,8 @@ class Inbox:
 
     def forget_parts(self) -> None:
         """Free an incomplete batch. Its sender will start again."""
-        self.parts, self.announced = [], 0
+        self.parts = []
+        self.announced = 0
 
     def receive(self, stream: bytes, piece: Piece, after: int, oldest: int | None = None) -> list[Incoming]:
         """Return the messages after number `after` that this piece completes. Raises ValueError for a bad one.
@@ -54,7 +58,9 @@ class Inbox:
         oldest: the piece is a third member's copy, and its author owes this member no message before this one.
         """
         header = Header.read(piece.header)
-        first, last, size = header.first, header.last, header.size
+        first = header.first
+        last = header.last
+        size = header.size
         if (header.author, header.group, header.stream) != (self._sender, self._group, stream) or len(stream) != 16:
             raise ValueError("the batch is of another sender, group or stream")
         if size > MAX_MESSAGE_BYTES + PIECE_BYTES:
@@ -74,7 +80,8 @@ class Inbox:
         self.announced = size
         if len(self.parts) * PIECE_BYTES < size:
             return []
-        parts, data = self.parts, b"".join(self.parts)
+        parts = self.parts
+        data = b"".join(self.parts)
         self.forget_parts()
         if piece.sealed_key != self._sealed_key:
             self._key, self._sealed_key = unseal(self._identity, piece.sealed_key), piece.sealed_key

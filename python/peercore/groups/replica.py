@@ -46,7 +46,9 @@ class Replica:
     """A group as one node knows it. It stays after the node's membership, so that old changes cannot bring it back."""
 
     def __init__(self, identity: Identity, history: History, log: SendLog) -> None:
-        self.identity, self.history, self.log = identity, history, log
+        self.identity = identity
+        self.history = history
+        self.log = log
         self.me = identity.peer_id
         self.on_forged: Callable[[str], object] = lambda peer: None  # it has sent a forged piece
         self.is_forgotten = False  # its node has deleted it
@@ -112,7 +114,8 @@ class Replica:
         if (self._generation, self._heads) == (self.history.generation, self.history.heads):
             return
         self._generation = self.history.generation  # a late change can be the head before and after a checkpoint
-        view, self._heads = self.history.view, self.history.heads
+        view = self.history.view
+        self._heads = self.history.heads
         self.roles = view.roles
         if self.me in self.roles:
             recipients = [peer for peer in self.roles if peer != self.me]
@@ -132,7 +135,8 @@ class Replica:
 
     def request(self, peer: str, pieces: list[tuple[Batch, int]], contents: list[bytes]) -> Request:
         """Return the request for a peer, with its `next_pieces` and their data."""
-        state, cursor = self._peers[peer], self.log.cursor_of(peer)
+        state = self._peers[peer]
+        cursor = self.log.cursor_of(peer)
         stream = self.log.next_stream(peer)
         # The peer may have been removed while the pieces were read.
         sent = [state.piece(*each, data) for each, data in zip(pieces, contents, strict=False) if each[0].last > cursor]
@@ -152,7 +156,8 @@ class Replica:
         """Take in a response, and return whether there is more to send. Raises ValueError or GroupError."""
         if peer_id_of(response.public_key) != peer:
             raise ValueError("the response has another peer's public key")
-        state, log = self._peers[peer], self.log
+        state = self._peers[peer]
+        log = self.log
         heads = self._heads
         self._merge(peer, response)
         if response.back_dated:
@@ -210,8 +215,10 @@ class Replica:
         self, peer: str, request: Request, back_dated: bytes, refusal: str, *, busy: bool, has_handler: bool
     ) -> Response:
         """Return the response to a request that `on_request` has had."""
-        history, inbox = self.history, self.inbox_of(peer)
-        in_sync, is_member = self.is_in_sync(request), peer in self.roles
+        history = self.history
+        inbox = self.inbox_of(peer)
+        in_sync = self.is_in_sync(request)
+        is_member = peer in self.roles
         # A member with unknown heads sends those first. Until then there is no telling what it lacks.
         tells = in_sync or not is_member or back_dated or request.generation != history.generation
         return Response(

@@ -38,8 +38,11 @@ class Saver:
     ) -> None:
         self.lock = asyncio.Lock()  # held for a write, and to change the history
         self.is_dirty = False
-        self._replica, self._added_by, self._store = replica, added_by, store
-        self._spawn, self._on_stored = spawn, on_stored
+        self._replica = replica
+        self._added_by = added_by
+        self._store = store
+        self._spawn = spawn
+        self._on_stored = on_stored
         self._lineage: object = None  # these describe what is on disk
         self._record_count = 0
         self._heads: list[bytes] = []
@@ -87,7 +90,8 @@ class Saver:
     async def write(self, history: History, batches: list[Batch]) -> None:
         """Write the replica with this history in one transaction. The caller holds `lock`. Raises GroupError."""
         assert self.lock.locked(), "or the history could change between what is written and what is noted below"
-        log, store = self._replica.log, self._store
+        log = self._replica.log
+        store = self._store
         if store is None or self._replica.is_forgotten:  # a write after the deletion would leave a part on disk
             return
         start = self._record_count if history.lineage is self._lineage else 0
@@ -100,7 +104,8 @@ class Saver:
 
     async def save_copies(self) -> None:
         """Write the copies that are new, and delete those that were dropped. Raises GroupError."""
-        copies, store = self._replica.copies, self._store
+        copies = self._replica.copies
+        store = self._store
         async with self.lock:
             if store is None:
                 return
@@ -124,7 +129,8 @@ class Saver:
                     result = None
                 except GroupError as error:
                     # The messages that came meanwhile name the lost ones as their predecessors, so they fail too.
-                    result, self.is_dirty = error, True
+                    result = error
+                    self.is_dirty = True
                     self._replica.log.discard()
                     self._fail_next(error)
                 finally:
@@ -143,9 +149,11 @@ class Saver:
             self._next_save = None
 
     async def _write_log(self) -> None:
-        log, self.is_dirty = self._replica.log, False
+        log = self._replica.log
+        self.is_dirty = False
         log.close_batch()
-        last, batches = log.last, list(log.between(log.stored, log.last))
+        last = log.last
+        batches = list(log.between(log.stored, log.last))
         await self.write(self._replica.history, batches)
         assert log.stored <= last <= log.last, "only this task stores or discards messages"
         log.stored = last

@@ -26,7 +26,8 @@ PIECE_BYTES = 1 << 20
 MAX_MESSAGE_BYTES = 256 << 20
 BATCH_OVERHEAD = 1000
 """What a batch counts for beside its messages: its header and its place in memory."""
-_FIRST, _LAST = attrgetter("first"), attrgetter("last")
+_FIRST = attrgetter("first")
+_LAST = attrgetter("last")
 
 
 @dataclass(eq=False, slots=True)
@@ -174,7 +175,8 @@ class SendLog:
 
     def between(self, after: int, last: int) -> Iterator[Batch]:
         """Yield the batches with messages after one number and up to another. The log must not change meanwhile."""
-        start, end = bisect.bisect(self.batches, after, key=_LAST), bisect.bisect(self.batches, last, key=_FIRST)
+        start = bisect.bisect(self.batches, after, key=_LAST)
+        end = bisect.bisect(self.batches, last, key=_FIRST)
         return map(self.batches.__getitem__, range(start, end))
 
     def due(self, peer: str) -> Iterator[Batch]:
@@ -257,7 +259,10 @@ class Receipt:
     __slots__ = ("_batch", "_log", "_number", "_recipients")
 
     def __init__(self, log: SendLog, batch: Batch) -> None:
-        self._log, self._batch, self._number, self._recipients = log, batch, log.last, log.recipients
+        self._log = log
+        self._batch = batch
+        self._number = log.last
+        self._recipients = log.recipients
 
     @property
     def status(self) -> dict[str, str]:
@@ -267,7 +272,8 @@ class Receipt:
         has run. ``"failed"`` means that the recipient left or was removed first, refused the message, or stayed away
         until the backlog was full.
         """
-        number, batch = self._number, self._batch
+        number = self._number
+        batch = self._batch
         status = dict.fromkeys(self._recipients, "delivered")
         if batch.waiting:
             status |= {peer: "pending" for peer in status if self._log.cursor_of(peer) < number}

@@ -73,9 +73,16 @@ class Session:
     """
 
     def __init__(self, replica: Replica, added_by: str, store: Store | None, shared: Shared) -> None:
-        self.replica, self.log, self.added_by, self._store = replica, replica.log, added_by, store
-        self._channel, self._delivery, self._presence = shared.channel, shared.delivery, shared.presence
-        self._intake, self._spawn, self._max_backlog_bytes = shared.intake, shared.spawn, shared.max_backlog_bytes
+        self.replica = replica
+        self.log = replica.log
+        self.added_by = added_by
+        self._store = store
+        self._channel = shared.channel
+        self._delivery = shared.delivery
+        self._presence = shared.presence
+        self._intake = shared.intake
+        self._spawn = shared.spawn
+        self._max_backlog_bytes = shared.max_backlog_bytes
         self.contacts = Contacts(self._delivery, self._exchange)
         self.was_asked_for = False  # by the program, in this run
         self.saver = Saver(replica, added_by, store, self._spawn, self._release_soon)
@@ -90,7 +97,8 @@ class Session:
         self._positions: dict[str, tuple[bytes, int, int]] = {}  # recipient -> run, position and piece, as last told
         self._release_timer: asyncio.Handle | None = None
         self._released_at = float("-inf")
-        self._room, self._check_loop = WaitQueue(), shared.check_loop
+        self._room = WaitQueue()
+        self._check_loop = shared.check_loop
         self.log.on_wait, self.log.on_wait_failed = self._on_wait, self._check_refusal
         replica.on_forged = self._presence.on_forged
 
@@ -284,7 +292,9 @@ class Session:
         await self.settle([target] if role else [])
 
     async def _exchange(self, contact: Contact) -> bool:
-        replica, peer, unheard = self.replica, contact.peer, self._cross_check.unheard
+        replica = self.replica
+        peer = contact.peer
+        unheard = self._cross_check.unheard
         if replica.is_forgotten:
             return False
         try:
@@ -318,7 +328,8 @@ class Session:
 
     async def _locate(self, peer: str) -> None:
         """Ask for the records of absent members, since the membership passes on only those of the living."""
-        wanted, self._unlocated = self._presence.archive.absent(self._unlocated), set()
+        wanted = self._presence.archive.absent(self._unlocated)
+        self._unlocated = set()
         try:
             (found,) = fields([await self._ask(peer, "records", [self._id, wanted]) if wanted else []], [bytes])
         except BaseException:
@@ -339,12 +350,14 @@ class Session:
             with suppress(GroupError):  # another member's change has happened, so it holds here on a full disk too
                 await self.saver.save()
         refusal = await self.handling.take_request(peer, request)
-        busy, has_handler = peer in self.handling.tasks, self._intake.has_handler.is_set()
+        busy = peer in self.handling.tasks
+        has_handler = self._intake.has_handler.is_set()
         return replica.response(peer, request, back_dated, refusal, busy=busy, has_handler=has_handler)
 
     async def _ask(self, peer: str, kind: str, payload: Any) -> Any:
         is_hopeless = self.contacts.failures_of(peer) >= _BLIND_ATTEMPTS and not self._presence.is_living(peer)
-        forwarders, is_urgent = () if is_hopeless else self.replica.roles, any(self.log.due(peer))
+        forwarders = () if is_hopeless else self.replica.roles
+        is_urgent = any(self.log.due(peer))
         response = await self._channel.request(self._id, peer, [kind, payload], forwarders, is_urgent)
         if type(response) is str:
             raise GroupError(response)
@@ -366,7 +379,8 @@ class Session:
             self._offers.add(peer, news=True)
 
     def _streams_for(self, peer: str) -> list[Stream]:
-        copies, linked = self.replica.copies, self._channel.linked
+        copies = self.replica.copies
+        linked = self._channel.linked
         idle = (s for s in copies.streams.values() if s.author not in linked or s.quiet_ticks >= _QUIET_TICKS)
         return [stream for stream in idle if any(copies.due(stream, peer))]
 
@@ -379,7 +393,8 @@ class Session:
         return False
 
     async def _offer_stream(self, peer: str, stream: Stream) -> bool:
-        replica, last = self.replica, None
+        replica = self.replica
+        last = None
         wanted: list[tuple[Batch, int]] = []
         while any(replica.copies.due(stream, peer)):
             offer = replica.offer(stream, last, wanted, await self._read(stream.id, wanted))
@@ -451,7 +466,8 @@ class Session:
         return not self.log.size or self.log.size + size <= self._max_backlog_bytes()
 
     async def _wait_for_room(self, size: int) -> None:
-        log, waiter = self.log, self._room.add()
+        log = self.log
+        waiter = self._room.add()
         end = clock.monotonic() + _ROOM_TIMEOUT_S
         try:
             await waiter.wait()

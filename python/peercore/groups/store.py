@@ -134,7 +134,8 @@ class Store:
 
     async def write_copies(self, group: bytes, streams: dict[bytes, list[Batch]]) -> None:
         """Add batches to streams of copies."""
-        insert_batches, names = _inserter(streams), [name for name, batches in streams.items() if batches]
+        insert_batches = _inserter(streams)
+        names = [name for name, batches in streams.items() if batches]
 
         def write(db: sqlite3.Connection) -> None:
             db.executemany("INSERT OR IGNORE INTO copies VALUES (?, ?)", [(name, group) for name in names])

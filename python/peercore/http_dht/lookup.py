@@ -34,7 +34,8 @@ async def look_up(
     A key as `target` fetches the copies too. `on_late` takes over each request that is still open at the end.
     """
     place = target if isinstance(target, NodeID) else NodeID(target)
-    lookup, loop = _core.DhtLookup(padded(place)), asyncio.get_running_loop()
+    lookup = _core.DhtLookup(padded(place))
+    loop = asyncio.get_running_loop()
     numbers: dict[str, int] = {}
     nodes: dict[tuple[bytes, int], NodeInfo] = {}
     requests: dict[asyncio.Task[tuple[Found, list[NodeInfo]] | None], tuple[bytes, int]] = {}

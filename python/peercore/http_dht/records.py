@@ -57,8 +57,10 @@ def claim_of(key: bytes, value: bytes) -> Claim | None:
     """Return who has signed a value for `key`, if anybody has."""
     try:
         record = json.loads(value)
-        signed, signature = record["signed"], bytes.fromhex(record["signature"])
-        signer, body = bytes.fromhex(signed["key"]), value.removesuffix(_signature_member(signature))
+        signed = record["signed"]
+        signature = bytes.fromhex(record["signature"])
+        signer = bytes.fromhex(signed["key"])
+        body = value.removesuffix(_signature_member(signature))
         valid = (
             signed["version"] == 1
             and key == peer_key(record["peer_id"])
@@ -80,10 +82,12 @@ def listing(capability: str, peer_id: str) -> tuple[bytes, bytes]:
 def read_page(key: bytes, value: bytes) -> dict[str, Any] | None:
     """Return the page in a value, without the peers that were listed over a day ago; or None."""
     try:
-        page, now = json.loads(value), time.time()
+        page = json.loads(value)
+        now = time.time()
         if page["version"] != 1 or key != page_key(page["capability"], page["page"]):
             return None
-        oldest, newest = now - EXPIRATION_TIME, now + _MAX_CLOCK_DRIFT_S
+        oldest = now - EXPIRATION_TIME
+        newest = now + _MAX_CLOCK_DRIFT_S
         peers = {peer: int(at) for peer, at in page["peers"].items() if oldest < at < newest}
         return {"version": 1, "capability": page["capability"], "page": page["page"], "peers": peers}
     except MALFORMED:

@@ -41,7 +41,8 @@ class ValueStore:
 
     def put(self, entry: ValueEntry, source: str) -> bool:
         """Store an entry. Return False if what is there does not yield to it."""
-        key, old = entry.key, self.get(entry.key)
+        key = entry.key
+        old = self.get(entry.key)
         value = successor(key, old.value if old else None, entry.value)
         if value is None:
             return False

@@ -162,7 +162,8 @@ def value_to_dict(key: bytes, value: bytes, timestamp: datetime, publisher_id: N
 
 def value_from_dict(data: dict[str, Any]) -> tuple[bytes, bytes, datetime, NodeID | None]:
     """Undo `value_to_dict`."""
-    key, value = bytes.fromhex(data["key"]), bytes.fromhex(data["value"])
+    key = bytes.fromhex(data["key"])
+    value = bytes.fromhex(data["value"])
     publisher = NodeID.from_hex(data["publisher_id"]) if data.get("publisher_id") else None
     return key, value, datetime.fromisoformat(data["timestamp"]), publisher
 

@@ -62,7 +62,8 @@ class Values:
             return False  # a newer record has overtaken it
         # Also where an older copy is, which would otherwise be read there.
         holders = [each.node for rank, each in enumerate(found) if rank < REPLICATION_FACTOR or each.entry]
-        table, answered = self.contacts.table, {node.node_id for node in holders}
+        table = self.contacts.table
+        answered = {node.node_id for node in holders}
         if len(holders) < REPLICATION_FACTOR:  # those that are slow, or have joined during the lookup
             known = table.find_closest(NodeID(entry.key), REPLICATION_FACTOR)
             holders += [node for node in known if node.node_id not in answered]

@@ -67,7 +67,8 @@ def read_contact(node_id: str, host: Any, port: Any, source: str) -> NodeInfo:
 
 def read_contacts(response: dict[str, Any], source: str) -> list[NodeInfo]:
     """Return the first K contacts of a response, without the bad ones."""
-    found, named = [], response.get("nodes")
+    found = []
+    named = response.get("nodes")
     for each in named[:K] if isinstance(named, list) else ():
         with suppress(*MALFORMED):
             found.append(read_contact(each["node_id"], each["host"], each["port"], source))
@@ -103,7 +104,8 @@ async def get(address: Address, route: str, query: Query) -> dict[str, Any] | No
         import aiohttp
     if sum(map(len, query.values())) > _MAX_URL_BYTES:  # a server may reset the connection, and so seem dead
         return None
-    url, timeout = f"{endpoint_of(*address)}/dht/{route}", aiohttp.ClientTimeout(total=TIMEOUT_S, ceil_threshold=60)
+    url = f"{endpoint_of(*address)}/dht/{route}"
+    timeout = aiohttp.ClientTimeout(total=TIMEOUT_S, ceil_threshold=60)
     try:
         # No connection is kept: a node has hundreds of contacts, and seldom asks one twice in a row.
         async with (

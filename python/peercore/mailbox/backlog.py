@@ -12,7 +12,8 @@ from peercore.base.backoff import backoff_delay
 
 HOLD_S = 60.0
 """For so long a message whose handler fails holds back the later ones of its sender."""
-_FIRST_RETRY_S, _MAX_RETRY_S = 0.25, 10.0
+_FIRST_RETRY_S = 0.25
+_MAX_RETRY_S = 10.0
 _RETRIES_PER_S, _RETRIED_BYTES_PER_S = 50, 1 << 20  # of messages that were passed over
 
 
@@ -49,7 +50,8 @@ class _Lane:
     def rewind(self) -> None:
         if self.passed:
             mails = sorted([*self.passed.values(), *self.waiting.values()], key=lambda mail: mail.number)
-            self.waiting, self.passed = OrderedDict((mail.id, mail) for mail in mails), {}
+            self.waiting = OrderedDict((mail.id, mail) for mail in mails)
+            self.passed = {}
         self.is_held, self.next_round = False, math.inf
 
     def schedule(self, now: float) -> None:
@@ -89,7 +91,8 @@ class Backlog:
         lane = self._lanes[mail.lane]
         if lane.passed.pop(mail.id, None) is None:
             if next(iter(lane.waiting)) == mail.id:
-                lane.is_held, lane.turn = False, 0
+                lane.is_held = False
+                lane.turn = 0
             del lane.waiting[mail.id]
         if not (lane.waiting or lane.passed):
             del self._lanes[mail.lane]
@@ -116,7 +119,8 @@ class Backlog:
         lane = self._lanes[mail.lane]
         mail.is_stuck, lane.turn = True, next(self._numbers)
         if has_handler and mail.failing_since == math.inf:
-            mail.failing_since, lane.rounds = now, 0
+            mail.failing_since = now
+            lane.rounds = 0
         if has_handler and now < mail.failing_since + HOLD_S:
             lane.is_held, lane.next_round = True, math.inf
         else:

@@ -38,7 +38,9 @@ class Box:
     def __init__(self, queue: PersistentOfflineQueue, recipient: str, counts: Counter[str]) -> None:
         self.backlog = Backlog()
         self.sending: Mail | None = None  # only its delivery may end it
-        self._queue, self._recipient, self._counts = queue, recipient, counts
+        self._queue = queue
+        self._recipient = recipient
+        self._counts = counts
         self._dead: dict[str, Mail] = {}
         self._to_delete: dict[str, None] = {}
         self._to_give_up: dict[str, str] = {}  # with the reason
@@ -50,13 +52,15 @@ class Box:
         mail = Mail(randomness.uuid4(), sender, len(sealed), clock.uptime() + ttl)
 
         def fits() -> bool:
-            count, size = len(self.backlog.mails) + len(self._dead), self.backlog.bytes
+            count = len(self.backlog.mails) + len(self._dead)
+            size = self.backlog.bytes
             size += sum(each.size for each in self._dead.values())
             if count >= max_messages or size + mail.size > max_bytes:  # the bad mail of others takes no room
                 failing = {each.sender for each in self.backlog.mails.values() if each.failing_since < math.inf}
                 for each in (*self.backlog.mails.values(), *self._dead.values()):
                     if (each.is_stuck or each.sender in failing) and each.sender != sender:
-                        count, size = count - 1, size - each.size
+                        count = count - 1
+                        size = size - each.size
             return count < max_messages and size + mail.size <= max_bytes
 
         async with self._lock:

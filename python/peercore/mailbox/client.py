@@ -83,7 +83,8 @@ class MailboxClient(Protocol):
         self._is_mailbox_old = False
         self._missed: dict[int, str] = {}  # by hash of sender and type: the first message that had no handler
         self._throttle = LogThrottle(5, 60.0)
-        self._session, self._numbers = randomness.token(8), itertools.count()
+        self._session = randomness.token(8)
+        self._numbers = itertools.count()
         self._recipients: dict[str, tuple[bytes, float]] = {}  # public key, and the mailbox's TTL
         self._counts = Counter(dict.fromkeys(("sent", "received", "replayed", "invalid", "unhandled"), 0))
         self.claim(delivery_type(mailbox_peer_id), self._on_delivery)
@@ -263,7 +264,8 @@ class MailboxClient(Protocol):
 
     async def _handle(self, message: MailMessage) -> str:
         """Call the handler, and return the response for the mailbox."""
-        kind, has_handler = hash((message.sender, message.type)), self.can_deliver(message.type)
+        kind = hash((message.sender, message.type))
+        has_handler = self.can_deliver(message.type)
         if has_handler and self._missed.pop(kind, message.id) != message.id:
             return "later"  # the handler is new: the mailbox starts again with the messages that it has missed
         if not has_handler and len(self._missed) < _MAX_MISSED:
@@ -283,7 +285,8 @@ class MailboxClient(Protocol):
         if self._is_saved:
             return
         async with self._saving:
-            content, received = self._guard.encode(), self._counts["received"]
+            content = self._guard.encode()
+            received = self._counts["received"]
             try:
                 await asyncio.to_thread(self._guard.save, content)
                 self._is_saved = received == self._counts["received"]

@@ -60,7 +60,9 @@ def open_letter(recipient: Identity, mailbox_id: str, sealed: Any) -> tuple[str,
     if type(sealed) is not bytes:
         raise ValueError("an envelope is bytes")
     content = unseal(recipient, sealed)
-    public_key, signature, signed = content[:32], content[32:96], content[96:]
+    public_key = content[:32]
+    signature = content[32:96]
+    signed = content[96:]
     if not Identity.verify(public_key, _CONTEXT + signed, signature):
         raise ValueError("the signature is wrong")
     fields = cbor.decode(signed)

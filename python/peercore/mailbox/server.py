@@ -44,7 +44,8 @@ DEFAULT_MAX_BYTES = 256 << 20
 _KEYS = "mailbox-keys"  # the recipient of the rows that hold public keys
 _NEVER = "9999-01-01 00:00:00"
 _MAX_TTL_S = 100 * 365 * 86_400.0
-_MAINTAIN_S, _READ_RETRY_S = 2.0, 1.0
+_MAINTAIN_S = 2.0
+_READ_RETRY_S = 1.0
 
 
 @dataclass
@@ -99,7 +100,8 @@ class Mailbox(Protocol):
         for peer_id in [allow] if isinstance(allow, str) else allow:
             check_peer_id(peer_id)
             self._clients[peer_id] = _Client()
-        self._max_messages, self._max_bytes = check_int("max_messages", max_messages), check_int("max_bytes", max_bytes)
+        self._max_messages = check_int("max_messages", max_messages)
+        self._max_bytes = check_int("max_bytes", max_bytes)
         self._ttl = min(check_seconds("ttl", ttl), _MAX_TTL_S)
         if (on_full := queue._options.on_full) != "error":
             harm = "stop all deliveries" if on_full == "block" else "delete accepted mail"
@@ -304,7 +306,8 @@ class Mailbox(Protocol):
     # -- deliveries
 
     async def _keep_delivering(self, peer_id: str) -> None:
-        client, box = self._clients[peer_id], self._box(peer_id)
+        client = self._clients[peer_id]
+        box = self._box(peer_id)
         while client.registration is not None:
             if client.has_returned:
                 client.has_returned = False
@@ -325,7 +328,8 @@ class Mailbox(Protocol):
             await box.flush()
 
     async def _deliver(self, peer_id: str, box: Box, mail: Mail) -> None:
-        client, sealed = self._clients[peer_id], await box.read(mail)
+        client = self._clients[peer_id]
+        sealed = await box.read(mail)
         if sealed is None or (registration := client.registration) is None or client.has_returned:
             return
         try:

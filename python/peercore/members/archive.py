@@ -52,7 +52,10 @@ class Archive:
         on_change: Callable[[], object] = lambda: None,
     ) -> None:
         self.seen: dict[str, Sighting] = {}
-        self._members, self._describe, self._lasts, self._on_change = members, describe, lasts, on_change
+        self._members = members
+        self._describe = describe
+        self._lasts = lasts
+        self._on_change = on_change
         self._unsaved: dict[str, Sighting | None] = {}
         self._cancels: list[Callable[[], None]] = []
         self._lock = asyncio.Lock()

@@ -31,7 +31,10 @@ class DialBack:
     def __init__(
         self, protocol: Protocol, view: View, linked: set[str], publish: Callable[[dict[str, int]], None]
     ) -> None:
-        self._protocol, self._view, self._linked, self._set_section = protocol, view, linked, publish
+        self._protocol = protocol
+        self._view = view
+        self._linked = linked
+        self._set_section = publish
         self._sought: dict[str, float] = {}  # since when
         self._requests: dict[str, tuple[int, float]] = {}  # number and end
         self._unanswered: set[str] = set()

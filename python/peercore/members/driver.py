@@ -24,7 +24,8 @@ from peercore.node.ordered import OrderedStream
 from peercore.node.protocol import Protocol
 from peercore.signed import FromLaterRelease
 
-FRAMES, PROBE = "members.1", "members.probe"
+FRAMES = "members.1"
+PROBE = "members.probe"
 
 _TICK_S = 0.25
 _REFRESH_S = 1.0
@@ -39,7 +40,9 @@ _SHELVED_CHECKS = 8
 """Of how many shelved members each refresh asks whether they are still kept."""
 _STATUSES = ("dead", "alive", "alive", "suspect", "suspect", "dead", "dead", "left")
 """What protocols see of the decider's: remembered, alive, doubted, suspect, lost, dead, gone, left."""
-_REMEMBERED, _REFUSING, _LEFT = 0, 6, 7
+_REMEMBERED = 0
+_REFUSING = 6
+_LEFT = 7
 
 
 class Callbacks:
@@ -112,14 +115,20 @@ class Driver:
     """
 
     def __init__(self, protocol: Protocol, shared: Shared, stream: OrderedStream, sections: dict[str, Any]) -> None:
-        self._protocol, self._shared, self._stream, self._sections = protocol, shared, stream, sections
-        self._own, self._subscribers = shared.own, shared.subscribers
+        self._protocol = protocol
+        self._shared = shared
+        self._stream = stream
+        self._sections = sections
+        self._own = shared.own
+        self._subscribers = shared.subscribers
         self._is_kept = shared.subscribers.keepers.any_accepts
         self._shelved: dict[str, tuple[Record, int]] = {}  # listed and retried, but unknown to the decider
         self.entries: dict[str, Entry] = {}
         self._refusals: dict[str, int] = {}  # the ticks until each refusing member counts as gone
         self.invalid = 0
-        self._rank, self._version, self._run = clock.wall_ns(), 0, randomness.token(records.RUN_BYTES)
+        self._rank = clock.wall_ns()
+        self._version = 0
+        self._run = randomness.token(records.RUN_BYTES)
         self._addresses = records.fitting(shared.own_addresses())
         # The collector cannot see a cycle that goes through the decider.
         self.core = _core.Membership(self.sign(), clock.monotonic(), weakref.proxy(self))
@@ -179,7 +188,8 @@ class Driver:
     def expel(self, peer_id: str) -> None:
         """See `Members.expel`."""
         if entry := self.entries.get(peer_id):
-            entry.status, entry.is_gone = "left", True
+            entry.status = "left"
+            entry.is_gone = True
         self._shelved.pop(peer_id, None)
         self.decider().expel(peer_id)
         self._update(peer_id)
@@ -290,7 +300,8 @@ class Driver:
             self.core.set_record(self.sign())
         if self._is_busy:
             return
-        self._is_busy, self._is_flush_due = True, False
+        self._is_busy = True
+        self._is_flush_due = False
         try:
             self.core.advance(clock.monotonic())
             self._perform()
@@ -360,7 +371,8 @@ class Driver:
             entry.status, entry.is_refusing, entry.is_gone = state
         elif entry:
             del self.entries[peer_id]
-            entry.status, entry.is_forgotten = "left" if entry.is_living else entry.status, True
+            entry.status = "left" if entry.is_living else entry.status
+            entry.is_forgotten = True
         else:
             return
         self._tell(entry)

@@ -24,12 +24,16 @@ from peercore.transports.addresses import public_form
 _JOIN_TIMEOUT_S = 10.0
 _RESPONSE_S = 2.0
 """A linked peer that stays silent for so long probably has no membership, and is no longer waited for."""
-_FIRST_RETRY_S, _MAX_RETRY_ALONE_S, _MAX_RETRY_S = 0.25, 1.5, 15.0
+_FIRST_RETRY_S = 0.25
+_MAX_RETRY_ALONE_S = 1.5
+_MAX_RETRY_S = 15.0
 _RETRY_SPACING_S = 1.0
 """Between any two retries of a node that has neighbours, however many members are absent."""
 _CROWD = 16
 """From so many living members on, they spread their retries of an absent one over the longest period."""
-_LONG_PAST, _FIRST_SEARCH_S, _DRAW_SPACING_S = 64, 30.0, 15.0
+_LONG_PAST = 64
+_FIRST_SEARCH_S = 30.0
+_DRAW_SPACING_S = 15.0
 """When so many have left, most are gone for good. After a run's first search, one of them is drawn now and then."""
 _MAX_FIRST_GREETINGS = 8
 _MAX_HASTY_GREETINGS = 16
@@ -102,7 +106,10 @@ class Joiner:
     """
 
     def __init__(self, protocol: Protocol, view: View, links: Links, keeps: Callable[[str], bool]) -> None:
-        self._protocol, self._view, self._links, self._keeps = protocol, view, links, keeps
+        self._protocol = protocol
+        self._view = view
+        self._links = links
+        self._keeps = keeps
         self._seeds: dict[str, tuple[asyncio.Task[None], asyncio.Future[bool]]] = {}
         self._outcomes: dict[str, asyncio.Future[bool]] = {}
         self._peers: dict[str, _Candidate] = {}  # added or linked
@@ -137,7 +144,8 @@ class Joiner:
             seed[0].cancel()
 
     async def _keep_seed(self, address: str, peer_id: str | None, first: asyncio.Future[bool]) -> None:
-        found, has_failed = "", False
+        found = ""
+        has_failed = False
         async for attempt in Attempts(_FIRST_RETRY_S, 4.0):
             try:
                 if self._needs_seed(found):
@@ -159,7 +167,8 @@ class Joiner:
                 first.set_result(not has_failed)
 
     def _needs_seed(self, found: str) -> bool:
-        core, own = self._view.core, self._view.own
+        core = self._view.core
+        own = self._view.own
         if core.rival() or not own.is_living or (found and core.is_disconnected(found)):
             return False
         if (entry := self._view.entries.get(found)) and entry.status == "suspect":
@@ -168,7 +177,8 @@ class Joiner:
         return not found or core.is_worth_greeting(found) or not (own.addresses or found in self._links.linked)
 
     async def _join(self, address: str, peer_id: str | None, found: str) -> str:
-        links, insists = self._links, not found
+        links = self._links
+        insists = not found
         if found and not ((entry := self._view.entries.get(found)) and entry.is_living):
             await import_errors()  # or the failing dial would import them on the loop
         if found not in (linked := set(links.linked)):
@@ -210,7 +220,8 @@ class Joiner:
             candidate.attempts, candidate.tried_at = candidate.attempts + 1, clock.monotonic()
         if len(self._living) >= _CROWD:
             # Or all would greet a member that restarts, and each would send it every record.
-            candidate.attempts, candidate.first_retry_s = candidate.attempts + 1, _MAX_RETRY_S
+            candidate.attempts = candidate.attempts + 1
+            candidate.first_retry_s = _MAX_RETRY_S
             candidate.tried_at = clock.monotonic() - randomness.source.uniform(0, _MAX_RETRY_S)
         candidate.has_left = entry.status == "left"
         if not entry.is_forgotten:
@@ -273,7 +284,8 @@ class Joiner:
         """Greet some new candidates, and one of those that have failed."""
         named = self._protocol.added_peers() | self._linked
         self._peers = {peer_id: self._peers.get(peer_id) or _Candidate() for peer_id in named}
-        now, is_alone = clock.monotonic(), not self._view.neighbours
+        now = clock.monotonic()
+        is_alone = not self._view.neighbours
         may_retry = now >= self._retried_at + (_FIRST_RETRY_S / 2 if is_alone else _RETRY_SPACING_S)
         draws = not is_alone and len(self._left) >= _LONG_PAST and now >= self._started_at + _FIRST_SEARCH_S
         if draws and now >= self._drawn_at + _DRAW_SPACING_S:

@@ -39,7 +39,9 @@ class Links:
     """
 
     def __init__(self, protocol: Protocol, view: View) -> None:
-        self._protocol, self._view, self._node = protocol, view, protocol.node
+        self._protocol = protocol
+        self._view = view
+        self._node = protocol.node
         self.linked = set(self._node.links)
         self.opened: set[str] = set()
         self._unrefused: dict[str, set[str]] = {}  # the addresses at which a lost neighbour may still listen

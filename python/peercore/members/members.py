@@ -320,7 +320,8 @@ class Members(Protocol):
     async def find_addresses(self, peer_id: str) -> list[str]:
         """Return the addresses in the node's record. If it has none, ask it to dial, and wait for that."""
         await poll_until(lambda: self.get(peer_id) or not (self.neighbours or self.is_joining), _PROPAGATION_S)
-        driver, entry = self._driver, self.get(peer_id)
+        driver = self._driver
+        entry = self.get(peer_id)
         if driver is None or entry is None or self.is_standing_by:
             return []
         driver.dial_back.on_search(peer_id)

@@ -38,7 +38,10 @@ class Twins:
     """
 
     def __init__(self, protocol: Protocol, view: View, links: Links) -> None:
-        self._protocol, self._view, self._links, self._peer_id = protocol, view, links, view.own.peer_id
+        self._protocol = protocol
+        self._view = view
+        self._links = links
+        self._peer_id = view.own.peer_id
         self._standing_by: asyncio.Task[None] | None = None
         self._blind_attempts = Attempts(10.0, 60.0)
         self._has_warned = self._has_looked = self._is_reported = False

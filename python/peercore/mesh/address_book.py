@@ -22,7 +22,8 @@ from peercore.node.protocol import Protocol
 from peercore.signed import fields
 
 _ABSENT = "peercore.mesh.1.absent"
-_MAX_ASKED, _MAX_RESPONSE_BYTES = 256, 4 << 20
+_MAX_ASKED = 256
+_MAX_RESPONSE_BYTES = 4 << 20
 _ASK_S = 5.0
 _SAVE_S = 0.5
 _MAX_FLEET_SAVED = 8
@@ -38,7 +39,9 @@ class AddressBook(Protocol):
 
     def __init__(self, node: Node, roster: Roster, folder: Folder) -> None:
         super().__init__(node)
-        self._roster, self._folder, self._members = roster, folder, Members.of(node)
+        self._roster = roster
+        self._folder = folder
+        self._members = Members.of(node)
         self._archive = Archive(self._members, self._describe, self._lasts)
         self._checked = CheckedRows(folder, "checked_records")
         self._verified: dict[str, bytes] = {}  # the archive also keeps the rows that are damaged
@@ -48,7 +51,8 @@ class AddressBook(Protocol):
         self.claim(_ABSENT, self._on_absent)
 
     async def __aenter__(self) -> AddressBook:
-        self._fleet, self._saved_fleet = {}, {}
+        self._fleet = {}
+        self._saved_fleet = {}
         await self._checked.load()
         rows = await self._folder.records()
         self._archive.load({peer_id: Sighting(record, has_left=bool(has_left)) for peer_id, record, has_left in rows})

@@ -39,7 +39,8 @@ if TYPE_CHECKING:
 
 MARK_HEADER = "peercore-open-entry"
 """In the requests for an entry without `allow`. A gateway refuses those that have the `mark_of` its own mesh."""
-_MAX_TARGETS, _MAX_ROUNDS = 1024, 10_000
+_MAX_TARGETS = 1024
+_MAX_ROUNDS = 10_000
 _WITH_ROUNDS = ("tools/call", "prompts/get", "resources/read")
 
 
@@ -64,9 +65,11 @@ class MeshAgents:
     def __init__(
         self, node: Node, member_list: MemberList, give_up_after: float, delegation: list[bytes] | None = None
     ) -> None:
-        self._members, self.check_loop = member_list, node._runtime.check_loop
+        self._members = member_list
+        self.check_loop = node._runtime.check_loop
         self._core = Agents(node, self._is_member, give_up_after, self._name_of, member_list.lower_score)
-        self._core.client.delegation, self._core.client.proves_user = delegation, False
+        self._core.client.delegation = delegation
+        self._core.client.proves_user = False
         self.host = self._core.host
         self.host.launch = Launch()
         self._core.client.explain = self._removal
@@ -190,7 +193,8 @@ class MeshAgents:
                 )
         if prefer is not None and not (isinstance(prefer, str) and prefer in self._weights):
             raise ValueError(f'prefer must be "coupled" or None, not {prefer!r:.100}')
-        core, timer = self._core, None
+        core = self._core
+        timer = None
         if timeout is not None:
             seconds = check_seconds("timeout", timeout, allow_zero=True, allow_infinite=True)
             wait = Interruption(loop := asyncio.get_running_loop())
@@ -283,7 +287,8 @@ class MeshAgents:
 
     async def mcp_capabilities(self, target: str) -> set[str] | None:
         """Return the capabilities of the agents that a target may mean, if all are MCP servers. Raises RpcError."""
-        choices, known = self._resolve(target, None) or await self._resolve_later(target, None), self._core.directory
+        choices = self._resolve(target, None) or await self._resolve_later(target, None)
+        known = self._core.directory
         if all(self._kind_of(*each) == "mcp" for each in choices):
             return {each for peer_id, name in choices for each in known.offers[peer_id][name]}
         return None

@@ -21,7 +21,8 @@ class CheckedRows:
     """
 
     def __init__(self, folder: Folder, setting: str) -> None:
-        self._folder, self._setting = folder, setting
+        self._folder = folder
+        self._setting = setting
         self._listed: set[bytes] = set()
         self._unlisted = 0
 
@@ -29,7 +30,8 @@ class CheckedRows:
         """Read the list. Raises OSError."""
         joined = (await self._folder.settings()).get(self._setting)
         joined = joined if type(joined) is bytes else b""
-        self._listed, self._unlisted = {joined[at : at + _BYTES] for at in range(0, len(joined), _BYTES)}, 0
+        self._listed = {joined[at : at + _BYTES] for at in range(0, len(joined), _BYTES)}
+        self._unlisted = 0
 
     def has(self, record: bytes) -> bool:
         """Return whether a row is on the list. One that is not counts toward the next `save`."""
@@ -44,7 +46,8 @@ class CheckedRows:
     async def save(self, verified: Iterable[bytes]) -> None:
         """Replace the list, if that is worthwhile. Only then is `verified` read."""
         if self._unlisted >= _MIN_UNLISTED and self._folder.path is not None:
-            self._listed, self._unlisted = set(map(_fingerprint, verified)), 0
+            self._listed = set(map(_fingerprint, verified))
+            self._unlisted = 0
             with suppress(OSError):  # the next start only takes longer
                 await self._folder.set(**{self._setting: b"".join(sorted(self._listed))})
 

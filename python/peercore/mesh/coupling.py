@@ -16,11 +16,13 @@ from peercore.node.message import Message
 from peercore.node.node import Node
 from peercore.node.protocol import Protocol, Timer
 
-_REPORT, _SECTION = "peercore.mesh.1.coupling", "coupling"
+_REPORT = "peercore.mesh.1.coupling"
+_SECTION = "coupling"
 _STEP = 1 / 20
 _NEGLIGIBLE = 1e-6
 _SETTLE_S = 1.0
-_BATCH_OF_HALF_LIFE, _MAX_BATCH_S = 1e-6, 0.01
+_BATCH_OF_HALF_LIFE = 1e-6
+_MAX_BATCH_S = 0.01
 """Successes that follow each other so closely count as simultaneous. That changes a value by less than a millionth."""
 
 
@@ -60,7 +62,9 @@ class Coupling(Protocol):
 
     def __init__(self, node: Node, member_list: MemberList, folder: Folder, half_life: float) -> None:
         super().__init__(node)
-        self._members, self._folder, self._half_life = member_list, folder, half_life
+        self._members = member_list
+        self._folder = folder
+        self._half_life = half_life
         self._batch_s = min(half_life * _BATCH_OF_HALF_LIFE, _MAX_BATCH_S)
         self._strengths: dict[str, Strength] = defaultdict(Strength)
         self._unreported: set[str] = set()
@@ -108,7 +112,8 @@ class Coupling(Protocol):
     async def _settle(self) -> None:
         for peer_id in self._unreported.intersection(self.node.links):
             self._report(peer_id)
-        self._unreported, self._timer = set(), None
+        self._unreported = set()
+        self._timer = None
         await self._save()
 
     def _report(self, peer_id: str) -> None:

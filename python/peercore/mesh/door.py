@@ -37,8 +37,12 @@ class Door(Protocol):
         self, node: Node, access: Access, members: MemberList, folder: Folder, sync: RosterSync, is_hub: bool
     ) -> None:
         super().__init__(node)
-        self._access, self._roster, self._members, self._sync = access, access.roster, members, sync
-        self._uses, self._is_hub = Uses(node.identity, access.roster, folder), is_hub
+        self._access = access
+        self._roster = access.roster
+        self._members = members
+        self._sync = sync
+        self._uses = Uses(node.identity, access.roster, folder)
+        self._is_hub = is_hub
         self._arriving: dict[str, float] = {}  # joiners without a folder, and until when
         self._counts = Counter(admitted=0, refused=0)
 
@@ -109,14 +113,16 @@ class Door(Protocol):
             await poll_until(lambda: run.status != "suspect", end - clock.monotonic())
 
     async def _admit(self, application: Application) -> Admission:
-        roster, invitation = self._roster, application.invitation
+        roster = self._roster
+        invitation = application.invitation
         if invitation.mesh_id != roster.mesh_id:
             raise InvalidTicket("the ticket is of another mesh")
         await self._sync.load()  # a command may just have revoked it
         if known := roster.members.get(application.peer_id):  # the response was lost, or several commands join
             return known
         await self._check_ticket(application)
-        name, own = self._name_for(application), roster.members.get(self.node.peer_id)
+        name = self._name_for(application)
+        own = roster.members.get(self.node.peer_id)
         if own is None or not (self._is_hub or own.peer_id == invitation.inviter):
             raise ValueError("it is no hub of the mesh any more")
         is_run = name == invitation.name and not application.is_lasting
@@ -148,7 +154,8 @@ class Door(Protocol):
             raise InvalidTicket(f"the ticket is used up (uses={invitation.uses}): ask for a new one")
 
     def _name_for(self, application: Application) -> str:
-        roster, invitation = self._roster, application.invitation
+        roster = self._roster
+        invitation = application.invitation
         if invitation.uses is None:
             return with_peer_id(application.name, application.peer_id)
         # Rights are given by name, so only an admin passes on a name that may have some.

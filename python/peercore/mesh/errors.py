@@ -22,7 +22,9 @@ class TaskFailed(NodeError):
 
     def __init__(self, type: str = "", text: str = "", traceback: str = "") -> None:
         super().__init__(f"{type}: {text}" if text else type)
-        self.type, self.text, self.traceback = type, text, traceback
+        self.type = type
+        self.text = text
+        self.traceback = traceback
 
 
 class TaskCancelled(TaskFailed):

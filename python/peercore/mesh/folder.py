@@ -26,7 +26,9 @@ from peercore.mesh.statements import Admission, Invitation, Statement, TicketNot
 logger = get_logger("peercore.mesh")
 
 _VERSION = 1
-_KEY, _DATABASE, _SETTLED = "identity.pem", "mesh.db", "settled"
+_KEY = "identity.pem"
+_DATABASE = "mesh.db"
+_SETTLED = "settled"
 _LIKE_A_TICKET = re.compile(r"peercore\d+_\w{60}", re.IGNORECASE)
 _TABLES = (
     "settings (name TEXT PRIMARY KEY, value BLOB NOT NULL)",
@@ -70,7 +72,9 @@ class Folder:
             raise self.without_mesh()
         self.identity = Identity.create() if self.path is None else _identity_in(self.path)
         self._database = database = Database(self.path and self.path / _DATABASE, _VERSION, _TABLES, has_log=False)
-        self._transact, self._read, self.unusable = database.transact, database.read, database.unusable
+        self._transact = database.transact
+        self._read = database.read
+        self.unusable = database.unusable
         self._lock: int | None = None
         self._last_read = [0, 0, 0]  # of the tables in `news`
         reset_after_fork(self, Folder._unlock)  # or a child that outlives this process would keep the lock
@@ -222,7 +226,8 @@ def _rows(db: sqlite3.Connection, query: str, *values: object) -> list[Any]:
 
 def _check_logs(path: Path) -> None:
     """Refuse all foreign logs at once. Some parts open their files late, or let the member run without them."""
-    refusals, doubts = [], []
+    refusals = []
+    doubts = []
     for database in sorted([*path.glob("*.db"), *path.glob("*/*.db")]):
         logs = [Path(f"{database}-journal"), Path(f"{database}-wal")]
         try:

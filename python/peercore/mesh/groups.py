@@ -22,7 +22,8 @@ class MeshGroups(Groups):
         self, node: Node, directory: Path | None, members: MemberList, find: Callable[[str], Awaitable[Member]]
     ) -> None:
         super().__init__(node, directory)
-        self._mesh_members, self._find = members, find
+        self._mesh_members = members
+        self._find = find
         self._joins: set[Interruption] = set()
         members.watch(self._on_mesh_member)
 

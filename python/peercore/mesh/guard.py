@@ -18,7 +18,9 @@ class Guard(Protocol):
 
     def __init__(self, node: Node, access: Access, own_id: str) -> None:
         super().__init__(node)
-        self._access, self._own_id, self._members = access, own_id, Members.of(node)
+        self._access = access
+        self._own_id = own_id
+        self._members = Members.of(node)
         self._absent: set[str] = set()
         self._members.accepts = self._accepts
         access.roster.watchers.append(self._on_roster)

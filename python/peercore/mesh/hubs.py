@@ -48,7 +48,9 @@ class Hubs(Protocol):
 
     def __init__(self, node: Node, member_list: MemberList, is_hub: bool) -> None:
         super().__init__(node)
-        self._members, self._member_list, self._is_hub = Members.of(node), member_list, is_hub
+        self._members = Members.of(node)
+        self._member_list = member_list
+        self._is_hub = is_hub
         self._hubs: dict[str, Entry] = {}
         self._samples: dict[str, list[float]] = {}  # each hub's last two round trips; the stalest hub comes first
         self._ranking: list[str] = []  # all hubs, of which the first two are chosen
@@ -93,7 +95,9 @@ class Hubs(Protocol):
     def on_stop(self) -> None:
         """Give the reservations up."""
         self._stop_watching()
-        self._ranking, self._hubs, self._samples = [], {}, {}
+        self._ranking = []
+        self._hubs = {}
+        self._samples = {}
         self._reserve_at([])
 
     async def find_addresses(self, peer_id: str) -> list[str]:
@@ -150,7 +154,8 @@ class Hubs(Protocol):
 
     def _rank(self, peer_id: str) -> tuple[bool, float, bool, int]:
         """Lower is better. A chosen hub has a margin, since each change sends a new record to every member."""
-        samples, is_chosen = self._samples.get(peer_id), peer_id in self._ranking[:_CHOSEN]
+        samples = self._samples.get(peer_id)
+        is_chosen = peer_id in self._ranking[:_CHOSEN]
         round_trip = min(samples or [0.0]) * 0.7 - 0.005 if is_chosen else max(samples or [_RESPONSE_TIMEOUT_S])
         spread = int(peer_id, 16) ^ int(self.node.peer_id, 16)
         return not (self._hubs[peer_id].is_living or self._is_awaited(peer_id)), round_trip, not is_chosen, spread
@@ -193,7 +198,9 @@ class _HubReservation(Reservation):
         self._members = Members.of(node)
         self.addresses: list[str] = []
         self.is_held = False
-        self._hub, self._member_list, self._on_change = hub, member_list, on_change
+        self._hub = hub
+        self._member_list = member_list
+        self._on_change = on_change
         self._expiry: Timer | None = None
 
     def on_stop(self) -> None:
@@ -251,7 +258,8 @@ def relay_addresses(addresses: Iterable[str]) -> list[str]:
 
     Those by TCP come first, since holes are punched only through them. But loopback comes last.
     """
-    by_tcp, by_web = [], []
+    by_tcp = []
+    by_web = []
     for address in addresses:
         with suppress(ValueError):
             if not (url := parse_url(address)).host.encode("idna"):

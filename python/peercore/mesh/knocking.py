@@ -29,8 +29,13 @@ _Result = TypeVar("_Result")
 
 VERSION = 1
 MAX_BYTES = 16_000
-JOIN, PROVE, IDENTIFY = "join", "prove", "identify"
-ADMITTED, INVALID, REMOVED, UNAVAILABLE = "admitted", "invalid ticket", "removed", "unavailable"
+JOIN = "join"
+PROVE = "prove"
+IDENTIFY = "identify"
+ADMITTED = "admitted"
+INVALID = "invalid ticket"
+REMOVED = "removed"
+UNAVAILABLE = "unavailable"
 
 _HEAD_START_S = 0.1
 """Of each address before the next is tried too."""

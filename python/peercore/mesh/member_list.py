@@ -15,8 +15,12 @@ from peercore.mesh.statements import Admission
 
 logger = get_logger("peercore.mesh")
 
-SECTION, PRESENCE = "mesh", "presence"
-NOTES, BATCHES, WEB_RELAY, TRACES = "notes", "mail batches", "web relay", "traces"
+SECTION = "mesh"
+PRESENCE = "presence"
+NOTES = "notes"
+BATCHES = "mail batches"
+WEB_RELAY = "web relay"
+TRACES = "traces"
 TASKS_2 = "tasks 2"
 SPACE_TREES = "space trees"
 UNDERSTOOD = NOTES, BATCHES, WEB_RELAY, TRACES, TASKS_2, SPACE_TREES
@@ -100,7 +104,9 @@ class MemberList(Mapping[str, Member]):
     proof: list[bytes]
 
     def __init__(self, access: Access, members: Members) -> None:
-        self._access, self._roster, self._members = access, access.roster, members
+        self._access = access
+        self._roster = access.roster
+        self._members = members
         self._by_id: dict[str, Member] = {}
         self._by_name: dict[str, Member] = {}
         self._runs: dict[str, dict[str, Member]] = {}  # by name and peer id: runs without a folder may share a name
@@ -200,7 +206,9 @@ class MemberList(Mapping[str, Member]):
 
     def refresh(self, peer_id: str, is_removal: bool = False) -> None:
         """Bring one member up to date, and tell the watchers if it has changed."""
-        admission, entry, known = self._roster.members.get(peer_id), self._entry_of(peer_id), self._by_id.get(peer_id)
+        admission = self._roster.members.get(peer_id)
+        entry = self._entry_of(peer_id)
+        known = self._by_id.get(peer_id)
         # An admin's tickets outlast it, so it stays listed, where the founder can see and remove it.
         if admission is None or not (admission.is_lasting or admission.is_admin or entry):
             if known:
@@ -213,7 +221,8 @@ class MemberList(Mapping[str, Member]):
         now = self._describe(admission, entry)
         has_changed = now != known if known else entry is not None  # a newcomer is reported when it is seen running
         if known is None and peer_id == self._own_id:  # a removal has become void, and programs hold `own`
-            known, has_changed = self.own, True
+            known = self.own
+            has_changed = True
         elif known and known.name != now.name:
             self._index(known.name, peer_id, None)
         member = self._by_id[peer_id] = known or now
@@ -259,9 +268,12 @@ class MemberList(Mapping[str, Member]):
         if entry is not None:
             member.status, member.is_hub = entry.status, entry.sections.get("hub") is True
             if type(about := entry.sections.get(SECTION)) is dict:
-                region, labels, version = about.get("region"), about.get("labels"), about.get("version")
+                region = about.get("region")
+                labels = about.get("labels")
+                version = about.get("version")
                 if type(labels) is dict and (region is None or type(region) is str):
-                    member.region, member.labels = region, labels
+                    member.region = region
+                    member.labels = labels
                 member.version = version if type(version) is str else None
             if type(presence := entry.sections.get(PRESENCE)) is dict:
                 member.presence = presence

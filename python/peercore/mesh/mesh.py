@@ -70,7 +70,8 @@ _Handler = TypeVar("_Handler", bound=Handler)
 
 _MAX_DESCRIPTION_BYTES = 4096
 _PORT = re.compile(r"([\w+.-]+://[^/]*:)(\d+)(/.*|)")
-_MAX_LEADING_IPV4, _MAX_LEADING_IPV6 = 4, 2
+_MAX_LEADING_IPV4 = 4
+_MAX_LEADING_IPV6 = 2
 _WITH_OWN_PORT = ("tcp", "tls", "quic", "ws", "wss")  # a port other than 0 of another scheme may be a broker's
 
 
@@ -192,13 +193,15 @@ class Mesh(Participant):
         max_backlog: int = DEFAULT_MAX_MESSAGES,
         **options: Any,
     ) -> None:
-        self._may_found, hub = read_flag("create", create), read_flag("hub", hub)
+        self._may_found = read_flag("create", create)
+        hub = read_flag("hub", hub)
         self._listen = [] if listen is None else read_addresses(listen)
         self._adds_ipv6 = isinstance(listen, _Everywhere)
         self._advertise = _read_advertise(advertise)
         if not self._listen and (hub or self._advertise):
             raise ValueError(f"{'a hub' if hub else 'a member with advertise='} must listen, but listen is {listen}")
-        ticket, description = None if join is None else Ticket.read(join), _describe(region, labels)
+        ticket = None if join is None else Ticket.read(join)
+        description = _describe(region, labels)
         half_life = check_seconds("coupling_half_life", coupling_half_life, allow_infinite=True)
         origins = read_origins(push_origins)
         max_calls = check_int("max_calls", max_calls)
@@ -612,7 +615,8 @@ class Mesh(Participant):
     async def _start_node(self, settings: dict[str, Any]) -> None:
         if base_task.is_child_importing:
             raise RuntimeError('a child of processes=True imports this module: start the mesh only in "__main__"')
-        first, port = _PORT.fullmatch(self._listen[0]) if self._listen else None, settings.get("port")
+        first = _PORT.fullmatch(self._listen[0]) if self._listen else None
+        port = settings.get("port")
         if first and first[2] == "0" and port:
             try:
                 return await self._listen_at([f"{first[1]}{port}{first[3]}", *self._listen[1:]])

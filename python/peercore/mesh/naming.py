@@ -61,7 +61,8 @@ class Naming:
 
     def add_member(self, admission: Admission) -> set[str]:
         """Enter a member's claim, in place of an earlier one of that member."""
-        peer_id, changed = admission.peer_id, set()
+        peer_id = admission.peer_id
+        changed = set()
         for name in [name for name, each in self._members.items() if peer_id in each] if peer_id in self.names else ():
             del self._members[name][peer_id]
             changed |= self._settle(name)
@@ -89,7 +90,8 @@ class Naming:
 
     def name_of_absent(self, admission: Admission) -> str:
         """Return the name of a member without a folder that was forgotten. It takes no name from anybody."""
-        own, name = self._claim(admission), admission.name
+        own = self._claim(admission)
+        name = admission.name
         claims = [*map(self._claim, self._members.get(name, {}).values()), *(each.claim for each in self._ghosts(name))]
         rivals = [each for each in claims if each.holder != own.holder]
         if own.is_on_ticket:  # then it had the name by right, whoever has got it since
@@ -102,7 +104,8 @@ class Naming:
             names = dict.fromkeys(members, name)
         else:
             claims = {peer_id: self._claim(each) for peer_id, each in sorted(members.items())}
-            winner, names = self._winner(name, claims.values()), {}
+            winner = self._winner(name, claims.values())
+            names = {}
             for peer_id, claim in claims.items():
                 names[peer_id] = name if claim.holder == winner else self._with_suffix(name, peer_id, names.values())
         changed = {peer_id for peer_id, each in names.items() if self.names.get(peer_id) != each}
@@ -133,7 +136,8 @@ class Naming:
 
     def _claim(self, admission: Admission) -> _Claim:
         old_rank = old_rank_of(admission, self._founder) if admission.generation is None else None
-        generation, holder = admission.generation or 0, admission.holder
+        generation = admission.generation or 0
+        holder = admission.holder
         rank: _Rank = ()
         if admission.invitation is not None:
             kind = not admission.is_admin, not admission.is_on_ticket, admission.invitation.uses is None

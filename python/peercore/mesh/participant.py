@@ -38,7 +38,8 @@ from peercore.node.node import Node
 
 _FIRST_EXCHANGE_S = 15.0
 """For the link and the lists, from a member that has responded to a knock. They take up to eight round trips."""
-_SPREAD_S, _SPREAD_NAME_S = 5.0, 2.0
+_SPREAD_S = 5.0
+_SPREAD_NAME_S = 2.0
 _FLEET_DIAL_S = 1.0  # short, because ephemeral members are often gone for good
 _FLEET_EXCHANGE_S = 2.0
 _FEW_MEMBERS = 16  # among more, the first search may end before it gets to the ephemeral ones
@@ -60,7 +61,9 @@ class Participant:
     ) -> None:
         if "allow" in options:
             raise TypeError("a mesh takes no allow=, since only members get a link; register_agent has one for names")
-        self._folder, self._ticket, self._own_id = folder, ticket, folder.identity.peer_id
+        self._folder = folder
+        self._ticket = ticket
+        self._own_id = folder.identity.peer_id
         self._wanted_name = host_name() if name is None else check_name(name)
         self._delegation = None if identity is folder.identity else delegate(folder.identity, identity.peer_id)
         self._roster = Roster()
@@ -375,7 +378,8 @@ class Participant:
         name = None if name is None else check_name(name)
         uses = None if uses is None else min(check_int("uses", uses), _ENDLESS)
         expires_ms = int(min((clock.wall() + check_seconds("ttl", ttl, allow_infinite=True)) * 1000, _ENDLESS))
-        secret, contacts = Identity.create(), self._contacts_for_ticket(is_for_fleet=uses is None)
+        secret = Identity.create()
+        contacts = self._contacts_for_ticket(is_for_fleet=uses is None)
         terms = secret.public_key, name, admin, uses, expires_ms, check_int("work", work, minimum=0)
         invitation = Invitation.sign(self._folder.identity, self._roster.mesh_id, own.id, *terms)
         if name is not None:
@@ -416,7 +420,8 @@ class Participant:
         """
         self.node._runtime.check_loop()
         self._check_running()
-        invitation, force = Ticket.read(ticket).invitation, read_flag("force", force)
+        invitation = Ticket.read(ticket).invitation
+        force = read_flag("force", force)
         if invitation.mesh_id != self._roster.mesh_id:
             raise InvalidTicket("the ticket is of another mesh")
         self._roster.check_revocation(self._own_id, invitation)
@@ -456,7 +461,9 @@ class Participant:
         self.node._runtime.check_loop()
         self._check_running()
         check_text(name=name)
-        revoke, force, roster = read_flag("revoke", revoke), read_flag("force", force), self._roster
+        revoke = read_flag("revoke", revoke)
+        force = read_flag("force", force)
+        roster = self._roster
         roster.check_admin(self._own_id, "remove a member")
         # The others may know of a clash that moves the name, but the caller means the member that it has seen.
         seen = [peer_id for peer_id, each in roster.names.items() if each == name]
@@ -481,7 +488,8 @@ class Participant:
 
     def _runs_of(self, name: str, seen: list[str]) -> list[str]:
         """Return the peer ids to remove for a name, of which runs without a folder can have several."""
-        members, names = self._roster.members, self._roster.names
+        members = self._roster.members
+        names = self._roster.names
         if holders := {members[each].holder for each in seen if each in members}:
             found = [peer_id for peer_id, each in members.items() if each.holder in holders]
         else:
@@ -492,7 +500,8 @@ class Participant:
 
     async def _gather(self, target: str | None, tickets: list[KnownTicket], force: bool) -> list[Admission]:
         """Return the admissions beyond the roster that an act has to list. Raises ConnectionError."""
-        survey, known = self._survey, []
+        survey = self._survey
+        known = []
         if any([await survey.may_be_redeemed_elsewhere(each) for each in tickets]) or (
             target and survey.may_have_admitted(target)
         ):

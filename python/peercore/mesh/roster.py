@@ -25,7 +25,8 @@ from peercore.signed import FromLaterRelease, fields, id_of
 MAX_STATEMENTS = 100_000
 """Beyond so many no admission is taken. A removal always is."""
 MAX_PROOF_LENGTH = 16
-BUCKETS, BUCKET_HASH_BYTES = 32, 8
+BUCKETS = 32
+BUCKET_HASH_BYTES = 8
 _MAX_VOID = 10_000  # whoever has a revoked ticket can sign any number
 
 
@@ -149,7 +150,8 @@ class Roster:
 
     def read_leniently(self, records: Iterable[bytes]) -> tuple[list[Statement | TicketNote], list[ValueError]]:
         """Return the statements in records, and what is wrong with the others. Only new ones cost a check."""
-        statements, errors = [], []
+        statements = []
+        errors = []
         for record in records:
             try:
                 known = self.statements.get(statement_id := id_of(record)) or self._notes_by_id.get(statement_id)
@@ -172,7 +174,8 @@ class Roster:
         """Return whether its author had the right to it, and no removal voids it."""
         if not statement.basis:
             return statement.id == self.mesh_id
-        author, admin = self.statements.get(statement.basis[0]), self.statements.get(statement.basis[-1])
+        author = self.statements.get(statement.basis[0])
+        admin = self.statements.get(statement.basis[-1])
         if not isinstance(author, Admission) or not isinstance(admin, Admission):
             return False
         if author.peer_id != statement.author or not admin.is_admin or self._voiding(statement):
@@ -246,7 +249,8 @@ class Roster:
 
         Other users of the tickets stay. removed: the runs that get a removal of their own, which lists what they did.
         """
-        own, ids = self.check_admin(identity.peer_id, "remove a member"), {each.id for each in tickets}
+        own = self.check_admin(identity.peer_id, "remove a member")
+        ids = {each.id for each in tickets}
         runs = (each for each in (*self.admissions(), *also_known) if each.holder in ids)
         voided = {each.id for each in runs if each.peer_id not in removed and not self.is_banned(each.peer_id)}
         return self._sign_removal(identity, own, None, tickets, also_known, voided)
@@ -263,7 +267,8 @@ class Roster:
         # A fleet is listed once, and not at each removal. Another admin's revocation may yet become void.
         reliable = own.peer_id, self.founder
         ids = {one.id for one in tickets if not any(each.author in reliable for each in self._removals.get(one.id, ()))}
-        ended, known = {peer_id, *ids}, (*self.statements.values(), *self.notes.values(), *more)
+        ended = {peer_id, *ids}
+        known = (*self.statements.values(), *self.notes.values(), *more)
         kept = {each.id for each in known if not ended.isdisjoint(each.sources)}
         # An earlier end of a ticket, or of its inviter, has listed admissions that may be forgotten by now.
         earlier = [source for one in tickets if one.id in ids for source in (one.id, one.inviter)]
@@ -309,8 +314,12 @@ class Roster:
                 return 1 if each.basis[0] == self.mesh_id else 3
             return 0 if not each.basis else 2 if each.is_admin else 4
 
-        ordered, before, members, names = sorted(statements, key=authority), self.statements, self.members, self.names
-        notes, void = [*self.notes.values(), *new_notes], self._void_peers
+        ordered = sorted(statements, key=authority)
+        before = self.statements
+        members = self.members
+        names = self.names
+        notes = [*self.notes.values(), *new_notes]
+        void = self._void_peers
         self._clear()
         for each in ordered:
             self._take(each)

@@ -32,7 +32,8 @@ from peercore.node.node import Node
 from peercore.node.protocol import Protocol
 from peercore.signed import FromLaterRelease, fields, id_of
 
-_COMPARE_ALL, _COMPARE_BUCKETS = "peercore.mesh.1.compare", "peercore.mesh.2.compare"
+_COMPARE_ALL = "peercore.mesh.1.compare"
+_COMPARE_BUCKETS = "peercore.mesh.2.compare"
 """The notes on tickets take part only in the second. 0.7.0 would drop a whole batch that has one."""
 _EXCHANGE = "peercore.mesh.1.exchange"
 _BATCH = 128  # statements; checking them holds up the loop for about 40 ms
@@ -52,7 +53,9 @@ class RosterSync(Protocol):
 
     def __init__(self, node: Node, roster: Roster, folder: Folder, member_list: MemberList) -> None:
         super().__init__(node)
-        self._roster, self._folder, self._member_list = roster, folder, member_list
+        self._roster = roster
+        self._folder = folder
+        self._member_list = member_list
         self._stored: set[bytes] = set()
         self._checked = CheckedRows(folder, "checked_statements")
         self._stored_digest = self._digest_at_tick = b""
@@ -71,7 +74,9 @@ class RosterSync(Protocol):
         """Take in what is new in the folder; at the start together with this member's proof. Raises OSError."""
         if proof:
             await self._checked.load()
-        news, roster, identity = await self._folder.news(), self._roster, self._folder.identity
+        news = await self._folder.news()
+        roster = self._roster
+        identity = self._folder.identity
         try:
             statements = [each for row in news.statements if (each := self._read_row(*row))]
         except (TypeError, ValueError) as error:  # it may be a removal, so it must not be skipped
@@ -96,7 +101,8 @@ class RosterSync(Protocol):
             due = self._roster.stored(with_notes=True)
             if new := [each for statement_id, each in due.items() if statement_id not in self._stored]:
                 await self._folder.add_statements(new)
-            self._stored, self._stored_digest = set(due), digest
+            self._stored = set(due)
+            self._stored_digest = digest
 
     async def compare_again(self) -> None:
         """Fetch what the linked members have, from those that respond within a moment."""
@@ -196,7 +202,8 @@ class RosterSync(Protocol):
         request = _COMPARE_BUCKETS if with_notes else _COMPARE_ALL, self._roster.digest_of(with_notes=with_notes)
         if (response := await self.node.request(peer_id, *request, priority="critical")) is not None:
             buckets, theirs = fields(response if with_notes else [list(range(BUCKETS)), response], [int], [bytes])
-            known, own = set(theirs), self._stored_in(buckets, with_notes=with_notes)
+            known = set(theirs)
+            own = self._stored_in(buckets, with_notes=with_notes)
             # Both lists keep their rosters' order, so that no batch comes before the one with its basis.
             offered = [each.record for each in own.values() if each.id not in known]
             wanted = [each for each in theirs if each not in own]
@@ -214,7 +221,8 @@ class RosterSync(Protocol):
 
     def _on_compare_buckets(self, message: Message) -> list[Any] | None:
         """Every link compares after every change, so whole lists would make a join cost the square of the members."""
-        own, theirs = self._roster.digest, message.payload if type(message.payload) is bytes else b""
+        own = self._roster.digest
+        theirs = message.payload if type(message.payload) is bytes else b""
         if own == theirs:
             if self._told.get(message.sender):  # this saves the comparison in the other direction
                 self._told[message.sender] = own

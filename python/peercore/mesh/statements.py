@@ -19,7 +19,8 @@ from peercore.signed import Format, FromLaterRelease, id_of
 
 MAX_WORK = 32
 RECENT_USERS = 16
-_MAX_ADMISSION_BYTES, _MAX_NOTE_BYTES = 4096, 8192
+_MAX_ADMISSION_BYTES = 4096
+_MAX_NOTE_BYTES = 8192
 _USER_DIGITS = 16
 _NONE = type(None)
 
@@ -29,7 +30,10 @@ _APPLICATION = Format("mesh application", 1, (bytes, bytes, str, bool, int))
 _ADMISSION = Format("mesh admission", 1, (bytes, bytes, str, int, int), appended=1)
 _REMOVAL = Format("mesh removal", 1, (bytes, (str, _NONE), [bytes], [bytes], (str, _NONE), int), appended=2)
 _NOTE = Format("mesh ticket note", 1, (bytes, bytes, (str, _NONE), (int, _NONE), int, [str], (int, _NONE), int))
-_FOUNDING_TAG, _ADMISSION_TAG, _REMOVAL_TAG, _NOTE_TAG = b"F", b"A", b"R", b"N"
+_FOUNDING_TAG = b"F"
+_ADMISSION_TAG = b"A"
+_REMOVAL_TAG = b"R"
+_NOTE_TAG = b"N"
 
 
 class Invitation(NamedTuple):

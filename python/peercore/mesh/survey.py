@@ -21,9 +21,11 @@ from peercore.node.protocol import Protocol
 from peercore.signed import fields
 
 _SURVEY = "peercore.mesh.2.survey"
-_FIRST_S, _OTHERS_S = 30.0, 10.0
+_FIRST_S = 30.0
+_OTHERS_S = 10.0
 """How long to wait for the first member, and after that for the other living ones."""
-_POLL_S, _RETRY_S = 0.02, 1.0
+_POLL_S = 0.02
+_RETRY_S = 1.0
 _ANY_MEMBERS = 3
 _MAX_ADMISSIONS = 5000  # about 4 MB
 _BATCH = 64  # admissions that are checked without a pause
@@ -34,8 +36,11 @@ class Survey(Protocol):
 
     def __init__(self, node: Node, roster: Roster, members: MemberList, folder: Folder, sync: RosterSync) -> None:
         super().__init__(node)
-        self._roster, self._members = roster, members
-        self._folder, self._sync, self._membership = folder, sync, Members.of(node)
+        self._roster = roster
+        self._members = members
+        self._folder = folder
+        self._sync = sync
+        self._membership = Members.of(node)
         self.claim(_SURVEY, self._on_survey)
 
     def may_have_admitted(self, peer_id: str) -> bool:
@@ -90,13 +95,15 @@ class Survey(Protocol):
         `target` is about to be removed, so it gets no say beyond the lists. Raises ConnectionError.
         """
         asking: dict[str, asyncio.Task[list[Admission]]] = {}
-        end, is_reached = clock.monotonic() + (_OTHERS_S if force else _FIRST_S), False
+        end = clock.monotonic() + (_OTHERS_S if force else _FIRST_S)
+        is_reached = False
         try:
             while self.running and clock.monotonic() < end:
                 for peer_id in self._worth_asking() - asking.keys():
                     asking[peer_id] = self.spawn(self._ask(peer_id, is_trusted=peer_id != target))
                 if not is_reached and any(task.done() and self._is_other(each) for each, task in asking.items()):
-                    end, is_reached = min(end, clock.monotonic() + _OTHERS_S), True
+                    end = min(end, clock.monotonic() + _OTHERS_S)
+                    is_reached = True
                 is_awaited = any(not task.done() and self._is_living(each) for each, task in asking.items())
                 if not is_awaited and (is_reached or force or not self._may_reach_anybody()):
                     break

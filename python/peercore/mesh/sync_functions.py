@@ -60,7 +60,8 @@ class PlainFunctions:
 class _PlainAgent(FunctionAgent):
     def __init__(self, name: str, function: Callable[[str, Any], Any], pool: ReusedThreads) -> None:
         super().__init__(name, function)
-        self._function, self._pool = function, pool
+        self._function = function
+        self._pool = pool
 
     async def call(self, method: str, params: Any) -> Any:
         return await _call(self._pool, self._function, method, params)

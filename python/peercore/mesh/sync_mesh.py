@@ -77,7 +77,8 @@ class SyncMesh:
     @_with_arguments_of(Mesh.__init__)
     def __init__(self, *arguments: Any, **options: Any) -> None:
         self._new_mesh = partial(Mesh, *arguments, **options)
-        self._mesh, self._pid = self._new_mesh(), os.getpid()
+        self._mesh = self._new_mesh()
+        self._pid = os.getpid()
         self._thread: LoopThread | None = None
         self._locks: dict[object, threading.RLock] = {}
         self._start_error: Exception | None = None

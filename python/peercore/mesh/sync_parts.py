@@ -55,7 +55,8 @@ class SyncJob(Generic[Result]):
     """The handle of a task that a `SyncMesh` has submitted. It works like `Job`."""
 
     def __init__(self, run: Run, job: Job[Result]) -> None:
-        self._run, self._job = run, job
+        self._run = run
+        self._job = job
 
     @property
     def id(self) -> str:
@@ -104,7 +105,8 @@ class SyncTasks:
         serve: Callable[..., None] | None = None,
         schedule: Callable[..., None] | None = None,
     ) -> None:
-        self._run, self._tasks = run, tasks
+        self._run = run
+        self._tasks = tasks
         self._serve = serve or (lambda cls, **options: run(partial(tasks().serve, cls, **options)))
         self._schedule = schedule or (lambda task, **options: run(partial(tasks().schedule, task, **options)))
 
@@ -186,7 +188,8 @@ class SyncTopics:
     """Publishes as `Topics` does. Use it as ``mesh.topics`` of a `SyncMesh`."""
 
     def __init__(self, run: Run, topics: Callable[[], Topics]) -> None:
-        self._run, self._topics = run, topics
+        self._run = run
+        self._topics = topics
 
     def publish(self, topic: str, payload: Any, qos: int = 0, retain: bool = False) -> bool | None:
         """Send a message to every matching subscription, as `Topics.publish` does."""
@@ -203,8 +206,10 @@ class SyncSpace:
     """
 
     def __init__(self, run: Run, space: Space) -> None:
-        self._run, self._space = run, space
-        self.name, self.members = space.name, space.members
+        self._run = run
+        self._space = space
+        self.name = space.name
+        self.members = space.members
 
     def map(self, name: str) -> SharedMap:
         """Return the map of this name, as `Space.map` does."""
@@ -245,7 +250,8 @@ def _handed_over(name: str) -> Any:
 
 class _Proxy:
     def __init__(self, run: Run, view: Any) -> None:
-        self._run, self._view = run, view
+        self._run = run
+        self._view = view
 
     def __repr__(self) -> str:
         return repr(self._view)
@@ -297,7 +303,8 @@ class SyncItems(Iterator[_Item]):
     """The items of an async iterator on the mesh's thread. If it is dropped, that thread's loop closes the source."""
 
     def __init__(self, run: Run, source: Any) -> None:
-        self._run, self._source = run, source
+        self._run = run
+        self._source = source
 
     def __iter__(self) -> SyncItems[_Item]:
         return SyncItems(self._run, aiter(self._source))  # by which a stream notices that its loop was left

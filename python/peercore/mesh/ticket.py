@@ -30,8 +30,10 @@ MAX_ATTEMPTS = 256
 _VERSION = "1"
 _START = re.compile(r"peercore(\d{1,4})_")
 _NOT_BASE32 = re.compile(r"[^a-z2-7]")
-_MAX_PASTED, _MAX_STARTS = 1 << 16, 8
-_MAX_HUBS, _MAX_ADDRESSES = 4, 8
+_MAX_PASTED = 1 << 16
+_MAX_STARTS = 8
+_MAX_HUBS = 4
+_MAX_ADDRESSES = 8
 _CHECK_BYTES = 4
 _NONCES_AT_ONCE = 4096  # a few milliseconds
 
@@ -74,7 +76,8 @@ class Ticket:
 
     async def apply(self, identity: Identity, name: str, is_lasting: bool) -> Application:
         """Do the work that the ticket asks for, without holding up the event loop, and return the request to join."""
-        nonces, nonce = itertools.count(), None
+        nonces = itertools.count()
+        nonce = None
         while nonce is None:
             await asyncio.sleep(0)
             nonce = self.invitation.find_work(identity.public_key, itertools.islice(nonces, _NONCES_AT_ONCE))
@@ -103,7 +106,8 @@ def _encode(data: bytes) -> str:
 def _decode(text: str) -> bytes:
     """Undo `_encode` for the beginning of a text, or return nothing. Only the checksum shows where a ticket ends."""
     letters = _NOT_BASE32.sub("", text)
-    data, hashed = base64.b32decode(letters + "a" * (-len(letters) % 8), casefold=True), hashlib.sha256()
+    data = base64.b32decode(letters + "a" * (-len(letters) % 8), casefold=True)
+    hashed = hashlib.sha256()
     for end in range(1, len(data)):
         hashed.update(data[end - 1 : end])
         if data.startswith(hashed.digest()[:_CHECK_BYTES], end) and letters.startswith(_encode(data[:end])):

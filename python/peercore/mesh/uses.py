@@ -13,7 +13,9 @@ class Uses:
     """The roster has an admission for each joiner with a folder, and one note for all the others of a ticket."""
 
     def __init__(self, identity: Identity, roster: Roster, folder: Folder) -> None:
-        self._identity, self._roster, self._folder = identity, roster, folder
+        self._identity = identity
+        self._roster = roster
+        self._folder = folder
         self._warned: dict[bytes, int] = {}  # by ticket: of how many uses
         roster.watchers.append(self._on_roster)
         roster.on_note = self._on_note

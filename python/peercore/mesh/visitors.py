@@ -18,7 +18,8 @@ from peercore.node.node import Node
 from peercore.node.protocol import Protocol
 from peercore.signed import id_of
 
-_SAVE_S, _PRUNE_S = 1.0, 10.0
+_SAVE_S = 1.0
+_PRUNE_S = 10.0
 _RETURN_S = 600.0
 """After a start, those of the last run get so long to show that they still run."""
 
@@ -38,7 +39,9 @@ class Visitors(Protocol):
     def __init__(self, node: Node, roster: Roster, members: MemberList, folder: Folder) -> None:
         super().__init__(node)
         self.correspondents: Callable[[], Iterable[str] | None] = lambda: None  # None: that is changing just now
-        self._roster, self._members, self._folder = roster, members, folder
+        self._roster = roster
+        self._members = members
+        self._folder = folder
         self._kept: dict[str, tuple[list[Admission], bool]] = {}
         self._awaited_until: dict[str, float] = {}
         roster.watchers.append(lambda changed, is_removal: self._find_void() if is_removal else None)
@@ -60,10 +63,12 @@ class Visitors(Protocol):
 
     async def keep(self, peer_ids: Iterable[str]) -> None:
         """Store members' admissions, unless every member stores them anyway. Raises OSError."""
-        roster, new = self._roster, {}
+        roster = self._roster
+        new = {}
         for peer_id in roster.without_folder.intersection(peer_ids):
             is_hub = (member := self._members.get(peer_id)) is not None and member.is_hub
-            known, admission = self._kept.get(peer_id), roster.members[peer_id]
+            known = self._kept.get(peer_id)
+            admission = roster.members[peer_id]
             if admission.id not in roster.shared and (known is None or (is_hub and not known[1])):
                 new[peer_id] = roster.read_proof(peer_id, roster.proof_of(admission)), is_hub
         if new:
@@ -82,7 +87,8 @@ class Visitors(Protocol):
                 await self.keep(self._roster.without_folder)
 
     async def _prune(self) -> None:
-        now, present = clock.monotonic(), self._roster.without_folder
+        now = clock.monotonic()
+        present = self._roster.without_folder
         self._awaited_until = {key: end for key, end in self._awaited_until.items() if end > now and key not in present}
         gone = self._kept.keys() - present - self._awaited_until.keys()
         if gone and (needed := self.correspondents()) is not None and (gone := gone.difference(needed)):
@@ -93,6 +99,7 @@ class Visitors(Protocol):
 
     def _find_void(self) -> None:
         """Let the roster know which of them a removal has hit, so that their mail is dropped."""
-        roster, admissions = self._roster, (each for proof, _ in self._kept.values() for each in proof)
+        roster = self._roster
+        admissions = (each for proof, _ in self._kept.values() for each in proof)
         if void := [each for each in admissions if not roster.holds(each) and not each.is_admin]:
             roster.add(void)

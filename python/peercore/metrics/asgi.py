@@ -20,7 +20,8 @@ from peercore.ratelimit.routes import UNMATCHED, route_template, router_of
 if TYPE_CHECKING:
     from prometheus_client.registry import Collector
 
-HEALTH, METRICS = "/health", "/metrics"
+HEALTH = "/health"
+METRICS = "/metrics"
 
 Scope = MutableMapping[str, Any]
 Message = MutableMapping[str, Any]
@@ -37,7 +38,8 @@ class _Response:
 
     def replace(self, status: int, body: bytes, content_type: str = "application/json") -> None:
         """Set another body. The other header fields stay: those of CORS, for one."""
-        self.status, self.body = status, body
+        self.status = status
+        self.body = body
         self.headers = [each for each in self.headers if each[0].lower() not in _BODY_HEADERS]
         self.headers += [(b"content-type", content_type.encode()), (b"content-length", b"%d" % len(body))]
 
@@ -47,7 +49,9 @@ class MonitorApplication(Application):
 
     def __init__(self, health: Callable[[], dict[str, Any]], monitor: Collector, registry: Any, app: Any) -> None:
         super().__init__(app)
-        self._health, self._monitor, self._registry = health, monitor, registry
+        self._health = health
+        self._monitor = monitor
+        self._registry = registry
 
     def serves(self, method: str, path: str) -> bool:
         """See Application."""
@@ -57,7 +61,8 @@ class MonitorApplication(Application):
         """See Application."""
         path = HEALTH if scope["path"].removesuffix("/").endswith(HEALTH) else METRICS
         if scope["method"] == "HEAD":
-            scope, send = {**scope, "method": "GET"}, _without_body(send)
+            scope = {**scope, "method": "GET"}
+            send = _without_body(send)
         response = _Response() if self._app is None else await self._ask_application(path, scope, receive, send)
         if response is None:
             return
@@ -88,7 +93,8 @@ class MonitorApplication(Application):
         async def hold(message: Message) -> None:
             nonlocal held
             if message["type"] == "http.response.start":
-                status, headers = message["status"], list(message.get("headers", ()))
+                status = message["status"]
+                headers = list(message.get("headers", ()))
                 if status == 404 or (is_get and (status == 405 or catch_all)):
                     held = _Response(404, headers if status in (200, 404, 405) else [])
                 elif is_get and no_route and status != 200:
@@ -143,7 +149,8 @@ def _add_metrics(monitor: Collector, registry: Any, scope: Scope, response: _Res
             response.replace(501, _core.json_body({"detail": str(error)}))
         return
     if response.status == 200:
-        body, content_type = response.body, _header(response.headers, b"content-type")
+        body = response.body
+        content_type = _header(response.headers, b"content-type")
         if b"# TYPE peercore_up " not in body:
             body = body.removesuffix(b"# EOF\n")
             body += b"\n" if body and not body.endswith(b"\n") else b""

@@ -57,7 +57,9 @@ _SHOWN = {
 }
 """Component -> its metrics that are worth a look every day."""
 
-_COLUMNS, _WIDTH, _HEIGHT = 3, 8, 7
+_COLUMNS = 3
+_WIDTH = 8
+_HEIGHT = 7
 _SOURCE = {"type": "prometheus", "uid": "${datasource}"}
 _HERE = '{instance=~"$instance"}'
 _QUANTILE = 0.95

@@ -74,7 +74,8 @@ class Watched:
                 )
             self._failed = True
             raise
-        self._failed, self.is_up = False, True
+        self._failed = False
+        self.is_up = True
         return figures
 
     def health(self, thing: Any) -> dict[str, Any]:

@@ -22,9 +22,11 @@ class Totals:
 
     def update(self, worker: int, reports: Mapping[int, Report]) -> None:
         """Take a worker's reports, by the numbers of its components. With none, it is forgotten."""
-        before, now = self._reports.pop(worker, {}), {}
+        before = self._reports.pop(worker, {})
+        now = {}
         for number, report in reports.items():
-            kind, figures = report["component"], report["figures"]
+            kind = report["component"]
+            figures = report["figures"]
             if figures:
                 figures = _combined(kind, figures, _counters(kind, report["inherited"]), _subtract)
             elif number in before:

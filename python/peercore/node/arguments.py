@@ -13,7 +13,9 @@ from peercore.identity import Identity
 PRIORITIES = {"critical": 0, "high": 1, "normal": 2, "low": 3, "background": 4, "urgent": 0}
 """The priorities, numbered as `Priority` in the core."""
 NORMAL = "normal"
-BLOCK, ERROR, SPILL = "block", "error", "spill"
+BLOCK = "block"
+ERROR = "error"
+SPILL = "spill"
 
 
 class SendOptions(NamedTuple):

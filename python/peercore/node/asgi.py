@@ -37,7 +37,10 @@ class NodeApplication(MessageApplication):
         max_body_bytes: int = DEFAULT_MAX_BODY_BYTES,
     ) -> None:
         super().__init__(app, max_body_bytes)
-        self._runtime, self._host, self._handlers, self._addresses = runtime, host, handlers, addresses
+        self._runtime = runtime
+        self._host = host
+        self._handlers = handlers
+        self._addresses = addresses
         self._chunks = Chunks(max_body_bytes)
 
     async def __call__(self, scope: MutableMapping[str, Any], receive: Receive, send: Send) -> None:

@@ -49,7 +49,9 @@ class Protocols:
     """The protocols of one node, and the parts of the node that they share. Passes the node's events on to them."""
 
     def __init__(self, runtime: Runtime, handlers: Handlers, queues: SendQueues) -> None:
-        self.runtime, self.handlers, self.queues = runtime, handlers, queues
+        self.runtime = runtime
+        self.handlers = handlers
+        self.queues = queues
         self.attached: list[BaseProtocol] = []
         self.link_callbacks: list[Callable[[str, bool], object]] = []  # the callbacks of `Node.on_link`
         self.linked: set[str] = set()  # the peers whose link was last reported as open
@@ -80,7 +82,9 @@ class BaseProtocol:
 
     def __init__(self, protocols: Protocols | None) -> None:
         if protocols is not None:  # a unit test may give a `Protocol` a fake node, which has none
-            self.__protocols, self.__runtime, self.__handlers = protocols, protocols.runtime, protocols.handlers
+            self.__protocols = protocols
+            self.__runtime = protocols.runtime
+            self.__handlers = protocols.handlers
         self.__claims: dict[str, tuple[Handler, bool]] = {}
         self.__timers: dict[Timer, asyncio.TimerHandle] = {}
         self.__tasks = TaskGroup()
@@ -340,7 +344,8 @@ class BaseProtocol:
 
     def call_later(self, delay: float, callback: Callable[[], object]) -> Timer:
         """Call a plain or async `callback` once, after `delay` seconds. The returned `Timer` can cancel the call."""
-        timer, loop = Timer(self.__timers), self.__loop()
+        timer = Timer(self.__timers)
+        loop = self.__loop()
 
         def fire() -> None:
             del self.__timers[timer]
@@ -355,7 +360,8 @@ class BaseProtocol:
         The first call comes after one interval. A call is skipped if the previous call is still running.
         """
         check_seconds("interval", interval)
-        timer, loop = Timer(self.__timers), self.__loop()
+        timer = Timer(self.__timers)
+        loop = self.__loop()
 
         def fire(last: asyncio.Task[None] | None) -> None:
             self.__timers[timer] = loop.call_later(interval, lambda: fire(last))

@@ -78,7 +78,8 @@ class Connector:
 
     async def start(self, listen: list[str], make_core: Callable[[], _core.Node]) -> _core.Node:
         """Listen everywhere or nowhere. The native node is made last, so that no link opens before the node runs."""
-        host, core = self.host, None
+        host = self.host
+        core = None
         early = host._early = []
         try:
             addresses = [self.transports.check(address) for address in listen]
@@ -108,7 +109,8 @@ class Connector:
 
     async def stop(self) -> None:
         """End dials and searches, and close the transports."""
-        self.host._core, self.addresses[:] = None, []
+        self.host._core = None
+        self.addresses[:] = []
         self._searching.clear()
         try:
             await self._tasks.stop(self.host.connection_timeout)
@@ -123,7 +125,8 @@ class Connector:
 
     def check_all(self, addresses: list[str]) -> list[str]:
         """Return the public forms of a peer's addresses. One whose transport does not load is skipped if others do."""
-        usable, failures = [], []
+        usable = []
+        failures = []
         for address in addresses:
             try:
                 usable.append(self.transports.check(address))
@@ -237,7 +240,8 @@ class Connector:
 
     def _finders(self) -> list[BaseProtocol]:
         """Return the running protocols that override `find_addresses`."""
-        running, default = (each for each in self.protocols.attached if each.running), BaseProtocol.find_addresses
+        running = (each for each in self.protocols.attached if each.running)
+        default = BaseProtocol.find_addresses
         return [each for each in running if getattr(each.find_addresses, "__func__", None) is not default]
 
     def _dialable(self, addresses: object) -> list[str]:

@@ -36,7 +36,8 @@ from peercore.base.waiting import is_set_within
 
 logger = get_logger("peercore.mesh")
 
-_POLL_S, _LONG_WAIT_S = 0.01, 10.0
+_POLL_S = 0.01
+_LONG_WAIT_S = 10.0
 _EXIT_S = 10.0
 """How long a stop is expected once Python exits. The wait must end, since threads may keep the program running."""
 
@@ -146,7 +147,8 @@ class Gate:
             if not owed and (deadline is None or begun >= deadline):
                 return
             if begun >= log_at:
-                log_at, names = math.inf, " and ".join(kinds[index].name for index in busy)
+                log_at = math.inf
+                names = " and ".join(kinds[index].name for index in busy)
                 logger.warning("This member's stop has waited for %g s, and %s are still running", _LONG_WAIT_S, names)
             await asyncio.sleep(_POLL_S)
             if owed:

@@ -129,7 +129,10 @@ class Handlers:
         if message_type is not None and (handler := self._together.get(message_type)) is not None:
             self._deliver_together(handler, messages)
             return
-        rest, copy, by_type, batched = iter(messages), self.context.copy, self._by_type, self._together
+        rest = iter(messages)
+        copy = self.context.copy
+        by_type = self._by_type
+        batched = self._together
         self._undelivered = rest
         try:
             for message in rest:
@@ -169,7 +172,8 @@ class Handlers:
     def _deliver_together(self, handler: Handler, messages: list[_core.Message]) -> None:
         def log(error: Exception) -> None:
             self.counts["handlers_failed"] += 1
-            count, kind = len(messages), messages[0].type
+            count = len(messages)
+            kind = messages[0].type
             extra = {"count": count, "message_type": kind}
             logger.error("The handler of %d messages of type %r failed", count, kind, exc_info=error, extra=extra)
 

@@ -28,7 +28,8 @@ if TYPE_CHECKING:
 
 logger = get_logger("peercore.node")
 
-QUERY, RESPONSE = "capability_query", "capability_response"
+QUERY = "capability_query"
+RESPONSE = "capability_response"
 LINKS = "peercore link 1"
 """What a node says it speaks, besides v1.2."""
 
@@ -197,7 +198,8 @@ class HttpPeers:
 
     async def _deliver(self, peer_id: str, message_type: str, payload: Any, retry_for: float) -> Any:
         """As `_post`, with retries after a temporary refusal, as long as they begin within `retry_for` seconds."""
-        peer, give_up_at = self._find(peer_id), clock.monotonic() + retry_for
+        peer = self._find(peer_id)
+        give_up_at = clock.monotonic() + retry_for
         try:
             return await self._post(peer_id, peer, message_type, payload)
         except MessageRefused as error:

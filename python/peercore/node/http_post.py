@@ -75,11 +75,14 @@ async def post(pool: PooledConnectionManager, peer_id: str, message: dict[str, A
         if breaker := pool._circuit_breakers.get(peer_id):  # a peer that refuses messages is up
             from peercore.pool.config import CircuitState  # the pool has imported the module by now
 
-            breaker.state, breaker.failure_count = CircuitState.CLOSED, 0
+            breaker.state = CircuitState.CLOSED
+            breaker.failure_count = 0
     try:
-        value, is_json = json.loads(content), True
+        value = json.loads(content)
+        is_json = True
     except (ValueError, RecursionError):
-        value, is_json = {}, False
+        value = {}
+        is_json = False
     if status == 200:
         return value
     detail = value.get("detail") if isinstance(value, dict) else None

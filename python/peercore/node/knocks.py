@@ -38,7 +38,10 @@ class KnockResponder:
     """Runs one protocol's handler for the knocks at a running node, until `close`."""
 
     def __init__(self, core: _core.Node, handler: KnockHandler, spawn: Spawn, timeout: float) -> None:
-        self._core, self._handler, self._spawn, self._timeout = core, handler, spawn, timeout
+        self._core = core
+        self._handler = handler
+        self._spawn = spawn
+        self._timeout = timeout
         self._running = TaskGroup()
         self._throttle = LogThrottle(3, 60.0)
         core.answer_knocks(True)

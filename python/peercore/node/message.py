@@ -11,7 +11,8 @@ from peercore import _core
 Message = _core.Message
 """What a handler is given for a message that came over a link."""
 
-WRAPPED, VALUE = "payload_wrapped", "value"
+WRAPPED = "payload_wrapped"
+VALUE = "value"
 """A message with the key WRAPPED has its payload under VALUE in an object, since v1.2's API server takes no other."""
 
 _ENCRYPTED = frozenset({"_encrypted_payload", "_e2e_encrypted", "encrypted_payload"})

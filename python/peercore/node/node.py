@@ -248,7 +248,8 @@ class Node(_core.NodeCalls):
         if self._core is not None or self._starting is not None:
             raise RuntimeError("this node has been started already")
         loop = self._runtime.loop = asyncio.get_running_loop()
-        driver, deliver = io_of(loop), self._handlers.deliver
+        driver = io_of(loop)
+        deliver = self._handlers.deliver
         make = partial(_core.Node, driver, self._identity._key, deliver, self._link_changed, self._connector)
         started = self._starting = loop.create_future()
         try:
@@ -286,7 +287,8 @@ class Node(_core.NodeCalls):
             await asyncio.shield(self._starting)
         if self._runtime.has_outlived_its_loop():
             sweep()  # ends the core, and frees its ports
-            self._runtime.loop, self._stopping = asyncio.get_running_loop(), None
+            self._runtime.loop = asyncio.get_running_loop()
+            self._stopping = None
             self._queues.clear()
             self._handlers.forget_running()
         if self._stopping is not None:
@@ -294,7 +296,8 @@ class Node(_core.NodeCalls):
             return
         if self._core is None:
             return
-        core, loop = self._runtime.require_core(), asyncio.get_running_loop()
+        core = self._runtime.require_core()
+        loop = asyncio.get_running_loop()
         stopped = self._stopping = loop.create_future()
         end = loop.time() + timeout
         try:
@@ -500,7 +503,8 @@ class Node(_core.NodeCalls):
         The options and errors are those of `send`. If one payload causes an error, the messages before it are still
         sent.
         """
-        core, batch = self._runtime.require_core(peer_id, message_type), list(payloads)
+        core = self._runtime.require_core(peer_id, message_type)
+        batch = list(payloads)
         options = read_send_options(priority, compress)
         if self._spill is not None or peer_id in self._http.peers:
             send = partial(self.send, peer_id, message_type, priority=priority, compress=compress)
@@ -568,7 +572,8 @@ class Node(_core.NodeCalls):
         NodeError, TypeError, ValueError
             The other errors are those of `send`.
         """
-        core, options = self._runtime.require_core(peer_id, message_type), read_send_options(priority, compress)
+        core = self._runtime.require_core(peer_id, message_type)
+        options = read_send_options(priority, compress)
         timeout = read_timeout(timeout)
         if timeout <= 0:
             raise ValueError(f"timeout must be above zero, or None for no limit, not {timeout:g}")

@@ -142,8 +142,12 @@ class OrderedStream:
         on_invalid: Callable[[str, ValueError], object] = lambda peer_id, error: None,
         accepts_large: Callable[[str], bool] = lambda peer_id: True,
     ) -> None:
-        self._protocol, self._type, self._max_bytes = protocol, message_type, max_bytes
-        self._on_message, self._on_invalid, self._accepts_large = on_message, on_invalid, accepts_large
+        self._protocol = protocol
+        self._type = message_type
+        self._max_bytes = max_bytes
+        self._on_message = on_message
+        self._on_invalid = on_invalid
+        self._accepts_large = accepts_large
         self._flows: dict[str, _Flow] = {}
         self._incomplete: dict[str, _Incomplete] = {}
         protocol.claim(message_type, self._on_piece)
@@ -253,7 +257,8 @@ class OrderedStream:
         size = sum(_size_of(flow.pieces.popleft()) for _ in range(count))
         flow.size -= size
         if futures:  # there is one, since all pieces take the same lane
-            size, flow.unwatched = size + flow.unwatched, 0
+            size = size + flow.unwatched
+            flow.unwatched = 0
             flow.in_flight += size
             futures[0].add_done_callback(partial(self._on_acknowledged, peer_id, flow, size))
         elif count and flow.size:  # the peer took them during the call, so no acknowledgement will follow
@@ -294,7 +299,8 @@ class OrderedStream:
             self._resume(peer_id, flow)
 
     def _on_piece(self, message: Any) -> None:
-        peer_id, piece = message.sender, message.payload
+        peer_id = message.sender
+        piece = message.payload
         try:
             if type(piece) is bytes and len(piece) <= PIECE_BYTES and len(piece) <= self._max_bytes:
                 self._on_message(peer_id, cbor.decode(piece))
@@ -331,7 +337,8 @@ class OrderedStream:
 
 
 def _split(data: bytes) -> list[Any]:
-    tag, view = randomness.token(_TAG_BYTES), memoryview(data)
+    tag = randomness.token(_TAG_BYTES)
+    view = memoryview(data)
     return [[tag, start, len(data), view[start : start + PIECE_BYTES]] for start in range(0, len(data), PIECE_BYTES)]
 
 

@@ -19,7 +19,10 @@ class PeerTable:
     """Keeps the application's peers across restarts. Each has either addresses for links or one URL."""
 
     def __init__(self, runtime: Runtime, connector: Connector, http: HttpPeers, handlers: Handlers) -> None:
-        self._runtime, self._connector, self._http, self._handlers = runtime, connector, http, handlers
+        self._runtime = runtime
+        self._connector = connector
+        self._http = http
+        self._handlers = handlers
         self.added: dict[str, list[str]] = {}  # peer id -> addresses for links
 
     def add(self, peer_id: str, address: str | Iterable[str]) -> None:

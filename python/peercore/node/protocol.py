@@ -209,7 +209,8 @@ class Protocol(BaseProtocol):
         RuntimeError
             The node already has a handler for knocks.
         """
-        core, connector = self._node_core(), self.node._connector
+        core = self._node_core()
+        connector = self.node._connector
         if connector.knock_responder is not None:
             raise RuntimeError("a protocol on this node answers knocks already")
         responder = connector.knock_responder = KnockResponder(

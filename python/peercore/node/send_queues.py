@@ -122,8 +122,11 @@ class Batch:
         payloads: list[Any],
         options: SendOptions = DEFAULT_OPTIONS,
     ) -> None:
-        self._core, self._queues = core, queues
-        self._peer_id, self._type, self._payloads = peer_id, message_type, payloads
+        self._core = core
+        self._queues = queues
+        self._peer_id = peer_id
+        self._type = message_type
+        self._payloads = payloads
         self._options = options
         self._next = 0
         self._futures: list[_core.LoopFuture] = []  # one for each lane and attempt
@@ -137,7 +140,8 @@ class Batch:
 
     def post(self) -> Awaitable[bool]:
         """Queue the messages that fit, and the rest in the background. Raises SendQueueFull rather than overtake."""
-        peer_id, queues = self._peer_id, self._queues
+        peer_id = self._peer_id
+        queues = self._queues
         if peer_id in queues.waiters:
             raise queues.full(peer_id)
         if self._attempt(waits=False):

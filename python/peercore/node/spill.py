@@ -126,7 +126,8 @@ class Spill:
             raise
 
     async def _deliver(self, message: Any) -> bool:
-        payload, compress = message.payload, True
+        payload = message.payload
+        compress = True
         priority = sum(each < message.priority for each in _STORED_PRIORITIES[:-1])
         try:
             if isinstance(payload, dict) and payload.keys() - {_COMPRESS} == {_CBOR}:

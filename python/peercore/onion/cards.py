@@ -64,7 +64,8 @@ class Card:
             raw = base64.b64decode(digits + "=" * (-len(digits) % 4), altchars=b"-_", validate=True)
         except (binascii.Error, ValueError):
             raw = b""
-        body, signature = raw[:-_SIGNATURE_BYTES], raw[-_SIGNATURE_BYTES:]
+        body = raw[:-_SIGNATURE_BYTES]
+        signature = raw[-_SIGNATURE_BYTES:]
         if not text.startswith(PREFIX) or not _HEAD.size <= len(body) <= _HEAD.size + _MAX_ADDRESS_BYTES:
             raise ValueError(f"not an onion card: {text[:40]!r}")
         flags, number, expires, key, public_key = _HEAD.unpack_from(body)

@@ -131,7 +131,8 @@ class Circuit:
     # -- sending
 
     async def _exchange(self, message: dict[str, Any], timeout: float) -> bytes:
-        body, timeout = encode(message), read_timeout(timeout)
+        body = encode(message)
+        timeout = read_timeout(timeout)
         if len(body) > MAX_MESSAGE_BYTES:
             raise MessageTooLarge(f"an onion message may have at most {MAX_MESSAGE_BYTES} bytes, got {len(body)}")
         now = self._loop.time()
@@ -196,7 +197,8 @@ class Circuit:
 
     def _expire(self) -> None:
         now = self._loop.time()
-        self._expires, self._expiry = math.inf, None
+        self._expires = math.inf
+        self._expiry = None
         waiting = [request for request in self._pending.values() if not request.response.done()]
         for request in waiting:
             if request.expires <= now:

@@ -73,7 +73,8 @@ class Circuits:
 
     def open(self, circuit: Circuit, path: list[Hop], session: bytes) -> _core.CircuitLine:
         """Begin a circuit along a path. Frames may follow at once. Raises NodeError."""
-        first, circuit_id = path[0][0].hex(), _draw_id()
+        first = path[0][0].hex()
+        circuit_id = _draw_id()
         packet, stream = self._codec.open_circuit(path, session, MAX_MESSAGE_BYTES)
         self._reach(first)
         self._begin_at(first, circuit_id, packet)
@@ -131,7 +132,8 @@ class Circuits:
             self._inbound[sender, circuit_id] = InboundCircuit(line, rest, self._inbox.take_message)
             self.counts["circuits_accepted"] += 1
             return True
-        following, following_id = next_id.hex(), _draw_id()
+        following = next_id.hex()
+        following_id = _draw_id()
         if not self._is_relay or not self.carrier.relay(sender, circuit_id, following, following_id, keys):
             return False
         try:

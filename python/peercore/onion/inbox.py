@@ -18,7 +18,8 @@ from peercore.onion.message import AnonymousMessage
 Respond = Callable[[bytes], None]
 """Sends the response to a message."""
 
-RECEIPT, ANSWER = "receipt", "answer"
+RECEIPT = "receipt"
+ANSWER = "answer"
 """The keys under which a one-way message and a request have their reply blocks."""
 _MAX_REMEMBERED = 50_000
 _MAX_RESPONSE_BYTES = 16 << 20
@@ -103,7 +104,8 @@ class Inbox:
             whole = self._pieces.add(content)
             if whole is None:
                 return
-            message_id, decoded = whole[0], _Message.read(whole[1])
+            message_id = whole[0]
+            decoded = _Message.read(whole[1])
         except ValueError:
             self.counts["unreadable"] += 1
             return

@@ -77,7 +77,8 @@ class Losses:
 
     def stop(self) -> None:
         """Forget everything."""
-        self._newer, self._older = {}, {}
+        self._newer = {}
+        self._older = {}
 
     def _take(self, messages: list[Any]) -> None:
         for message in messages:

@@ -73,7 +73,8 @@ class RelayStats:
         times = {peer_id: record.latency for peer_id, record in self._records.items() if record.latency}
         if not times:
             return {}
-        usual, bound = median(times.values()), math.sqrt(favour)
+        usual = median(times.values())
+        bound = math.sqrt(favour)
         return {peer_id: min(max(usual / latency, 1 / bound), bound) for peer_id, latency in times.items()}
 
     def _record(self, peer_id: str) -> _Record:

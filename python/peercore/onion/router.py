@@ -193,9 +193,13 @@ class OnionRouter:
         own_id = self._node.peer_id
         entry = registry.get_entry(own_id)
         address = self._address
-        name, endpoint, known = own_id[:16], address, []
+        name = own_id[:16]
+        endpoint = address
+        known = []
         if entry is not None:
-            name, endpoint, known = entry.entity_name, entry.endpoint, entry.capabilities
+            name = entry.entity_name
+            endpoint = entry.endpoint
+            known = entry.capabilities
         if entry is None or endpoint == self._own_endpoint:
             endpoint = self._own_endpoint = address
         others = [text for text in known if text != RELAY and not text.startswith(PREFIX)]
@@ -307,13 +311,15 @@ class OnionRouter:
             An argument is invalid, or the payload cannot be encoded.
         """
         route = Route(self._directory.find(destination), hops, path, delay)
-        message, timeout = {"type": message_type, "payload": payload}, read_timeout(timeout)
+        message = {"type": message_type, "payload": payload}
+        timeout = read_timeout(timeout)
         if confirm:
             await self._exchange(route, message, RECEIPT, 1, timeout)
         else:
             relays = self._relays(route)
             packets = self._packets(route, relays, os.urandom(ID_BYTES), message)
-            first, now = relays[0].peer_id, asyncio.get_running_loop().time
+            first = relays[0].peer_id
+            now = asyncio.get_running_loop().time
             self._reach(first)
             if self._pace is None:
                 self._protocol.if_unreachable(first, lambda: self._relay_stats.unreached(first, now()))
@@ -355,7 +361,8 @@ class OnionRouter:
         blocks = -(-max_answer // PIECE_ROOM)
         if not 1 <= blocks <= MAX_PIECES:
             raise ValueError(f"max_answer must be from 1 to {MAX_PIECES * PIECE_ROOM}, not {max_answer}")
-        route, timeout = Route(self._directory.find(destination), hops, path, delay), read_timeout(timeout)
+        route = Route(self._directory.find(destination), hops, path, delay)
+        timeout = read_timeout(timeout)
         return read_response(
             await self._exchange(route, {"type": message_type, "payload": payload}, ANSWER, blocks, timeout)
         )
@@ -371,7 +378,8 @@ class OnionRouter:
         for the same causes.
         """
         route = Route(self._directory.find(destination), hops, path, 0.0)
-        now, before = asyncio.get_running_loop().time, list[str]()
+        now = asyncio.get_running_loop().time
+        before = list[str]()
 
         def open_line(circuit: Circuit, session: bytes) -> _core.CircuitLine:
             if before and before[0] not in self._node.links:  # another one is asked for when one has failed
@@ -405,7 +413,9 @@ class OnionRouter:
         pace = None if packets_per_s is None else Pace(packets_per_s, self._forward, self._make_cover)
         if self._pace is not None:
             self._pace.stop()
-        self._pace, self._packets_per_s, self._codec.alike = pace, packets_per_s, pace is not None
+        self._pace = pace
+        self._packets_per_s = packets_per_s
+        self._codec.alike = pace is not None
 
     async def _exchange(self, route: Route, message: dict[str, Any], kind: str, blocks: int, timeout: float) -> bytes:
         """Send a message with reply blocks, over one path after the other, until something comes back."""
@@ -414,14 +424,17 @@ class OnionRouter:
         first_wait = route.retry_after + (0.0 if self._pace is None else 2 * self._pace.delay)
         timeouts = losses = 0
         timed = kind == RECEIPT and not route.delay and self._pace is None
-        message_id, response, return_paths = os.urandom(ID_BYTES), PendingResponse(), dict[bytes, ReturnPath]()
+        message_id = os.urandom(ID_BYTES)
+        response = PendingResponse()
+        return_paths = dict[bytes, ReturnPath]()
         expecting: dict[str, Callable[[], None]] = {}
         marks: list[bytes] = []
         try:
             while (left := end - (sent := loop.time())) > 0:
                 if not self._protocol.running:
                     raise NodeClosed("the node is not running: use `async with node`, or await node.start()")
-                relays, given = self._relays(route), []
+                relays = self._relays(route)
+                given = []
                 there = {card.peer_id for card in relays}
                 for _ in range(blocks):
                     block_id, back = os.urandom(32), self._back(route, relays)
@@ -486,7 +499,8 @@ class OnionRouter:
         return self._choose(route.hops, {destination})
 
     def _choose(self, count: int, without: set[str]) -> list[Card]:
-        now, weights = asyncio.get_running_loop().time(), self._relay_stats.weights(self.favour)
+        now = asyncio.get_running_loop().time()
+        weights = self._relay_stats.weights(self.favour)
         suspected = self._relay_stats.suspected(now)
         try:
             return self._directory.choose(count, without | self._relay_stats.away(now), suspected, weights)

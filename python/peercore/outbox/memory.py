@@ -90,8 +90,12 @@ class MemoryStore(Generic[_Entry]):
         key = recipient_id if self._in_order else position
         if (lane := self._lanes.get(key)) is None:
             lane = self._lanes[key] = Lane(key)
-        entry.message_id, entry.position, entry.recipient_id = position, position, key
-        entry.due, entry.in_flight, entry.removed = due, False, False
+        entry.message_id = position
+        entry.position = position
+        entry.recipient_id = key
+        entry.due = due
+        entry.in_flight = False
+        entry.removed = False
         entry.lane, entry.previous, entry.next = lane, lane.tail, None
         self.waiting[position] = lane.tail = entry
         if entry.previous is not None:
@@ -107,8 +111,12 @@ class MemoryStore(Generic[_Entry]):
                 return
             self._put_back(entry)
             del self.waiting[entry.position]
-            lane, previous, following = entry.lane, entry.previous, entry.next
-            entry.removed, entry.previous, entry.next = True, None, None
+            lane = entry.lane
+            previous = entry.previous
+            following = entry.next
+            entry.removed = True
+            entry.previous = None
+            entry.next = None
             if following is not None:
                 following.previous = previous
             else:
@@ -154,13 +162,15 @@ class MemoryStore(Generic[_Entry]):
             if lane.owner is not None:
                 return False
             self._ready.pop(lane, None)
-            lane.timer, lane.owner = None, owner
+            lane.timer = None
+            lane.owner = owner
             return True
 
     def lease_due(self, owner: object, limit: int | None = None) -> list[Lane]:
         """Lease up to `limit` of the lanes that are due."""
         with self.lock:
-            now, due = self.now(), []
+            now = self.now()
+            due = []
             while self._timers and self._timers[0][0] <= now:
                 timer = heapq.heappop(self._timers)
                 if timer[2].timer is timer:
@@ -299,7 +309,8 @@ class MemoryStore(Generic[_Entry]):
             heapq.heappush(self._timers, timer)
 
     def _leave_sends_to_parent(self) -> None:
-        self.lock, self._watchers = threading.RLock(), ()
+        self.lock = threading.RLock()
+        self._watchers = ()
         for lane in list(self._lanes.values()):
             if lane.head is not None and lane.head.in_flight:
                 self.remove(lane.head)

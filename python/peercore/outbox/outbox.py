@@ -288,8 +288,10 @@ class Outbox:
         if plan is None:
             return True
         self._claims += 1
-        owner, settings = f"{self._owner_prefix}{self._claims}", self._settings
-        began, now = self.loop.time(), self._store.now()
+        owner = f"{self._owner_prefix}{self._claims}"
+        settings = self._settings
+        began = self.loop.time()
+        now = self._store.now()
         named = {recipient_id: mark > 0 for recipient_id, mark in plan.named.items()}
         request = ClaimRequest(
             settings.lease_s, plan.recipients, settings.per_recipient, plan.after, named, settings.in_order
@@ -372,7 +374,8 @@ class Outbox:
             if lease.lost:
                 lease.outcome = Outcome.LOST
             return
-        message, delivered = lease.message, result.error is None
+        message = lease.message
+        delivered = result.error is None
         if not delivered and result.exception is not None and not result.final:
             result = result._replace(postpone_s=self._postponement(message, result.exception))
         if delivered and self._settings.overlap and not self._failing and self.schedule.overlap(lease):
@@ -413,7 +416,8 @@ class Outbox:
         if self._incoming_recalls and self._is_recalled(lease):
             return None
         is_recalled = functools.partial(self._is_recalled, lease) if self._sender.in_thread else None
-        task, seconds = self._sends[lease], self._settings.send_timeout_s
+        task = self._sends[lease]
+        seconds = self._settings.send_timeout_s
         timer: asyncio.TimerHandle | None = None
         timed_out = False
 

@@ -291,7 +291,8 @@ class Schedule:
         known = self._latest.get(message.message_id)
         if known is not None and known.is_active and not known.recalled and _is_same(known.message, message):
             # Its lease expired here and no other owner took it: it goes on under the new one, and is sent once.
-            known.owner, known.until = owner, until
+            known.owner = owner
+            known.until = until
             return False
         expires = to_epoch(message.expires_at)
         # A store that returns an expired message was told to.
@@ -363,7 +364,8 @@ class Schedule:
 
     def finished(self, lease: Lease, outcome: Outcome) -> list[Lease]:
         """End a send, and return the leases to release: its own, or those that it holds back."""
-        message_id, recipient_id = lease.message.message_id, lease.message.recipient_id
+        message_id = lease.message.message_id
+        recipient_id = lease.message.recipient_id
         recipient = self._recipients[recipient_id]
         if lease.overlapped:
             recipient.recording -= 1

@@ -119,7 +119,8 @@ class Sender:
 
         That thread first calls `is_recalled`. If it returns True, this method raises NotStarted.
         """
-        arguments, cancelled = self._arguments(message), False
+        arguments = self._arguments(message)
+        cancelled = False
         try:
             if self.in_thread:
                 call, cancelled = await self._run_in_thread(arguments, on_start, is_recalled)

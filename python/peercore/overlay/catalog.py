@@ -132,7 +132,8 @@ def is_services_folder(folder: str, name: str) -> bool:
     v1.2's three, so outside a folder called ``services`` they do not count for each other, and ``dht.py`` is not v1.2's
     package.
     """
-    own_name, found = os.path.basename(os.path.realpath(folder)), modules_in(folder)
+    own_name = os.path.basename(os.path.realpath(folder))
+    found = modules_in(folder)
     if own_name in _INSTALLATION_FOLDERS:
         return False
     if name in _DHT_MODULES and own_name != PACKAGE:

@@ -67,7 +67,8 @@ def replacement(owner: type) -> Callable[[Any], None] | None:
         logger.warning("replay_protection leaves %s unchanged, because it differs from v1.2's: %s", name, error)
         return None
     original_cleanup = vars(owner)[CLEANUP]
-    host_globals, has_own_window = original_cleanup.__globals__, owner.__name__ == "ReplayProtector"
+    host_globals = original_cleanup.__globals__
+    has_own_window = owner.__name__ == "ReplayProtector"
 
     @wraps(original_cleanup)
     def cleanup(self: Any) -> None:

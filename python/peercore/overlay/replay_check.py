@@ -9,7 +9,8 @@ from collections.abc import Iterator
 from types import CodeType, FunctionType, SimpleNamespace
 from typing import Any
 
-CLEANUP, TIMES = "_cleanup_old_nonces", "_nonce_timestamps"
+CLEANUP = "_cleanup_old_nonces"
+TIMES = "_nonce_timestamps"
 METHODS = {
     "ReplayProtector": ("is_replay", "record_nonce", "check_and_record", "is_valid"),
     "CryptoManager": ("check_and_record_nonce",),
@@ -77,7 +78,9 @@ def _trial_object(owner: type, now: float) -> Any:
 
 def _try_methods(owner: type) -> None:
     now = float(int(time.time()))
-    trial, recent, old = _trial_object(owner, now), now - 5, now - 2 * _WINDOW_S
+    trial = _trial_object(owner, now)
+    recent = now - 5
+    old = now - 2 * _WINDOW_S
     kept = {"known": recent, "ahead": now + 2 * _WINDOW_S, "at the edge": now - _WINDOW_S}
     before = kept | {"expired": now - _WINDOW_S - 0.5}
     recorded = kept | {"new": recent}

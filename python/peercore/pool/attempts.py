@@ -267,7 +267,8 @@ def _release_slot(peer: Peer, slot: _core.HttpExchange, user: _core.HttpExchange
 async def _send_and_follow(
     hop: _Hop, first: _core.HttpExchange | None, ends: float | None
 ) -> tuple[_core.HttpExchange, RequestInfo]:
-    peer, call = hop.peer, hop.call
+    peer = hop.peer
+    call = hop.call
     if call.only_connect:
         assert call.lease is not None
         connecting = hop.target.connect(call.lease, call.timeouts.connect or 0.0)
@@ -279,7 +280,8 @@ async def _send_and_follow(
     if first is not None:
         call.sent = first.sent
     while True:
-        exchange, first = await hop.send(ends) if first is None else first, None
+        exchange = await hop.send(ends) if first is None else first
+        first = None
         info = hop.info(exchange)
         try:
             if exchange.sets_cookie and not hop.target.ignores_cookies:
@@ -310,10 +312,15 @@ class _Hop:
     """The next request of an attempt: the caller's at first, then what each redirect makes of it."""
 
     def __init__(self, peer: Peer, call: Call, target: _core.HttpPeer) -> None:
-        self.peer, self.call = peer, call
+        self.peer = peer
+        self.call = call
         self.own = self.target = target
-        self.method, self.path, self.params = call.method, call.path, call.params
-        self.headers, self.body, self.cookies = call.headers, call.body, call.given.get("cookies")
+        self.method = call.method
+        self.path = call.path
+        self.params = call.params
+        self.headers = call.headers
+        self.body = call.body
+        self.cookies = call.given.get("cookies")
         # These are read for each attempt, because registering the peer again can change its URL and its API key.
         # They stay out of `headers`, which responses and errors expose.
         self.default_headers = call.applicable_defaults(peer.defaults.headers)
@@ -346,7 +353,8 @@ class _Hop:
         return [(name, value) for name, value in self.headers if name.lower() not in replaced] + self.default_headers
 
     def _exchange(self, headers: list[tuple[str, str]], ends: float | None) -> _core.HttpExchange:
-        call, body = self.call, self.body
+        call = self.call
+        body = self.body
         return self.target.exchange(
             self.method,
             self.path,
@@ -383,7 +391,8 @@ class _Hop:
             raise error
         status = exchange.status
         if (status == 303 and self.method != "HEAD") or (status in (301, 302) and self.method == "POST"):
-            self.method, self.body = "GET", EMPTY
+            self.method = "GET"
+            self.body = EMPTY
             self._drop_headers(lambda name: name.startswith("content-") or name == "transfer-encoding")
         elif self.body.consumed:
             raise (await import_errors()).BodyIsGone(f"{location} needs the body again, which can be read only once")
@@ -406,7 +415,8 @@ class _Hop:
             if self.target.secure and not target.secure and self.peer.tls_for(self.call).get("spki_pins"):
                 text = f"refused the redirect to {location}: without TLS the peer's spki_pins cannot be checked"
                 raise (await import_errors()).InvalidRedirect(text, location)
-            self.target, self.cookies = target, None
+            self.target = target
+            self.cookies = None
             self.default_headers = []
             self._drop_headers(CREDENTIALS.__contains__)
         if userinfo:
@@ -438,7 +448,8 @@ async def result_of(call: Call, exchange: Exchange, info: RequestInfo) -> Any:
     """
     if exchange.failed:
         raise (await import_errors()).failure_of(exchange, info)
-    status, check = exchange.status, call.raise_for_status
+    status = exchange.status
+    check = call.raise_for_status
     response = PooledResponse._for_call(call, exchange, info) if check or not call.read_response else None
     may_raise = status >= (CLIENT_ERROR if check else SERVER_ERROR)
     if response is not None and may_raise:

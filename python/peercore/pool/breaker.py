@@ -243,7 +243,8 @@ def apply_settings(breaker: Any, config: PeerConnectionPool) -> None:
     """Give a breaker a peer's settings. It keeps its state."""
     given = given_values(breaker)
     for name in ("failure_threshold", "recovery_timeout", "half_open_max_calls"):
-        value, present = getattr(config, name), given.get(name)
+        value = getattr(config, name)
+        present = given.get(name)
         if not present or present[0] != value:
             setattr(breaker, name, value)
 

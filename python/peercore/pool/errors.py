@@ -64,10 +64,12 @@ class _Connecting(_Text):
     os_error: OSError | None = None
 
     def __init__(self, text: str = "", url: str = "", number: int = 0) -> None:
-        self.args, self._made_from = (text,), (text, url, number)
+        self.args = (text,)
+        self._made_from = (text, url, number)
         with suppress(ValueError):
             parts = parse_url(url)
-            self.host, self.port = parts.host, parts.port or None
+            self.host = parts.host
+            self.port = parts.port or None
         self.os_error = self._cause(text, number)
         self.errno, self.strerror = self.os_error.errno, self.os_error.strerror
 
@@ -249,7 +251,11 @@ class BadResponseHead(_ResponseError, BadAnswer, base.ClientResponseError):
 class NotJson(_ResponseError, base.ContentTypeError, json.JSONDecodeError):
     """``json()`` was called on a response of another content type. The attribute ``message`` names that type."""
 
-    msg, doc, pos, lineno, colno = "Expecting value", "", 0, 1, 1
+    msg = "Expecting value"
+    doc = ""
+    pos = 0
+    lineno = 1
+    colno = 1
 
     def _text(self) -> str:
         return f"expected JSON, but the response has the content type {self.message!r}"
@@ -269,7 +275,9 @@ class InvalidAddress(_Text, _InvalidUrl):  # type: ignore[misc]
     url = ""
 
     def __init__(self, text: str, url: str = "") -> None:
-        self.args, self.url, self._description = (text,), url, text
+        self.args = (text,)
+        self.url = url
+        self._description = text
 
 
 class InvalidRedirect(InvalidAddress, BadAnswer, _InvalidRedirect):  # type: ignore[misc]

@@ -14,13 +14,16 @@ from peercore.pool.config import CircuitState
 logger = get_logger("services.connection_pool")
 
 # Separate, so that neither retries nor the probes of a dead peer can hide the start or the end of an outage.
-_retries, _probes, _outages = LogThrottle(10, 60.0), LogThrottle(10, 60.0), LogThrottle(100, 60.0)
+_retries = LogThrottle(10, 60.0)
+_probes = LogThrottle(10, 60.0)
+_outages = LogThrottle(100, 60.0)
 
 
 def log_retry(peer_id: str, method: str, attempts: int, error: Exception, delay: float) -> None:
     """Log that a request will be sent again after `delay` seconds."""
     if (suffix := _admit(_retries, logging.WARNING)) is not None:
-        reason, status = type(error).__name__, getattr(error, "status", None)
+        reason = type(error).__name__
+        status = getattr(error, "status", None)
         cause = f"{reason}, status {status}" if status else reason
         extra = {"peer_id": peer_id, "attempts": attempts, "reason": reason}
         text = "Attempt %d of a %s request to peer %s failed (%s): retrying in %.1f s%s"

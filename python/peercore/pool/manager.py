@@ -252,17 +252,21 @@ class PooledConnectionManager(_core.HttpPool):
         if has_peer_defaults:
             peer_defaults = read_defaults(kwargs, ignore_invalid=bool(self._options.ignore_unknown_options))
         with self._peers_lock:
-            before, peer = self._pools.get(peer_id), self._peers.get(peer_id)
+            before = self._pools.get(peer_id)
+            peer = self._peers.get(peer_id)
             breaker = self._circuit_breakers.get(peer_id) if peer is None else peer.breaker
             if before is None or breaker is None or self._options.compat == V1_2:
                 breaker, metrics = breaker_for(config, self._options.compat), ConnectionMetrics()
-                self._circuit_breakers[peer_id], self._metrics[peer_id] = breaker, metrics
+                self._circuit_breakers[peer_id] = breaker
+                self._metrics[peer_id] = metrics
                 if peer is not None:
-                    peer.breaker, peer.metrics = breaker, metrics
+                    peer.breaker = breaker
+                    peer.metrics = metrics
             else:
                 apply_settings(breaker, config)
                 if config.base_url != (peer or before).base_url:  # what failed was the old address
-                    breaker.state, breaker.failure_count = CircuitState.CLOSED, 0
+                    breaker.state = CircuitState.CLOSED
+                    breaker.failure_count = 0
             self._pools[peer_id] = config
             if keepalive_given := self._keepalive_given or "max_keepalive" in kwargs:
                 self._keepalive_given_for.add(peer_id)
@@ -430,12 +434,14 @@ class PooledConnectionManager(_core.HttpPool):
         async def send(method: str, path: str, read_response: bool, options: dict[str, Any], whole: bool) -> Any:
             peer = self._peer(peer_id)
             call = self._read(peer, method, path, read_response, options)
-            call.lease, call.whole = lease, whole
+            call.lease = lease
+            call.whole = whole
             return await self._perform(peer, call)
 
         connection = PeerConnection(send)
         connecting = self._read(peer, "GET", "", True, {})
-        connecting.lease, connecting.only_connect = lease, True
+        connecting.lease = lease
+        connecting.only_connect = True
         try:
             await self._perform(peer, connecting)
             yield connection

@@ -75,7 +75,8 @@ class Peer:
         native.set_defaults(self.defaults.headers, self.defaults.read_timeout or 0.0)
 
     def _connect_to(self, url: str, tls: dict[str, Any]) -> _core.HttpPeer:
-        config, options = self.config, self.options
+        config = self.config
+        options = self.options
         try:
             if scheme_of(url) == "https" and not hasattr(verify := tls.get("verify", True), "__bool__"):
                 raise TypeError(f"verify must be True or False, got {verify!r}; give authorities as ca_file=")
@@ -180,14 +181,18 @@ class Peer:
         self, config: PeerConnectionPool, tls: dict[str, Any], keepalive_given: bool, defaults: PeerDefaults
     ) -> None:
         """Apply new settings. Connections that were made with other settings finish their requests and close."""
-        old, self.config, self._keepalive_given = self.native, config, keepalive_given
+        old = self.native
+        self.config = config
+        self._keepalive_given = keepalive_given
         defaults_changed = defaults != self.defaults
         self.defaults = defaults
         if old is not None and self._connections_fit(config, tls):
             if defaults_changed:
                 self._configure_fast_path(old)
             return
-        self._tls, self._ca_versions, new = tls, {}, None
+        self._tls = tls
+        self._ca_versions = {}
+        new = None
         while self._variants:
             self._drop_oldest_variant()
         with suppress(ValueError, TypeError):  # each request reports it

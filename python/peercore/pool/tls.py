@@ -79,7 +79,8 @@ def tls_settings(ssl: Any, defaults: dict[str, Any]) -> dict[str, Any]:
 
 def _load_client_cert(context: ssl_module.SSLContext, tls: dict[str, Any]) -> None:
     """Load a peer's certificate into the context, as urllib3 does: Python can neither copy a context nor unload it."""
-    certificate, key = tls.get("client_cert", ""), tls.get("client_key")
+    certificate = tls.get("client_cert", "")
+    key = tls.get("client_key")
     version = tls.get("client_cert_version")
     with _loading:
         loaded, loaded_version = _loaded.get(context, ("", None))
@@ -96,7 +97,8 @@ def _load_client_cert(context: ssl_module.SSLContext, tls: dict[str, Any]) -> No
 
 def _restrictions(context: ssl_module.SSLContext) -> Hashable:
     """Return what Python shows of a context's checks: when it changes, earlier connections are not used again."""
-    flags, revocation_lists = context.verify_flags, 0
+    flags = context.verify_flags
+    revocation_lists = 0
     if int(flags) & int(ssl_module.VERIFY_CRL_CHECK_LEAF):  # the enum's own operator is slow
         with suppress(NotImplementedError):  # truststore
             revocation_lists = context.cert_store_stats()["crl"]
@@ -118,7 +120,8 @@ class ContextConnection:
 
     def __init__(self, settings: dict[str, Any], server_name: str) -> None:
         self._pins = settings["spki_pins"]
-        self._incoming, self._outgoing = ssl_module.MemoryBIO(), ssl_module.MemoryBIO()
+        self._incoming = ssl_module.MemoryBIO()
+        self._outgoing = ssl_module.MemoryBIO()
         self._tls = settings["context"].wrap_bio(self._incoming, self._outgoing, server_hostname=server_name)
         self._state = "handshake"
 
@@ -142,7 +145,8 @@ class ContextConnection:
                     self._read(plaintext)
         except ssl_module.SSLCertVerificationError as error:
             why = getattr(error, "verify_message", None) or error.args[-1]
-            self._state, reason = "untrusted", f"the certificate is not trusted: {why}"
+            self._state = "untrusted"
+            reason = f"the certificate is not trusted: {why}"
         except ssl_module.SSLError as error:
             self._state, reason = "failed", str(error)
         return b"".join(plaintext), self._outgoing.read(), self._state, reason

@@ -29,7 +29,8 @@ CONNECT_TIMEOUT_S = 5.0
 _LOOKUP_INTERVAL_S = 5.0
 _POOL_TEST_TIMEOUT_S = 2.0
 _POOL_TEST_ROUNDS = 6
-_RESET_CHECKS, _RESET_CHECK_S = 25, 0.02
+_RESET_CHECKS = 25
+_RESET_CHECK_S = 0.02
 _TCP_OPTIONS = {
     "keepalives_idle": socket.TCP_KEEPIDLE,
     "keepalives_interval": socket.TCP_KEEPINTVL,
@@ -100,7 +101,8 @@ class Server:
     """Makes the connections of one queue or store of jobs. Belongs to one `Loop`."""
 
     def __init__(self, url: ServerUrl, read_only: bool) -> None:
-        self.url, self.read_only = url, read_only
+        self.url = url
+        self.read_only = read_only
         self._hosts = list(url.parameters.hosts)
         if url.parameters.shuffles_hosts:
             random.shuffle(self._hosts)
@@ -130,7 +132,8 @@ class Server:
         """Update `started` whenever the host's name has moved to another primary. The old one may still take writes."""
         while not self.read_only:
             await asyncio.sleep(_LOOKUP_INTERVAL_S)
-            host, address = self._hosts[0], self._last_address
+            host = self._hosts[0]
+            address = self._last_address
             with contextlib.suppress(OSError, asyncio.TimeoutError, Unavailable):  # the present server has to do
                 if address not in (None, host.name) and address not in await self._addresses(host):
                     (await self.connect()).connection.terminate()
@@ -213,7 +216,8 @@ class Server:
             raise
         backend.connection.terminate()
         try:
-            backend.connection, backend.is_shared = await self.login(backend.host), True
+            backend.connection = await self.login(backend.host)
+            backend.is_shared = True
             return backend
         except Exception as error:
             reason = self._reason(error)
@@ -225,7 +229,9 @@ class Server:
         The first two also hold for two quiet transaction poolers at one address. Without the reset, the next client
         would get our settings.
         """
-        ours, other, process_id = backend.connection, await self.login(backend.host), backend.process_id
+        ours = backend.connection
+        other = await self.login(backend.host)
+        process_id = backend.process_id
         try:
             for connection in (other, ours, ours, other) * _POOL_TEST_ROUNDS:
                 test = f"SELECT WHERE pg_backend_pid() = {process_id} OR {_WAS_RESET.format(process_id)}"

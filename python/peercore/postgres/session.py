@@ -21,7 +21,8 @@ logger = get_logger("services.persistent_offline_queue")
 
 _STALL_S = 1.0
 """An operation that takes longer makes us ask, on another connection, whether the server is working on it."""
-_IDLE_TIMEOUT_S, _MIN_BYTES_PER_S = 7.0, 100_000
+_IDLE_TIMEOUT_S = 7.0
+_MIN_BYTES_PER_S = 100_000
 """For a request to reach a server that is there. After that only this connection is dead, as behind a firewall."""
 
 _SETTINGS = {
@@ -54,8 +55,11 @@ class Session:
     _sequence_remedy: str
 
     def __init__(self, server: Server, settings: dict[str, str], lock_timeout_s: float) -> None:
-        self._server, self.url, self.read_only = server, server.url, server.read_only
-        self._settings, self._lock_timeout_s = settings, lock_timeout_s
+        self._server = server
+        self.url = server.url
+        self.read_only = server.read_only
+        self._settings = settings
+        self._lock_timeout_s = lock_timeout_s
         self.connection: Any = None
         self.backend: Backend
         self._begin = ""  # sets each operation's transaction up, if the backend is shared
@@ -214,7 +218,8 @@ class Session:
 
     async def _is_working(self) -> bool | None:
         """Return whether the server works on our operation; None if that cannot be told through the pooler."""
-        backend, timeout = self.backend, max(CONNECT_TIMEOUT_S, self._server.timeout or 0)
+        backend = self.backend
+        timeout = max(CONNECT_TIMEOUT_S, self._server.timeout or 0)
         process = _HOLDER.format(self._tag) if backend.is_shared else backend.process_id
         # Not through `wait_for`, which drops the connection unclosed if we are cancelled just as it is made.
         probe = await self._server.login(backend.host, timeout=timeout)

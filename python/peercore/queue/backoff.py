@@ -73,7 +73,9 @@ class ExponentialBackoff:
         from random import random  # as in v1.2, a program may seed it; slow to import
 
         exponent = max(-_MAX_EXPONENT, min(_MAX_EXPONENT, retry_count))
-        first, longest, jitter = self.initial_delay, self.max_delay, self.jitter_percent
+        first = self.initial_delay
+        longest = self.max_delay
+        jitter = self.jitter_percent
         delay = backoff_delay(exponent, first, longest, multiplier=self.multiplier, jitter=jitter, random=random)
         if not self.cap_before_jitter:
             delay = float(min(delay, self.max_delay))

@@ -286,7 +286,9 @@ class DeliveryWorker:
         return [lease.message for lease in leases if lease.phase is not Phase.REPORTING]
 
     async def _report(self, message: QueuedMessage, verdict: Verdict, result: SendResult) -> None:
-        name, message_id, peer_id = self.name, message.message_id, message.recipient_id
+        name = self.name
+        message_id = message.message_id
+        peer_id = message.recipient_id
         if verdict == "dead":
             extra = {"worker": name, "message_id": message_id, "peer_id": peer_id}
             logger.warning(

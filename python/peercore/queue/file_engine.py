@@ -67,7 +67,9 @@ class FileEngine:
     def __init__(self, path: str, options: QueueOptions) -> None:
         self.native = native = QueueEngine(path, options.for_engine())
         self.factory = MessageFactory(QueuedMessage, MessageStatus, QueueStats, codec.scan, options.text_timestamps)
-        self.counters, self.take_unreadable, self.finish = native.counters, native.take_unreadable, native.finish
+        self.counters = native.counters
+        self.take_unreadable = native.take_unreadable
+        self.finish = native.finish
 
     open = _with_io(QueueEngine.open)
     sweep_orphans = _with_io(QueueEngine.sweep_orphans)

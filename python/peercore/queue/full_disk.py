@@ -33,9 +33,15 @@ class FullDiskStore:
     def __init__(
         self, queue: PersistentOfflineQueue, name: str, counters: Counter[str], claimed: Callable[[], list[Message]]
     ) -> None:
-        self._queue, self._name, self._counters, self._claimed = queue, name, counters, claimed
+        self._queue = queue
+        self._name = name
+        self._counters = counters
+        self._claimed = claimed
         self._store = store = queue._outbox_store()
-        self.now, self.watch, self.unwatch, self.cleanup = store.now, store.watch, store.unwatch, store.cleanup
+        self.now = store.now
+        self.watch = store.watch
+        self.unwatch = store.unwatch
+        self.cleanup = store.cleanup
         self.is_failing = False
         self._throttle = LogThrottle(4, 60.0)  # a disk that is nearly full fails and recovers all the time
         self._unleased: dict[str, Hashable] = {}  # the messages that were claimed in memory: id -> generation
@@ -159,7 +165,10 @@ class FullDiskStore:
     def _recover(self) -> None:
         if not self._deferred:
             self.is_failing = False
-            self._ended, self._retries, self._rows, self._ids = set(), {}, {}, {}
+            self._ended = set()
+            self._retries = {}
+            self._rows = {}
+            self._ids = {}
             self._warn("the queue can be written again")
 
     def _warn(self, text: str) -> None:
@@ -168,8 +177,11 @@ class FullDiskStore:
 
     async def _claim_in_memory(self, request: ClaimRequest) -> Claim:
         """Claim as the file would, but without regard to its leases: none can be ended or renewed."""
-        named, after, recipients = request.named, request.after, request.recipients
-        peers, cursor = await self._queue._peers(), ""
+        named = request.named
+        after = request.after
+        recipients = request.recipients
+        peers = await self._queue._peers()
+        cursor = ""
         waiting = named or sorted(each for each in (await self._queue.get_stats()).by_recipient if f">{each}" > after)
         claimed = {each.message_id: each.recipient_id for each in self._claimed()}
         busy = set(claimed.values()) if request.in_order else set()
@@ -191,7 +203,8 @@ class FullDiskStore:
         self, recipient: str, request: ClaimRequest, claimed: Collection[str], due_times: list[float]
     ) -> list[Message]:
         """Return a recipient's first due messages. Adds the times of those that are not due to `due_times`."""
-        limit, at_once = request.per_recipient, request.named.get(recipient, False)
+        limit = request.per_recipient
+        at_once = request.named.get(recipient, False)
         rows = self._rows.setdefault(recipient, deque())
         while rows and self._ids.get(rows[0]) in self._ended:
             rows.popleft()

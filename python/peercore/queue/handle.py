@@ -106,7 +106,8 @@ class QueueHandle:
 
         `delete(engine, after_row, limit)` starts one slice. `on_pending` gets the number of its pending messages.
         """
-        size, max_size = _SLICE, _MAX_SLICE
+        size = _SLICE
+        max_size = _MAX_SLICE
 
         async def write_slice(operation: Callable[[Engine], Call[_T]]) -> _T:
             nonlocal size, max_size
@@ -121,7 +122,8 @@ class QueueHandle:
         def delete_slice(engine: Engine) -> Call[Deleted]:
             return delete(engine, after_row, size)
 
-        deleted, after_row = 0, BEFORE_ALL_ROWS
+        deleted = 0
+        after_row = BEFORE_ALL_ROWS
         while True:
             began = time.monotonic()
             count, pending, cursor = await write_slice(delete_slice)
@@ -231,7 +233,8 @@ class QueueHandle:
         with self._opening:
             if self._engine is not None:
                 self._closing.append(self._engine)
-            closing, self._engine = list(self._closing), None
+            closing = list(self._closing)
+            self._engine = None
             self._initialized = False
             self._closed = True
         if not closing:

@@ -247,7 +247,8 @@ class QueueInspection(QueueHandle):
 
         All are read at once, since a file has no index on the attempts of a message.
         """
-        peers, after_id = await self._peers(), 0
+        peers = await self._peers()
+        after_id = 0
         attempts: dict[str, list[Record]] = {}
         while page := await self._read(lambda engine: engine.attempt_records(after_id, _ATTEMPTS_PAGE)):  # noqa: B023
             after_id = page[-1]["id"]

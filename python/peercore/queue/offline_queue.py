@@ -143,7 +143,8 @@ class PersistentOfflineQueue(QueueInspection):
             codec.priority(priority),
             codec.max_retries(max_retries),
         )
-        now, engine = self._now_us(), self._ensure_engine()
+        now = self._now_us()
+        engine = self._ensure_engine()
         future, ticket = engine.enqueue(message, now)
         try:
             stored = await future
@@ -219,7 +220,8 @@ class PersistentOfflineQueue(QueueInspection):
             Include the messages for peers that are marked offline.
         """
         if self._options.v1_2:
-            limit, include_offline = None, True
+            limit = None
+            include_offline = True
         if self._lease_owner:
             leasing = (self._lease_owner, self._lease_s)
             messages = await self._write(
@@ -238,7 +240,8 @@ class PersistentOfflineQueue(QueueInspection):
         The call deletes in batches, so the file is never locked for long. It logs a warning with the number of
         messages that expired undelivered.
         """
-        max_age, now = codec.days_us(max_age_days), self._now_us()
+        max_age = codec.days_us(max_age_days)
+        now = self._now_us()
         expired: list[int] = []
         try:
             return await self._delete_in_slices(
@@ -278,8 +281,12 @@ class QueueStore:
 
     def __init__(self, queue: PersistentOfflineQueue) -> None:
         self._queue = queue
-        self._write, self._read, self._now_us = queue._write, queue._read, queue._now_us
-        self.now, self.watch, self.unwatch = queue._time, queue._watch, queue._unwatch
+        self._write = queue._write
+        self._read = queue._read
+        self._now_us = queue._now_us
+        self.now = queue._time
+        self.watch = queue._watch
+        self.unwatch = queue._unwatch
 
     async def claim(self, owner: str, request: ClaimRequest) -> Claim:
         claim = Claim(*await self._write(lambda engine: engine.claim(owner, request, self._now_us())))
@@ -294,7 +301,8 @@ class QueueStore:
         return await self.release_ids(owner, _ids(messages))
 
     async def record(self, owner: str, message: Message, result: SendResult) -> Verdict:
-        message_id, now = message.message_id, self._now_us()
+        message_id = message.message_id
+        now = self._now_us()
         if result.error is None:
             had_lease = await self._write(lambda engine: engine.complete(message_id, owner, now))
             if not had_lease:
@@ -303,7 +311,8 @@ class QueueStore:
         if (delay_s := result.postpone_s) is not None:
             was_postponed = await self._write(lambda engine: engine.postpone(message_id, owner, delay_s, now))
             return "postponed" if was_postponed else "lost"
-        error, jitter = codec.reason(result.error), random.random()
+        error = codec.reason(result.error)
+        jitter = random.random()
         return await self._write(
             lambda engine: engine.mark_failed(message_id, error, now, owner=owner, jitter=jitter, final=result.final)
         )

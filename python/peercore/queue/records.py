@@ -16,7 +16,8 @@ Record = dict[str, Any]
 
 VERBATIM = "verbatim"
 """Key of a record that is stored as it is, though no reader could use it: a copy of a damaged or foreign row."""
-ATTEMPTS, OFFLINE = "attempts", "recipient_offline"
+ATTEMPTS = "attempts"
+OFFLINE = "recipient_offline"
 """Keys of an exported record whose message has failed attempts, or whose recipient is marked offline."""
 STATUSES = {"pending": "pending", "delivered": "delivered", "failed": "failed", "dead": "failed"}
 """The words for each status. The metrics call failed messages dead."""
@@ -39,13 +40,15 @@ _EPOCH_TIME = re.compile(r"[1-9]\d{9}((?:\d{3}){0,3})(?:\.\d+)?", re.ASCII)  # s
 
 async def pages(queue: Any, max_rows: int = _PAGE_ROWS, **filters: Any) -> AsyncIterator[list[Record]]:
     """Yield what `queue.records(**filters)` selects, in pages of a few megabytes. Between pages nothing is locked."""
-    after_id, limit = 0, 4
+    after_id = 0
+    limit = 4
     while page := await queue.records(**filters, after_id=after_id, limit=limit):
         yield page
         if len(page) < limit:
             return
         largest = max(len(record["payload"]) for record in page)
-        after_id, limit = page[-1]["id"], min(4 * limit, max_rows, 1 + _PAGE_BYTES // (1 + largest))
+        after_id = page[-1]["id"]
+        limit = min(4 * limit, max_rows, 1 + _PAGE_BYTES // (1 + largest))
 
 
 def normalized(record: Mapping[str, Any], damage: list[str] | None = None) -> Record:
@@ -66,7 +69,8 @@ def normalized(record: Mapping[str, Any], damage: list[str] | None = None) -> Re
     row = {**_DEFAULTS, **record}
     if "created_at" not in row:
         row["created_at"] = f"{datetime.now(timezone.utc):%Y-%m-%d %H:%M:%S}"
-    result, verbatim = {}, record.get(VERBATIM) is True
+    result = {}
+    verbatim = record.get(VERBATIM) is True
     for name, read in IMPORTED.items():
         value = row.get(name)
         try:

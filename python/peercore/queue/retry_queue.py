@@ -187,7 +187,8 @@ class MessageQueue:
         bool
             True if the message was sent, and False if it waits in the queue or `send_func` raised ``DoNotRetry``.
         """
-        entry, store = MessageEntry(QueuedMessage(target_id, message_type, _copy(payload))), self._store
+        entry = MessageEntry(QueuedMessage(target_id, message_type, _copy(payload)))
+        store = self._store
         owner = asyncio.current_task() or object()  # by which `stop_retry_processor` knows a call from `send_func`
         with store.lock:
             dropped = self._put(entry)
@@ -205,7 +206,8 @@ class MessageQueue:
 
     def _put(self, entry: MessageEntry) -> MessageEntry | None:
         """Append an entry, and return the one that was dropped for it."""
-        store, dropped = self._store, None
+        store = self._store
+        dropped = None
         with store.lock:
             if self.max_queue_size is not None and len(store.waiting) >= self.max_queue_size:
                 if self.on_full == "error":
@@ -284,7 +286,9 @@ class MessageQueue:
         A `send_func` or an `on_discard` hook may call this method. Where the method would have to wait for its own
         caller, it returns at once and finishes in the background.
         """
-        task, outbox, caller = self._retry_task, self._outbox, asyncio.current_task()
+        task = self._retry_task
+        outbox = self._outbox
+        caller = asyncio.current_task()
         self._retry_task = self._outbox = None
         if outbox is not None:
             outbox.request_stop()
@@ -348,7 +352,8 @@ class MessageQueue:
 
     async def _run_round(self, send_func: SendFunc) -> None:
         """One iteration of v1.2's loop, for a caller that has replaced `_process_queue`."""
-        loop, changed = asyncio.get_running_loop(), asyncio.Event()
+        loop = asyncio.get_running_loop()
+        changed = asyncio.Event()
 
         def wake(*_: object) -> None:
             with contextlib.suppress(RuntimeError):  # the loop is closed
@@ -374,11 +379,15 @@ class MessageQueue:
 
         Returns the epoch of the earliest message that was not due, or None. As in v1.2, new failures do not count.
         """
-        store, sender, owner = self._store, self._sender(send_func), object()
+        store = self._store
+        sender = self._sender(send_func)
+        owner = object()
         with store.lock:
             store.reschedule(lambda entry: entry.follow_date(self._due_at))
             lanes = deque(sorted(store.lease_due(owner), key=lambda lane: lane.head.position))
-            now, last, retry = store.now(), store.last_position, store.next_retry()
+            now = store.now()
+            last = store.last_position
+            retry = store.next_retry()
         next_epoch = None if retry is None else to_epoch(retry.message.next_retry_at)
         in_processor = asyncio.current_task() is self._retry_task  # the processor must not wake itself
 
@@ -478,7 +487,8 @@ class MessageQueue:
         """Log an entry and call the hook, if it was discarded."""
         if (letter := entry.letter) is None:
             return
-        target_id, attempts = entry.message.target_id, entry.message.retry_count
+        target_id = entry.message.target_id
+        attempts = entry.message.retry_count
         text = "Message for %.200r given up after %d failed attempts: %s, %.200r"
         extra = {"peer_id": str(target_id)[:200], "attempts": attempts, "reason": letter.reason}
         logger.warning(text, target_id, attempts, letter.reason, letter.error, extra=extra)
@@ -507,7 +517,10 @@ class MessageQueue:
         ValueError
             The queue was created without `persistent`.
         """
-        persistent, sender_id, store, owner = self.persistent, self.sender_id, self._store, object()
+        persistent = self.persistent
+        sender_id = self.sender_id
+        store = self._store
+        owner = object()
         if persistent is None or sender_id is None:
             raise ValueError("there is no queue to hand over to: give MessageQueue persistent= and sender_id=")
 

@@ -157,8 +157,11 @@ class _Limit:
     def __init__(
         self, name: str, limiter: TokenBucketRateLimiter, config: RateLimitConfig, client_of: Callable[[Any], Any]
     ) -> None:
-        self._limiter, self._config, self._client_of = limiter, config, client_of
-        self._name, number = name, 1
+        self._limiter = limiter
+        self._config = config
+        self._client_of = client_of
+        self._name = name
+        number = 1
         while _limits.setdefault((id(limiter), self._name), self) is not self:
             number += 1
             self._name = f"{name}#{number}"

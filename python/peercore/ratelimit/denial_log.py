@@ -44,7 +44,8 @@ class DenialLog:
     """Writes at most `lines` warnings per `period_s` seconds, and then how many were left out. Thread-safe."""
 
     def __init__(self, lines: int = 10, period_s: float = 10.0, *, clock: Callable[[], float] = time.monotonic) -> None:
-        self._lines, self._period_s = lines, period_s
+        self._lines = lines
+        self._period_s = period_s
         self._throttle = LogThrottle(lines, period_s, clock)
 
     def __reduce__(self) -> tuple[type[DenialLog], tuple[int, float]]:

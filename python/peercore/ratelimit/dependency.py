@@ -39,7 +39,8 @@ async def check_rate_limit(
     TypeError
         `limiter` is not a rate limiter.
     """
-    scope, target = request.scope, Target(limiter)
+    scope = request.scope
+    target = Target(limiter)
     path, rule = target.locate(scope)
     client = client_id(client_host(scope), checked_prefix(IPV6_PREFIX, check_compat(None)))
     allowed, info = await target.check(scope, bounded_key(f"{client}:{path}"), target.config(rule))

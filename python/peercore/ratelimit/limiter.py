@@ -127,7 +127,8 @@ class TokenBucketRateLimiter(_core.RateLimiter):
         v1_2 = check_compat(compat)
         _check_count("max_waiters", max_waiters, 0)
         if v1_2:
-            max_buckets, integer_retry_after = None, True
+            max_buckets = None
+            integer_retry_after = True
         if max_buckets is not None:
             max_buckets = _check_count("max_buckets", max_buckets, 1)
             if max_buckets > sys.maxsize:
@@ -155,7 +156,8 @@ class TokenBucketRateLimiter(_core.RateLimiter):
         check_choice("on_store_error", on_error, ("local", "allow", "deny"))
         timeout = check_seconds("store_timeout", seconds("store_timeout", timeout))
         self._remote: RedisStore | None = None
-        self._store_url, self._store_name = "memory://", ""
+        self._store_url = "memory://"
+        self._store_name = ""
         if url is None:
             return
         if name is None or isinstance(name, Kind):
@@ -168,7 +170,8 @@ class TokenBucketRateLimiter(_core.RateLimiter):
             self._remote = RedisStore(url, name, on_error, timeout)
             self._use_remote()
             url = self._remote.shown_url
-        self._store_url, self._store_name = url, name
+        self._store_url = url
+        self._store_name = name
 
     # -- configuration
 

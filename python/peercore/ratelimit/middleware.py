@@ -256,9 +256,11 @@ class RateLimitMiddleware:
         if self._problem_json or self._family != wire.X_RATELIMIT:
             policy = self._target.policy(key, path, info)
         if self._problem_json and policy is not None:
-            content_type, body = b"application/problem+json", wire.problem_body(detail, policy)
+            content_type = b"application/problem+json"
+            body = wire.problem_body(detail, policy)
         else:
-            content_type, body = b"application/json", wire.json_body(detail)
+            content_type = b"application/json"
+            body = wire.json_body(detail)
         fields = [(b"content-type", content_type), (b"content-length", b"%d" % len(body))]
         fields += wire.denial_fields(self._family, info, policy)
         await send_readable(self._inner, scope, receive, send, 429, fields, body)

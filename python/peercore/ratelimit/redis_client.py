@@ -131,7 +131,8 @@ class RedisClient:
         """Yield a limiter's keys in pages; some may repeat. Raises ConnectionError."""
         if await self.submit(prefix, prefix, DELETION) is None:  # which finds the limiter's node
             raise ConnectionError(self.outages.get(prefix))
-        sender, home = self._sender(), self.home(prefix)
+        sender = self._sender()
+        home = self.home(prefix)
         try:
             nodes = [home]
             if self.connections.nodes:  # a slot that is moving has keys on its next node too
@@ -154,7 +155,8 @@ class RedisClient:
 
     def report(self, prefix: bytes, error: Exception) -> None:
         """Begin an outage, or go on with it."""
-        reason, refused = reason_of(error), is_about_password(error)
+        reason = reason_of(error)
+        refused = is_about_password(error)
         if refused:
             reason = f"authentication failed, check the user and password in the URL ({reason})"
         elif re.search("unknown command .EVAL|Error compiling script", reason):
@@ -175,7 +177,8 @@ class RedisClient:
 
     async def probe(self, attempt: int) -> bool:
         """Try every limiter that has an outage, each time through another node. Return whether any outage is left."""
-        sender, nodes = self._sender(), [self.connections.first, *self.connections.nodes]
+        sender = self._sender()
+        nodes = [self.connections.first, *self.connections.nodes]
         probes = {prefix: sender.loop.create_future() for prefix in list(self.outages)}
         for prefix, future in probes.items():
             sender.send(prefix, [(prefix, request, future) for request in _PROBE], nodes[attempt % len(nodes)])

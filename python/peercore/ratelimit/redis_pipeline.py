@@ -48,7 +48,9 @@ def parse(data: bytes, start: int, depth: int = 0) -> tuple[Any, int]:
     line_end = data.find(b"\r\n", start)
     if line_end < 0:
         raise EOFError
-    kind, line, end = data[start : start + 1], data[start + 1 : line_end], line_end + 2
+    kind = data[start : start + 1]
+    line = data[start + 1 : line_end]
+    end = line_end + 2
     if kind == b"+":
         return line, end
     if kind == b"-":
@@ -119,7 +121,8 @@ class Connections:
 
     def _reserve(self, address: Address) -> Any:
         """Return an idle connection, or None as soon as `max_connections` allows another."""
-        limit, give_up = self._url.max_connections, time.monotonic() + self._pool_timeout
+        limit = self._url.max_connections
+        give_up = time.monotonic() + self._pool_timeout
         with self._turns[address]:
             while (connection := self._pop_idle(address)) is None and limit and self._count_open(address) >= limit:
                 if time.monotonic() >= give_up:
@@ -241,7 +244,9 @@ class Pipeline:
     """
 
     def __init__(self, connections: Connections, address: Address, loop: asyncio.AbstractEventLoop) -> None:
-        self._connections, self._address, self._loop = connections, address, loop
+        self._connections = connections
+        self._address = address
+        self._loop = loop
         self._added: list[tuple[bytes, OnResponse]] = []  # not flushed, so the server owes no response yet
         self._waiting: deque[OnResponse] = deque()
         self._unsent = bytearray()
@@ -337,7 +342,8 @@ class Pipeline:
             chunk = self._connection._sock.recv(_READ_BYTES)
             if not chunk:
                 raise ConnectionError("the server closed the connection")
-            data, start = self._received + chunk, 0
+            data = self._received + chunk
+            start = 0
             with suppress(EOFError):
                 while start < len(data):
                     response, start = parse(data, start)

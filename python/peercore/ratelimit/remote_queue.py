@@ -38,7 +38,8 @@ class RemoteQueue:
     """The callers of `acquire` for one key, under `Waiting.lock`. To the limiter it is a TokenQueue."""
 
     def __init__(self, waiting: Waiting, key: Any) -> None:
-        self._waiting, self._key = waiting, key
+        self._waiting = waiting
+        self._key = key
         self.waiters: OrderedDict[_Waiter, None] = OrderedDict()
         self.starved = False
         """Tokens were lacking. Until then the callers wait only for the server, and keep no check from its tokens."""

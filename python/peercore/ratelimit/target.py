@@ -68,7 +68,8 @@ class Target:
 
         A limit on the path itself goes before one on a template. router: has the routes; None: ``scope["app"]``.
         """
-        paths, limits = request_paths(scope), self.paths
+        paths = request_paths(scope)
+        limits = self.paths
         for path in paths:
             if path in limits:
                 return paths[0], path
@@ -112,7 +113,8 @@ class Target:
 
     def policy(self, key: Any, rule: str, info: Info) -> Policy:
         """Return the limit that applied: the path's, the key's or the default one."""
-        name, config = rule if rule in self.paths else "default", self.config(rule)
+        name = rule if rule in self.paths else "default"
+        config = self.config(rule)
         if config is None and hasattr(self.core, "get_config"):
             config = self.core.get_config(key)
         # The rate is per minute whatever the reporting window says, unless the window is enforced.

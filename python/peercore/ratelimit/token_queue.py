@@ -176,7 +176,8 @@ class TokenQueue:
             try:
                 delay = self._limiter._take(self._key, waiter.cost)
             except Exception as failure:  # a clock or configuration of the caller's that raises: the waiter hears of it
-                delay, error = 0.0, failure
+                delay = 0.0
+                error = failure
             if delay > 0.0:
                 return delay
             self._remove(waiter)

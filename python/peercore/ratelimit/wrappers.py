@@ -62,7 +62,8 @@ def checked(func: Function, check: Check) -> Function:
         # `yield from`, spelled out: a dependency with yield must see the endpoint's exception.
         async with contextlib.aclosing(func(*args, **kwargs)) as items:
             with contextlib.suppress(StopAsyncIteration):
-                resume, value = items.asend, None
+                resume = items.asend
+                value = None
                 while True:
                     item = await resume(value)
                     try:
@@ -70,7 +71,8 @@ def checked(func: Function, check: Check) -> Function:
                     except GeneratorExit:
                         raise
                     except BaseException as error:
-                        resume, value = items.athrow, error
+                        resume = items.athrow
+                        value = error
 
     wrapper: Any = async_generator if is_async_generator else generator if is_generator else coroutine
     functools.update_wrapper(wrapper, func)
@@ -107,7 +109,8 @@ class _Awaitable:
     """Iterating checks at the first item. Awaiting checks at once, and returns the function's own generator."""
 
     def __init__(self, items: Any, awaited: Function) -> None:
-        self._items, self._awaited = items, awaited
+        self._items = items
+        self._awaited = awaited
 
     def __await__(self) -> Any:
         return self._awaited().__await__()

@@ -105,7 +105,8 @@ class AgentTable(SharedAgents):
         """Have what the file and the log hold, and nothing else. What cannot be read is logged and left out."""
         with self.lock:
             self._renew_log()
-            log, last_saved = self._log, self.last_saved()
+            log = self._log
+            last_saved = self.last_saved()
         journal = Journal(self.path)  # both first: a save moves their changes to the file
         try:
             found = self._file.read()
@@ -144,7 +145,9 @@ class AgentTable(SharedAgents):
             if not (was_full and self.disk_full):  # it is tried again every second
                 logger.error("Saving %d agents to %s failed: %s", len(self), self.path, self.save_error)
         else:
-            self.unsaved, self.save_error, self.disk_full = False, None, False
+            self.unsaved = False
+            self.save_error = None
+            self.disk_full = False
 
     def _save(self) -> None:
         journal = Journal(self.path)
@@ -161,7 +164,8 @@ class AgentTable(SharedAgents):
                 self._writing = True
                 position = self._follow_log() if self.follows else 0
                 self._take_journal(journal)
-                services, removed = self.snapshot(), dict(self._removed)
+                services = self.snapshot()
+                removed = dict(self._removed)
                 logged = self._base | {each: record for each, (_, record) in self._announced.items()}
             content = FileContent(services, logged)
             records = content.records
@@ -244,7 +248,8 @@ class AgentTable(SharedAgents):
                 self._apply(change)
 
     def _know(self, found: Document) -> None:
-        self._base, self._saved_heartbeats = found.entries, {}
+        self._base = found.entries
+        self._saved_heartbeats = {}
         self._seen = self._known = found.stamp
         self._unreadable, self._left_out, self._damage = found.unreadable, found.left_out, found.damage
         self._listed = found.listed

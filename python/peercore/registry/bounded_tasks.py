@@ -53,7 +53,8 @@ class BoundedTaskSet:
 
         Tasks that wait here themselves are not waited for.
         """
-        loop, current = asyncio.get_running_loop(), asyncio.current_task()
+        loop = asyncio.get_running_loop()
+        current = asyncio.current_task()
         self._ending.add(current)
         try:
             await asyncio.sleep(0)  # each has begun then: Python complains of coroutines that never ran

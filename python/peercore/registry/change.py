@@ -8,7 +8,10 @@ from typing import Any, NamedTuple
 
 from peercore.registry.service_info import ServiceInfo, aware, copied, moment, text, text_or_none
 
-REGISTERED, HEARTBEAT, ADDRESS, REMOVED = "registered", "heartbeat", "address", "removed"
+REGISTERED = "registered"
+HEARTBEAT = "heartbeat"
+ADDRESS = "address"
+REMOVED = "removed"
 DAMAGED = (KeyError, TypeError, ValueError, RecursionError)
 """What `Change.parse` raises."""
 

@@ -436,7 +436,8 @@ class DistributedRegistry(_core.DistributedRegistry):
         self._signatures.renew()
         if self._links is not None:
             self._links.note_peers(self.get_entry, self.get_all_entries)
-        now, seed = self._clock(), _seed()
+        now = self._clock()
+        seed = _seed()
         messages = [(self.node_id, {})] if self._to_self else self._table.round(now, seed)
         if self._to_self or _METHODS.overridden(self, "get_digest"):
             messages = [
@@ -562,7 +563,9 @@ class DistributedRegistry(_core.DistributedRegistry):
     def _on_gossip_in_python(self, from_node: str, message: dict[str, Any] | None) -> None:
         """Handle a message as the table does, but call the validator and overridden methods for what is in it."""
         plain = message or {"type": ""}
-        kind, wire, digest = plain["type"], plain.get("entries"), plain_digest(plain.get("digest"))
+        kind = plain["type"]
+        wire = plain.get("entries")
+        digest = plain_digest(plain.get("digest"))
         responds_in_python = _METHODS.overridden(self, "_request_updates", "get_entries_since")
         if kind == "gossip_entries" and wire is not None:
             self._table.note_node(from_node, self._clock())

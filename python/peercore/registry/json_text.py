@@ -21,11 +21,15 @@ def syntax_error(error: Exception) -> str:
 def entry_lines(text: str, key: str, entries: list[Any]) -> list[int]:
     """Return the line of each of `entries`, which are the list under `key` in `text`, or all of it for ""."""
     start = re.search(rf'"{key}"\s*:\s*\[' if key else r"\[", text)
-    position, counted, line = start.end() if start else 0, 0, 1
-    lines, decoder = [], json.JSONDecoder()
+    position = start.end() if start else 0
+    counted = 0
+    line = 1
+    lines = []
+    decoder = json.JSONDecoder()
     for _ in entries:
         position = _BETWEEN_ENTRIES.match(text, position).end()  # type: ignore[union-attr]  # it always matches
-        line, counted = line + text.count("\n", counted, position), position
+        line = line + text.count("\n", counted, position)
+        counted = position
         lines.append(line)
         with contextlib.suppress(ValueError, RecursionError):  # the key also occurs earlier, in another object
             position = decoder.raw_decode(text, position)[1]

@@ -88,7 +88,8 @@ class LinkGossip:
 
     def _listed_addresses(self, get_entry: _GetEntry, get_all_entries: _GetAllEntries) -> dict[str, str]:
         """Return where other nodes are: by the entry under their own id, else by a link address of an agent."""
-        addresses, nodes = {}, self._table.nodes()
+        addresses = {}
+        nodes = self._table.nodes()
         for node_id in nodes:
             entry = get_entry(node_id)
             if entry is not None and entry.node_id == node_id:

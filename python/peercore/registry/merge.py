@@ -50,7 +50,8 @@ def merge(
     """
     changes = Changes()
     for entity_id, info in theirs.services.items():
-        entry, mine = base.get(entity_id), ours.get(entity_id)
+        entry = base.get(entity_id)
+        mine = ours.get(entity_id)
         if entry is not None and entry == theirs.entries.get(entity_id):
             continue
         before = None if entry is None else agent_of(entry)
@@ -81,7 +82,8 @@ def merge(
     for entity_id, entry in base.items():
         if entity_id not in ours or entity_id in theirs.services or entity_id in announced or theirs.merged is None:
             continue
-        before, mine = agent_of(entry), ours[entity_id]
+        before = agent_of(entry)
+        mine = ours[entity_id]
         # One that the file showed alive was unregistered, not cleaned up: its last heartbeat must not bring it back.
         shown = max(before.last_heartbeat, saved_heartbeats.get(entity_id, before.last_heartbeat))
         unchanged = same_but_heartbeat(mine, before) and aware(mine.last_heartbeat) - shown < _ALIVE

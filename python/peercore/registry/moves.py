@@ -88,7 +88,8 @@ async def resend(
     These keep the new address, the others get theirs back. `send` says for each peer whether the message arrived.
     `tried` has the peers' addresses from before the failed sends. Another failed send may have replaced them since.
     """
-    previous, moved = {}, []
+    previous = {}
+    moved = []
     for peer_id, address in listed.items():
         known = service.peers.get(peer_id) if _can_set_addresses(service) else None
         if _differs(known, address):

@@ -37,7 +37,8 @@ class Owners:
 
     def admit(self, entry: Any) -> bool:
         """Tell whether it is the owner's, or there is none. entry: its signature, if it has one, is valid."""
-        key, owner = _key_of(entry), None
+        key = _key_of(entry)
+        owner = None
         if self._table.contains(entry.entity_id):
             stored = self._table.stored(entry.entity_id)
             owner = _key_of(stored)

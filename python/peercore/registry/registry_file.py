@@ -43,7 +43,8 @@ LOCK_TIMEOUT_S = 10.0
 """How long a save waits for another process's save."""
 _LOCK_POLL_S = 0.002
 # `flock` is not fair: a process that saves without a break would keep the others out until their timeout.
-_TURN_S, _BREAK_S = 0.25, 0.01
+_TURN_S = 0.25
+_BREAK_S = 0.01
 _STALE_TEMP_FILE_S = 60.0  # a temporary file of this age was left by a killed process
 _LOCKS_UNSUPPORTED = {errno.ENOLCK, errno.ENOSYS, errno.EOPNOTSUPP}
 _LOCK_FLAGS = (
@@ -144,7 +145,8 @@ class RegistryFile:
             found = self._parsed(data)
         except (ValueError, RecursionError) as error:  # ValueError: not Unicode, not JSON, not a registry
             return self._damaged(json_text.syntax_error(error), stamp, data)
-        found.stamp, found.merged = stamp, merged
+        found.stamp = stamp
+        found.merged = merged
         return found
 
     def _damaged(self, why: str, stamp: Stamp | None, data: bytes) -> Document:
@@ -156,7 +158,8 @@ class RegistryFile:
             with contextlib.suppress(KeyError, TypeError, ValueError, RecursionError):
                 entry = json.loads(match[0])
                 info = self._agent(entry)
-                found.services[info.entity_id], found.entries[info.entity_id] = info, entry
+                found.services[info.entity_id] = info
+                found.entries[info.entity_id] = entry
         logger.error(
             "%s cannot be read: %s. %d intact agents were recovered; the file will be moved aside before the next save",
             *(self.path, why, len(found.services)),
@@ -184,7 +187,8 @@ class RegistryFile:
         return found
 
     def _unusual(self, text: str, entries: list[Any]) -> Document:
-        found, problems = Document(), {}
+        found = Document()
+        problems = {}
         for place, entry in enumerate(entries):
             try:
                 info = self._agent(entry)
@@ -225,7 +229,8 @@ class RegistryFile:
             replaced = found.entries.get(listing_id, entry)
             if any(replaced.get(key) != entry[key] for key in _ENTRY_KEYS - {"registered_at", "last_heartbeat"}):
                 found.left_out.append({"services": [replaced]})
-            found.services[listing_id], found.entries[listing_id] = info, entry
+            found.services[listing_id] = info
+            found.entries[listing_id] = entry
             found.listed.add(listing_id)
 
     def _agent(self, entry: Any) -> ServiceInfo:
@@ -374,7 +379,8 @@ class RegistryFile:
 
     def _keep_left_out(self, parts: Sequence[Any]) -> None:
         """Keep each part once. Whole copies would fill the disk beside a program that writes the file all the time."""
-        path, kept = self.path.with_name(f"{self.path.name}.left-out"), b""
+        path = self.path.with_name(f"{self.path.name}.left-out")
+        kept = b""
         with contextlib.suppress(FileNotFoundError):
             kept = _content(path, os.O_NOFOLLOW)[0]
         known = set(kept.splitlines())
@@ -460,7 +466,8 @@ def _as_text(stamp: Stamp) -> bytes:
 
 def _wait_for_lock(fd: int, path: Path) -> bool:
     """Return whether another process had it."""
-    deadline, waited = time.monotonic() + LOCK_TIMEOUT_S, False
+    deadline = time.monotonic() + LOCK_TIMEOUT_S
+    waited = False
     while True:
         try:
             fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)

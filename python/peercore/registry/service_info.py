@@ -95,7 +95,9 @@ class ServiceInfo:
         ValueError
             A time cannot be parsed.
         """
-        entity_id, name, endpoint = data["entity_id"], data["entity_name"], data["endpoint"]
+        entity_id = data["entity_id"]
+        name = data["entity_name"]
+        endpoint = data["endpoint"]
         if not type(entity_id) is type(name) is type(endpoint) is str:  # three calls less for each agent
             text(entity_id, "entity_id")
             text(name, "entity_name")
@@ -113,7 +115,8 @@ class ServiceInfo:
 
 
 _core.set_agent_class(ServiceInfo)
-_OWN_TO_DICT, _OWN_FROM_DICT = ServiceInfo.to_dict, vars(ServiceInfo)["from_dict"]
+_OWN_TO_DICT = ServiceInfo.to_dict
+_OWN_FROM_DICT = vars(ServiceInfo)["from_dict"]
 
 
 def usual_agents(entries: list[Any]) -> dict[str, ServiceInfo] | None:
@@ -130,7 +133,8 @@ def agent_of(entry: Any) -> ServiceInfo:
         raise TypeError(f"an object is expected, not {type(entry).__name__}")
     with contextlib.suppress(TypeError):
         return ServiceInfo.from_dict(entry)
-    entity_id, capabilities = entry["entity_id"], entry.get("capabilities")
+    entity_id = entry["entity_id"]
+    capabilities = entry.get("capabilities")
     return ServiceInfo(
         entity_id if type(entity_id) is int else text(entity_id, "entity_id"),  # type: ignore[arg-type]
         entry["entity_name"],

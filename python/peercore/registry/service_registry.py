@@ -273,7 +273,8 @@ class ServiceRegistry:
         if found is not None:
             return found
         # A caller has overridden `is_alive`, or assigned a value of another type.
-        now, agents = self._table.now(), self._table.all()
+        now = self._table.now()
+        agents = self._table.all()
         agents = [info for info in agents if not capability or capability[0] in info.capabilities]
         return [info for info in agents if self._is_alive(info, now, timeout_sec) == alive]
 

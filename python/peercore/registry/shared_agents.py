@@ -260,7 +260,8 @@ class SharedAgents(_core.AgentStore):
         return version is not None and any(_versions_in(body)[1] == version for body in saves)
 
     def _is_news(self, change: Change) -> bool:
-        known, removed = self.peek(change.entity_id), self._removed.get(change.entity_id)
+        known = self.peek(change.entity_id)
+        removed = self._removed.get(change.entity_id)
         return change.applied_to(known) is not known and (removed is None or change.time > removed)
 
 

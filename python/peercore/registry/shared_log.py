@@ -155,7 +155,8 @@ def changes_in(body: bytes) -> Iterator[Change]:
 
 def unsaved_changes(registry_file: Path) -> list[Change]:
     """Return what the workers of a registry have not saved yet, for a reader of the file that is no worker."""
-    changes, store = Journal(registry_file).changes, _core.AgentStore()
+    changes = Journal(registry_file).changes
+    store = _core.AgentStore()
     if registry_file.name == _FILE_NAME:
         with contextlib.suppress(OSError, ValueError, MemoryError):
             log = LogFile(registry_file.parent, store, create=False)

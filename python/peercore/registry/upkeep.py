@@ -68,7 +68,8 @@ class Upkeep:
             task._log_destroy_pending = False  # type: ignore[attr-defined]
 
     async def stop(self) -> None:
-        tasks, self._tasks = list(self._tasks.values()), {}
+        tasks = list(self._tasks.values())
+        self._tasks = {}
         if self._loop is not asyncio.get_running_loop():
             self._end_later(tasks)
             return

@@ -21,7 +21,8 @@ logger = get_logger("services.entry_validator")
 
 SCHEMES = ("v1", "v2")
 MAX_CACHE_BYTES = 16 << 20
-STUB_SIGNATURE, STUB_PUBLIC_KEY = "stub-signature", "stub-public-key"
+STUB_SIGNATURE = "stub-signature"
+STUB_PUBLIC_KEY = "stub-public-key"
 """What v1.2 writes where it cannot sign."""
 
 _Entry = TypeVar("_Entry")
@@ -200,14 +201,16 @@ class EntrySignatureValidator:
         """
         made: Any = entry
         if private_key is None and self.allow_unsigned_dev:
-            made.signature, made.public_key = STUB_SIGNATURE, STUB_PUBLIC_KEY
+            made.signature = STUB_SIGNATURE
+            made.public_key = STUB_PUBLIC_KEY
             return entry
         identity = signing_identity(private_key)
         public_key = text_of(identity.public_key)
         v2 = self._signature("v2", made, identity, public_key) if self.signature_scheme == "v2" else None
         v1 = None if v2 and _is_ambiguous(made) else self._signature("v1", made, identity, public_key)
         # Nothing is changed before everything is there.
-        made.signature, made.public_key = v1, public_key
+        made.signature = v1
+        made.public_key = public_key
         if v2 is not None:
             made.signature_v2 = v2
         return entry
@@ -235,7 +238,8 @@ class EntrySignatureValidator:
         ratio, from 0 to 1. ``trusted_keys_count`` and ``cache_size`` are the present numbers of trusted keys and of
         cached results.
         """
-        count, hits = self._validations, self._hits
+        count = self._validations
+        hits = self._hits
         return {
             "validation_count": count,
             "cache_hit_count": hits,

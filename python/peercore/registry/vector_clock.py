@@ -30,7 +30,8 @@ class VectorClock:
         """Return -1 when this clock happened before `other`, 1 when after, 0 when equal or concurrent."""
         before = after = False
         for node_id in self.clocks.keys() | other.clocks.keys():
-            mine, theirs = self.clocks.get(node_id, 0), other.clocks.get(node_id, 0)
+            mine = self.clocks.get(node_id, 0)
+            theirs = other.clocks.get(node_id, 0)
             before = before or mine < theirs
             after = after or mine > theirs
         return after - before

@@ -47,7 +47,8 @@ def sync(service: Any, endpoints: Mapping[str, Any], local: Container[str], adde
 @contextmanager
 def introduced(service: Any, peer: str, endpoint: str, added: AddedPeers) -> Iterator[None]:
     """Let the peer service know a peer that only the registry knows, during a send. With `add_peer` it stays known."""
-    peers, own = service.peers, None
+    peers = service.peers
+    own = None
     if isinstance(peers, MutableMapping):
         own = peers.setdefault(peer, _Temporary(endpoint))
         if isinstance(own, _Temporary) and own != endpoint:  # it has moved while earlier sends are in flight

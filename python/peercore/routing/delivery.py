@@ -17,7 +17,9 @@ def failed_direct(target: str, outcome: Outcome) -> Delivery:
 
 def summarize(outcomes: Mapping[str, Outcome]) -> Delivery:
     """Return what the caller is told about the sends to several peers."""
-    recipients, failed, errors = [], [], []
+    recipients = []
+    failed = []
+    errors = []
     for peer, outcome in outcomes.items():
         if outcome is True:
             recipients.append(peer)

@@ -36,7 +36,9 @@ _MAX_ROUND_ROBINS = 10_000
 _MAX_BUSY_S = 0.005
 """How long sends that never wait may block the event loop."""
 # Looking up an enum member is slow.
-_BROADCAST, _MULTICAST, _ANYCAST = RoutingStrategy.BROADCAST, RoutingStrategy.MULTICAST, RoutingStrategy.ANYCAST
+_BROADCAST = RoutingStrategy.BROADCAST
+_MULTICAST = RoutingStrategy.MULTICAST
+_ANYCAST = RoutingStrategy.ANYCAST
 
 
 @monitored
@@ -110,9 +112,11 @@ class MessageRouter(_core.MessageRouter):
             use_routing_table,
             compat,
         ).resolved()
-        ttl, max_ids = options.dedup_ttl, options.dedup_max_ids
+        ttl = options.dedup_ttl
+        max_ids = options.dedup_max_ids
         if ttl is None:
-            ttl, max_ids = math.inf, sys.maxsize
+            ttl = math.inf
+            max_ids = sys.maxsize
         self._configure(options.v1_2, options.raise_transport_errors, ttl, max_ids, options.dedup_failed)
         self._options = options
         self._registry: Any = None
@@ -341,7 +345,8 @@ class MessageRouter(_core.MessageRouter):
 
     async def _deliver_anycast(self, message: Message, target: str | None, capability: str | None) -> Delivery:
         """Send to the target if it is reachable, or else to one agent with the capability."""
-        options, service = self._options, self.peer_service
+        options = self._options
+        service = self.peer_service
         peers = getattr(service, "peers", ())
         notes = []
         if target:
@@ -449,7 +454,8 @@ class MessageRouter(_core.MessageRouter):
 
         async def work(on_wait: Callable[[], None] | None) -> None:
             nonlocal yield_at
-            send, routes = self._send, self._routing_table
+            send = self._send
+            routes = self._routing_table
             for index in pending:
                 peer = peers[index]
                 sending = send(peer, message, self._next_hop(peer) if peer in routes else peer, on_wait)

@@ -200,7 +200,8 @@ class BandwidthAdaptationManager:
         ValueError
             The priority is unknown, or the size is negative.
         """
-        priority, now = PriorityLevel(priority), _now()
+        priority = PriorityLevel(priority)
+        now = _now()
         if not 0 <= payload_size < 1 << 63:
             raise ValueError(f"payload_size must be a number of bytes, 0 or more, not {payload_size!r}")
         end = math.inf if deadline is None else now + check_seconds("deadline", deadline, allow_infinite=True)
@@ -332,7 +333,8 @@ class BandwidthAdaptationManager:
             strain = max(self._latency_level(metrics.latency_ms / 1000), failures, 0 if self._was_paced else backlog)
             level = max(level, strain, backlog)
         self._current_congestion = _LEVELS[max(level, _LEVELS.index(self._current_congestion) - 1)]
-        self._limit_level, self._was_paced = max(strain, self._limit_level - 1), False
+        self._limit_level = max(strain, self._limit_level - 1)
+        self._was_paced = False
         self._set_limit()
 
     def _calculate_utilization(self) -> float:

@@ -249,7 +249,8 @@ class ChunkedTransferManager:
             _log_refusal(chunk.transfer_id, f"the transfer exceeds max_transfer_size, {self.max_transfer_size} bytes")
             return None
         transfer.chunks[chunk.chunk_index] = chunk
-        transfer.status, transfer._is_outgoing = ChunkStatus.IN_PROGRESS, False
+        transfer.status = ChunkStatus.IN_PROGRESS
+        transfer._is_outgoing = False
         if transfer.is_complete():
             transfer.status = ChunkStatus.FAILED if transfer.assemble_message() is None else ChunkStatus.COMPLETED
         return transfer

@@ -254,7 +254,8 @@ class DHTNode:
         while True:
             await asyncio.sleep(min(_REJOIN_S, BUCKET_REFRESH_INTERVAL))
             try:
-                is_due, is_alone = time.monotonic() >= due, not self.routing_table.find_closest(self.node_id, 1)
+                is_due = time.monotonic() >= due
+                is_alone = not self.routing_table.find_closest(self.node_id, 1)
                 if is_due or is_alone:  # the seeds also heal a partition
                     await self._contacts.ping_all([*self._seeds, *self._contacts.lost])
                     await self._contacts.refresh(everything=is_due)

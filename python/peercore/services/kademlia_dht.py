@@ -197,7 +197,8 @@ class DHTRegistry:
                 raise TypeError(f"capabilities must be a list, got {capabilities!r:.80}")
             given = PeerInfo(peer_id, endpoint, public_key, list(capabilities or ()), None, metadata or {})
             value = json.dumps(given.to_dict()).encode()
-            peer, key = _read(json.loads(value)), records.peer_key(peer_id)
+            peer = _read(json.loads(value))
+            key = records.peer_key(peer_id)
             is_own = peer_id == self.entity_id or public_key in self._public_keys()
             if is_own and self._identity:
                 self._number = max(self._number + 1, time.time_ns() // 1000)

@@ -113,7 +113,8 @@ def _pool(service: Any, peer_id: str) -> PooledConnectionManager:
     pool = _pools.get(service.entity_id)
     if pool is None:
         pool = _pools.setdefault(service.entity_id, PooledConnectionManager(compat="native"))
-    url, known = service.peers[peer_id].rstrip("/"), pool._pools.get(peer_id)
+    url = service.peers[peer_id].rstrip("/")
+    known = pool._pools.get(peer_id)
     if known is None or known.base_url != url:
         if len(pool._pools) > 2 * len(service.peers):
             for removed in pool._pools.keys() - service.peers.keys():

@@ -98,7 +98,9 @@ class WSMessage:
             The JSON value is not an object, or its timestamp is invalid.
         """
         fields = _core.read_json(data if isinstance(data, str) else bytes(data))
-        message_type, payload, timestamp = fields["type"], fields["payload"], fields.get("timestamp")
+        message_type = fields["type"]
+        payload = fields["payload"]
+        timestamp = fields.get("timestamp")
         timestamp = datetime.fromisoformat(timestamp) if timestamp else None
         return cls(message_type, payload, fields.get("sender_id"), timestamp)
 

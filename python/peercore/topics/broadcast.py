@@ -36,9 +36,11 @@ _STREAM_IDLE_S = 600.0  # far longer than any log keeps what could come again
 _MAX_FORGOTTEN = 10_000
 _GIVE_UP_S = 2.0  # for other neighbours to offer what one no longer has
 _MAX_OFFERS = 1000  # in a frame
-_STALL_S, _SHORT_STALL_S = 0.5, 0.03
+_STALL_S = 0.5
+_SHORT_STALL_S = 0.03
 _FAR_BEHIND_BYTES = 4 << 20
-_PAUSE_S, _PAUSE_RENEWAL_S = 0.5, 0.04
+_PAUSE_S = 0.5
+_PAUSE_RENEWAL_S = 0.04
 _START_SLACK_S = 1.0  # for the time that a neighbour's greeting took
 _HANDOVER_BYTES, _HANDOVER_S = 1 << 20, LOG_S - 5  # of the log, for a newcomer; the rest could expire before it asks
 
@@ -95,8 +97,12 @@ class Broadcast:
     ) -> None:
         self.confirmed = 0  # how many of this node's messages have reached another
         self.paused_until = -math.inf
-        self._own_stream, self._started, self._channels = own_stream, started, channels
-        self._deliver, self._on_gap, self._counts = deliver, on_gap, counts
+        self._own_stream = own_stream
+        self._started = started
+        self._channels = channels
+        self._deliver = deliver
+        self._on_gap = on_gap
+        self._counts = counts
         self._streams: OrderedDict[bytes, _Stream] = OrderedDict()  # the least recently active first
         self._log: deque[_Stream] = deque()  # once for each entry of theirs, oldest first
         self._log_bytes = 0
@@ -353,11 +359,13 @@ class Broadcast:
         if stream.parent is not None and stream.parent != parent:
             self._channels[stream.parent].send(["prune", stream.id])
         del stream.offers[parent]  # each is tried once
-        stream.parent, self._behind[stream] = parent, now
+        stream.parent = parent
+        self._behind[stream] = now
         self._channels[parent].send(["graft", stream.id, stream.position])
 
     def _offer(self, peer_id: str, streams: list[_Stream]) -> None:
-        channel, offers = self._channels[peer_id], []
+        channel = self._channels[peer_id]
+        offers = []
         for stream in streams:
             index = bisect_left(stream.log, channel.offered_since, key=lambda entry: entry.published)
             first = stream.log[index].batch.first if index < len(stream.log) else stream.position
@@ -389,7 +397,8 @@ class Broadcast:
                 self._forget_oldest()
             losses = Losses(self._counts)
             if stream_id in self._forgotten:
-                position, losses.since = self._forgotten.pop(stream_id), 0
+                position = self._forgotten.pop(stream_id)
+                losses.since = 0
             stream = self._streams[stream_id] = _Stream(stream_id, position, losses, now)
         return stream
 

@@ -29,7 +29,8 @@ class Channel:
     """Numbers the frames that the neighbour is to acknowledge. started: since when the neighbour has run."""
 
     def __init__(self, send: Callable[[Frame], None], started: float) -> None:
-        self.send, self.started = send, started
+        self.send = send
+        self.started = started
         self.offered_since = started  # messages that were published earlier are not offered to it
         self.backlog = Backlog()
         self.queue: deque[Entry] = deque()
@@ -96,6 +97,7 @@ class Channel:
         while self._in_flight and self._in_flight[0][0] <= number:
             _, size, position = self._in_flight.popleft()
             self._in_flight_bytes -= size
-            self._waiting_since, self.is_established = now, True
+            self._waiting_since = now
+            self.is_established = True
             positions.append(position)
         return dict(filter(None, positions))

@@ -27,9 +27,11 @@ if TYPE_CHECKING:
     from peercore.members import Entry, Members
 
 HELLO_TIMEOUT_S = 3.0
-_SUCCESSORS, _MAX_CANDIDATES = 2, 8
+_SUCCESSORS = 2
+_MAX_CANDIDATES = 8
 _MAX_NEIGHBOURS = 500
-_FIRST_RETRY_S, _MAX_RETRY_S = 0.5, 60.0
+_FIRST_RETRY_S = 0.5
+_MAX_RETRY_S = 60.0
 _STUCK_MEMORY_S = 10.0  # so that a slow link does not have its substitute come and go
 
 
@@ -66,8 +68,13 @@ class Neighbours:
         self.wills = Wills(members)
         self.linked: set[str] = set()
         self.is_stale = True  # `update` has something to do
-        self._members, self._channels, self._broadcast, self._unpacker = members, channels, broadcast, unpacker
-        self._session, self._will, self._started = session, will, started
+        self._members = members
+        self._channels = channels
+        self._broadcast = broadcast
+        self._unpacker = unpacker
+        self._session = session
+        self._will = will
+        self._started = started
         self._wanted: dict[str, _Wanted] = {}
         self._cut_off: set[str] = set()  # neighbours that went with their link, and may not have noticed
         self._without_topics = {each.peer_id for each in members.all() if _lacks_topics(each)}
@@ -95,7 +102,8 @@ class Neighbours:
             self._close_channel(peer_id, now, link_lost=True)
             self.on_failure(peer_id, now)
         elif wanted := self._wanted.get(peer_id):
-            wanted.greeted, wanted.due = None, now
+            wanted.greeted = None
+            wanted.due = now
         elif peer_id in self._cut_off and session_of(self._members.get(peer_id)):
             self._cut_off.remove(peer_id)
             self._dismiss(peer_id, now)
@@ -117,7 +125,8 @@ class Neighbours:
         """Act on "hello" or "welcome". Raises InvalidFrame."""
         check_fields(fields, bytes, float, list)
         check_session(session := fields[0])
-        will, channels = Batch.read(fields[2]) if fields[2] else None, self._channels
+        will = Batch.read(fields[2]) if fields[2] else None
+        channels = self._channels
         if not is_hello and peer_id in channels:  # two hellos have crossed
             return
         wanted = self._wanted.get(peer_id)
@@ -130,7 +139,8 @@ class Neighbours:
         if is_hello:
             self._greet(peer_id, "welcome", now)
         if wanted:
-            wanted.greeted, wanted.failures = None, 0
+            wanted.greeted = None
+            wanted.failures = 0
         self._cut_off.discard(peer_id)
         self._open_channel(peer_id, now - fields[1], now)
 
@@ -162,7 +172,8 @@ class Neighbours:
 
     def replace_will(self, will: Batch, now: float) -> None:
         """Begin anew with all who hold the last will, since only a greeting carries one."""
-        self._will, self.is_stale = will, True
+        self._will = will
+        self.is_stale = True
         for peer_id in list(self._channels):
             self._dismiss(peer_id, now)
         for wanted in self._wanted.values():
@@ -175,7 +186,8 @@ class Neighbours:
             self._send(peer_id, ["bye", self._session, True])
 
     def _choose(self, now: float) -> dict[str, _Wanted]:
-        members, chosen = self._members, {}
+        members = self._members
+        chosen = {}
 
         def take(peer_id: str) -> bool:
             if (session := session_of(members.get(peer_id))) is None or members.is_disconnected(peer_id):
@@ -187,9 +199,11 @@ class Neighbours:
         for peer_id in sorted(members.neighbours):
             take(peer_id)
         failing = sum(not each.is_promising(now) and each.due < math.inf for each in chosen.values())
-        lacking, skipped = min(failing, _SUCCESSORS), set(chosen)
+        lacking = min(failing, _SUCCESSORS)
+        skipped = set(chosen)
         if self._without_topics:  # the membership's neighbours alone may not connect those with topics, but a ring does
-            lacking, skipped = _SUCCESSORS, set()
+            lacking = _SUCCESSORS
+            skipped = set()
         if lacking and members.neighbours:  # without any it is cut off, or stands by for a newer run
             ring = [each.peer_id for each in members.successors(SECTION, _MAX_CANDIDATES)]
             for peer_id in dict.fromkeys(ring + sorted(self.linked)):

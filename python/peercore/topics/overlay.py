@@ -28,7 +28,8 @@ from peercore.topics.wire import (
 if TYPE_CHECKING:
     from peercore.members import Members
 
-TICK_S, BUSY_TICK_S = 1.0, 0.05
+TICK_S = 1.0
+BUSY_TICK_S = 0.05
 MAX_WAIT_S = 5.0
 """For a join, an acknowledgement, or room for one batch: no peer can hold up a call for ever."""
 _WILL_DELAY_S = 2 * BUSY_TICK_S  # for neighbours to announce its author's last messages, which take another way
@@ -58,7 +59,8 @@ class Overlay:
         self.position = 0  # how many messages this node has published
         self.channels: dict[str, Channel] = {}
         self._identity = identity
-        self.session, self.started = random.randbytes(SESSION_BYTES - 1) + b"\0", now
+        self.session = random.randbytes(SESSION_BYTES - 1) + b"\0"
+        self.started = now
         self._members, self._stream = members, identity.public_key + self.session
         # A will is the next batch of a stream of its own, so nodes take it once however many neighbours publish it.
         self._will_messages = [will] if will else []
@@ -68,7 +70,8 @@ class Overlay:
         self.broadcast = broadcast
         self.neighbours = Neighbours(members, self.channels, broadcast, unpacker, self.session, self._will, now)
         self._held_wills: deque[tuple[Entry, str]] = deque(maxlen=_MAX_HELD_WILLS)  # published, not yet delivered
-        self._tick_due, self._joining_since = now, math.inf
+        self._tick_due = now
+        self._joining_since = math.inf
         self._unconfirmed: deque[tuple[int, int]] = deque()  # end and size of the batches that no other node has
         self._unconfirmed_backlog = Backlog()
         self._has_published_alone = False

@@ -73,7 +73,8 @@ class Retained:
         self.digest = [0] * _BUCKETS
         self._tombstones: OrderedDict[str, None] = OrderedDict()
         self._bytes = 0
-        self._wall_clock, self._counts = wall_clock, counts
+        self._wall_clock = wall_clock
+        self._counts = counts
 
     def __len__(self) -> int:
         return len(self.records) - len(self._tombstones)

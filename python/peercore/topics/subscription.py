@@ -28,7 +28,8 @@ logger = get_logger("peercore.topics")
 _MAX_QUEUE_BYTES = 64 << 20
 _HIGH_WATER_BYTES = 32 << 20  # a slow handler holds up nobody until then; the rest is for what is on its way
 _MESSAGE_BYTES = 200  # what the objects of a queued message take
-_MAX_CACHED_TOPICS, _MAX_CACHED_LENGTH = 10_000, 500
+_MAX_CACHED_TOPICS = 10_000
+_MAX_CACHED_LENGTH = 500
 _TIME_SLICE_S = 0.01
 
 
@@ -64,7 +65,8 @@ class Subscription:
     def __init__(self, owner: Subscriptions, filter: str, handler: Callable[[TopicMessage], object]) -> None:
         self.filter = filter
         self.dropped = 0
-        self._owner, self._handler = owner, handler
+        self._owner = owner
+        self._handler = handler
         self._levels = filter.split("/")
         self._began = clock.uptime()
         self._queue: deque[tuple[list[TopicMessage], int, bool]] = deque()  # batches: messages, size, is late
@@ -155,7 +157,8 @@ class Subscription:
             await gate.until_started()
         if gate.is_closed:
             return self._give_up()
-        handler, pause_at = self._handler, clock.monotonic() + _TIME_SLICE_S
+        handler = self._handler
+        pause_at = clock.monotonic() + _TIME_SLICE_S
         while self._queue:
             messages, size, self._is_batch_late = self._queue.popleft()
             self._backlog.consumed(size, clock.uptime())
@@ -184,7 +187,9 @@ class Subscriptions:
         check_loop: Callable[[], None],
         gate: Gate,
     ) -> None:
-        self.counts, self.check_loop, self.gate = counts, check_loop, gate
+        self.counts = counts
+        self.check_loop = check_loop
+        self.gate = gate
         self.taken = 0  # from the queues; counted by the batch, which is cheaper than by the message
         self.running: dict[Subscription, asyncio.Task[None]] = {}  # those that have messages
         self._spawn = spawn
@@ -222,7 +227,8 @@ class Subscriptions:
 
     def dispatch(self, delivery: Delivery, now: float, only: Subscription | None = None, is_late: bool = False) -> None:
         """Queue messages for the subscriptions that match, or for `only` one of them."""
-        sender, retained = delivery.sender, delivery.retained
+        sender = delivery.sender
+        retained = delivery.retained
         found: dict[Subscription, list[TopicMessage]] = {}
         last: Any = self  # equal to no topic
         lists: list[list[TopicMessage]] = []

@@ -183,11 +183,9 @@ class Topics(Protocol):
         overlay = self._running()
         self._step()  # what was published here before is not for this subscription
         overlay.unpacker.on_subscribe(clock.uptime())
-        subscription, levels, records = (
-            self._subscriptions.add(filter, handler),
-            filter.split("/"),
-            self._retained.records,
-        )
+        subscription = self._subscriptions.add(filter, handler)
+        levels = filter.split("/")
+        records = self._retained.records
         for topic in records if "+" in filter or "#" in filter else records.keys() & {filter}:
             if matches(levels, topic.split("/")) and not records[topic].is_deletion:
                 self._subscriptions.dispatch(retained_delivery(records[topic]), clock.uptime(), only=subscription)
@@ -253,14 +251,17 @@ class Topics(Protocol):
     def on_start(self) -> None:
         """Begin a new stream, and tell the members."""
         self._loop, self._thread = asyncio.get_running_loop(), get_ident()
-        identity, members, now = self.node.identity, self._members, clock.uptime()
+        identity = self.node.identity
+        members = self._members
+        now = clock.uptime()
         overlay = Overlay(identity, members, self._will, self._retained, self._counts, randomness.source, now)
         members.set_section(wire.SECTION, [wire.VERSION, overlay.session])
         self._overlay = overlay
         self._watches = [members.watch(self._on_member), members.watch_neighbours(self._on_neighbour)]
         self._stream.clear()
         self.call_later(TICK_S, partial(self._probe, set(self.node.links)))
-        self._step_is_scheduled, self._busy_tick = False, None
+        self._step_is_scheduled = False
+        self._busy_tick = None
         self.every(TICK_S, self._tick)
         self._schedule_step()
 
@@ -268,7 +269,8 @@ class Topics(Protocol):
         """Hand what was published to the links, and take leave."""
         if (overlay := self._overlay) is None:
             return
-        self._overlay, self._room = None, -1
+        self._overlay = None
+        self._room = -1
         self._publish_batch(overlay, clock.uptime())
         self._farewells = overlay.leave(clock.uptime())
         self._send(overlay)
@@ -331,7 +333,8 @@ class Topics(Protocol):
             self._waiting_until = min(self._waiting_until, now + MAX_WAIT_S) if self._waiting else math.inf
             if now < self._waiting_until:
                 return
-        room, self._waiting_until = BATCH_BYTES, math.inf
+        room = BATCH_BYTES
+        self._waiting_until = math.inf
         while self._waiting and (not self._batch or len(self._waiting[0][0]) <= room):
             message, admitted = self._waiting.popleft()
             room -= len(message)
@@ -352,7 +355,8 @@ class Topics(Protocol):
         return future
 
     def _confirm(self, overlay: Overlay, now: float) -> None:
-        confirmed, can_confirm = overlay.broadcast.confirmed, overlay.can_confirm(now)
+        confirmed = overlay.broadcast.confirmed
+        can_confirm = overlay.can_confirm(now)
         while self._unconfirmed:
             position, timeout, future = self._unconfirmed[0]
             if position > confirmed and (position > overlay.position or (can_confirm and now < timeout)):

@@ -52,8 +52,11 @@ class Unpacker:
         counts: Counter[str],
         now: float,
     ) -> None:
-        self._identity, self._retained, self._channels = identity, retained, channels
-        self._deliver, self._counts = deliver, counts
+        self._identity = identity
+        self._retained = retained
+        self._channels = channels
+        self._deliver = deliver
+        self._counts = counts
         self._wanted_since, self._has_subscribed = now, False  # no subscription is older
         self._earlier: list[Entry] = []
         self._earlier_bytes = 0
@@ -63,7 +66,8 @@ class Unpacker:
     def on_subscribe(self, now: float) -> None:
         """Note that a subscription is about to begin."""
         if not self._has_subscribed:
-            self._wanted_since, self._has_subscribed = now, True
+            self._wanted_since = now
+            self._has_subscribed = True
 
     def tick(self, now: float) -> None:
         """Do what is due."""
@@ -163,7 +167,8 @@ class Unpacker:
             self._deliver_awaited(topic)
 
     def _deliver_awaited(self, topic: str) -> None:
-        record, stored = self._awaited.pop(topic), self._retained.records.get(topic)
+        record = self._awaited.pop(topic)
+        stored = self._retained.records.get(topic)
         if stored and stored.repeats(record):
             self._deliver(retained_delivery(record)._replace(is_missed=True))
             stored.is_late = True
@@ -198,7 +203,8 @@ class Unpacker:
             self._deliver(delivery._replace(published=until, is_missed=True, served_until=served_until))
 
     def _merge(self, record: Record, now: float, pending_since: float = math.inf) -> bool:
-        delivery, last = retained_delivery(record), self._retained.records.get(record.topic)
+        delivery = retained_delivery(record)
+        last = self._retained.records.get(record.topic)
         if self._retained.outbid(self._identity, record, pending_since):
             for channel in self._channels.values():
                 self._send_record_first(channel, record.topic, now)

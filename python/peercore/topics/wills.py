@@ -13,7 +13,8 @@ from peercore.topics.wire import MAX_WILL_BYTES, Batch, InvalidFrame, paired, se
 if TYPE_CHECKING:
     from peercore.members import Entry, Members
 
-_LOST_LINK_S, _SILENCE_S = 10.0, 30.0
+_LOST_LINK_S = 10.0
+_SILENCE_S = 30.0
 _NOTICE_S = 3.0  # a member that is still alive so long after its link has closed did not end with it
 _MAX_WILLS = 1000
 

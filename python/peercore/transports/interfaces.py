@@ -14,10 +14,14 @@ from typing import NamedTuple
 
 from peercore.base import clock
 
-_SIOCGIFCONF, _SIOCGIFFLAGS, _SIOCGIFNETMASK, _SIOCETHTOOL = 0x8912, 0x8913, 0x891B, 0x8946
+_SIOCGIFCONF = 0x8912
+_SIOCGIFFLAGS = 0x8913
+_SIOCGIFNETMASK = 0x891B
+_SIOCETHTOOL = 0x8946
 _IFREQ_BYTES = struct.calcsize("16sLLHBBB0L")
 _IFF_RUNNING = 0x40
-_ETHTOOL_GDRVINFO, _DRVINFO_BYTES = 3, 196
+_ETHTOOL_GDRVINFO = 3
+_DRVINFO_BYTES = 196
 _GUEST_NAMES = ("docker", "cali", "cilium", "flannel", "kube-", "nodelocaldns", "tunl", "vboxnet", "vmnet")
 """Of devices for containers and virtual machines, most of which are no bridges."""
 
@@ -48,7 +52,8 @@ def _describe(ipv4_table: bytes, _second: int) -> tuple[Interface, ...]:
     found = []
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
         for at in range(0, len(ipv4_table), _IFREQ_BYTES):
-            entry, mask = ipv4_table[at : at + _IFREQ_BYTES], b"\xff" * 4
+            entry = ipv4_table[at : at + _IFREQ_BYTES]
+            mask = b"\xff" * 4
             with suppress(OSError):  # the device may just have gone
                 mask = fcntl.ioctl(probe, _SIOCGIFNETMASK, entry)[20:24]
             named.append((entry[:16], IPv4Interface((entry[20:24], int.from_bytes(mask, "big").bit_count()))))

@@ -49,7 +49,8 @@ class Stream(asyncio.Protocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         """End the stream. The stream makes no further calls to the transport."""
-        self._transport, self._is_closed = None, True
+        self._transport = None
+        self._is_closed = True
         self._buffers.end(_CLOSED if exc is None else f"the connection was lost ({type(exc).__name__})")
 
     def pause_writing(self) -> None:

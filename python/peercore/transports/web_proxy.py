@@ -24,7 +24,8 @@ _Result = TypeVar("_Result")
 
 DIRECT_HEAD_START_S = 2.0
 _PROXY_HEAD_START_S = 0.25
-_RETRIES, _FIRST_RETRY_S = 2, 0.5
+_RETRIES = 2
+_FIRST_RETRY_S = 0.5
 _MAX_REMEMBERED = 256
 _MAX_RESPONSE_BYTES = 16 << 10
 _UNAUTHORIZED = b"407", b"401"  # tinyproxy sends the second for a wrong password
@@ -46,7 +47,8 @@ async def directly_or_by_proxy(
     """
     if not (variable := _variable_for(url)):
         return await connect(None)
-    place, causes = (url.host, url.port), {False: "no response", True: "no response"}
+    place = (url.host, url.port)
+    causes = {False: "no response", True: "no response"}
 
     async def open_socket(to: Url) -> socket.socket:
         if is_excluded(to):  # as the target of a redirect may be
@@ -115,7 +117,8 @@ async def _tunnel(proxy: str, to: Url) -> socket.socket:
     """Return a connection that the proxy passes on (RFC 9110, section 9.3.6). Raises OSError, without the login."""
     where, login = _parse_proxy(proxy)
     target = f"[{to.server_name}]:{to.port}" if ":" in to.host else f"{to.host}:{to.port}"
-    loop, response = asyncio.get_running_loop(), b""
+    loop = asyncio.get_running_loop()
+    response = b""
     tunnel = await happy_eyeballs.connect(where.host, where.port)
     try:
         await loop.sock_sendall(tunnel, f"CONNECT {target} HTTP/1.1\r\nHost: {target}\r\n{login}\r\n".encode())

@@ -45,7 +45,8 @@ class _Carrier:
         self._stream = stream
         self._unsent: deque[bytes] = deque()
         self._is_closing = False
-        self._has_work, self._may_read = asyncio.Event(), asyncio.Event()
+        self._has_work = asyncio.Event()
+        self._may_read = asyncio.Event()
         self._may_read.set()
         self.pause_reading, self.resume_reading = self._may_read.clear, self._may_read.set
         self.tasks = [asyncio.create_task(self._read(receive)), asyncio.create_task(self._write(send))]

@@ -6,7 +6,10 @@ from collections.abc import Callable, Mapping, Sequence
 from datetime import date, datetime
 from typing import Any
 
-_TIME, _DECIMAL, _UUID, _DATE = 0, 4, 37, 1004
+_TIME = 0
+_DECIMAL = 4
+_UUID = 37
+_DATE = 1004
 
 
 def convert(value: Any) -> tuple[int | None, Any]:

@@ -108,7 +108,8 @@ class WebSocketConnection(_core.WebSocketStream, asyncio.BufferedProtocol):
 
     def watch_sending(self) -> Callable[[], bool]:
         """Return a function that tells whether the peer has, since now, read any of what waits to be sent."""
-        drains, unsent = self._drains, self._unsent()
+        drains = self._drains
+        unsent = self._unsent()
         return lambda: not self.closed and (self._drains != drains or self._unsent() < unsent)
 
     def _unsent(self) -> int:

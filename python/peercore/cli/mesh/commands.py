@@ -446,7 +446,8 @@ def connect(
 
     mesh = open_mesh(DelegatedMesh, home, join, network_key, name=name)
     open_session = Catalog(mesh.agents).open_session if target is None else partial(mesh.agents.open_session, target)
-    bridge, removed = Bridge(open_session), asyncio.Event()
+    bridge = Bridge(open_session)
+    removed = asyncio.Event()
     mesh.members.watch(lambda _: removed.set() if mesh.running and mesh.is_removed else None)
 
     async def run() -> None:

@@ -27,8 +27,11 @@ if TYPE_CHECKING:
     from peercore.mesh.tasks.store.table import JobTable, Record
 
 _STATUSES = ("running", "waiting", "failed", "cancelled", "done")
-_WATCH_S, _POLL_S, _OWNER_TIMEOUT_S = 0.5, 0.05, 2.0
-_BAR_WIDTH, _MIN_CELL_WIDTH = 20, 9
+_WATCH_S = 0.5
+_POLL_S = 0.05
+_OWNER_TIMEOUT_S = 2.0
+_BAR_WIDTH = 20
+_MIN_CELL_WIDTH = 9
 _CLEAR = "\x1b[H\x1b[J"
 
 TasksUrl = Annotated[
@@ -130,7 +133,8 @@ async def _request(table: JobTable, ids: list[str], request: str) -> None:
     if request == "repeat":  # a step that came before its input would get that input's old outcome
         ids = [each.id for each in sorted(records, key=lambda each: each.submitted_at)]
     refused = [each for each in dict.fromkeys(ids) if not await table.request(each, request)]
-    stored, give_up = list(set(ids).difference(refused)), time.monotonic() + _OWNER_TIMEOUT_S
+    stored = list(set(ids).difference(refused))
+    give_up = time.monotonic() + _OWNER_TIMEOUT_S
     while any(each.request for each in (await table.get(stored)).values()):
         if time.monotonic() > give_up:
             logger.warning("The request is stored. It takes effect when the job's submitter runs.")
@@ -142,11 +146,13 @@ async def _request(table: JobTable, ids: list[str], request: str) -> None:
 
 
 async def _list(table: JobTable, statuses: Sequence[str], limit: int, as_json: bool, watch: bool) -> None:
-    shown, redraws = None, watch and not as_json and sys.stdout.isatty()
+    shown = None
+    redraws = watch and not as_json and sys.stdout.isatty()
     while True:
         width, height = shutil.get_terminal_size() if redraws else (sys.maxsize, 0)
         room = max(height - 3, 1) if redraws else limit
-        listed, counts = await table.summaries(statuses, min(limit, room)), await table.counts()
+        listed = await table.summaries(statuses, min(limit, room))
+        counts = await table.counts()
         if (listed, counts, width) != shown:
             shown = listed, counts, width
             if as_json:

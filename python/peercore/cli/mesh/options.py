@@ -149,7 +149,8 @@ def run_delegate(mesh: DelegatedMesh, act: Callable[[DelegatedMesh], Awaitable[N
 
 async def run_until(end: asyncio.Event, work: Coroutine[Any, Any, None]) -> bool:
     """Return whether the work has finished. It is cancelled when `end` is set."""
-    working, ended = asyncio.create_task(work), asyncio.create_task(end.wait())
+    working = asyncio.create_task(work)
+    ended = asyncio.create_task(end.wait())
     try:
         await asyncio.wait([working, ended], return_when=asyncio.FIRST_COMPLETED)
     finally:

@@ -26,7 +26,8 @@ if TYPE_CHECKING:
     from peercore.mesh.spaces.tools import Json
 
 _Ask = Callable[..., Awaitable[Any]]
-_FOLLOW_S, _PAUSED_S = 0.1, 0.005
+_FOLLOW_S = 0.1
+_PAUSED_S = 0.005
 _EPILOG = f"""\b
 Examples:
   {PROGRAM} mesh space plan set owners task-7 '"ann"'
@@ -233,7 +234,8 @@ class _Shown:
 def _run(context: typer.Context, act: Callable[[_Ask], Awaitable[None]], *, may_create: bool = True) -> None:
     """Catch up, so that a read is current and a write wins over the earlier ones, and then act."""
     assert context.parent is not None
-    given, space = context.params, context.parent.params["space"]
+    given = context.params
+    space = context.parent.params["space"]
     members = None if given["members"] is None else given["members"].split(",")
     with wrong_usage():
         Definition.checked(space, members)

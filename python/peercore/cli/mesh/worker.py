@@ -89,7 +89,8 @@ def worker(
 
     if max_tasks_per_child is not None and not processes:
         raise typer.BadParameter("it requires --processes", param_hint="--max-tasks-per-child")
-    labels, kinds = dict(map(_label_in, label or [])), _task_classes(module)
+    labels = dict(map(_label_in, label or []))
+    kinds = _task_classes(module)
     options: dict[str, Any] = {"name": name, "labels": labels, "advertise": advertise or None, "region": region}
     options |= stun_and_turn(stun, turn, None) | {"grace": grace, "ephemeral": ephemeral}
     options |= {"listen": listen} if listen else {}

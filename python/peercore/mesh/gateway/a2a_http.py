@@ -28,7 +28,9 @@ class A2aEndpoint:
     """Serves ``/a2a/MEMBER/AGENT`` and the card below it."""
 
     def __init__(self, agents: MeshAgents, replies: Replies, tasks: TaskGroup) -> None:
-        self._agents, self._replies, self._tasks = agents, replies, tasks
+        self._agents = agents
+        self._replies = replies
+        self._tasks = tasks
 
     async def card(self, request: Request) -> Response:
         """Respond with the agent's card."""

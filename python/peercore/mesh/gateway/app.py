@@ -48,9 +48,13 @@ class Gateway:
     def __init__(
         self, mesh: Backend, token: str, origins: str | Iterable[str], outage: Callable[[], str | None]
     ) -> None:
-        self.token, self.guard = token, Guard(token, origins)
-        self._backend, self._replies, self._tasks = mesh, Replies(outage), TaskGroup()
-        self._outage, self._requests = outage, 0
+        self.token = token
+        self.guard = Guard(token, origins)
+        self._backend = mesh
+        self._replies = Replies(outage)
+        self._tasks = TaskGroup()
+        self._outage = outage
+        self._requests = 0
         self._catalog = Catalog(mesh.agents)
         self._mcp = McpEndpoint(self._open_session, mesh.members, self._replies, self._tasks, mesh.agents.takes_context)
         self._monitor = Monitor(mesh=mesh.owner)
@@ -155,7 +159,8 @@ class Gateway:
 
     async def _on_other_path(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Redirect if only a final slash is wrong. Starlette's own redirect would lose a proxy's prefix."""
-        request, path = Request(scope), scope["path"].removeprefix(scope.get("root_path", ""))
+        request = Request(scope)
+        path = scope["path"].removeprefix(scope.get("root_path", ""))
         other = path.rstrip("/") if path.endswith("/") else f"{path}/"
         if not any(each.path_regex.match(other) for each in self._paths):
             raise HTTPException(404, "no such path: MCP is at /mcp and /mcp/MEMBER/AGENT, and A2A at /a2a/MEMBER/AGENT")

@@ -46,7 +46,9 @@ class Catalog:
         self._readings: dict[tuple[str, str], _Reading] = {}
         self._index: Index | None = None
         self._watchers: dict[Callable[[], object], None] = {}
-        self._news, self._following, self._sessions = asyncio.Event(), TaskGroup(), TaskGroup()
+        self._news = asyncio.Event()
+        self._following = TaskGroup()
+        self._sessions = TaskGroup()
         self._log_throttle = LogThrottle(20, 600.0)
 
     async def open_session(self, on_agent: Callable[[str], object] = lambda target: None) -> Stream:
@@ -143,7 +145,8 @@ class Catalog:
                 reading.began = former.began
         if key in self._listings:
             listing.lists = self._listings[key].lists
-        self._listings[key], self._readings[key] = listing, reading
+        self._listings[key] = listing
+        self._readings[key] = reading
         for kind, tried in reading.tried.items():
             reading.tasks.spawn(self._read(listing, kind, tried))
             if listing.has_failed:  # its next start may hang too

@@ -32,7 +32,8 @@ from peercore.mesh.gateway.listing import CHANGES, LISTS, MAX_LIST_BYTES, MESH_K
 from peercore.mesh.gateway.session_lists import SessionLists
 from peercore.mesh.gateway.upstream import Upstream
 
-_FIRST_LIST_WAIT_S, _LIST_WAIT_S = 10.0, 1.0
+_FIRST_LIST_WAIT_S = 10.0
+_LIST_WAIT_S = 1.0
 _GATHER_S = 0.05  # so that a member with many agents causes one notification
 _MAX_REQUESTS = 1000
 _SERVER = {"name": "peercore", "version": __version__}
@@ -65,14 +66,17 @@ class CatalogSession:
     """Responds to lists itself, and passes other requests to a session with their agent, opened at the first."""
 
     def __init__(self, catalog: CommonLists, stream: Stream, on_agent: Callable[[str], object]) -> None:
-        self._catalog, self._stream, self._on_agent = catalog, stream, on_agent
+        self._catalog = catalog
+        self._stream = stream
+        self._on_agent = on_agent
         self._handshake: Json | None = None
         self._upstreams: dict[str, Upstream] = {}  # by target
         self._own_lists: dict[tuple[str, str], SessionLists] = {}  # by member and agent
         self._indexes: tuple[Index, Index] | None = None  # the catalog's, and the one that was made of it
         self._running: dict[Any, asyncio.Task[None]] = {}
         self._listed: set[str] = set()
-        self._tasks, self._question_ids = TaskGroup(), count(1)
+        self._tasks = TaskGroup()
+        self._question_ids = count(1)
 
     async def run(self) -> None:
         """Serve the host until it closes the stream."""
@@ -161,7 +165,8 @@ class CatalogSession:
             raise Refused(rpc.INVALID_PARAMS, f"the cursor {cursor!r:.100} is not one of this server's")
         await self._catalog.settle(kind, _LIST_WAIT_S if kind in self._listed else _FIRST_LIST_WAIT_S)
         self._listed.add(kind)
-        items, size = self._index.lists[kind][int(cursor) :], 0
+        items = self._index.lists[kind][int(cursor) :]
+        size = 0
         for number, item in enumerate(items):  # as few pages as possible, since many hosts read only the first
             size += len(rpc.encode(item))
             if number and size > MAX_LIST_BYTES:
@@ -176,7 +181,8 @@ class CatalogSession:
         await self._report_changes(names, params)
 
     async def _report_changes(self, names: list[str], params: Json) -> None:
-        changed, lists = asyncio.Event(), self._index.lists
+        changed = asyncio.Event()
+        lists = self._index.lists
         with self._catalog.watched(changed.set):
             while await changed.wait():
                 await asyncio.sleep(_GATHER_S)
@@ -194,7 +200,8 @@ class CatalogSession:
         if isinstance(state := params.get("requestState"), str) and (begun := _ROUND.fullmatch(state)):
             if (member := unquote(begun[1])) not in members:
                 raise Refused(rpc.INVALID_PARAMS, f"the member {member!r:.100} began this request, and is away now")
-            members, params = [member], params | {"requestState": begun[2]}
+            members = [member]
+            params = params | {"requestState": begun[2]}
             if begun[2] is None:
                 del params["requestState"]
         try:

@@ -20,7 +20,8 @@ class Gateways:
     """Makes the gateways, and ends their streams when the member stops or is removed."""
 
     def __init__(self, backend: Backend, folder: Path | None) -> None:
-        self._backend, self._folder = backend, folder
+        self._backend = backend
+        self._folder = folder
         self._made: WeakSet[Gateway] = WeakSet()
         self._loop: asyncio.AbstractEventLoop | None = None
         backend.members.watch(self._on_member)

@@ -70,7 +70,8 @@ class Guard:
         """Keep out other sites' pages, also those whose name now resolves to this machine. Raises HTTPException."""
         headers = Headers(scope=scope)
         authority = ",".join(headers.getlist("host")).lower()
-        host, (local_address, *_) = _host_in(authority), scope.get("server") or ("",)
+        host = _host_in(authority)
+        (local_address, *_) = scope.get("server") or ("",)
         if not host or not (_is_loopback(host) or host in self.hosts or host == local_address.removeprefix("::ffff:")):
             raise HTTPException(421, f"the host {authority!r:.100} is not this gateway's: admit it with --origin")
         for origin in headers.getlist("origin"):

@@ -12,7 +12,9 @@ from urllib.parse import unquote
 
 _CLOCK = r"([01][0-9]|2[0-3]):[0-5][0-9]"
 _TIME = re.compile(rf"[0-9]{{4}}-[0-9]{{2}}-[0-9]{{2}}T{_CLOCK}:[0-5][0-9](\.[0-9]+)?(Z|[+-]{_CLOCK})")
-_OTHERS, _SUBSCHEMA, _REQUIRED = object(), object(), {"name", "src"}
+_OTHERS = object()
+_SUBSCHEMA = object()
+_REQUIRED = {"name", "src"}
 _SCHEMA = {"$schema": str, "properties": {_OTHERS: _SUBSCHEMA}, "required": [str]}
 _JSON_TYPES = ("null", "boolean", "object", "array", "number", "string", "integer")
 _HINTS = dict.fromkeys(("readOnlyHint", "destructiveHint", "idempotentHint", "openWorldHint"), bool)

@@ -20,7 +20,8 @@ from peercore.mesh.gateway.responses import Reply, error_json, status_of
 IDLE_S = 1800.0
 ABANDONED_S = 60.0
 """How long a session outlasts its event stream. Many clients go without a DELETE."""
-_MAX_HELD, _MAX_HELD_BYTES = 100, 64 << 10
+_MAX_HELD = 100
+_MAX_HELD_BYTES = 64 << 10
 
 Json = dict[str, Any]
 OpenSession = Callable[["Channel"], Awaitable[Stream]]
@@ -51,12 +52,15 @@ class Channel:
     def __init__(
         self, open_session: OpenSession, tasks: TaskGroup, on_close: Callable[[], object], counts: Counter[str]
     ) -> None:
-        self._tasks, self._on_close, self._counts = tasks, on_close, counts
+        self._tasks = tasks
+        self._on_close = on_close
+        self._counts = counts
         self.agents: dict[str, set[str]] = {}  # with which it has opened sessions, by their member's peer id
         self._calls: dict[Any, Call] = {}
         self._replies: set[Reply] = set()
         self._stream: Stream | None = None
-        self._is_settled, self._is_closed = asyncio.Event(), False
+        self._is_settled = asyncio.Event()
+        self._is_closed = False
         self._has_succeeded = False
         self._expiry: asyncio.TimerHandle | None = None
         self._reading = tasks.spawn(self._run(open_session))

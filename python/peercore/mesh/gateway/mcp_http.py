@@ -24,7 +24,8 @@ from peercore.mesh.gateway.mcp_stateless import SharedChannel, check_request
 from peercore.mesh.gateway.responses import Replies, accepts_events, error_response, read_body
 from peercore.mesh.member_list import MemberList
 
-SESSION_HEADER, _VERSION_HEADER = "mcp-session-id", "mcp-protocol-version"
+SESSION_HEADER = "mcp-session-id"
+_VERSION_HEADER = "mcp-protocol-version"
 MAX_SESSIONS = 80
 """With one member. That member admits 100 of a peer, and A2A's streams and the member's own program need some too."""
 
@@ -53,7 +54,10 @@ class McpEndpoint:
         takes_context: Callable[[str, str], bool],
     ) -> None:
         self._takes_context = takes_context
-        self._open_session, self._members, self._replies, self._tasks = open_session, members, replies, tasks
+        self._open_session = open_session
+        self._members = members
+        self._replies = replies
+        self._tasks = tasks
         self.counts: Counter[str] = Counter()  # of the calls that the mesh does not count as made
         self._sessions: dict[tuple[Target, str], SessionChannel] = {}
         self._shared: dict[Target, SharedChannel] = {}
@@ -116,11 +120,13 @@ class McpEndpoint:
             return Response(status_code=202)
         if message["method"] == "initialize":
             self._make_room(target.member)
-            reply, key = self._replies.new(can_stream=accepts_events(request)), (target, randomness.token(16).hex())
+            reply = self._replies.new(can_stream=accepts_events(request))
+            key = (target, randomness.token(16).hex())
             session = self._new_channel(SessionChannel, target, partial(self._sessions.pop, key))
             self._sessions[key], reply.headers[SESSION_HEADER] = session, key[1]
         else:
-            session, reply = self._session_of(request, target), self._replies.new(can_stream=accepts_events(request))
+            session = self._session_of(request, target)
+            reply = self._replies.new(can_stream=accepts_events(request))
             if request.headers.get("accept", "").startswith("text/event-stream"):  # the client's first choice
                 reply.begin_stream()
         session.request(message, data, reply)

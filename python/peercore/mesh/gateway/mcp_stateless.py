@@ -55,7 +55,8 @@ class SharedChannel(Channel):
 
     def request(self, request: Json, headers: Headers, reply: Reply) -> None:
         """Begin a checked call, which a lost connection cancels."""
-        number, params = next(self._numbers), request["params"]
+        number = next(self._numbers)
+        params = request["params"]
         if "progressToken" in params["_meta"]:
             params = params | {"_meta": params["_meta"] | {"progressToken": number}}
         on_close = partial(self._on_reply_closed, number, reply)
@@ -92,7 +93,8 @@ class SharedChannel(Channel):
         call.reply.finish(rpc.encode_again(response | {"id": call.id}), status)
 
     async def _on_message(self, message: Json, data: bytes) -> None:
-        params, meta = object_at(message, "params"), object_at(message, "params", "_meta")
+        params = object_at(message, "params")
+        meta = object_at(message, "params", "_meta")
         if "id" in message:
             refusal = RpcError(rpc.METHOD_NOT_FOUND, "a server sends no requests in this protocol version")
             await self.send(error_json(message["id"], refusal))

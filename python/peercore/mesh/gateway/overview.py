@@ -19,7 +19,9 @@ from peercore.node.protocol import Protocol
 from peercore.signed import fields
 
 _REQUEST_TYPE = "peercore.mesh.1.overview"
-_MAX_ASKED, _MAX_ROWS, _MAX_CHARACTERS = 16, 50, 255
+_MAX_ASKED = 16
+_MAX_ROWS = 50
+_MAX_CHARACTERS = 255
 _TIMEOUT_S = 3.0
 _MAX_TIME = 1e11
 _TIME = (float, type(None))
@@ -38,7 +40,9 @@ class Overview(Protocol):
 
     def __init__(self, node: Node, members: MemberList, tasks: Tasks, spaces: Spaces) -> None:
         super().__init__(node)
-        self._members, self._tasks, self._spaces = members, tasks, spaces
+        self._members = members
+        self._tasks = tasks
+        self._spaces = spaces
         self._responses: list[_Tables] = []
         self._asking: asyncio.Task[None] | None = None
         self._silent_since: dict[str, float | None] = {}  # by peer id; None while the member is alive

@@ -36,7 +36,8 @@ class Page:
     """Serves the page of one member. `passed_on` counts the gateway's calls within sessions."""
 
     def __init__(self, backend: Backend, passed_on: Counter[str]) -> None:
-        self._backend, self._passed_on = backend, passed_on
+        self._backend = backend
+        self._passed_on = passed_on
         self._files = {each.name: each.read_bytes() for each in (files("peercore.mesh.gateway") / "static").iterdir()}
 
     def routes(self) -> list[Route]:
@@ -61,7 +62,8 @@ class Page:
         return _json(rpc.encode(state | {"time": clock.monotonic(), "counters": self._counters()}))
 
     def _members(self) -> list[dict[str, Any]]:
-        transports, round_trips = self._backend.node.transports, self._backend.node.links
+        transports = self._backend.node.transports
+        round_trips = self._backend.node.links
         membership = Members.of(self._backend.node)
         records = (*membership.all(), membership.own)
         addresses = {each.peer_id: each.addresses[:_MAX_ADDRESSES] for each in records}
@@ -87,7 +89,8 @@ class Page:
         ]
 
     def _counters(self) -> dict[str, int]:
-        calls, node = self._backend.agents.get_stats(), self._backend.node.get_stats()
+        calls = self._backend.agents.get_stats()
+        node = self._backend.node.get_stats()
         failed = calls["calls_failed"] + calls["calls_refused"]
         return {
             "made": calls["calls_made"] + self._passed_on["made"],

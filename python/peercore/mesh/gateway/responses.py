@@ -24,7 +24,8 @@ KEEP_ALIVE_S = 15.0
 """Proxies close a connection that is silent for a minute."""
 
 _OVERHEAD = 64  # what a queued message costs beyond its bytes
-_JSON, _EVENTS = "application/json", "text/event-stream"
+_JSON = "application/json"
+_EVENTS = "text/event-stream"
 _STREAM_HEADERS = {
     "content-type": f"{_EVENTS}; charset=utf-8",  # without it, `requests` reads Latin-1
     "cache-control": "no-cache, no-transform",
@@ -36,7 +37,8 @@ _ONE_LINE = bytes.maketrans(b"\r\n", b"  ")  # in JSON they can only be white sp
 
 async def read_body(request: Request) -> bytes:
     """Return a body of at most 16 MiB. Raises HTTPException."""
-    declared, body = request.headers.get("content-length", ""), bytearray()
+    declared = request.headers.get("content-length", "")
+    body = bytearray()
     _check_size(int(declared[:20]) if declared.isdecimal() else 0)
     async for chunk in request.stream():
         body += chunk
@@ -126,11 +128,15 @@ class Reply(Response):
     """
 
     def __init__(self, owner: Replies, can_stream: bool) -> None:
-        self.status_code, self.raw_headers = 200, []
-        self.can_stream, self.is_finished, self.unread = can_stream, False, 0
+        self.status_code = 200
+        self.raw_headers = []
+        self.can_stream = can_stream
+        self.is_finished = False
+        self.unread = 0
         self.on_close: Callable[[], object] = lambda: None
         self.error_for: Callable[[str], bytes | None] = lambda reason: None
-        self._owner, self._is_stream = owner, False
+        self._owner = owner
+        self._is_stream = False
         self._messages: deque[bytes] = deque()
         self._changed = asyncio.Event()
 
@@ -147,7 +153,8 @@ class Reply(Response):
     def finish(self, message: bytes | None = None, status: int = 200) -> None:
         """End the response. `status` counts only if it has not become a stream."""
         if not self.is_finished:
-            self.status_code, self.is_finished = status, True
+            self.status_code = status
+            self.is_finished = True
             self._changed.set()
             if message is not None:
                 self._queue(message)

@@ -85,7 +85,8 @@ async def serving(gateway: Gateway, host: str, port: int) -> AsyncIterator[str]:
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     with LoopListener(socket.create_server((host, port), family=family)) as listener:
         listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # asyncio sets it only on sockets of its own
-        server, shown = _Server(config), _LOOPBACK_FOR.get(host, host)
+        server = _Server(config)
+        shown = _LOOPBACK_FOR.get(host, host)
         shown = f"[{shown}]" if ":" in shown else shown
         running = asyncio.create_task(server.serve([listener]))
         try:

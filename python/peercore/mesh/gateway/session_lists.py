@@ -11,7 +11,9 @@ from peercore.agents.rpc import RpcError
 from peercore.base.waiting import is_set_within, wait_for
 from peercore.mesh.gateway.listing import CHANGES, Json, Warn, read_list
 
-_SETTLE_S, _PAUSE_S, _READ_TIMEOUT_S = 1.0, 10.0, 60.0
+_SETTLE_S = 1.0
+_PAUSE_S = 10.0
+_READ_TIMEOUT_S = 60.0
 _MAX_QUICK_READS = 3  # after each request; some servers report a change whenever they are asked for a list
 
 
@@ -20,9 +22,13 @@ class SessionLists:
 
     def __init__(self, on_change: Callable[[], object], warn: Warn) -> None:
         self.items: dict[str, list[Json]] = {}
-        self._on_change, self._warn, self._reads = on_change, warn, 0
+        self._on_change = on_change
+        self._warn = warn
+        self._reads = 0
         self._stale: set[str] = set()
-        self._reported, self._wanted, self._current = asyncio.Event(), asyncio.Event(), asyncio.Event()
+        self._reported = asyncio.Event()
+        self._wanted = asyncio.Event()
+        self._current = asyncio.Event()
         self._current.set()
 
     def report(self, name: str) -> None:

@@ -23,7 +23,10 @@ class TopicsEndpoint:
     """Serves ``/topics`` and the paths below it."""
 
     def __init__(self, topics: Topics, members: MemberList, replies: Replies) -> None:
-        self._topics, self._members, self._replies, self._cancelling = topics, members, replies, TaskGroup()
+        self._topics = topics
+        self._members = members
+        self._replies = replies
+        self._cancelling = TaskGroup()
 
     async def publish(self, request: Request) -> Response:
         """Publish the JSON body."""

@@ -18,7 +18,8 @@ from peercore.base.waiting import wait_for
 from peercore.mesh.gateway.listing import Json
 from peercore.mesh.gateway.session_lists import SessionLists
 
-_SILENCE_S, _HANDSHAKE_TIMEOUT_S = 7.0, 60.0
+_SILENCE_S = 7.0
+_HANDSHAKE_TIMEOUT_S = 60.0
 _MAX_QUESTIONS = 1000
 
 
@@ -43,8 +44,11 @@ class Upstream(McpClient):
         super().__init__()
         self.lists = lists
         self._failure: str | None = None
-        self._to_host, self._question_ids, self._tasks = to_host, question_ids, tasks
-        self._ready, self._slots = asyncio.Event(), asyncio.Semaphore(MAX_CALLS)
+        self._to_host = to_host
+        self._question_ids = question_ids
+        self._tasks = tasks
+        self._ready = asyncio.Event()
+        self._slots = asyncio.Semaphore(MAX_CALLS)
         self._questions: dict[int, Any] = {}  # the host's id -> the agent's
         self._progress_tokens: list[Any] = []
         self._host_takes_questions = False
@@ -110,7 +114,8 @@ class Upstream(McpClient):
         self._reading.add_done_callback(lambda _: following.cancel())
 
     async def _prefer_stateless(self, open_session: Callable[[], Awaitable[Stream]]) -> None:
-        asking, is_greeted = self._tasks.spawn(self.discover()), False
+        asking = self._tasks.spawn(self.discover())
+        is_greeted = False
         try:
             await asyncio.wait([asking], timeout=_SILENCE_S)
             if not asking.done():

@@ -36,9 +36,13 @@ class Box:
     """
 
     def __init__(self, store: Store, receiver: str, counts: Counter[str], lane_of: Callable[[str], str] = str) -> None:
-        self.backlog, self.name, self._lane_of = Backlog(), receiver, lane_of
+        self.backlog = Backlog()
+        self.name = receiver
+        self._lane_of = lane_of
         self._losses, self._throttle = Counter[str](), LogThrottle(3, 60.0)  # by cause, until they are logged
-        self._store, self._receiver, self._counts = store, receiver, counts
+        self._store = store
+        self._receiver = receiver
+        self._counts = counts
         self._rows: dict[str, int] = {}  # by the letter's id
         self._lock = asyncio.Lock()  # held from the check of the quota until the letter counts towards it
 
@@ -77,7 +81,8 @@ class Box:
         """Return letters with their envelopes, without those that have ended instead. Raises OSError."""
         self.expire()
         rows = {held: self._rows[held.id] for held in letters if self.backlog.mails.get(held.id) is held}
-        envelopes, found = await self._store.read(list(rows.values())), []
+        envelopes = await self._store.read(list(rows.values()))
+        found = []
         for held, number in rows.items():
             if isinstance(sealed := envelopes.get(number), bytes):
                 found.append((held, sealed))
@@ -127,11 +132,13 @@ class Box:
     ) -> list[Held]:
         """Return the first letters that are new and within the quota. Raises MailboxFull if there is none."""
         (count, size), mails = quota, self.backlog.mails
-        count, size = count - len(mails), size - self.backlog.bytes
+        count = count - len(mails)
+        size = size - self.backlog.bytes
         if count < len(letters) or size < sum(len(sealed) for _, sealed in letters):
             # Another sender's letters that have no handler may wait for ever, so they must not lock this sender out.
             stuck = [held.size for held in mails.values() if held.is_stuck and held.sender != sender]
-            count, size = count + len(stuck), size + sum(stuck)
+            count = count + len(stuck)
+            size = size + sum(stuck)
         new: dict[str, Held] = {}
         for key, sealed in letters[: max(count, 0)]:
             if (size := size - len(sealed)) < 0 or key in self._rows or key in new:

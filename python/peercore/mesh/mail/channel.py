@@ -22,7 +22,8 @@ if TYPE_CHECKING:
 
 _Item = TypeVar("_Item")
 
-_FIRST_BATCH_BYTES, _ITEM_BYTES = 16 << 10, 32
+_FIRST_BATCH_BYTES = 16 << 10
+_ITEM_BYTES = 32
 _QUICK_S = 0.5
 """No verdict comes before a whole batch has arrived. So batches grow only while verdicts come within this time."""
 _SMALL_BYTES = 4096  # a larger batch yields to other small messages
@@ -36,7 +37,9 @@ class Channel:
     """Requests have no timeout, which no large letter or slow handler would fit. A route ends a futile wait."""
 
     def __init__(self, protocol: Protocol, members: MemberList, inbox: Inbox) -> None:
-        self._node, self._members, self._inbox = protocol.node, members, inbox
+        self._node = protocol.node
+        self._members = members
+        self._inbox = inbox
         self._numbers = itertools.count()
         self._offers: dict[tuple[str, int], OnVerdicts] = {}  # under way, by receiver and number
         self._grown: dict[str, tuple[int, float]] = {}  # by peer: the bytes of its batches, and until when
@@ -99,7 +102,8 @@ class Channel:
         """Give a hub letters, each as ``[serial, envelope]``. Return its responses to the first ones, at least one."""
         if not self.takes_batches(hub):
             return [await self.request(hub, "put", receiver, *items[0])]
-        size, begun = _size_of(items), clock.monotonic()
+        size = _size_of(items)
+        begun = clock.monotonic()
         match response := await self._request_batch(hub, size, "put", receiver, items):
             case ["taken", [_, *_] as states, *_]:
                 self._on_first_verdict(hub, size, begun)

@@ -20,7 +20,8 @@ from peercore.base.atomic_file import atomic_write
 from peercore.base.owners import hand_over
 from peercore.mesh.member_list import logger
 
-MAX_CRASHES, ALONE_AFTER = 5, 2
+MAX_CRASHES = 5
+ALONE_AFTER = 2
 _FILE = "crashes.cbor"
 _VERSION = 1
 _MAX_SENDERS = 1000  # whose first letters one run counts

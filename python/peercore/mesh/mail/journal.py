@@ -15,7 +15,8 @@ from pathlib import Path
 from peercore.base.owners import open_for_owner
 
 SLOTS = 4096
-_FILE, _VERSION = "handled.ring", 1
+_FILE = "handled.ring"
+_VERSION = 1
 _MARK, _SLOT_BYTES = struct.Struct("<8sHH"), 16  # with its checksum, so that no slot lies across two sectors
 
 
@@ -23,7 +24,9 @@ class Journal:
     """It writes only between `open` and `close`."""
 
     def __init__(self, folder: Path) -> None:
-        self._path, self._descriptor, self._slot = folder / _FILE, -1, 0
+        self._path = folder / _FILE
+        self._descriptor = -1
+        self._slot = 0
 
     def read(self) -> list[tuple[bytes, int]]:
         """Return the block and the bit of each mark in the file. Raises OSError."""
@@ -36,7 +39,8 @@ class Journal:
         """Begin again at the first slot. The database must have all earlier marks. A failure leaves the file closed."""
         if self._descriptor < 0:
             with suppress(OSError):
-                self._descriptor, self._slot = open_for_owner(self._path), 0
+                self._descriptor = open_for_owner(self._path)
+                self._slot = 0
 
     def close(self) -> None:
         """Close the file, if it is open."""

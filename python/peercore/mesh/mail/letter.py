@@ -11,7 +11,8 @@ from peercore.sealing import seal, unseal
 from peercore.signed import Format
 
 REQUEST_TYPE = "peercore.mesh.mail.1"
-BATCH_TYPE, PROGRESS_TYPE = "peercore.mesh.mail.2", "peercore.mesh.mail.2.progress"
+BATCH_TYPE = "peercore.mesh.mail.2"
+PROGRESS_TYPE = "peercore.mesh.mail.2.progress"
 MAX_BATCH, MAX_BATCH_BYTES = 500, 256 << 10  # a larger letter travels alone
 SESSION_BYTES = 8
 _FORMAT = Format("mesh letter", 1, (str, bytes, str, bytes, [bytes]))

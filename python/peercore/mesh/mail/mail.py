@@ -73,9 +73,12 @@ class Mail(Protocol):
         max_backlog: int = DEFAULT_MAX_MESSAGES,
     ) -> None:
         super().__init__(node)
-        self.members, self.has_disk = member_list, folder is not None
+        self.members = member_list
+        self.has_disk = folder is not None
         self._counts = Counter(dict.fromkeys(_COUNTERS.split(), 0))
-        self._store, self._visitors, self._is_hub = Store(folder), visitors, is_hub
+        self._store = Store(folder)
+        self._visitors = visitors
+        self._is_hub = is_hub
         if visitors is not None:
             visitors.correspondents = self._correspondents
         self._dead_letters = DeadLetterStore(folder)
@@ -356,7 +359,8 @@ class Mail(Protocol):
 
     def _route(self, receiver: str) -> Route:
         if receiver not in self._routes:
-            box, member = Box(self._store, receiver, self._counts, self._lane_of), self.members.get(receiver)
+            box = Box(self._store, receiver, self._counts, self._lane_of)
+            member = self.members.get(receiver)
             box.name = member.name if member else self._name_of_run(receiver)
             self._routes[receiver] = Route(self._holder, receiver, box)
         return self._routes[receiver]

@@ -20,7 +20,8 @@ from peercore.outbox.schedule import to_epoch
 
 logger = get_logger("peercore.mesh")
 
-QUEUE, MARKS = "letters.db", "handled.cbor"
+QUEUE = "letters.db"
+MARKS = "handled.cbor"
 _BARRIER = cbor.encode([3])  # a version of the marks that 0.7.0 refuses, and that this release has no use for
 _LIST = """
     SELECT id, CAST(recipient_id AS TEXT), CAST(sender_id AS TEXT), CAST(message_id AS TEXT), length(payload) * 3 / 4,

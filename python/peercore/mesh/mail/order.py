@@ -33,7 +33,8 @@ class Order:
 
     def __init__(self, backlog: Backlog, own_id: str) -> None:
         self.skipped_in: bytes | None = None  # the receiver's epoch, if letters were passed over for want of a handler
-        self._backlog, self._own_id = backlog, own_id
+        self._backlog = backlog
+        self._own_id = own_id
         self._skipped: set[int] = set()  # the numbers of those letters
         self._released = 0  # own letters up to this number go to hubs
         self._placed: dict[str, int] = {}  # each hub has them up to this number

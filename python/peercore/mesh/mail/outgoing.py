@@ -76,9 +76,15 @@ class Outgoing(Generic[_Stored]):
         may_offer: Callable[[], bool],
         store: Callable[[list[tuple[Serial, bytes]], list[float]], Awaitable[Sequence[_Stored | None]]],
     ) -> None:
-        self._protocol, self._channel, self._writes, self._receiver = protocol, channel, writes, receiver
-        self._timeout, self._may_offer, self._store = timeout, may_offer, store
-        self._session, self._numbers = randomness.token(SESSION_BYTES), itertools.count()
+        self._protocol = protocol
+        self._channel = channel
+        self._writes = writes
+        self._receiver = receiver
+        self._timeout = timeout
+        self._may_offer = may_offer
+        self._store = store
+        self._session = randomness.token(SESSION_BYTES)
+        self._numbers = itertools.count()
         self._queue: dict[int, _Queued] = {}  # by number
         self._task: asyncio.Task[None] | None = None
         self._changed = asyncio.Event()
@@ -156,7 +162,8 @@ class Outgoing(Generic[_Stored]):
             items = [[bytes(each.letter.serial), each.letter.type, each.letter.payload] for each in batch]
         else:
             batch, items = [first], [[bytes(first.letter.serial), self._seal(first)]]
-        task, last = self._protocol.spawn(offer(items)), batch[-1].letter.serial.number
+        task = self._protocol.spawn(offer(items))
+        last = batch[-1].letter.serial.number
         self._heard_at = clock.monotonic()
         while not task.done() and may_wait() and (left := self._heard_at + self._timeout - clock.monotonic()) > 0:
             self._changed.clear()
@@ -173,7 +180,8 @@ class Outgoing(Generic[_Stored]):
     async def _store_some(self) -> None:
         """Store the first letters, or end the first one's call with the cause."""
         batch = first_of(self._queue.values(), _MAX_SEALED, MAX_BATCH_BYTES)
-        since, self._heard_at = self._heard_at or clock.monotonic(), None
+        since = self._heard_at or clock.monotonic()
+        self._heard_at = None
         overdue_at = [since if each.is_skipped else since + self._timeout for each in batch]
         try:
             outcomes: Sequence[Any] = await self._store([(q.letter.serial, self._seal(q)) for q in batch], overdue_at)

@@ -71,7 +71,8 @@ _HUB_TIMEOUT_S = 5.0  # then it is only on the sender's disk
 _MAX_LANES = 1000  # the senders whose letters are offered at once; a letter that is being retried occupies its lane
 _HEAD_START_S = 0.2  # how long one lane is waited for before the next one starts
 _DRAIN_TIMEOUT_S = 1.0
-_FIRST_RETRY_S, _MAX_RETRY_S = 0.1, 3.0
+_FIRST_RETRY_S = 0.1
+_MAX_RETRY_S = 3.0
 _LASTING_TTL_S, _PASSING_TTL_S = 100 * 365 * 86_400.0, 3600.0  # for receivers with and without a folder
 _QUIET_FAILURES = 4  # a restart of the peer, or news that is still on its way, causes a few
 
@@ -113,9 +114,12 @@ class Route:
 
     def __init__(self, holder: Holder, receiver: str, box: Box) -> None:
         self.box = box
-        self._holder, self._protocol, self._members = holder, holder.protocol, holder.members
+        self._holder = holder
+        self._protocol = holder.protocol
+        self._members = holder.members
         self._channel = holder.channel
-        self._receiver, self._own_id = receiver, holder.protocol.node.peer_id
+        self._receiver = receiver
+        self._own_id = holder.protocol.node.peer_id
         self._order = Order(box.backlog, self._own_id)
         self.last_due = self._order.last_due
         self._sends: WeakValueDictionary[str, _Send] = WeakValueDictionary()  # each lives as long as its call
@@ -188,7 +192,8 @@ class Route:
         """Warn once if the letters are sealed for a run that has gone, and another key has its name."""
         if self._has_warned_of_heir or not self.box.backlog.mails:
             return
-        run, heir = self._members.get(self._receiver), self._members.get(self.box.name)
+        run = self._members.get(self._receiver)
+        heir = self._members.get(self.box.name)
         if heir is not None and heir is not run and (run is None or run.status != "alive"):
             self._has_warned_of_heir = True
             text = "Mail for %s is probably lost, because a run with another key has that name now. Messages: %d"
@@ -261,7 +266,8 @@ class Route:
     def _settle(self, held: Held, error: Exception | None = None) -> None:
         self._progress += 1
         if call := self._sends.get(held.id):
-            call.is_settled, call.error = True, error
+            call.is_settled = True
+            call.error = error
             call.changed.set()
 
     def _end(self, held: Held, error: Exception | None = None) -> None:
@@ -316,7 +322,9 @@ class Route:
 
         if self._offer_over_quota and not self._offer_over_quota.done():  # its handler is late, and holds this one up
             return False
-        backlog, own_id, verdicts = self.box.backlog, self._own_id, list[Any]()
+        backlog = self.box.backlog
+        own_id = self._own_id
+        verdicts = list[Any]()
         count = len(backlog.mails)
         while True:
             await poll_until(lambda: not (is_only_way() and backlog.waiting_from(own_id)))

@@ -25,7 +25,8 @@ from peercore.mesh.mail.migration import Stored
 
 logger = get_logger("peercore.mesh")
 
-_FILE, _VERSION = "mail.db", 1
+_FILE = "mail.db"
+_VERSION = 1
 # No table has an index, since each would add a page to every commit. The store finds rows from memory.
 _TABLES = (
     "letters (number INTEGER PRIMARY KEY, receiver TEXT NOT NULL, sender TEXT NOT NULL, id TEXT NOT NULL,"
@@ -54,7 +55,8 @@ class Store:
     """
 
     def __init__(self, folder: Path | None) -> None:
-        self._folder, self.has_folder = folder, folder is not None
+        self._folder = folder
+        self.has_folder = folder is not None
         self._database = Database(folder and folder / _FILE, _VERSION, _TABLES)
         self.clock = AgeClock(self._database.transact, "mail")  # on which letters expire
         self._is_open = self._is_connected = self._is_migrated = self._has_barrier = self._is_failing = False
@@ -65,7 +67,8 @@ class Store:
         self._unsaved: dict[bytes, int] = {}  # the blocks of marks that have changed, each with its latest use
         self._ended: dict[int, str | None] = {}  # the rows to delete, or to keep as dead for this reason
         self._old: dict[int, Stored] = {}  # the rows of the old file that are still to be copied, by their new number
-        self._numbers, self._uses = itertools.count(1), itertools.count(1)
+        self._numbers = itertools.count(1)
+        self._uses = itertools.count(1)
         self._largest = 0  # the size of the largest letter since the start
         self._throttle = LogThrottle(3, 60.0)
 
@@ -215,7 +218,8 @@ class Store:
             with suppress(OSError):
                 return await self._commit(len(self._ended))
         # With little room, the marks go first. The deletions begin with a single one, which makes room for more.
-        self._is_failing, count = True, 1
+        self._is_failing = True
+        count = 1
         await self._commit(0)
         while self._ended:
             await self._commit(count)
@@ -273,11 +277,14 @@ class Store:
     async def _load(self, folder: Path) -> list[Stored]:
         self._has_barrier = migration.has_barrier(folder)
         unsaved = {key: bits for key in self._unsaved if (bits := self._guard.blocks.get(key))}
-        guard, entries, last_use = ReplayGuard(None), list[Stored](), 0
+        guard = ReplayGuard(None)
+        entries = list[Stored]()
+        last_use = 0
         if await self._connect_if_used(folder):
             await self.clock.load()
             for key, bits, used in await self._database.read("SELECT key, bits, used FROM handled ORDER BY used"):
-                guard.blocks[key], last_use = bits, used
+                guard.blocks[key] = bits
+                last_use = used
             ranges = await self._database.read("SELECT key, number FROM handled_ranges")
             guard.marks = {key: (number, 0.0) for key, number in ranges}
             entries = [Stored(*row) for row in await self._database.read(_LIST)]
@@ -358,7 +365,8 @@ class Store:
 
     async def _copy_some(self, folder: Path) -> None:
         assert self._has_barrier, "0.7.0 would not see these letters"
-        batch, size = dict[int, Stored](), 0
+        batch = dict[int, Stored]()
+        size = 0
         for number, old in self._old.items():
             batch[number], size = old, size + old.size
             if size >= _COPIED_BYTES:

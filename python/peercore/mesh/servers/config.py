@@ -98,7 +98,8 @@ def read_config(path: Path, skips_unreadable: bool = False) -> tuple[dict[str, E
     dialect = dialect_of(path)
     try:
         document = _parsed(read_text(path, _MAX_FILE_BYTES))
-        listed, own = list(_enabled_in(document)), Switches(path, document)
+        listed = list(_enabled_in(document))
+        own = Switches(path, document)
     except ValueError as error:
         raise ValueError(f"{path}: {error}") from None
     all_switches = [own, *_switches_of(dialect, skips_unreadable)]
@@ -180,12 +181,15 @@ class _EntryReader:
     def __init__(self, given: dict[str, Any], dialect: Dialect) -> None:
         own_keys = ("allow", "tools", "timeout", "start_timeout", "shared", "spread", "roots")
         self._entry = Entry(**{key: given[key] for key in own_keys if key in given})
-        self._given, self._dialect, workspace = given, dialect, dialect.workspace
+        self._given = given
+        self._dialect = dialect
+        workspace = dialect.workspace
         self._built_in = {"userHome": os.path.expanduser("~"), "pathSeparator": os.sep, "/": os.sep}
         self._built_in |= {"workspaceFolder": str(workspace), "workspaceFolderBasename": workspace.name}
 
     def read(self) -> Entry:
-        given, entry = self._given, self._entry
+        given = self._given
+        entry = self._entry
         self._check_keys()
         if given.get("oauth", False) is not False or given.get("auth"):
             raise ValueError('it needs OAuth; give a token in "headers" instead')
@@ -216,7 +220,8 @@ class _EntryReader:
             self._entry.warnings.append(f"its key {key!r:.100} is unknown, and is ignored")
 
     def _read_tools(self) -> None:
-        given, entry = self._given, self._entry
+        given = self._given
+        entry = self._entry
         if "*" in (entry.tools or ()):
             entry.tools = None
         if "includeTools" in given:
@@ -228,7 +233,8 @@ class _EntryReader:
             raise ValueError("it limits its tools, which only an MCP server has")
 
     def _read_command(self) -> None:
-        given, entry = self._given, self._entry
+        given = self._given
+        entry = self._entry
         entry.env = (self._read_env_file() if given.get("envFile") else {}) | self._table("env")
         if not all(re.fullmatch(r"[^=\0]+", name) for name in entry.env):
             raise ValueError('a name in "env" is empty or has a "="')

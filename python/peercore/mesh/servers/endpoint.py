@@ -26,7 +26,8 @@ class Rejected(RpcError):
 
     def __init__(self, status: int, body: bytes) -> None:
         message = rpc.salvage(body)
-        self.status, self.is_mcp = status, "jsonrpc" in message and "error" in message
+        self.status = status
+        self.is_mcp = "jsonrpc" in message and "error" in message
         names_session = status == 400 and (b"session" in body.lower() or b"initializ" in body)
         self.may_be_expiry = names_session or status in (200, 401, 403, 404, 410)
         """The server may have forgotten the session. MCP prescribes 404 for that, but many servers differ."""
@@ -41,7 +42,8 @@ class Endpoint:
     """A pool of connections. The entry's headers go to no other origin than its URL's."""
 
     def __init__(self, entry: Entry) -> None:
-        self._url, self._entry = entry.url, entry
+        self._url = entry.url
+        self._entry = entry
         self._client = httpx2.AsyncClient(**client_options(httpx2, entry))
         self.close = self._client.aclose
 
@@ -74,7 +76,8 @@ def routing_headers(message: dict[str, Any], schemas: dict[str, Any]) -> dict[st
     """Return the headers that repeat parts of a request from MCP 2026-07-28 on; none for an earlier version."""
     match message:
         case {"method": method, "params": {"_meta": {"io.modelcontextprotocol/protocolVersion": str(version)}}}:
-            headers, params = {"mcp-protocol-version": version, "mcp-method": method}, message["params"]
+            headers = {"mcp-protocol-version": version, "mcp-method": method}
+            params = message["params"]
             if isinstance(name := params.get(inbound.NAME_BEARING_METHODS.get(method)), str):
                 headers["mcp-name"] = inbound.encode_header_value(name)
                 if method == "tools/call" and isinstance(arguments := params.get("arguments"), dict):

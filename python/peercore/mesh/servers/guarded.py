@@ -26,9 +26,14 @@ class Guarded:
     """A `Connection` around another."""
 
     def __init__(self, name: str, inner: Connection, entry: Entry, mask: Mask) -> None:
-        self._name, self._inner, self._entry, self._mask = name, inner, entry, mask
+        self._name = name
+        self._inner = inner
+        self._entry = entry
+        self._mask = mask
         self._running: dict[Any, asyncio.TimerHandle | None] = {}
-        self._outputs, self._heard, self._probing = Outputs(), asyncio.Event(), TaskGroup()
+        self._outputs = Outputs()
+        self._heard = asyncio.Event()
+        self._probing = TaskGroup()
         self._is_hung = False
         self._reading = asyncio.create_task(self._read())
 
@@ -46,7 +51,8 @@ class Guarded:
         """Pass a message on and begin its timeout, or refuse a tool that is switched off."""
         if self._entry.limits_tools:
             message = _unambiguous(message)
-            params, data = message.get("params"), as_json(message)
+            params = message.get("params")
+            data = as_json(message)
             tool = params.get("name") if isinstance(params, dict) else None
             if message.get("method") == "tools/call" and not self._entry.offers(tool):
                 error = RpcError(rpc.INVALID_PARAMS, f"the agent {self._name!r} has no tool {tool!r:.200}")
@@ -56,7 +62,8 @@ class Guarded:
             return False
         match message:
             case {"method": method, "id": request_id}:
-                seconds, later = self._timeout_of(method), asyncio.get_running_loop().call_later
+                seconds = self._timeout_of(method)
+                later = asyncio.get_running_loop().call_later
                 self._running[request_id] = later(seconds, self._expire, request_id, seconds) if seconds else None
             case {"method": "notifications/cancelled", "params": {"requestId": given}}:
                 self._settle(rpc.find_id(given, self._running))

@@ -11,7 +11,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
-_CLAUDE_CODE_FOLDER, _GEMINI_FOLDER = Path("/etc/claude-code"), Path("/etc/gemini-cli")
+_CLAUDE_CODE_FOLDER = Path("/etc/claude-code")
+_GEMINI_FOLDER = Path("/etc/gemini-cli")
 _FILES_OF_NO_PROJECT = ("claude_desktop_config.json", "cline_mcp_settings.json")
 
 
@@ -55,7 +56,8 @@ def _below(folders: list[Path], *names: str) -> list[Path]:
 
 
 def _usual(path: Path, homes: list[Path]) -> Dialect | None:
-    folder, project = path.parent, path.parent.parent
+    folder = path.parent
+    project = path.parent.parent
     configs = _below(homes, ".config") + _named_by("XDG_CONFIG_HOME")
     if path.name in (".mcp.json", ".claude.json") or folder == _CLAUDE_CODE_FOLDER:
         moved = _named_by("CLAUDE_CONFIG_DIR") + [folder] * (path.name == ".claude.json" and folder not in homes)

@@ -33,7 +33,9 @@ with needs_extra("a2a", "A2A"):
     from a2a.utils.errors import A2AError, UnsupportedOperationError
 
 _CARD_PATH = "/.well-known/agent-card.json"
-_PAUSE_S, _RESUME_S, _MAX_RETRY_DELAY_S = 1.0, 15.0, 30.0
+_PAUSE_S = 1.0
+_RESUME_S = 15.0
+_MAX_RETRY_DELAY_S = 30.0
 _RUNNING = (TaskState.TASK_STATE_SUBMITTED, TaskState.TASK_STATE_WORKING)
 _STREAMS = {"on_message_send_stream": "send_message", "on_subscribe_to_task": "subscribe"}
 
@@ -59,7 +61,9 @@ class HttpA2aAgent(A2aAgent):
 
     def __init__(self, name: str, entry: Entry, mask: Mask, node_name: Callable[[], str]) -> None:
         super().__init__(name, None, node_name)
-        self._entry, self._mask, self._url = entry, mask, urlsplit(entry.url)
+        self._entry = entry
+        self._mask = mask
+        self._url = urlsplit(entry.url)
         self._known: AgentCard | None = None
 
     async def run(self) -> None:
@@ -131,7 +135,10 @@ class HttpA2aAgent(A2aAgent):
     async def _stream(self, name: str, request: Any, context: ClientCallContext) -> AsyncIterator[Any]:
         """Yield the events. If they end before the task, follow it anew, which begins with all that it has by then."""
         streams = (self._known or await self._card()).capabilities.streaming
-        client, task_id, is_running, failed_at = await self._client(streaming=True), "", True, None
+        client = await self._client(streaming=True)
+        task_id = ""
+        is_running = True
+        failed_at = None
         events = getattr(client, name)(request, context=context)
         while True:
             try:

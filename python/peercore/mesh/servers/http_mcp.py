@@ -34,11 +34,15 @@ Json = dict[str, Any]
 
 _SESSION = "mcp-session-id"
 _MAX_REQUESTS = _MAX_QUESTIONS = _MAX_SETUP = 1000
-_MAX_REPEATS, _MAX_EMPTY_POLLS = 2, 10
-_SILENCE_S, _POLLED_SILENCE_S = 300.0, 3600.0
+_MAX_REPEATS = 2
+_MAX_EMPTY_POLLS = 10
+_SILENCE_S = 300.0
+_POLLED_SILENCE_S = 3600.0
 """How long a request waits for the first event after a cut, and after the server has asked to be polled."""
 _NO_SESSION = re.compile(r"(?is)(?=.*session).*(?:not found|not exist|expired|invalid|unknown|no valid|terminated)")
-_FAREWELL_S, _PAUSE_S, _MAX_RETRY_DELAY_S = 2.0, 1.0, 30.0
+_FAREWELL_S = 2.0
+_PAUSE_S = 1.0
+_MAX_RETRY_DELAY_S = 30.0
 _STABLE_S = _GUESS_S = 10.0
 
 
@@ -65,16 +69,24 @@ class HttpConnection:
         self.ending: asyncio.Task[None] | None = None
         self.has_responded = False
         self._has_timeout = entry.timeout is not None
-        self._endpoint, self._type, self._schemas = Endpoint(entry), entry.type, schemas
-        self._outputs, self._sending, self._listening = Outputs(), TaskGroup(), TaskGroup()
+        self._endpoint = Endpoint(entry)
+        self._type = entry.type
+        self._schemas = schemas
+        self._outputs = Outputs()
+        self._sending = TaskGroup()
+        self._listening = TaskGroup()
         self._requests: dict[Any, asyncio.Task[None]] = {}
         self._waiters: dict[Any, asyncio.Future[Output]] = {}
         self._headers: dict[str, str] = {}  # of the session; each new one has a new dict
         self._post_path = ""  # which the older transport names in its first event
         self._sse: asyncio.Task[RpcError] | None = None  # reads that transport's stream
         self._listener: asyncio.Task[None] | None = None
-        self._setup, self._restores, self._start_timeout = Setup(_MAX_SETUP), 0, entry.start_timeout or START_TIMEOUT_S
-        self._is_lost, self._has_listened, self._in_order = False, False, asyncio.Lock()
+        self._setup = Setup(_MAX_SETUP)
+        self._restores = 0
+        self._start_timeout = entry.start_timeout or START_TIMEOUT_S
+        self._is_lost = False
+        self._has_listened = False
+        self._in_order = asyncio.Lock()
         self._questions: dict[Any, tuple[Any, dict[Any, asyncio.Task[None]]]] = {}
         """The server's requests by the client's id for them, with their own and the requests that may wait."""
 
@@ -198,7 +210,8 @@ class HttpConnection:
         return response
 
     async def _post(self, request: Json, data: bytes, waiter: asyncio.Future[Output]) -> None:
-        headers, reading = routing_headers(request, self._schemas) or self._headers, _Reading(request, waiter)
+        headers = routing_headers(request, self._schemas) or self._headers
+        reading = _Reading(request, waiter)
         is_first = request["method"] == "initialize"
 
         async def post(insists: bool) -> None:
@@ -235,7 +248,8 @@ class HttpConnection:
         An open stream that is silent may be that of a slow tool, or of a server that has ignored the id. Nothing
         tells them apart before the first event, so only a generous limit ends that wait.
         """
-        known, silence = reading.event_id, _POLLED_SILENCE_S if reading.pause_s and not reading.is_cut else _SILENCE_S
+        known = reading.event_id
+        silence = _POLLED_SILENCE_S if reading.pause_s and not reading.is_cut else _SILENCE_S
 
         async def poll() -> None:
             empty = 0
@@ -257,7 +271,8 @@ class HttpConnection:
         finally:
             await end_task(polling)
         if reading.event_id == known:
-            reading.event_id, reading.is_cut = "", True
+            reading.event_id = ""
+            reading.is_cut = True
         else:
             reading.has_replayed = True
 
@@ -350,7 +365,8 @@ class HttpConnection:
             case {"method": method, "params": {"requestId": own_id} as params} if method == CANCELLED:
                 params["requestId"] = self._id_for_client(own_id)
             case {"method": method} if method == ACKNOWLEDGED and reading.request:
-                news, reading.is_acknowledged = missed_by(reading.request) if reading.is_acknowledged else news, True
+                news = missed_by(reading.request) if reading.is_acknowledged else news
+                reading.is_acknowledged = True
         self._report(news)
         await self._outputs.drain()
 
@@ -368,7 +384,9 @@ class HttpConnection:
 
     async def _listen(self) -> None:
         """Read the messages that belong to no request, and restore the session for them, unless the server has none."""
-        session, reading, is_told = self._headers, _Reading(), False
+        session = self._headers
+        reading = _Reading()
+        is_told = False
         async for attempt in Attempts(_PAUSE_S, _MAX_RETRY_DELAY_S, stable_s=_STABLE_S):
             try:
                 async with self._in_order:
@@ -381,7 +399,8 @@ class HttpConnection:
                     continue
                 async with self._endpoint.request("GET", session | reading.position(), insists=True) as response:
                     attempt.succeeded()
-                    self._has_listened, is_told = True, False
+                    self._has_listened = True
+                    is_told = False
                     if reading.is_cut and not reading.event_id:
                         self._report(self._setup.missed())
                     await self._read(response, reading)
@@ -418,7 +437,8 @@ class HttpConnection:
         except RpcError as error:
             return error
         finally:
-            self._is_lost, self._post_path = True, ""
+            self._is_lost = True
+            self._post_path = ""
             for request_id in self._waiters:
                 self._respond(rpc.error_response(request_id, ended))
         return ended

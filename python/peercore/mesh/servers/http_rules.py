@@ -15,8 +15,10 @@ from peercore.base.attempts import Attempts
 from peercore.mesh.servers.config import Entry
 
 PASSING = (408, 429, 502, 503, 504)
-_MAX_REDIRECTS, _MAX_KNOWN_REDIRECTS = 5, 100
-_FIRST_DELAY_S, _MAX_DELAY_S = 0.25, 4.0
+_MAX_REDIRECTS = 5
+_MAX_KNOWN_REDIRECTS = 100
+_FIRST_DELAY_S = 0.25
+_MAX_DELAY_S = 4.0
 _RETRY_S, _INSIST_S = 2.0, 15.0  # the limits for the sum of the delays
 _HARMLESS = (
     *("initialize", "ping", "server/discover", "logging/setLevel", "subscriptions/listen"),
@@ -59,7 +61,8 @@ async def send(
         return insists or request.method == "GET" or is_harmless(rpc.salvage(request.content))
 
     request.headers.update(entry.own_headers())
-    attempts, left = Attempts(_FIRST_DELAY_S, _MAX_DELAY_S), _INSIST_S if insists else _RETRY_S
+    attempts = Attempts(_FIRST_DELAY_S, _MAX_DELAY_S)
+    left = _INSIST_S if insists else _RETRY_S
     while True:
         delay = attempts.next_delay()
         try:
@@ -93,7 +96,8 @@ async def _follow_redirects(
         has_run = response.status_code == 303 and request.method != "GET"
         if has_run or not response.has_redirect_location:
             return response
-        old, new = request.url.path, request.url.join(response.headers["location"]).path
+        old = request.url.path
+        new = request.url.join(response.headers["location"]).path
         if request.method != "POST" or may_repeat():
             if len(known) < _MAX_KNOWN_REDIRECTS:
                 known.add((old, new))

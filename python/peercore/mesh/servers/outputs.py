@@ -16,7 +16,8 @@ class Outputs:
 
     def __init__(self) -> None:
         self._queue: asyncio.Queue[Output | None] = asyncio.Queue()
-        self._has_room, self._has_ended = asyncio.Event(), False
+        self._has_room = asyncio.Event()
+        self._has_ended = False
         self._has_room.set()
 
     def put(self, output: Output) -> None:

@@ -43,9 +43,11 @@ class Servers:
     """The part of a `Mesh` behind `load_config`."""
 
     def __init__(self, agents: MeshAgents, members: MemberList) -> None:
-        self._agents, self._members = agents, members
+        self._agents = agents
+        self._members = members
         self._files: dict[Path, _File] = {}
-        self._following, self._is_running = TaskGroup(), False
+        self._following = TaskGroup()
+        self._is_running = False
 
     async def start(self) -> None:
         """Follow the files that have been loaded."""
@@ -120,7 +122,8 @@ class Servers:
         warnings = {(name, each) for name, entry in entries.items() for each in entry.warnings}
         for name, warning in sorted(warnings - file.warnings):
             logger.warning("In the entry %r of %s, %s", name, file.path, printable(warning))
-        file.left_out, file.warnings = left_out, warnings
+        file.left_out = left_out
+        file.warnings = warnings
 
     def _register(self, name: str, entry: Entry) -> None:
         if name in self._agents.list_agents():
@@ -137,7 +140,8 @@ class Servers:
             agent: Agent = HttpA2aAgent(name, entry, mask, lambda: self._members.own.name)
         else:
             agent = _mcp_agent(name, entry, mask, self._agents.host.withdrawals())
-        agent.spread, agent.mask = entry.spread, mask
+        agent.spread = entry.spread
+        agent.mask = mask
         self._agents.register_agent(name, agent, allow=entry.allow)
 
 

@@ -23,7 +23,8 @@ from peercore.base import randomness
 Json = dict[str, Any]
 
 _MAX_NOTIFICATIONS = _MAX_SUBSCRIPTIONS = 1000
-_UPDATED, _URIS = "notifications/resources/updated", "resourceSubscriptions"
+_UPDATED = "notifications/resources/updated"
+_URIS = "resourceSubscriptions"
 _FLAGS = {method: f"{kind}ListChanged" for method, kind in LIST_CHANGES.items()}
 
 

@@ -63,7 +63,8 @@ class Switches:
     """Those of one file. `project` is the only one of Claude Code's projects that counts. Raises ValueError."""
 
     def __init__(self, path: Path, document: Document, project: Path | None = None) -> None:
-        self._path, self._document = path, document
+        self._path = path
+        self._document = document
         value = document.value
         self._off = [".".join(keys) for keys, off in _ALL_OFF.items() if self._at(keys) in off]
         self._allowed = {".".join(keys): self._list(keys, True) for keys in _ALLOWED if self._at(keys) is not None}
@@ -162,7 +163,8 @@ def _url_parts(text: str) -> tuple[str, str]:
 def _patterns(keys: _Keys, rule: str, title: str) -> set[str]:
     """Return what a rule about the tools of all servers says about those of one."""
     rule = re.sub(r"^mcp\((.*)\)$", lambda found: "mcp__" + found[1].replace(":", "__"), rule.strip().lower())  # Cursor
-    rule, server = _plain(rule.partition("(")[0]), _plain(title)
+    rule = _plain(rule.partition("(")[0])
+    server = _plain(title)
     if rule.startswith("mcp__") and "" in _rests(rule, f"mcp__{server}"):
         return {"*"}
     # Gemini CLI has had three forms of names. In Claude Code a bare name is that of a built-in tool.

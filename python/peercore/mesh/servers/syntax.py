@@ -60,7 +60,10 @@ def read_variables(text: str) -> tuple[dict[str, str], list[int]]:
 
     It takes what python-dotenv or Node's dotenv takes. A name alone sets nothing.
     """
-    variables, skipped, position, number = {}, [], 0, 1
+    variables = {}
+    skipped = []
+    position = 0
+    number = 1
     while position < len(text):
         line = _ENV_LINE.match(text, position)
         value = _value_of(line) if line else ""

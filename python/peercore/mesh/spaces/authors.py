@@ -35,7 +35,8 @@ class Authors:
     """Keeps each author's admissions, because the roster forgets some, and passes them on with what it wrote."""
 
     def __init__(self, roster: Roster, store: Store) -> None:
-        self._roster, self._store = roster, store
+        self._roster = roster
+        self._store = store
         self._known: dict[bytes, _Author] = {}
 
     async def load(self) -> None:
@@ -74,9 +75,13 @@ class Authors:
         """Return what `learn` needs on another holder of a space. Raises ValueError for an unknown key."""
         if (author := self._known.get(key)) is None:
             raise ValueError("the proof of an unknown author was requested")
-        table, column, value = "authors", "key", key
+        table = "authors"
+        column = "key"
+        value = key
         if (name := author.admission_for(space)) and name != author.admitted_as[0]:
-            table, column, value = "further_admissions", "id", key + name.encode()
+            table = "further_admissions"
+            column = "id"
+            value = key + name.encode()
         if (row := self._store.unsaved.get((table, value))) is None:
             (row,) = await self._store.database.read(f"SELECT proof FROM {table} WHERE {column} = ?", value)
         return bytes(row[-1])
@@ -85,7 +90,8 @@ class Authors:
         """Take an author that was admitted once. This gives it no access. Raises ValueError."""
         (records,) = fields([cbor.decode(proof)], [bytes])
         admissions = self._read_proof(key, records)
-        without_removals, own = Roster(self._roster.mesh_id), admissions[-1]
+        without_removals = Roster(self._roster.mesh_id)
+        own = admissions[-1]
         without_removals.add(admissions)
         if own.id not in without_removals.statements:
             raise ValueError(f"the proof of the author {own.name!r} does not hold")
@@ -101,7 +107,8 @@ class Authors:
 
     def _name_of_former(self, admissions: list[Admission]) -> str:
         """Return the name of an author that is no member here. It must not pass for another member."""
-        roster, own = self._roster, admissions[-1]
+        roster = self._roster
+        own = admissions[-1]
         if (removal := roster.removal_against(admissions)) is None:
             return roster.naming.name_of_absent(own)
         if own.id in roster.statements:
@@ -116,7 +123,8 @@ class Authors:
         return self._known.get(key)
 
     def _add(self, admission: Admission, name: str, proof: bytes) -> None:
-        key, admitted_as = admission.public_key, admission.name
+        key = admission.public_key
+        admitted_as = admission.name
         if (author := self._known.get(key)) is None:
             self._known[key] = _Author(admission.peer_id, [admitted_as], name)
             self._store.put("authors", key, admitted_as, name, proof)

@@ -24,7 +24,8 @@ WINDOW_BYTES = 8 << 20
 """So much news may be on its way to one peer."""
 _MAX_ENVELOPE_BYTES = 128 << 10
 _MAX_REQUESTS = 16_384
-_TIMEOUT_S, _RELINK_S = 120.0, 2.0
+_TIMEOUT_S = 120.0
+_RELINK_S = 2.0
 
 
 class Gone(ConnectionError):
@@ -53,7 +54,10 @@ class Channel:
         on_request: Callable[[str, list[Any]], Awaitable[Any]],
         on_invalid: Callable[[str, ValueError], None],
     ) -> None:
-        self._protocol, self._on_notice, self._on_request, self.on_invalid = protocol, on_notice, on_request, on_invalid
+        self._protocol = protocol
+        self._on_notice = on_notice
+        self._on_request = on_request
+        self.on_invalid = on_invalid
         self.is_suspended = False
         limit = MAX_MESSAGE_BYTES + _MAX_ENVELOPE_BYTES
         self._stream = OrderedStream(protocol, MESSAGE_TYPE, self._on_message, max_bytes=limit, on_invalid=on_invalid)
@@ -83,7 +87,8 @@ class Channel:
         """
         if self.is_suspended:
             raise Gone("this member asks nobody while it is removed")
-        requests, number = self._peers[peer_id].requests, next(self._numbers)
+        requests = self._peers[peer_id].requests
+        number = next(self._numbers)
         response = requests[number] = asyncio.get_running_loop().create_future()
         try:
             self._stream.post(peer_id, ["request", number, request], tag or _tag_in(request))

@@ -27,7 +27,9 @@ class _Watch:
     """The keys that one command has yet to hear of. At first these are all."""
 
     def __init__(self, space: Space) -> None:
-        self.space, self.asked_at, self._has_news = space, clock.monotonic(), asyncio.Event()
+        self.space = space
+        self.asked_at = clock.monotonic()
+        self._has_news = asyncio.Event()
         keys = ((name, key) for name in space.names() for key in keys_of(space, name))
         self._authors: dict[tuple[str, str], str | None] = dict.fromkeys(keys)
         space.on_change(self.on_change)
@@ -46,7 +48,8 @@ class _Watch:
         return {"changes": changes, "has_more": bool(self._authors)}
 
     def _pop(self, kind: str | None, name: str, key: str) -> Json:
-        now, author = look_up(self.space, kind, name, key), self._authors.pop((name, key))
+        now = look_up(self.space, kind, name, key)
+        author = self._authors.pop((name, key))
         return {"name": name, "key": key, "value": now["value"], "deleted": not now["found"], "author": author}
 
 
@@ -55,7 +58,8 @@ class CommandServer(Protocol):
 
     def __init__(self, node: Node, members: MemberList, spaces: Spaces) -> None:
         super().__init__(node)
-        self._members, self._spaces = members, spaces
+        self._members = members
+        self._spaces = spaces
         self._watches: dict[str, _Watch] = {}
         self.claim(_REQUEST_TYPE, self._on_request)
 
@@ -124,7 +128,9 @@ class CommandClient(Protocol):
 
     def __init__(self, node: Node, members: MemberList, spaces: Spaces) -> None:
         super().__init__(node)
-        self._members, self._spaces, self._server = members, spaces, CommandServer(node, members, spaces)
+        self._members = members
+        self._spaces = spaces
+        self._server = CommandServer(node, members, spaces)
         self._using = asyncio.Lock()
 
     async def stop(self) -> None:

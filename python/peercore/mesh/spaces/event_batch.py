@@ -64,7 +64,8 @@ class Header(NamedTuple):
         if _HEADER.open(record).content[0] != space_id:
             raise ValueError("the events belong to another space")
         header = cls.read(record)
-        chain, previous = header.ref.chain, header.previous
+        chain = header.ref.chain
+        previous = header.previous
         if not all(each.chain.startswith(prefix_of(header.key)) for each in (header.ref, previous) if each):
             raise ValueError("the events continue another author's chain")
         if header.first != start_of(chain) and (previous is None or previous.chain != chain):
@@ -78,7 +79,8 @@ class Header(NamedTuple):
         """Parse a record that has been checked."""
         _, key, (_, chain, last, depth, before, parents, body_hash, *_), *_ = cbor.decode(record[:-64])
         previous = None if before is None else Ref.parse(before)
-        ref, first = Ref.parse([chain, last, id_of(record)]), previous.seq + 1 if previous else 1
+        ref = Ref.parse([chain, last, id_of(record)])
+        first = previous.seq + 1 if previous else 1
         return cls(record, key, ref, first, depth, previous, [Ref.parse(each) for each in parents], body_hash)
 
     @property
@@ -125,7 +127,9 @@ class Writer(NamedTuple):
         first = previous.seq + 1 if previous else 1
         start = start_of(previous.chain) if previous and previous.chain.endswith(self.nonce) else first
         chain = prefix_of(self.identity.public_key) + start.to_bytes(8, "big") + self.nonce
-        last, depth, body = first + len(items) - 1, min(depth, _MAX_NUMBER), cbor.encode(items)
+        last = first + len(items) - 1
+        depth = min(depth, _MAX_NUMBER)
+        body = cbor.encode(items)
         links = list(previous) if previous else None, [list(each) for each in parents]
         record = _HEADER.sign(self.identity, self.space_id, chain, last, depth, *links, _core.sha256(body))
         return Batch(Header.read(record), body)

@@ -22,7 +22,8 @@ class Appender:
     """Writes one batch at a time. The appends that wait meanwhile share the next signature and commit."""
 
     def __init__(self, log: EventLog) -> None:
-        self._log, self._frame = log, log.frame
+        self._log = log
+        self._frame = log.frame
         self._writer = Writer(log.frame.space_id, log.frame.identity, randomness.token(8))
         self._waiting: deque[tuple[bytes, asyncio.Future[Event]]] = deque()
         self._waiting_bytes = 0
@@ -52,7 +53,8 @@ class Appender:
             await self._write(self._next_items())
 
     def _next_items(self) -> list[bytes]:
-        items, size = [], 0
+        items = []
+        size = 0
         for item, _ in self._waiting:
             items.append(item)
             size += len(item)
@@ -87,7 +89,8 @@ class Receiver:
     """Decides at once, by numbers alone, whether news is next. The store has the last word."""
 
     def __init__(self, log: EventLog) -> None:
-        self._log, self._frame = log, log.frame
+        self._log = log
+        self._frame = log.frame
         self._unstored: dict[bytes, int] = {}  # by chain, the highest number on its way to the disk
         self._forwarded: dict[bytes, int] = {}  # by chain, the number of its latest news
         self._unstored_bytes = self._early_bytes = 0
@@ -129,7 +132,8 @@ class Receiver:
         return False
 
     async def _store(self, batch: Batch) -> None:
-        is_stored, ref = False, batch.header.ref
+        is_stored = False
+        ref = batch.header.ref
         with suppress(OSError):  # the pull reports it
             is_stored = await self._log.update(lambda store: store.add(batch))
         self._unstored_bytes -= batch.size

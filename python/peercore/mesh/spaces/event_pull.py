@@ -55,7 +55,8 @@ class Pull:
     """Fetches all that a source has now. It stores batches in the source's order, in which parents come first."""
 
     def __init__(self, log: EventLog, source: Source) -> None:
-        self._log, self._source = log, source
+        self._log = log
+        self._source = source
         self._tips: list[Ref] = []  # the source's, where they differ
         self._skipped: FromLaterRelease | None = None
 
@@ -77,7 +78,8 @@ class Pull:
             raise self._skipped
 
     async def _compare_tips(self) -> None:
-        digests, after = list(self._log.tips.digests), b""
+        digests = list(self._log.tips.digests)
+        after = b""
         for _ in range(_MAX_CHAINS // _MAX_TIPS):
             page = [Ref.parse(each) for each in await self._ask(["tips", digests, after], list, _MAX_TIPS)]
             self._tips += [ref for ref in page if ref not in self._log.tips]
@@ -108,7 +110,8 @@ class Pull:
         """Store the source's batches from the first to the last in these ranges, or until one lacks a parent."""
         if not (ends := await self._locate(ranges)):
             return
-        first, last = min(ends), max(ends)
+        first = min(ends)
+        last = max(ends)
         while first <= last and (rows := await self._ask(["list", first, last], list, MAX_BATCHES)):
             places = await self._wanted(rows)
             # Without this check, a source could keep the pull going for ever with the same page.
@@ -140,7 +143,8 @@ class Pull:
 
     async def _holes(self) -> list[tuple[Ref, Header]]:
         """Return the end and the proof of the source's holes that come before its first batch that is lacking here."""
-        holes, blocked = [], min(await self._locate(self._unknown()), default=b"\xff")
+        holes = []
+        blocked = min(await self._locate(self._unknown()), default=b"\xff")
         for some in _split(self._unknown()):
             for row in await self._ask(["holes", some, blocked], list, len(some)):
                 last, record = fields(row, int, bytes)

@@ -41,7 +41,10 @@ class Event:
     to: list[str]
 
     def __init__(self, header: Header, batch_place: bytes, author: str, seq: int, item: bytes) -> None:
-        self._header, self._batch_place, self.author, self.seq = header, batch_place, author, seq
+        self._header = header
+        self._batch_place = batch_place
+        self.author = author
+        self.seq = seq
         self._reader: EventReader | None = None
         self.kind, self.to, self.payload = cbor.decode(item)[:3]
 
@@ -121,7 +124,9 @@ class EventReader:
         log.frame.check_open()
         given = {"consumer": consumer, **wanted._asdict()}
         check_text(**{name: value for name, value in given.items() if value is not None})
-        self._log, self._consumer, self._filter = log, consumer, wanted
+        self._log = log
+        self._consumer = consumer
+        self._filter = wanted
         self._place = b"" if consumer is None else None
         self._ready: deque[Event] = deque()
         self._refilling = asyncio.Lock()
@@ -155,7 +160,8 @@ class EventReader:
         if self._place is None:
             self._place = await self._log.query(self._register)
             return
-        after, changed = self._place, self._log.changed
+        after = self._place
+        changed = self._log.changed
         loss, piece = await self._log.query(lambda store: (self._loss(store, after), store.after(after)))
         if loss and loss[0] != self._reported:
             self._reported = loss[0]

@@ -65,7 +65,8 @@ class EventStore:
     """Reads one space within one transaction."""
 
     def __init__(self, db: sqlite3.Connection, space: int) -> None:
-        self._db, self._space = db, space
+        self._db = db
+        self._space = space
 
     def run(self, query: str, *values: object) -> list[Any]:
         """Return the rows of a statement whose first parameter is the space."""
@@ -168,7 +169,8 @@ class Update(EventStore):
 
     def append(self, writer: Writer, items: list[bytes]) -> Batch:
         """Sign and store own events, which follow the heads and the author's highest number."""
-        tips, prefix = "SELECT depth, chain, last, id FROM event_tips", prefix_of(writer.identity.public_key)
+        tips = "SELECT depth, chain, last, id FROM event_tips"
+        prefix = prefix_of(writer.identity.public_key)
         heads = self.run(f"{tips} WHERE space = ? AND is_head ORDER BY depth DESC LIMIT {MAX_PARENTS}")
         own = self.run(f"{tips} WHERE space = ? AND substr(chain, 1, 16) = ? ORDER BY last DESC LIMIT 1", prefix)
         depth = 1 + max((row[0] for row in heads), default=0)
@@ -202,14 +204,16 @@ class Update(EventStore):
         chain, last, _ = header.ref
         self.run(f"DELETE FROM event_batches WHERE {_IS_REF}", *header.ref)
         self.totals.size -= len(stored.record) + len(stored.body)
-        beside, wider = f"FROM event_holes WHERE {_OVERLAPS} AND NOT gap", (chain, header.first - 1, last + 1)
+        beside = f"FROM event_holes WHERE {_OVERLAPS} AND NOT gap"
+        wider = (chain, header.first - 1, last + 1)
         holes = [(last, header.record, header.first), *self.run(f"SELECT last, proof, first {beside}", *wider)]
         self.run(f"DELETE {beside}", *wider)
         last, proof, _ = max(holes)
         self._add_hole((chain, min(first for *_, first in holes), last), proof, 0, 0)
 
     def _insert(self, batch: Batch) -> None:
-        header, totals = batch.header, self.totals
+        header = batch.header
+        totals = self.totals
         chain, last, batch_id = header.ref
         self.added += last - header.first + 1
         totals.position += last - header.first + 1
@@ -259,7 +263,8 @@ class Update(EventStore):
 
 
 def _piece(rows: Iterable[Any]) -> list[Stored]:
-    piece, size = [], 0
+    piece = []
+    size = 0
     for place, record, body in rows:
         piece.append(Stored(place, record, body))
         size += len(record) + len(body)

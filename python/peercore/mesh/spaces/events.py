@@ -28,7 +28,8 @@ logger = get_logger("peercore.mesh")
 TABLES = event_store.TABLES + event_reader.TABLES
 COUNTERS = ("events_appended", "events_stored", "events_pruned", "prune_errors")
 
-_MIN_PRUNE_INTERVAL_S, _MAX_PRUNE_INTERVAL_S = 0.1, 20.0
+_MIN_PRUNE_INTERVAL_S = 0.1
+_MAX_PRUNE_INTERVAL_S = 20.0
 _OVERLAPPING = """
 SELECT header, body FROM event_batches WHERE rowid IN (
     SELECT number FROM (
@@ -44,7 +45,8 @@ class Events:
     """The `Part` that holds the events."""
 
     def __init__(self, frame: Frame) -> None:
-        self._frame, self._log = frame, EventLog(frame)
+        self._frame = frame
+        self._log = EventLog(frame)
         self._appender, self._receiver = Appender(self._log), Receiver(self._log)
         self._pruning: asyncio.Task[None] | None = None
 

@@ -41,7 +41,8 @@ _NEWS_OVERHEAD_BYTES = 100
 _DIGEST_DELAY_S = 0.05
 _AUDIT_DELAY_S = 1.0
 _STALLED_S = 2.0
-_MAX_PROOFS, _MAX_REACHED = 32, 16_384
+_MAX_PROOFS = 32
+_MAX_REACHED = 16_384
 _DIGITS = 12  # of a peer id, in the lists of those who need not be told
 _HANDOVER = "handover"
 _STOPPING = "stopping"
@@ -94,13 +95,17 @@ class Exchange:
         self.has_writes = False
         self.has_volatile_writes = False
         self.confirmed_by: set[str] = set()
-        self._replica, self._parts, self._tag = replica, replica.parts, replica.tag
-        self._channel, self._own_id = replica.channel, own_id
+        self._replica = replica
+        self._parts = replica.parts
+        self._tag = replica.tag
+        self._channel = replica.channel
+        self._own_id = own_id
         self._is_ephemeral = not replica.is_persistent(own_id)
         self._turns = [asyncio.Lock() for _ in self._parts]
         self._followed: dict[tuple[str, int], bool] = {}  # by peer and part: whether another pull is due
         self._to_compare: set[str] = set()
-        self._news_count, self._is_audit_due = 0, False
+        self._news_count = 0
+        self._is_audit_due = False
         self._waves: deque[bytes] = deque(maxlen=1024)
 
     def set_partner(self, peer_id: str, is_partner: bool) -> None:
@@ -137,7 +142,8 @@ class Exchange:
 
     async def sync(self) -> set[str]:
         """Exchange all changes with the partners, and through them with theirs. Return whom. Raises OSError."""
-        holders, along_tree = set(self._replica.holders), self.overlay.is_tree
+        holders = set(self._replica.holders)
+        along_tree = self.overlay.is_tree
         confirmed_by = self.confirmed_by
         reached = await self._pass_wave(randomness.token(8), [], along_tree)
         if along_tree and (holders & self._replica.holders) - reached:  # the tree is broken, so try every link
@@ -168,7 +174,8 @@ class Exchange:
                     self.pull_soon(peer_id, part)
             case ["digests", list(theirs), bool(is_reply), *further]:
                 lacks_wish = self.overlay.take_wishes(peer_id, further)
-                ours, theirs = self._digests(), theirs[: len(self._parts)]
+                ours = self._digests()
+                theirs = theirs[: len(self._parts)]
                 for part, (own, other) in enumerate(zip(ours, theirs, strict=True)):
                     if own != other:
                         self.pull_soon(peer_id, part)
@@ -325,7 +332,8 @@ class Exchange:
 
     async def _follow(self, peer_id: str, part: int) -> None:
         """Pull until no more is due, or the partner has gone."""
-        key, attempts = (peer_id, part), Attempts(0.2, 10.0)
+        key = (peer_id, part)
+        attempts = Attempts(0.2, 10.0)
         try:
             while self._followed[key]:
                 self._followed[key] = False
@@ -350,7 +358,8 @@ class Exchange:
         with ExitStack() as turn:
             await self._turns[part].acquire()
             turn.callback(self._turns[part].release)
-            before, news_count = self._parts[part].summary(), self._news_count
+            before = self._parts[part].summary()
+            news_count = self._news_count
             try:
                 # This is asked only with the turn, since the pull before may have brought everything.
                 if self._parts[part].lacks(summary):
@@ -382,7 +391,9 @@ class _Source:
     def __init__(
         self, exchange: Exchange, replica: Copy, peer_id: str, part: int, turn: ExitStack, if_pruned: _IfPruned
     ):
-        self._exchange, self._replica, self._peer_id = exchange, replica, peer_id
+        self._exchange = exchange
+        self._replica = replica
+        self._peer_id = peer_id
         self._part = part
         self._turn = turn
         self._if_pruned = if_pruned

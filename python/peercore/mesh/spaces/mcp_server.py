@@ -31,7 +31,8 @@ def server_of(space: Space) -> MCPServer[Any]:
     server: MCPServer[Any] = MCPServer(space.name, instructions="A memory and an event log that a team shares.")
     logging.root.removeHandler(placeholder)
     for name in Tools.NAMES:
-        tool, hints = getattr(Tools(space), name), ToolAnnotations(read_only_hint=name in ("get", "list", "read"))
+        tool = getattr(Tools(space), name)
+        hints = ToolAnnotations(read_only_hint=name in ("get", "list", "read"))
         server.add_tool(_explaining(tool), description=inspect.getdoc(tool), annotations=hints)
     return server
 

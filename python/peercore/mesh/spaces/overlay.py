@@ -13,7 +13,8 @@ from collections.abc import Collection, Set
 
 NOTHING, DIGESTS, NEWS = range(3)
 FEW = 7
-_SUCCESSORS, _MAX_TRIED = 2, 16
+_SUCCESSORS = 2
+_MAX_TRIED = 16
 _FAN_OUT = 4
 
 

@@ -34,9 +34,12 @@ from peercore.node.protocol import Protocol
 SECTION = "spaces"
 _STOPPING_SECTION = "spaces.stopping"
 _RUN_BYTES = 8
-_REVIEW_DELAY_S, _RELEASE_DELAY_S = 0.05, 10.0
-_MANY_SPACES, _RECORD_DELAY_S = 32, 0.25
-_GREETING_S, _DIAL_S = 0.5, 5.0
+_REVIEW_DELAY_S = 0.05
+_RELEASE_DELAY_S = 10.0
+_MANY_SPACES = 32
+_RECORD_DELAY_S = 0.25
+_GREETING_S = 0.5
+_DIAL_S = 5.0
 _ASKED_AT_ONCE = 4
 _POLL_S = 0.05
 _PROBE_S = 1.0
@@ -52,7 +55,10 @@ class Partners(Protocol):
 
     def __init__(self, node: Node, members: MemberList, channel: Channel, replicas: Mapping[bytes, Replica]) -> None:
         super().__init__(node)
-        self._membership, self._members, self._channel, self._replicas = Members.of(node), members, channel, replicas
+        self._membership = Members.of(node)
+        self._members = members
+        self._channel = channel
+        self._replicas = replicas
         self._run = randomness.token(_RUN_BYTES)  # a command's spaces stop and start while its node runs on
         self._runs: dict[str, bytes] = {}  # of the living peers that know spaces
         self._hubs: set[str] = set()
@@ -241,9 +247,11 @@ class Partners(Protocol):
             self.call_later(_REVIEW_DELAY_S, self._review)
 
     def _review(self) -> None:
-        self._is_review_due, self._missing = False, {}
+        self._is_review_due = False
+        self._missing = {}
         for replica in self._replicas.values():
-            partners, wanted = replica.exchange.partners, self._wanted(replica)
+            partners = replica.exchange.partners
+            wanted = self._wanted(replica)
             assert partners <= replica.holders, "only those who may hold a space get its news"
             for peer_id in wanted - partners:
                 self._missing.setdefault(peer_id, []).append(replica)

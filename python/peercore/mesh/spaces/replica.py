@@ -62,17 +62,25 @@ class Replica:
     """
 
     def __init__(self, shared: Shared, number: int, definition: Definition) -> None:
-        self.number, self.definition, self.id = number, definition, definition.id_in(shared.roster.mesh_id)
+        self.number = number
+        self.definition = definition
+        self.id = definition.id_in(shared.roster.mesh_id)
         self.tag = self.id[:TAG_BYTES]
-        self.authors, self.channel = shared.authors, shared.channel
-        self.count, self.spawn, self.call_later = shared.count, shared.protocol.spawn, shared.protocol.call_later
-        self._connect, self._roster, self._own_id = shared.connect, shared.roster, shared.identity.peer_id
+        self.authors = shared.authors
+        self.channel = shared.channel
+        self.count = shared.count
+        self.spawn = shared.protocol.spawn
+        self.call_later = shared.protocol.call_later
+        self._connect = shared.connect
+        self._roster = shared.roster
+        self._own_id = shared.identity.peer_id
         self._members = shared.members
         self._shared = shared
         self.holders: set[str] = set()
         self.asked_for: dict[str, int] = {}  # by holder, `Events.sought` when it was last greeted for those events
         self.is_open, self.refusal = True, self._find_refusal()
-        self._thread, self.check_loop = threading.get_ident(), shared.protocol.node._runtime.check_loop
+        self._thread = threading.get_ident()
+        self.check_loop = shared.protocol.node._runtime.check_loop
         self.state = state.State(_Frame(shared, self, 0), shared.unheard)
         self.events = events.Events(_Frame(shared, self, 1))
         self.parts: list[Part] = [self.state, self.events]
@@ -164,12 +172,22 @@ class Replica:
 
 class _Frame:
     def __init__(self, shared: Shared, replica: Replica, part: int) -> None:
-        self.space_id, self.number, self.identity = replica.id, replica.number, shared.identity
-        self.name_of, self.check_open, self.check_member = replica.name_of, replica.check_open, replica.check_member
-        self.transact, self.spawn, self.count = shared.store.transact, shared.protocol.spawn, shared.count
-        self.lent_room, self.check_loop = shared.store.lent_room, replica.check_loop
-        self.gate, self.handler_tasks = shared.protocol.node._gate, shared.handler_tasks
-        self._shared, self._replica, self._part = shared, replica, part
+        self.space_id = replica.id
+        self.number = replica.number
+        self.identity = shared.identity
+        self.name_of = replica.name_of
+        self.check_open = replica.check_open
+        self.check_member = replica.check_member
+        self.transact = shared.store.transact
+        self.spawn = shared.protocol.spawn
+        self.count = shared.count
+        self.lent_room = shared.store.lent_room
+        self.check_loop = replica.check_loop
+        self.gate = shared.protocol.node._gate
+        self.handler_tasks = shared.handler_tasks
+        self._shared = shared
+        self._replica = replica
+        self._part = part
         self._sizes = shared.sizes.setdefault(replica.number, [0, 0])
 
     def check_write(self, growth: int) -> None:

@@ -40,10 +40,13 @@ class Replicas(Protocol):
 
     def __init__(self, node: Node, members: MemberList, roster: Roster, folder: Folder, lock: FolderLock, quota: int):
         super().__init__(node)
-        self.roster, self.identity = roster, folder.identity
-        self._members, self._lock = members, lock
+        self.roster = roster
+        self.identity = folder.identity
+        self._members = members
+        self._lock = lock
         self._by_tag: dict[bytes, Replica] = {}
-        self._changing, self._is_loaded = asyncio.Lock(), False
+        self._changing = asyncio.Lock()
+        self._is_loaded = False
         self._warnings = LogThrottle(3, 60.0)
         self.store = Store(lock.folder, TABLES)
         self.authors = Authors(roster, self.store)
@@ -140,7 +143,8 @@ class Replicas(Protocol):
             self.partners.announce_shutdown()
         stored = self._stored_for_others()
         waiting = self.spawn(wait_for_handovers(stored, self.partners)) if stored else None
-        replicas, tasks = self._by_tag.values(), self._shared.handler_tasks
+        replicas = self._by_tag.values()
+        tasks = self._shared.handler_tasks
         return HandlerKind(
             "handlers of on_change",
             _GRACE_S,
@@ -232,7 +236,8 @@ class Replicas(Protocol):
         if self._is_loaded:
             return
         await self._lock.acquire(_LOCK_TIMEOUT_S)
-        database, replicas = self.store.database, []
+        database = self.store.database
+        replicas = []
         await self.store.open()
         with ExitStack() as undo:
             undo.callback(database.close)
@@ -289,7 +294,9 @@ class Replicas(Protocol):
         return await replica.exchange.respond(peer_id, request[1:])
 
     async def _on_hello(self, peer_id: str, definition: Definition) -> None:
-        own, sender, replica = self._members.own, self._members.acting(peer_id), self._find(definition)
+        own = self._members.own
+        sender = self._members.acting(peer_id)
+        replica = self._find(definition)
         if sender is None or not (definition.is_open_to(sender.name) and definition.is_open_to(own.name)):
             raise Gone
         if replica is None and own.is_hub and not own.is_removed:

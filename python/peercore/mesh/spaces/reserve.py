@@ -21,7 +21,8 @@ class Reserve:
     """A file without content beside a database, which other programs cannot take. It runs on the database's thread."""
 
     def __init__(self, database: Path) -> None:
-        self._database, self._path = database, database.with_name("reserve")
+        self._database = database
+        self._path = database.with_name("reserve")
         self._checked_size = 0
         self.is_missing = True
 
@@ -54,7 +55,8 @@ class Reserve:
             self._allocate(min(_wanted_for(self._checked_size), shutil.disk_usage(self._database).free), 0)
 
     def _take(self, size: int) -> None:
-        wanted, held = _wanted_for(size), self._path.stat().st_size if self._path.exists() else 0
+        wanted = _wanted_for(size)
+        held = self._path.stat().st_size if self._path.exists() else 0
         # A commit that fits only into the log would leave that full for good. So new pages need room twice.
         needed = max(wanted - held, 0) + 2 * max(size - self._database.stat().st_size, 0)
         disk = shutil.disk_usage(self._database)

@@ -44,9 +44,11 @@ class Space:
     members: tuple[str, ...] | None
 
     def __init__(self, replica: Replica, spaces: Spaces) -> None:
-        self._replica, self._spaces = replica, spaces
+        self._replica = replica
+        self._spaces = spaces
         self.name, self.members = replica.definition
-        self._state, self._events = replica.state, replica.events
+        self._state = replica.state
+        self._events = replica.events
 
     # -- maps, sets and counters
 
@@ -176,7 +178,8 @@ class Spaces:
     """Reads the folder anew at each start, because commands may have changed it."""
 
     def __init__(self, node: Node, members: MemberList, roster: Roster, folder: Folder, quota: int = DEFAULT_QUOTA):
-        self.lock, self._members = FolderLock(folder.path and folder.path / "spaces"), members
+        self.lock = FolderLock(folder.path and folder.path / "spaces")
+        self._members = members
         self._new_run = partial(Replicas, node, members, roster, folder, self.lock, check_int("space_quota", quota))
         self._run = self._new_run()
         self._opened: dict[Definition, Space] = {}
@@ -189,7 +192,8 @@ class Spaces:
 
     async def start(self) -> None:
         """Serve the folder's spaces."""
-        self._run, self._opened = self._new_run(), {}
+        self._run = self._new_run()
+        self._opened = {}
         await self._run.start()
 
     async def stop(self) -> None:
@@ -226,7 +230,9 @@ class Spaces:
 
     async def open_for_command(self, name: str, members: Iterable[str] | None, keep: float | None = None) -> Space:
         """As `open`, but the changes since the start stay for the program's handlers."""
-        run, opened, definition = self._run, self._opened, self._define(name, members)
+        run = self._run
+        opened = self._opened
+        definition = self._define(name, members)
         keep = None if keep is None else check_seconds("keep", keep, allow_infinite=True)
         replica = await run.hold(definition)
         if keep is not None:

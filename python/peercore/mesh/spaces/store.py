@@ -77,7 +77,8 @@ class Store:
         included: _Rows = {}
 
         def write(db: sqlite3.Connection) -> _Result:
-            before, result = db.total_changes, work(db)
+            before = db.total_changes
+            result = work(db)
             included.clear()
             if db.total_changes != before:  # a read must work on a full disk
                 _replace(rows, db)

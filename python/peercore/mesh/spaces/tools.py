@@ -40,7 +40,8 @@ def look_up(space: Space, kind: str | None, name: str, key: str) -> Json:
 
 def first_page(items: Iterable[Any]) -> list[Any]:
     """Return the first items, up to the one that fills a response."""
-    page, size = [], 0
+    page = []
+    size = 0
     for item in items:
         page.append(item)
         if (size := size + len(cbor.encode(item))) >= _PAGE_BYTES or len(page) == MAX_PAGE_ITEMS:
@@ -81,9 +82,11 @@ class Tools:
 
         If `next` is not null, give it as `after` for more.
         """
-        space, limit = await self._open(), min(check_int("limit", limit), MAX_PAGE_ITEMS)
+        space = await self._open()
+        limit = min(check_int("limit", limit), MAX_PAGE_ITEMS)
         matching = (key for key in keys_of(space, map) if key.startswith(prefix) and (after is None or key > after))
-        keys, names = heapq.nsmallest(limit + 1, matching), space.names()
+        keys = heapq.nsmallest(limit + 1, matching)
+        names = space.names()
         page = first_page((key, look_up(space, names[map], map, key)["value"]) for key in keys[:limit])
         return {"entries": dict(page), "next": page[-1][0] if len(page) < len(keys) else None, "names": names}
 
@@ -93,7 +96,8 @@ class Tools:
 
     async def read(self, after: int = 0, limit: int = 100, kind: str | None = None, author: str | None = None) -> Json:
         """Read events of the shared log, the oldest first. Give `next` as `after` for more, until none come."""
-        after, limit = min(check_int("after", after, minimum=0), 2**62), min(check_int("limit", limit), MAX_PAGE_ITEMS)
+        after = min(check_int("after", after, minimum=0), 2**62)
+        limit = min(check_int("limit", limit), MAX_PAGE_ITEMS)
         events, last = await (await self._open())._replica.events.page(after, limit, kind, author)
         return {"events": [_describe(each) for each in events], "next": last}
 

@@ -57,9 +57,14 @@ class Attempt:
         loop: asyncio.AbstractEventLoop,
         on_failure: Callable[[Attempt, str, str, str], None],
     ) -> None:
-        self.key, self.demand, self.watchers = key, demand, {session.peer_id: session}
-        self.status, self.outcome = "running", b""
-        self._loop, self._timeout, self._on_failure = loop, timeout, on_failure
+        self.key = key
+        self.demand = demand
+        self.watchers = {session.peer_id: session}
+        self.status = "running"
+        self.outcome = b""
+        self._loop = loop
+        self._timeout = timeout
+        self._on_failure = on_failure
         self._span: Any = None
         self.ended_at = float("inf")
         self._task: BaseTask | None = None
@@ -74,7 +79,8 @@ class Attempt:
 
         The current span gets the cause unless the attempt ends as "done".
         """
-        runner, cancellation = asyncio.current_task(self._loop), None
+        runner = asyncio.current_task(self._loop)
+        cancellation = None
         ACTOR.set(self)
         self._span = tracing.current_span()
         try:
@@ -125,7 +131,9 @@ class Attempt:
         """Report an outcome in place of one that has not been reported."""
         if self._doubt:
             self._doubt.cancel()
-        self.status, self.outcome, self._doubt = status, outcome, None
+        self.status = status
+        self.outcome = outcome
+        self._doubt = None
         self.report(*self.watchers.values())
 
     def on_worker_stopping(self) -> None:
@@ -176,7 +184,9 @@ class Attempt:
 
     async def process_in_child(self, children: Children, thread: Lease, run: Run, trace: str) -> bytes:
         """Return the encoded result of a task that runs in a child process. Raises `EndedInChild`."""
-        child, status, outcome = children.take(), "done", b""
+        child = children.take()
+        status = "done"
+        outcome = b""
         self._interrupt = child.kill
         try:
             if not child.is_ready:

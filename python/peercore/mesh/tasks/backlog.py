@@ -87,7 +87,8 @@ class Backlog:
         size = 0
         while heads and len(jobs) < limit and size < max_size:
             (_, number), lane = heapq.heappop(heads)
-            job, demand = self._jobs[number][0], lane.demand
+            job = self._jobs[number][0]
+            demand = lane.demand
             if room.fits(demand):
                 room.take(demand)
                 jobs.append(self._jobs.pop(number)[0])

@@ -35,7 +35,9 @@ class Blame:
     """Keeps `JobState.deaths` and `JobState.open_cases`, and calls `on_verdict` when it has changed them."""
 
     def __init__(self, host: Host, on_verdict: Callable[[JobState], None]) -> None:
-        self._host, self._membership, self._on_verdict = host, Members.of(host.node), on_verdict
+        self._host = host
+        self._membership = Members.of(host.node)
+        self._on_verdict = on_verdict
         self._cases: dict[str, list[_Case]] = {}  # by the worker's peer id
         self._seen_alive = WeakSet(each for each in self._membership.all() if each.is_living)
         self.stop = self._membership.watch(self._on_entry)

@@ -43,7 +43,8 @@ from peercore.mesh.tasks.wire import encode_error, encode_exception
 IGNORED = signal.SIGTERM, signal.SIGINT
 """A service manager or a terminal sends them to all processes at once, and then the worker grants its grace period."""
 _MAIN = "__mp_main__"  # multiprocessing's name for it, which some programs know
-_PROGRESS_S, _PROGRESS_STEP = 0.05, 0.001
+_PROGRESS_S = 0.05
+_PROGRESS_STEP = 0.001
 
 
 class Place(NamedTuple):
@@ -224,8 +225,12 @@ class _Progress:
     """Reports for one attempt. A task may call it in a tight loop, from its own threads, and after its end."""
 
     def __init__(self, connection: socket.socket) -> None:
-        self._connection, self._lock, self._pid = connection, threading.Lock(), os.getpid()
-        self._sent, self._sent_at, self._is_open = -1.0, -math.inf, True
+        self._connection = connection
+        self._lock = threading.Lock()
+        self._pid = os.getpid()
+        self._sent = -1.0
+        self._sent_at = -math.inf
+        self._is_open = True
 
     def __call__(self, fraction: float) -> None:
         if abs(fraction - self._sent) >= _PROGRESS_STEP or clock.monotonic() > self._sent_at + _PROGRESS_S:

@@ -34,7 +34,9 @@ class Child:
     """One process. `prepare` and `run` block, and return a status and an outcome. Making one raises OSError."""
 
     def __init__(self, place: child.Place, max_tasks: int | None) -> None:
-        self._place, self.is_ready, self._is_killed = place, False, False
+        self._place = place
+        self.is_ready = False
+        self._is_killed = False
         self.is_spent = False
         """Whether it is exiting, because it has run `max_tasks` attempts or a failed one has left something running."""
         self.retry_advice: RetryAdvice = None
@@ -141,7 +143,8 @@ class Children:
     """Starts a child when an attempt finds none idle. The worker's slots limit their number."""
 
     def __init__(self, place: child.Place, max_tasks: int | None) -> None:
-        self._place, self._is_open = place, True
+        self._place = place
+        self._is_open = True
         self._max_tasks = max_tasks
         self._idle: list[Child] = []
 

@@ -78,7 +78,9 @@ class Dispatcher:
     """Has a session with each living worker, from the first job on."""
 
     def __init__(self, submitter: Jobs, wire: Wire, members: MemberList) -> None:
-        self._submitter, self._wire, self._members = submitter, wire, members
+        self._submitter = submitter
+        self._wire = wire
+        self._members = members
         self._membership = Members.of(wire.node)
         self.backlog = Backlog()
         self.workers: dict[str, RemoteWorker] = {}
@@ -254,7 +256,8 @@ class Dispatcher:
             logger.warning("Jobs of the task %s are waiting, because %s", kind_of(route), cause)
 
     def _why_unserved(self, lane: Lane) -> str | None:
-        route, causes = lane.demand.route, []
+        route = lane.demand.route
+        causes = []
         for worker in self.workers.values():
             if lane in worker.refusals:
                 causes.append(f"the worker {worker.names[0]} refuses such jobs: {worker.refusals[lane][1]}")
@@ -312,7 +315,8 @@ class Dispatcher:
         elif not worker.is_next(number):
             self.reopen(peer_id)
         else:
-            asked_at, worker.silent_since = worker.asked_at, math.inf
+            asked_at = worker.asked_at
+            worker.silent_since = math.inf
             for item in items:
                 self._on_item(worker, item)
             if asked_at is not None and any(item[0] in ("offer", "ping") for item in items):
@@ -395,7 +399,9 @@ class Dispatcher:
         for job in choice.jobs:
             # The job may have been cancelled or lost while its placement was written.
             if job.placement and job.placement.peer_id == worker.peer_id:
-                spec, demand, inputs = job.spec, job.demand(), [each.outcome or b"" for each in job.inputs]
+                spec = job.spec
+                demand = job.demand()
+                inputs = [each.outcome or b"" for each in job.inputs]
                 terms = demand.route, spec.needs or {}, demand.is_alone, spec.timeout
                 signature = None if job.foreign_author is None else spec.signature or []
                 more = (signature, spec.trace, spec.origin) if worker.takes_more else ()

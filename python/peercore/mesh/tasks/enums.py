@@ -41,7 +41,8 @@ class _Composite:
 
     def __init__(self, annotation: Any, known: dict[int, _Composite]) -> None:
         known[id(annotation)], self._annotation = self, annotation  # kept, so that no other gets its id
-        kind, inner = typing.get_origin(annotation) or annotation, typing.get_args(annotation)
+        kind = typing.get_origin(annotation) or annotation
+        inner = typing.get_args(annotation)
         kind = kind if isinstance(kind, type) else object
         self._alternatives = [_restorer(each, known) for each in _alternatives(annotation)]
         self._inner = [_restorer(each, known) for each in inner]
@@ -85,7 +86,8 @@ def _member(kind: Any, value: Any) -> Any:
 
 def _alternatives(annotation: Any) -> tuple[Any, ...]:
     """Return the annotations that a union, an alias or another wrapper stands for."""
-    origin, inner = typing.get_origin(annotation), typing.get_args(annotation)
+    origin = typing.get_origin(annotation)
+    inner = typing.get_args(annotation)
     if origin is None:  # it may be a NewType, or come from a `type` statement
         return tuple(getattr(annotation, each) for each in ("__supertype__", "__value__") if hasattr(annotation, each))
     if origin in (typing.Union, UnionType):

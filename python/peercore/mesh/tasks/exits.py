@@ -16,7 +16,8 @@ from peercore.base.atomic_file import atomic_write
 ACTOR: ContextVar[object] = ContextVar("peercore.tasks.actor")
 """The attempt or the hook to which the running code belongs. The asyncio tasks that it starts inherit this."""
 MAX_CRASHES = 16
-_SUFFIX, _ACTOR_ID = ".working", "_peercore_actor_id"
+_SUFFIX = ".working"
+_ACTOR_ID = "_peercore_actor_id"
 
 
 def exit_of(actor: object, error: BaseException | None = None) -> BaseException | None:
@@ -47,7 +48,8 @@ def is_from_signal(error: BaseException) -> bool:
     if not isinstance(error, SystemExit | KeyboardInterrupt) or (last := error.__traceback__) is None:
         return False
     while last.tb_next:
-        interrupted, last = last.tb_frame, last.tb_next
+        interrupted = last.tb_frame
+        last = last.tb_next
         # A handler in Python gets the interrupted frame as an argument.
         for value in last.tb_frame.f_locals.values():
             if any(each is interrupted for each in (value if type(value) is tuple else [value])):

@@ -34,8 +34,11 @@ class Heir:
     """One run of a member with a shared store. `knows` says whether it has the class of a stored kind."""
 
     def __init__(self, submitter: Submitter, host: Host, knows: Callable[[str], bool]) -> None:
-        self._submitter, self._host, self._knows = submitter, host, knows
-        self._store, self._dispatcher = submitter.store, submitter.dispatcher
+        self._submitter = submitter
+        self._host = host
+        self._knows = knows
+        self._store = submitter.store
+        self._dispatcher = submitter.dispatcher
         self._stuck: dict[JobState, float] = {}  # since when
         self._given_up: dict[str, tuple[bytes, Lane | None]] = {}  # with its stored state; no lane if it is unreadable
         self._listed_epoch: int | None = None
@@ -54,7 +57,8 @@ class Heir:
             await asyncio.sleep(_ROUND_S)
 
     def _find_overdue(self, now: float) -> list[JobState]:
-        backlog, has_worker = self._dispatcher.backlog, self._dispatcher.has_worker
+        backlog = self._dispatcher.backlog
+        has_worker = self._dispatcher.has_worker
         lanes = [each for each in backlog.lanes if each.foreign_author is not None and not has_worker(each)]
         queued = backlog.jobs_in(lanes)
         tried = list(filter(self._is_tried_again, self._stuck))

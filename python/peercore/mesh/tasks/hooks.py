@@ -61,9 +61,12 @@ class Hooks:
         on_settled: Callable[[JobState], None],
         has_folder: bool,
     ) -> None:
-        self._host, self._save, self._on_settled = host, save, on_settled
+        self._host = host
+        self._save = save
+        self._on_settled = on_settled
         self._tasks: set[asyncio.Task[object]] = set()
-        self._gate, self._has_folder = host.node._gate, has_folder
+        self._gate = host.node._gate
+        self._has_folder = has_folder
         self._held_up: set[asyncio.Task[object] | None] = set()  # those of the tasks that cannot begin their hooks
         self._counted: dict[JobState, None] = {}
         self._turn = asyncio.Lock()
@@ -152,7 +155,8 @@ class Hooks:
                 if job.status == "done" and is_typed(job.outcome or b""):
                     job.result()  # it may not fit this class
             except (Exception, SystemExit) as error:
-                unfit, job.cls = cls, None
+                unfit = cls
+                job.cls = None
                 if self._log_throttle.admit() is not None:
                     logger.error("The hook of the %s job %r cannot begin, and stays due: %r", job.kind, job.id, error)
             else:

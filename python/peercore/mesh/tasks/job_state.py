@@ -38,7 +38,8 @@ DEFAULT_RETRY_DELAY_S = 0.25
 _MAX_BACKOFF_S = 300.0
 _VERSION = 1
 _LARGE_BYTES = 100_000
-_SPEC_FIELDS, _STATE_FIELDS = 7, 8
+_SPEC_FIELDS = 7
+_STATE_FIELDS = 8
 """0.7.0 shares the store, and refuses longer lists. So the later fields of a `Spec` lie in the column `extra`."""
 _HOOK = 0
 """Stands in `JobState.deaths` for a repeated start of the hook that has come to no end."""
@@ -120,7 +121,9 @@ class JobState:
     started_at: float | None = None  # of the latest attempt, in Unix time
 
     def __init__(self, job_id: str, kind: str, spec: Spec) -> None:
-        self.id, self.kind, self.spec = job_id, kind, spec
+        self.id = job_id
+        self.kind = kind
+        self.spec = spec
         self.generation = int.from_bytes(randomness.token(4), "big")  # tells it from an earlier job with its id
         self.listeners: list[Callable[[JobState], object]] = []
         self.submitted_at = clock.wall()

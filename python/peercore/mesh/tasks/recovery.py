@@ -44,8 +44,11 @@ class Recovery:
     """The store's `Owner`."""
 
     def __init__(self, submitter: Submitter, host: Host, wire: Wire) -> None:
-        self._submitter, self._host, self._wire = submitter, host, wire
-        self._store, self._dispatcher = submitter.store, submitter.dispatcher
+        self._submitter = submitter
+        self._host = host
+        self._wire = wire
+        self._store = submitter.store
+        self._dispatcher = submitter.dispatcher
         self._foreign = submitter.foreign
         self._awaited: dict[str, JobState] = {}  # keeps those in `_foreign` alive whose `where` the adoption needs
         self._adopted: dict[JobState, int] = {}  # with their numbers, which change if they are lost and adopted again
@@ -113,7 +116,8 @@ class Recovery:
         own = self._submitter.jobs.get(record.id)
         if own and not (own.is_final and _is_to_repeat(record)):
             return own
-        known, record = self._foreign.get(record.id), _as_followed(record)
+        known = self._foreign.get(record.id)
+        record = _as_followed(record)
         if known or record.status not in FINAL:
             return known or self._follow(JobState.read(record))
         if (job := self._final.get(key := (record.id, record.state))) is None:  # many jobs may have it as an input
@@ -237,7 +241,8 @@ class Recovery:
     def _give_up(self, job_id: str) -> None:
         if job := self._unfollow(job_id):
             job.outcome = encode_error("LookupError", f"the store has lost the job {job_id!r}")
-            job.status, job.is_final = "failed", True
+            job.status = "failed"
+            job.is_final = True
             job.notify()
 
     def _update(self, record: Record) -> None:

@@ -18,7 +18,8 @@ _SILENCE_S = 5.0
 _FAILURE_LAG_S = 0.5
 """Workers hold a failure back for a moment, so the report of a later success can arrive this much earlier."""
 _MAX_FIRST_ROUND_TRIP_S = 0.25
-_MIN_BUDGET_BYTES, _BUDGET_S = 64_000, 0.5
+_MIN_BUDGET_BYTES = 64_000
+_BUDGET_S = 0.5
 """An offer gets what the line carries in this time and two round trips. So an urgent job overtakes a burst."""
 
 
@@ -35,7 +36,9 @@ class Verdicts:
         """Note the routes that do not admit this member. A new `revision` ends the refusals."""
         if revision != self._revision:
             self._refused_at.clear()
-        self.denied, self._revision, self._heard_at = denied, revision, now
+        self.denied = denied
+        self._revision = revision
+        self._heard_at = now
 
     def on_refusal(self, lane: Lane, now: float) -> None:
         """Note that the worker does not take a job's author or its fields."""
@@ -117,7 +120,8 @@ class RemoteWorker(Session):
 
     def on_burst_arrived(self, sent_at: float, size: int, round_trip: float) -> None:
         """Fit the budget to the rate at which `last_burst` has travelled."""
-        rate, self.last_burst = size / max(self._wire.loop.time() - sent_at, 0.001), None
+        rate = size / max(self._wire.loop.time() - sent_at, 0.001)
+        self.last_burst = None
         self.budget = max(_MIN_BUDGET_BYTES, min(rate * (_BUDGET_S + 2 * round_trip), 4 * size))
 
 

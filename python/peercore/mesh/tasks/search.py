@@ -23,7 +23,9 @@ class Search:
     """
 
     def __init__(self, loop: asyncio.AbstractEventLoop, candidates: Iterable[str], ask: Callable[[str], float]) -> None:
-        self._loop, self._candidates, self._ask = loop, iter(candidates), ask
+        self._loop = loop
+        self._candidates = iter(candidates)
+        self._ask = ask
         self._asked = 0
         self._awaited: set[str] = set()
         self._timer: asyncio.TimerHandle | None = None

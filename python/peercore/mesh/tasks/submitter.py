@@ -68,7 +68,10 @@ class Submitter:
     """
 
     def __init__(self, host: Host, wire: Wire, store: JobStore, counters: Counter[str]) -> None:
-        self._host, self._wire, self.store, self._counters = host, wire, store, counters
+        self._host = host
+        self._wire = wire
+        self.store = store
+        self._counters = counters
         self.jobs: dict[str, JobState] = {}
         self.unfinished: set[JobState] = set()
         # Jobs hash by address. Wherever they are iterated, a dict stands for the set, so that a run can be replayed.
@@ -79,7 +82,8 @@ class Submitter:
         self._unsaved: dict[JobState, None] = {}  # changes that may be lost, and are saved in the next round
         self.hooks = Hooks(host, self._owns, self._save_hook_count, self._on_settled, store.folder is not None)
         self.blame = Blame(host, self._on_verdict)
-        self._numbers, self._rounds = itertools.count(1), itertools.count(1)
+        self._numbers = itertools.count(1)
+        self._rounds = itertools.count(1)
         prefix = randomness.token(8).hex()
         self.new_ids = (f"{prefix}{each:08x}" for each in itertools.count())  # ascending ids are cheaper to index
         self._timer: Timer | None = None
@@ -263,7 +267,10 @@ class Submitter:
         self._count_time(job, "wait_ms")
         # An adopted attempt may have been counted already.
         self._counters["attempts"] += placement.attempt > job.attempt
-        job.status, job.worker, job.placement, job.delay = "running", name, placement, 0.0
+        job.status = "running"
+        job.worker = name
+        job.placement = placement
+        job.delay = 0.0
         job.attempt, job.started_at = max(job.attempt, placement.attempt), clock.wall()
         self.placed.setdefault(placement.peer_id, {})[job] = None
         self._unsaved[job] = None
@@ -350,7 +357,8 @@ class Submitter:
         """Let a job wait again."""
         placement = job.placement
         self._unplace(job)
-        job.status, job.progress = "waiting", None
+        job.status = "waiting"
+        job.progress = None
         self._unsaved[job] = None
         if placement and may_have_died:
             self._log_loss(job)
@@ -405,7 +413,8 @@ class Submitter:
             self.finish(job, "cancelled", outcome)
         elif self.is_open and not job.is_final and self.jobs.get(job.id) is job:
             if self.store.lacks_room_for(job.id):
-                job.status, job.outcome = "cancelled", outcome
+                job.status = "cancelled"
+                job.outcome = outcome
                 self.save(job)  # it shares its future with the write of the result
             else:
                 self._wire.call_later(_ROUND_S, partial(self.cancel, job))
@@ -414,9 +423,12 @@ class Submitter:
         """End a job, unless it has ended. Nobody learns of it before it is on disk."""
         if job in self.unfinished:
             assert not job.is_final, "a job has one outcome"
-            placement, key = job.placement, job.key()
+            placement = job.placement
+            key = job.key()
             self.release(job)
-            job.status, job.outcome, job.inputs = status, outcome, ()
+            job.status = status
+            job.outcome = outcome
+            job.inputs = ()
             self.save(job).add_done_callback(partial(self._on_finished, job, placement, key))
 
     def _on_finished(self, job: JobState, placement: Placement | None, key: Key, saved: asyncio.Future[bool]) -> None:

@@ -42,7 +42,9 @@ _Returned = TypeVar("_Returned")
 
 _COUNTERS = ("submitted", "done", "failed", "cancelled", "attempts", "wait_ms", "run_ms")
 _MAX_CONCURRENCY = 100_000
-_FIRST_POLL_S, _OWNER_POLL_S, _OWNER_TIMEOUT_S = 0.002, 0.1, 30.0
+_FIRST_POLL_S = 0.002
+_OWNER_POLL_S = 0.1
+_OWNER_TIMEOUT_S = 30.0
 _CANCEL_AGAIN_S = 1.0
 """A failover may lose a request to cancel, and a takeover may lose the owner's own cancellation."""
 
@@ -51,7 +53,9 @@ class Job(Generic[Result]):
     """The handle of a submitted task, which `Tasks.submit` returns. The job goes on even if you drop the handle."""
 
     def __init__(self, tasks: Tasks, submitter: Submitter, state: JobState) -> None:
-        self._tasks, self._submitter, self._state = tasks, submitter, state
+        self._tasks = tasks
+        self._submitter = submitter
+        self._state = state
 
     @property
     def id(self) -> str:
@@ -110,14 +114,17 @@ class Job(Generic[Result]):
             The job is another member's, and the request could not be stored.
         """
         self._tasks._check_loop()
-        own, was_running, has_asked = None, False, False
+        own = None
+        was_running = False
+        has_asked = False
         while not (state := await self._current()).is_final:
             self._tasks._check_not_removed()
             was_running |= state.status == "running"
             if self._submitter.jobs.get(self.id) is not state:
                 with suppress(OSError) if has_asked else nullcontext():
                     await self._submitter.store.request(self.id, "cancel")
-                own, has_asked = None, True
+                own = None
+                has_asked = True
             elif own is not state or state.status not in FINAL:
                 self._submitter.cancel(own := state)
             with suppress(asyncio.TimeoutError):
@@ -143,7 +150,8 @@ class Job(Generic[Result]):
         OSError, NodeClosed, NotPermitted
             As in `Tasks.submit`.
         """
-        where, again = self._state.where, await self._tasks._repeat(self.id)
+        where = self._state.where
+        again = await self._tasks._repeat(self.id)
         self._submitter, self._state = again._submitter, again._state
         if where:  # the store cannot keep a function
             self._submitter.select(self._state, where)
@@ -181,7 +189,9 @@ class Tasks:
     _recovery: Recovery  # that of `_submitter`
 
     def __init__(self, mesh: Host, store: JobStore) -> None:
-        self._host, self._store, self._check_loop = mesh, store, mesh.node._runtime.check_loop
+        self._host = mesh
+        self._store = store
+        self._check_loop = mesh.node._runtime.check_loop
         self._wire = Wire(mesh.node, mesh.members)
         self._services: dict[str, Service] = {}
         self._counters = Counter(dict.fromkeys(_COUNTERS, 0))
@@ -191,7 +201,8 @@ class Tasks:
         self._scheduler: Scheduler | None = None
         self._repeating: set[str] = set()
         self._id_clashes = LogThrottle(10, 60.0)
-        self._exit, self._is_stopping = AsyncExitStack(), False
+        self._exit = AsyncExitStack()
+        self._is_stopping = False
 
     async def start(self) -> None:
         """Load the stored jobs. The mesh calls this.
@@ -392,7 +403,8 @@ class Tasks:
         NotPermitted
             This member was removed from the mesh.
         """
-        submitter, recovery = self._running(), self._recovery
+        submitter = self._running()
+        recovery = self._recovery
         self._check_not_removed()
         if not isinstance(task, BaseTask):
             raise TypeError(f"submit takes an instance of a Task, not {task!r:.100}")
@@ -524,7 +536,8 @@ class Tasks:
 
     def get_stats(self) -> dict[str, int]:
         """Return the gauges and counters of this member's jobs. ``working`` counts the attempts that run here."""
-        submitter, working = self._submitter, len(self._worker.working) if self._worker else 0
+        submitter = self._submitter
+        working = len(self._worker.working) if self._worker else 0
         running = sum(len(each) for each in list(submitter.placed.values())) if submitter else 0
         waiting = len(submitter.unfinished) - running if submitter else 0
         gauges = {"waiting": waiting, "running": running, "working": working}
@@ -608,7 +621,8 @@ class Tasks:
 
     async def _request_repetition(self, record: Record) -> None:
         """Only a new generation shows that the owner has acted, since a failover may lose the request."""
-        old, give_up = JobState.read(record).generation, self._wire.loop.time() + _OWNER_TIMEOUT_S
+        old = JobState.read(record).generation
+        give_up = self._wire.loop.time() + _OWNER_TIMEOUT_S
         for polls in count():
             self._check_not_removed()
             if record.request != "repeat":

@@ -101,7 +101,9 @@ def from_plain(cls: type, name: str, converted: Converted) -> Any:
 
     Raises `Misfit`, or what the value's own classes raise beyond their validation.
     """
-    what, plain, adapter = _title(cls, name), converted.plain, None
+    what = _title(cls, name)
+    plain = converted.plain
+    adapter = None
     try:
         if (adapter := _adapter(cls, name)) is None:
             return plain
@@ -237,7 +239,8 @@ def _parts(value: Any) -> Mapping[Any, Any] | None:
 
 def _first_difference(sent: Any, rebuilt: Any, where: str) -> str | None:
     """As ``==``, but NaN equals NaN, a class needs no ``__eq__``, and a Decimal must not become an int."""
-    ours, theirs = _parts(sent), _parts(rebuilt)
+    ours = _parts(sent)
+    theirs = _parts(rebuilt)
     if isinstance(sent, dict | list):
         has_same_type = isinstance(rebuilt, dict if isinstance(sent, dict) else list)
     else:

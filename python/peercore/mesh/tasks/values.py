@@ -16,7 +16,10 @@ from peercore.mesh.tasks.enums import restore_enums
 from peercore.mesh.tasks.typed import Converted
 from peercore.mesh.tasks.wire import MAX_FIELDS_BYTES, MAX_RESULT_BYTES
 
-_BYTES, _ARRAY, _MAP, _TAG = 0x40, 0x80, 0xA0, 0xC0
+_BYTES = 0x40
+_ARRAY = 0x80
+_MAP = 0xA0
+_TAG = 0xC0
 _TYPED_TAG = 0x7063
 _MARK = bytes([_TAG | 25]) + _TYPED_TAG.to_bytes(2, "big")
 """Stands before a field or a result that `typed` has converted. `peercore.cbor` refuses it, and so does 0.7.0."""

@@ -19,7 +19,8 @@ from peercore.node.protocol import Protocol
 
 SECTION = MESSAGE_TYPE = "peercore.tasks.1"
 SUBMITTER_SECTION = "jobs"
-TO_WORKER, TO_SUBMITTER = 0, 1
+TO_WORKER = 0
+TO_SUBMITTER = 1
 RESET = -1
 """In place of a frame's number: the worker does not have this session."""
 MAX_FIELDS_BYTES = 1 << 20
@@ -46,7 +47,9 @@ class Wire(Protocol):
 
     def __init__(self, node: Node, members: MemberList) -> None:
         super().__init__(node)
-        self._members, self._membership, self.invalid = members, Members.of(node), 0
+        self._members = members
+        self._membership = Members.of(node)
+        self.invalid = 0
         self.receivers: dict[int, Callable[[str, bytes, int, list[Any]], None]] = {}
         self.on_linked: Callable[[str], None] = lambda peer_id: None
         self.stream = OrderedStream(
@@ -91,7 +94,10 @@ class Session:
     takes_more: bool  # the peer skips the fields that it does not know, which 0.7.0 refuses
 
     def __init__(self, wire: Wire, peer_id: str, direction: int, token: bytes) -> None:
-        self._wire, self.peer_id, self._direction, self.token = wire, peer_id, direction, token
+        self._wire = wire
+        self.peer_id = peer_id
+        self._direction = direction
+        self.token = token
         self._items: deque[tuple[Sequence[Any], int]] = deque()
         self._sent = self._received = 0
         self.is_open = True
@@ -119,7 +125,8 @@ class Session:
             if self._wire.stream.is_congested(self.peer_id):
                 self._wire.spawn(self._wire.stream.drain(self.peer_id)).add_done_callback(lambda _: self.flush())
                 return
-            batch, total = [], 0
+            batch = []
+            total = 0
             while self._items and total < _BATCH_BYTES:
                 item, size = self._items.popleft()
                 batch.append(item)

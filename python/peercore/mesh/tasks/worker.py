@@ -114,8 +114,11 @@ class Worker:
     """One run of a member as a worker."""
 
     def __init__(self, host: Host, wire: Wire, services: dict[str, Service], folder: Path | None) -> None:
-        self._host, self._wire, self._services = host, wire, services
-        self._run, self._context = randomness.token(8), contextvars.copy_context()
+        self._host = host
+        self._wire = wire
+        self._services = services
+        self._run = randomness.token(8)
+        self._context = contextvars.copy_context()
         self._revision = 0  # counts the calls of `serve`, after which a refusal may no longer hold
         self._mark = RunMark(folder, self._run)
         self._clients: dict[str, _Client] = {}
@@ -231,8 +234,10 @@ class Worker:
         if earlier := self._clients.get(peer_id):
             self._close(earlier)
         client = self._clients[peer_id] = _Client(self._wire, peer_id, TO_SUBMITTER, token)
-        client.member, client.scope = member, ("shared", shared) if shared else ("member", peer_id)
-        client.takes_more, client.paused_until = more[:1] == [True], {}
+        client.member = member
+        client.scope = ("shared", shared) if shared else ("member", peer_id)
+        client.takes_more = more[:1] == [True]
+        client.paused_until = {}
         for (scope, key), attempt in self._held.items():
             if scope == client.scope:
                 client.send("held", key, attempt.status == "done")
@@ -259,9 +264,11 @@ class Worker:
             case ["drop", key, *_]:
                 self._drop(client.scope, read_key(key), client)
             case ["want", *_]:
-                client.wants, client.has_seen_room = True, False
+                client.wants = True
+                client.has_seen_room = False
             case ["pass", bool(wants), claim, *_] if _is_claim(claim):
-                client.wants, client.has_offer = wants, False
+                client.wants = wants
+                client.has_offer = False
                 self._end_turn(client, claim)
             case ["watch", key, *_]:
                 self._watch(client, read_key(key))
@@ -311,7 +318,8 @@ class Worker:
         # In a rotation, a submitter's turns for one class would use up those for another.
         randomness.source.shuffle(waiting)
         for client in waiting:
-            room, client.has_seen_room = self._room_for(client), True
+            room = self._room_for(client)
+            client.has_seen_room = True
             if claimant and claimant is not client:
                 room.withhold(self._claims[claimant])
             if client is claimant or any(free > 0 for free in room.slots.values()):
@@ -354,7 +362,8 @@ class Worker:
     # -- attempts
 
     def _start(self, client: _Client, order: _Order) -> None:
-        key, demand = order.key, order.demand
+        key = order.key
+        demand = order.demand
         client.room = client.room or self._room_for(client)
         if (client.scope, key) in self._held:
             self._watch(client, key)
@@ -396,7 +405,9 @@ class Worker:
         """Return what `Task.submitter` says. Raises `Unfit`, or ValueError for a signature that does not hold."""
         if order.signature is None:
             return client.member.name
-        route, peer_id, name = order.demand.route, authors.UNKNOWN, None
+        route = order.demand.route
+        peer_id = authors.UNKNOWN
+        name = None
         if order.signature:
             peer_id, name = authors.verify(self._host, order.signature, order.key[0], kind_of(route), order.fields)
         if not self._admits(route, peer_id, name):

@@ -10,7 +10,8 @@ from peercore.base.backoff import backoff_delay
 
 INTERVAL_S = 60.0
 MAX_PAUSE_S = 86_400.0
-_MIN_RETRY_S, _MAX_RETRY_S = 1.0, 900.0
+_MIN_RETRY_S = 1.0
+_MAX_RETRY_S = 900.0
 
 
 def pause_after_failure(earlier_failures: int, retry_after: str | None, now: float) -> float:

@@ -45,7 +45,9 @@ class Sleeper(Protocol):
 
     def __init__(self, node: Node, mail: Mail, wake: Mapping[str, Any] | None) -> None:
         super().__init__(node)
-        self._mail, self._members, self._membership = mail, mail.members, Members.of(node)
+        self._mail = mail
+        self._members = mail.members
+        self._membership = Members.of(node)
         self._subscription: Subscription | None = None
         self._hubs: dict[str, list[Any]] = {}  # the living ones, with their origins
         self._telling: dict[str, asyncio.Task[None]] = {}
@@ -64,7 +66,8 @@ class Sleeper(Protocol):
 
     def on_start(self) -> None:
         """Follow the hubs' records."""
-        self._hubs, self._telling = {}, {}
+        self._hubs = {}
+        self._telling = {}
         self._unwatch = self._membership.watch(self._on_entry)
         for entry in self._membership.all():
             self._on_entry(entry)
@@ -91,7 +94,8 @@ class Sleeper(Protocol):
             if member is self._members.own and member.is_removed:
                 wait.end_with(NotAllowed(REMOVED))
 
-        wait, unwatch = Interruption(), self._members.watch(on_member)
+        wait = Interruption()
+        unwatch = self._members.watch(on_member)
         try:
             await self._catch_up(timeout, sync_spaces)
         except asyncio.CancelledError:
@@ -114,7 +118,8 @@ class Sleeper(Protocol):
     # -- the subscription
 
     def _on_entry(self, entry: Entry) -> None:
-        hub, origins = entry.peer_id, entry.sections.get(SECTION)
+        hub = entry.peer_id
+        origins = entry.sections.get(SECTION)
         is_hub = hub != self.node.peer_id and (member := self._members.get(hub)) is not None and member.is_hub
         origins = origins if is_hub and entry.is_living and type(origins) is list else None
         if origins == self._hubs.get(hub):

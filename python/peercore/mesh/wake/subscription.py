@@ -16,7 +16,8 @@ REQUEST_TYPE = "peercore.mesh.wake.1"
 SECTION = "wake"
 """Of a hub's record: its origins."""
 MAX_ORIGINS = 32
-_MAX_URL_LENGTH, _MAX_ORIGIN_LENGTH = 4096, 200
+_MAX_URL_LENGTH = 4096
+_MAX_ORIGIN_LENGTH = 200
 _PORTS = {"https": 443, "http": 80}
 # Narrower than RFC 3986, so that no two parsers can disagree about the host: no user, backslash or fragment.
 _URL = re.compile(r"(?ai)https?://(?:[a-z0-9_.-]+|\[[0-9a-f:.]+\])(?::[1-9]\d*)?(?:/[!\"$-\[\]-~]*)?")

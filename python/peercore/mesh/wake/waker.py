@@ -54,7 +54,9 @@ class Waker(Protocol):
             from peercore.mesh.wake import push
 
             self._push = push
-        self._mail, self._members, self._origins = mail, mail.members, origins
+        self._mail = mail
+        self._members = mail.members
+        self._origins = origins
         self._database = Database(path, _VERSION, [_TABLE], has_log=False)  # a log would keep deleted secrets
         self._subscribers: dict[str, _Subscriber] = {}
         self._counts = Counter(dict.fromkeys(("pushes", "failed", "gone", "refused"), 0))
@@ -190,7 +192,9 @@ class Waker(Protocol):
         return None if letter == subscriber.pushed else letter
 
     async def _keep_pushing(self, member: Member, subscriber: _Subscriber) -> None:
-        peer_id, origin, failures = member.peer_id, subscriber.subscription.origin, 0
+        peer_id = member.peer_id
+        origin = subscriber.subscription.origin
+        failures = 0
         while self._unannounced(peer_id, subscriber):
             await asyncio.sleep(subscriber.not_before - clock.monotonic())
             async with self._posts[origin]:
@@ -214,7 +218,8 @@ class Waker(Protocol):
                 subscriber.pushed, failures, pause = None if member.is_living else letter, 0, pace.INTERVAL_S
             else:
                 self._counts["failed"] += 1
-                pause, failures = pace.pause_after_failure(failures, retry_after, clock.wall()), failures + 1
+                pause = pace.pause_after_failure(failures, retry_after, clock.wall())
+                failures = failures + 1
                 self._warn("A push for %s at %s has failed, and waits %.0f s: %s", member.name, origin, pause, failure)
             subscriber.not_before = clock.monotonic() + pause
             self._save(peer_id)
@@ -226,7 +231,8 @@ class Waker(Protocol):
 
 def _load(db: sqlite3.Connection) -> dict[str, _Subscriber]:
     db.execute("PRAGMA secure_delete = ON")
-    now, wall_now = clock.monotonic(), clock.wall()
+    now = clock.monotonic()
+    wall_now = clock.wall()
     return {
         peer_id: _Subscriber(Subscription.read(cbor.decode(fields)), now + min(at - wall_now, pace.MAX_PAUSE_S), pushed)
         for peer_id, fields, at, pushed in db.execute("SELECT * FROM subscriptions")

@@ -11,5 +11,6 @@ class AddressHolder(BaseProtocol):
 
     def __init__(self, connector: Connector) -> None:
         super().__init__(connector.protocols)
-        self._connector, self._host = connector, connector.host
+        self._connector = connector
+        self._host = connector.host
         self.tried = asyncio.Event()  # set when the first attempt since the start has ended

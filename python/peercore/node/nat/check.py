@@ -56,11 +56,13 @@ async def observe_by_stun(servers: Sequence[StunServer]) -> list[Observation]:
     from peercore.transports.quic import Endpoint
 
     seen: dict[IpPort, Observation] = {}
-    server, endpoint = servers[0], Endpoint(Host("", 0, ""), Counter(), listens=False)
+    server = servers[0]
+    endpoint = Endpoint(Host("", 0, ""), Counter(), listens=False)
     try:
         endpoint.bind((routes.source_toward(str((await stun.resolve(server, "::")).ip)), 0))
         for server in servers:
-            to, begun = await stun.resolve(server, endpoint.address[0]), clock.monotonic()
+            to = await stun.resolve(server, endpoint.address[0])
+            begun = clock.monotonic()
             outside = await stun.ask(endpoint, to)
             seen[to] = Observation(IpPort.of(endpoint.address), to, outside, clock.monotonic() - begun)
     except OSError as error:

@@ -50,7 +50,8 @@ _MAX_PUNCHING = 32
 _MIN_INTERVAL_S = 0.5
 """The shortest time between two attempts with one peer. An attempt counts as running for so long after its end."""
 _STABLE_S = 30.0
-_CALLED_PORT_PERIOD, _CALLER_PORT_PERIOD = 2, 3
+_CALLED_PORT_PERIOD = 2
+_CALLER_PORT_PERIOD = 3
 """One punch in so many is from the usual UDP port, which may be the only open one, and the others from new ports.
 
 The periods have no common factor, so every pairing comes up within six punches even if the two nodes' counts differ.
@@ -74,7 +75,8 @@ class HolePunch(BaseProtocol):
 
     def __init__(self, protocols: Protocols, host: Host, request: Request) -> None:
         super().__init__(protocols)
-        self._host, self._request = host, request
+        self._host = host
+        self._request = request
         self.stun_port_at: Callable[[str], int | None] = lambda relay: None
         self._makes_offers = False
         self._punching: set[str] = set()
@@ -221,7 +223,9 @@ class HolePunch(BaseProtocol):
     async def _punch_as_caller(
         self, peer_id: str, listener: socket.socket, seen: Observation, probing: Probing | None, theirs: Offer
     ) -> None:
-        host, moving, round_trip = self._host, asyncio.Lock(), theirs.round_trip + seen.round_trip
+        host = self._host
+        moving = asyncio.Lock()
+        round_trip = theirs.round_trip + seen.round_trip
 
         async def by_tcp() -> None:
             await asyncio.sleep(round_trip / 2)  # until the peer has the response, and dials too

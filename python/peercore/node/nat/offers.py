@@ -69,7 +69,8 @@ def _read_udp(udp: object) -> UdpOffer:
     token = udp.get("token") if isinstance(udp, dict) else None
     if not (isinstance(udp, dict) and isinstance(token, str) and re.fullmatch("[0-9a-f]{2}" * TOKEN_BYTES, token)):
         raise ValueError(f"expected an offer for UDP with a token of {TOKEN_BYTES} bytes in hex")
-    outside, local = IpPort.parse(udp.get("address")), IpPort.parse(udp.get("local"))
+    outside = IpPort.parse(udp.get("address"))
+    local = IpPort.parse(udp.get("local"))
     return UdpOffer(outside, local, _optional(udp, "turn"), bytes.fromhex(token))
 
 
@@ -95,7 +96,8 @@ def may_dial(target: IpPort, seen: Observation) -> bool:
 
     Never this host or a well-known port; this host's own network, or a private one, only if the relay is in one too.
     """
-    ip, local = target.ip, seen.local.ip
+    ip = target.ip
+    local = seen.local.ip
     if ip == local or not _is_ordinary(target):
         return False
     own = ipaddress.ip_network((local, 24 if local.version == 4 else 64), strict=False)

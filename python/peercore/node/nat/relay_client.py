@@ -130,7 +130,8 @@ class RelayClient:
 
     async def open(self, address: str, local: IpPort | None = None) -> None:
         """Connect to the first of the relay's addresses that works."""
-        loop, url = asyncio.get_running_loop(), parse_url(address)
+        loop = asyncio.get_running_loop()
+        url = parse_url(address)
         if not url.host:
             self._socket = await connect(socket.AF_UNIX, url.rest)
             return

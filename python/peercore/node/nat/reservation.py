@@ -19,7 +19,8 @@ from peercore.transports.addresses import WEB_RELAY_SCHEMES
 logger = get_logger("peercore.node")
 
 PING_INTERVAL_S = 5.0
-_FIRST_RETRY_S, _MAX_RETRY_S = 0.1, 4.0
+_FIRST_RETRY_S = 0.1
+_MAX_RETRY_S = 4.0
 _MAX_FETCHING = 256
 
 
@@ -36,7 +37,8 @@ class Reservation(AddressHolder):
 
     def on_start(self) -> None:
         """Begin to reserve."""
-        self.tried, self._logged_reason = asyncio.Event(), ""
+        self.tried = asyncio.Event()
+        self._logged_reason = ""
         self._relay_is_back = asyncio.Event()
         self._keeping = self.spawn(self._keep())
         for hole_punch in self.attached(HolePunch):

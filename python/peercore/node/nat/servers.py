@@ -13,7 +13,8 @@ from peercore.base.url import parse_url
 
 _Server = TypeVar("_Server")
 
-_PORT, _TLS_PORT = 3478, 5349
+_PORT = 3478
+_TLS_PORT = 5349
 _MAX_CREDENTIAL_BYTES = 508  # RFC 8489, section 14.3
 _TURN = re.compile(r"(?i:(turns?)):([^:@]+):([^@]+)@([^@?]+)(?:\?(?i:transport=(udp|tcp)))?")
 _TURN_FORM = "turn:USER:PASSWORD@HOST:PORT, perhaps with ?transport=tcp, or turns: for TLS"
@@ -61,12 +62,14 @@ def read_turn(address: object) -> TurnServer:
             f"not the address of a TURN server: expected {_TURN_FORM}. Percent-encode @ and % in user and password, "
             "and : in the user"
         )
-    is_tls, transport = parts[1].lower() == "turns", (parts[5] or "").lower()
+    is_tls = parts[1].lower() == "turns"
+    transport = (parts[5] or "").lower()
     if is_tls and transport == "udp":
         raise ValueError("turns: runs over TCP, and DTLS is not supported: remove ?transport=udp")
     if (where := _host_and_port(parts[4], _TLS_PORT if is_tls else _PORT)) is None:
         raise ValueError(f"a TURN server's host or port is malformed: expected {_TURN_FORM}")
-    user, password = _decoded(parts[2]), _decoded(parts[3])
+    user = _decoded(parts[2])
+    password = _decoded(parts[3])
     if user is None or password is None:
         raise ValueError(
             f"a TURN server's user and password must be percent-encoded UTF-8 of at most {_MAX_CREDENTIAL_BYTES} "
@@ -92,7 +95,8 @@ def _text(address: object, kind: str) -> str:
 def _host_and_port(text: str, default_port: int) -> tuple[str, int] | None:
     if parts := re.fullmatch(r"([^\s:/?#@\[\]]+|\[[0-9A-Fa-f:.]+\])(?::([0-9]{1,5}))?", text):
         with suppress(ValueError):
-            host, port = parse_url(f"udp://{parts[1]}").host, int(parts[2] or default_port)
+            host = parse_url(f"udp://{parts[1]}").host
+            port = int(parts[2] or default_port)
             if 0 < port < 1 << 16 and host.encode("idna"):  # as the resolver will
                 return host, port
     return None

@@ -61,7 +61,8 @@ class Allocation(asyncio.DatagramProtocol):
 
     def __init__(self, server: TurnServer, receiver: asyncio.DatagramProtocol) -> None:
         super().__init__()
-        self._server, self._receiver = server, receiver
+        self._server = server
+        self._receiver = receiver
         self._client: Any = None
         self._connection: Any = None
         self._tried: list[Any] = []  # the other clients that may have a connection
@@ -160,7 +161,8 @@ class Allocation(asyncio.DatagramProtocol):
 
     async def _allocate_from(self, where: IpPort) -> Any:
         """Return a client with an allocation, there or where servers send it on to (RFC 8489, section 10)."""
-        asked, name = set(), self._server.host
+        asked = set()
+        name = self._server.host
         while True:
             asked.add(where)
             client = await self._connect(where, name)
@@ -179,7 +181,8 @@ class Allocation(asyncio.DatagramProtocol):
 
     async def _connect(self, where: IpPort, name: str) -> Any:
         """Return a connected client. `name` is what a certificate has to be for."""
-        loop, server = asyncio.get_running_loop(), self._server
+        loop = asyncio.get_running_loop()
+        server = self._server
         kind = turn.TurnClientUdpProtocol if server.transport == "udp" else turn.TurnClientTcpProtocol
         client: Any = kind(where.name, server.user, server.password, _LIFETIME_S, _CHANNEL_RENEWAL_S)
         if server.transport == "udp":
@@ -200,7 +203,8 @@ class _TryAlternate(ConnectionError):
 
     def __init__(self, where: IpPort, name: str) -> None:
         super().__init__(f"it redirects to {where}")
-        self.where, self.name = where, name
+        self.where = where
+        self.name = name
 
 
 def _may_redirect(server: IpPort, to: IpPort, name: str) -> bool:

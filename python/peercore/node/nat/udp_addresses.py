@@ -28,7 +28,8 @@ logger = get_logger("peercore.node")
 
 ASK_INTERVAL_S = 20.0
 """NATs forget a UDP mapping after 30 s."""
-_FIRST_RETRY_S, _MAX_RETRY_S = 0.5, 15.0
+_FIRST_RETRY_S = 0.5
+_MAX_RETRY_S = 15.0
 
 
 def has_stun() -> bool:
@@ -102,11 +103,13 @@ class StunAddress(_ServerClient):
         from peercore.node.nat import stun
 
         try:
-            server, moved = await stun.resolve(self._server, endpoint.address[0], self._failures), asyncio.Event()
+            server = await stun.resolve(self._server, endpoint.address[0], self._failures)
+            moved = asyncio.Event()
             with routes.on_move(str(server.ip), moved.set):
                 while True:
                     moved.clear()
-                    self.outside, self.server = await stun.ask(endpoint, server), server
+                    self.outside = await stun.ask(endpoint, server)
+                    self.server = server
                     self._publish()
                     attempt.succeeded()
                     self.tried.set()
@@ -155,7 +158,8 @@ class TurnAddress(_ServerClient):
         allocation = Allocation(self._server, relayed := endpoint.sibling("turn"))
         try:
             await wait_for(allocation.open(), self._host.connection_timeout)
-            self.allocation, self.endpoint = allocation, relayed
+            self.allocation = allocation
+            self.endpoint = relayed
             attempt.succeeded()
             self.tried.set()
             await allocation.keep()

@@ -105,8 +105,10 @@ class Probing:
     """Probes all paths between two nodes, and hears the peer's probes while the context lasts."""
 
     def __init__(self, own: Side, targets: UdpTargets, peer_token: bytes) -> None:
-        self._own, self._relayed = own, targets.turn and targets.turn.name
-        self._expected, self._probe = _PROBE + own.offer.token, _PROBE + peer_token
+        self._own = own
+        self._relayed = targets.turn and targets.turn.name
+        self._expected = _PROBE + own.offer.token
+        self._probe = _PROBE + peer_token
         self._paths = [Path(own.endpoint, each.name, "quic") for each in targets.direct]
         if self._relayed:
             self._paths.append(Path(own.endpoint, self._relayed, "turn"))

@@ -27,7 +27,8 @@ _DISCOVERY_MS = 1000
 _MAX_RETRY_S = 60.0
 _REMOVE_TIMEOUT_S = 3.0
 _MAX_PORTS = 8
-_FIRST_UNPRIVILEGED_PORT, _FIRST_DYNAMIC_PORT = 1024, 49152
+_FIRST_UNPRIVILEGED_PORT = 1024
+_FIRST_DYNAMIC_PORT = 49152
 
 
 class MappingRefused(ConnectionError):
@@ -38,7 +39,8 @@ class Router:
     """The blocking calls for one mapping. For one thread at a time; miniupnpc raises plain Exceptions."""
 
     def __init__(self, client: Callable[[], Any], description: str) -> None:
-        self._client, self._description = client, description
+        self._client = client
+        self._description = description
         self._device: Any = None
         self._ip: ipaddress.IPv4Address | None = None
         self._port = 0  # the outside one; asked for again after a failure
@@ -67,7 +69,8 @@ class Router:
             _FIRST_DYNAMIC_PORT + randomness.source.randrange((1 << 16) - _FIRST_DYNAMIC_PORT)
             for _ in range(_MAX_PORTS)
         ]
-        outside, lease = self._port or port, LEASE_S
+        outside = self._port or port
+        lease = LEASE_S
         while True:
             try:
                 self._device.addportmapping(outside, "TCP", self._device.lanaddr, port, self._description, "", lease)
@@ -102,11 +105,16 @@ class PortMapping(AddressHolder):
         """Raises ModuleNotFoundError without the extra."""
         with needs_extra("upnp", "Node(upnp=True)"):
             import miniupnpc
-        self.tried, self._address, self._listener = asyncio.Event(), "", ""
+        self.tried = asyncio.Event()
+        self._address = ""
+        self._listener = ""
         self.spawn(self._keep(Router(miniupnpc.UPnP, f"peercore {self._host.peer_id[:16]}")))
 
     async def _keep(self, router: Router) -> None:
-        loop, attempts, port, min_port = asyncio.get_running_loop(), Attempts(1.0, _MAX_RETRY_S), 0, 0
+        loop = asyncio.get_running_loop()
+        attempts = Attempts(1.0, _MAX_RETRY_S)
+        port = 0
+        min_port = 0
         thread = ThreadPoolExecutor(1, "peercore-upnp")  # one, so that the removal follows a call in progress
         try:
             while True:

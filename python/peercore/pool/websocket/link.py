@@ -74,18 +74,22 @@ class Link:
         self.stable_timer = None
         if self.redial.rejected:
             breaker.record_success_now()
-        self.redial.delays, self.redial.attempts, self.redial.rejected = 0, 0, False
+        self.redial.delays = 0
+        self.redial.attempts = 0
+        self.redial.rejected = False
 
     def record_loss(self, error: Exception, received: int) -> bool:
         """Record for the back-off how the connection ended. Return whether that counts as a failure of the peer."""
-        code, redial = getattr(error, "code", None), self.redial
+        code = getattr(error, "code", None)
+        redial = self.redial
         if redial is None or self.stable_timer is None:
             return code not in _ORDERLY
         self.stable_timer.cancel()
         served = code in _NO_REJECTION and (self.has_unread or received != self.received)
         if served:  # the connection was short but useful: the delays keep growing, and the pool does not give up
             redial.attempts = 0
-        rejected_again, redial.rejected = redial.rejected and not served, not served
+        rejected_again = redial.rejected and not served
+        redial.rejected = not served
         return rejected_again or code not in _ORDERLY
 
     async def close(self, timeout: float | None) -> None:

@@ -39,7 +39,8 @@ class OfflineMessages(MutableSequence[Message]):
         """Start the task that sends the queued messages. Live messages wait for its end."""
         if self._waiters is None or self._loop is not running_loop():  # the waiters of a closed loop never leave
             self._waiters, self._loop = WaitQueue(), running_loop()
-        waiters, waiter = self._waiters, self._waiters.add(QUEUED)
+        waiters = self._waiters
+        waiter = self._waiters.add(QUEUED)
         task = asyncio.create_task(flush)
         task.add_done_callback(lambda _: waiters.remove(waiter))
         return task

@@ -34,7 +34,8 @@ MessageHandler = Callable[[Message], Awaitable[Any]]
 # Closed connections per peer that are kept for their unread messages; the oldest is dropped.
 MAX_UNREAD_CONNECTIONS = 8
 # Looking up an enum member is slow.
-CONNECTED, DISCONNECTED = WebSocketState.CONNECTED, WebSocketState.DISCONNECTED
+CONNECTED = WebSocketState.CONNECTED
+DISCONNECTED = WebSocketState.DISCONNECTED
 
 
 @dataclass(slots=True, eq=False, repr=False)
@@ -129,7 +130,8 @@ class Peer:
             return None
         now = self.options.clock()
         if self.received != link.received:  # a caller that reads the socket itself shows only in the metrics
-            link.received, link.last_traffic = self.received, now
+            link.received = self.received
+            link.last_traffic = now
         return link if now - link.last_traffic > self.options.idle_timeout else None
 
     # -- sending

@@ -439,7 +439,9 @@ class WebSocketConnectionPool:
             peer.keep_unread(old)
         if peer.heartbeat_task is not None:
             cancel(peer.heartbeat_task)
-        peer.websocket, peer.link, peer.heartbeat_task = link.websocket, link, None
+        peer.websocket = link.websocket
+        peer.link = link
+        peer.heartbeat_task = None
         self._peer_table.with_socket[peer.id] = peer
         self._peer_table.set_state(peer, CONNECTED)
         if peer.metrics is not None:
@@ -508,7 +510,9 @@ class WebSocketConnectionPool:
 
     async def _dial(self, peer_id: str, redial: Redial) -> None:
         """Make one attempt to open a connection, and attach it if it is still wanted."""
-        config, breaker, metrics = self._configs[peer_id], self._circuit_breakers[peer_id], self._metrics[peer_id]
+        config = self._configs[peer_id]
+        breaker = self._circuit_breakers[peer_id]
+        metrics = self._metrics[peer_id]
         if not await breaker.can_execute():
             metrics.record_connection(False)
             raise CircuitBreakerOpenError(f"Circuit breaker is OPEN for peer {peer_id}")
@@ -569,7 +573,8 @@ class WebSocketConnectionPool:
 
     async def _reconnect_loop(self, peer_id: str) -> None:
         """Reconnect with back-off, which continues across connections that end within `STABLE_AFTER_S`."""
-        peer, task = self._peer_table.ensure(peer_id), asyncio.current_task()
+        peer = self._peer_table.ensure(peer_id)
+        task = asyncio.current_task()
         try:
             await self._reconnect(peer, peer.redial or Redial())
         finally:
@@ -581,7 +586,8 @@ class WebSocketConnectionPool:
         while peer.config is not None and redial.attempts < peer.config.max_reconnect_attempts:
             if not self.is_connected(peer.id):
                 self._peer_table.set_state(peer, WebSocketState.RECONNECTING)
-            interval, random = peer.config.reconnect_interval, self._options.random
+            interval = peer.config.reconnect_interval
+            random = self._options.random
             await asyncio.sleep(
                 backoff_delay(redial.delays, interval, MAX_RECONNECT_DELAY_S, jitter=RECONNECT_JITTER, random=random)
             )
@@ -625,7 +631,9 @@ class WebSocketConnectionPool:
         TypeError, ValueError
             The message cannot be encoded as JSON.
         """
-        window, priority, sent = None, LIVE, False
+        window = None
+        priority = LIVE
+        sent = False
         try:
             while not sent:  # after a failure, another connection may have replaced the failed one
                 peer = self._peers_by_id.get(peer_id)
@@ -637,7 +645,8 @@ class WebSocketConnectionPool:
                     break
                 if priority == LIVE:
                     window = peer.count_against_rate(message)
-                sent, priority = await self._deliver(peer, link, message), FAILED
+                sent = await self._deliver(peer, link, message)
+                priority = FAILED
         finally:
             if window is not None and not sent:
                 window.refund()
@@ -774,7 +783,8 @@ class WebSocketConnectionPool:
 
     async def _ping_by_frame(self, peer: Peer, link: Link) -> None:
         """Ping over an outgoing connection, which is lost if the pong does not arrive within `connection_timeout`."""
-        received, still_reads = peer.received, link.websocket.watch_sending()
+        received = peer.received
+        still_reads = link.websocket.watch_sending()
         try:
             seconds = await wait_for(link.websocket.ping(), peer.timeout)
         except Exception as error:

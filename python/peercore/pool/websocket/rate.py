@@ -33,7 +33,8 @@ class RateWindow:
             self._sent.pop()
 
     def _expire(self, now: float) -> None:
-        sent, oldest = self._sent, now - WINDOW_S
+        sent = self._sent
+        oldest = now - WINDOW_S
         while sent and sent[0] <= oldest:
             sent.popleft()
 

@@ -85,7 +85,10 @@ class FieldView(MutableMapping[str, Any]):
         index: dict[str, Peer] | None = None,
         create: Callable[[Peer], Any] | None = None,
     ) -> None:
-        self.table, self._field, self._index, self._create = table, field, index, create
+        self.table = table
+        self._field = field
+        self._index = index
+        self._create = create
 
     def get(self, peer_id: Any, default: Any = None) -> Any:
         """Return an entry or `default`, and create none."""
@@ -116,7 +119,8 @@ class FieldView(MutableMapping[str, Any]):
 
     def pop(self, peer_id: str, *default: Any) -> Any:
         """Remove an entry and return it. The inherited method would create a missing one."""
-        value, self[peer_id] = self.get(peer_id), None
+        value = self.get(peer_id)
+        self[peer_id] = None
         if value is None and not default:
             raise KeyError(peer_id)
         return default[0] if value is None else value
@@ -148,10 +152,12 @@ class FieldView(MutableMapping[str, Any]):
         This view keeps the old entries apart from the pool, as a replaced dict would, so that a patch can be undone.
         """
         view = type(self)(self.table, self._field, self._index, self._create)
-        old, new = self.copy(), dict(entries)
+        old = self.copy()
+        new = dict(entries)
         view.clear()
         view.update(new)
-        self.table, self._index = PeerTable(self.table.options), None
+        self.table = PeerTable(self.table.options)
+        self._index = None
         self.update(old)
         return view
 

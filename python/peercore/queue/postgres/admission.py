@@ -21,7 +21,9 @@ _EXACT_LIMIT = 100_000
 _RECOUNT_S = 10.0  # or one recipient that is full would make every batch count all rows
 _MAX_EXPIRED = 1000  # deleted at once to make room
 _FIELDS = ("message_id", "sender_id", "recipient_id", "message_type", "payload", "priority", "max_retries")
-_ID, _RECIPIENT, _PAYLOAD = 0, 2, 4
+_ID = 0
+_RECIPIENT = 2
+_PAYLOAD = 4
 _STRING_OR_SPACE = re.compile(r'("[^"\\]*(?:\\.[^"\\]*)*")|\s+')
 
 StoredValues = tuple[Any, ...]
@@ -67,7 +69,8 @@ def to_stored(options: QueueOptions, now_s: float, message_id: str, new: NewMess
 
 async def enqueue(db: QueueSession, batch: list[tuple[StoredValues, int | None]]) -> list[Exception | None]:
     """Store messages with different ids, and return the error of each one that is refused."""
-    messages, at = [message for message, _ in batch], batch[-1][1]
+    messages = [message for message, _ in batch]
+    at = batch[-1][1]
     stored = await _insert_far_from_limits(db, messages, at)
     refused: dict[str, Exception] = {}
     if len(stored) < len(messages):
@@ -130,7 +133,8 @@ async def _admit(db: QueueSession, messages: list[StoredValues], at: int | None)
             admitted.clear()
 
     for message in new:
-        recipient, size = message[_RECIPIENT], len(message[_PAYLOAD])
+        recipient = message[_RECIPIENT]
+        size = len(message[_PAYLOAD])
         if size > min(db.options.max_bytes or math.inf, db.options.max_bytes_per_recipient or math.inf):
             refused[message[_ID]] = QueueFull(f"payload of {size} bytes is larger than all that the queue may hold")
             db.counted["refused_full"] += 1
@@ -163,7 +167,8 @@ async def _without_known(
     for message in messages:
         if (row := known.get(message[_ID])) is None:
             continue
-        here, there = _record(message), rows.to_record(row)
+        here = _record(message)
+        there = rows.to_record(row)
         if all(here[name] == there[name] for name in _FIELDS if name != "payload") and _is_same_json(
             here["payload"], rows.text_of(row, "payload")
         ):
@@ -195,16 +200,19 @@ class _Quota:
     """Counts the pending messages against the limits, in all and for some recipients, during one transaction."""
 
     def __init__(self, db: QueueSession, now: datetime) -> None:
-        self._db, self._now = db, now
+        self._db = db
+        self._now = now
         self._total = _Usage()
         self._recipients: dict[str, _Usage] = {}
         self._leased: _Quota | None = None
         self._may_have_expired = not db.options.return_expired
 
     async def count(self, recipients: set[str]) -> None:
-        options, connection = self._db.options, self._db.connection
+        options = self._db.options
+        connection = self._db.connection
         sql = "SELECT count(*), {} FROM peercore_messages WHERE status = 'pending'"
-        with_bytes, without = sql.format("coalesce(sum(octet_length(payload)), 0)"), sql.format("0")
+        with_bytes = sql.format("coalesce(sum(octet_length(payload)), 0)")
+        without = sql.format("0")
         first, last = await connection.fetchrow(_ID_SPAN)
         if options.max_bytes or last - first + _EXACT_LIMIT >= (options.max_messages or math.inf):
             self._total = _Usage(*await connection.fetchrow(with_bytes if options.max_bytes else without))

@@ -33,7 +33,8 @@ from peercore.queue.postgres.session import QueueSession
 
 logger = get_logger("services.persistent_offline_queue")
 
-_MAX_BATCH_CALLS, _MAX_BATCH_BYTES = 1000, 2**23
+_MAX_BATCH_CALLS = 1000
+_MAX_BATCH_BYTES = 2**23
 _ROOM_POLL_S = 0.1  # while calls wait for room that another process may make
 _RECONNECT_S, _PING_S = 0.5, 5.0  # of the connection that listens
 _SHARED_POLL_S = 0.5  # replaces listening where a pooler's other clients would get the notifications
@@ -109,7 +110,9 @@ class PostgresEngine:
         self, url: ServerUrl, options: QueueOptions, on_change: Callable[[str | None], None], owner: object
     ) -> None:
         check_real_threads("a queue on PostgreSQL")
-        self._url, self._options, self._on_change = url, options, on_change
+        self._url = url
+        self._options = options
+        self._on_change = on_change
         self._server = Server(url, options.read_only)
         self._writer = _Lane(QueueSession(self._server, options, writes=True))
         self._reader = _Lane(QueueSession(self._server, options, writes=False))
@@ -289,7 +292,8 @@ class PostgresEngine:
                 if timer is not None:
                     timer.cancel()
             lane.wakeup.clear()
-            waiting, lane.blocked = deque([*lane.blocked, *_drain(lane.calls)]), []
+            waiting = deque([*lane.blocked, *_drain(lane.calls)])
+            lane.blocked = []
             try:
                 while waiting:
                     if not lane.session.is_open:
@@ -341,7 +345,9 @@ class PostgresEngine:
         self, lane: _Lane, calls: list[_PendingCall], deadlocks: int = 0
     ) -> list[tuple[_PendingCall, Any]]:
         """Return the calls that have ended, each with its result or exception. Raises Unavailable."""
-        kind, operation, session = calls[0].kind, calls[0].operation, lane.session
+        kind = calls[0].kind
+        operation = calls[0].operation
+        session = lane.session
         session.counted.clear()
         try:
             if kind is _Kind.BATCH:

@@ -82,7 +82,8 @@ async def take_due(
 
 async def claim(db: QueueSession, owner: str, request: ClaimRequest, at: int | None) -> Claim:
     lease_s, recipients, per_recipient, after, named, in_order = request
-    now, cursor = await db.now(at), ""
+    now = await db.now(at)
+    cursor = ""
     common = (*reads.available(db, now), now, in_order)
     await db.extend_leases_after_outage()
     if not named and not after:
@@ -126,7 +127,9 @@ async def _select_sendable(
     db: QueueSession, found: list[Any], in_order: bool, now: datetime
 ) -> tuple[list[Any], list[str], list[tuple[str, bool]]]:
     """Return the rows that may be sent, the ids of those that were unreadable, and the suspects."""
-    sendable, corrupt, suspects = [], [], []
+    sendable = []
+    corrupt = []
+    suspects = []
     for _, group in itertools.groupby(found, lambda row: row["name"]):
         has_suspect = False
         for row in group:
@@ -140,7 +143,8 @@ async def _select_sendable(
                 continue
             # In order, those behind a suspect are recorded one by one, so a fatal one comes first next time.
             if row["lease_owner"] is not None and not (in_order and has_suspect):
-                has_suspect, give_up = True, False
+                has_suspect = True
+                give_up = False
                 if row["lease_owner"].endswith(ALONE):
                     row, give_up = await _count_death(db, row, now)
                 suspects.append((rows.text_of(row, "message_id"), give_up))
@@ -163,7 +167,8 @@ async def renew(
 ) -> list[str]:
     sql = f"""UPDATE peercore_messages SET lease_until = $3, lease_owner = coalesce($4, lease_owner)
         WHERE {_OWNED} RETURNING message_id"""
-    by_key, until = {rows.key(each): each for each in ids}, rows.shifted(await db.now(at), lease_s)
+    by_key = {rows.key(each): each for each in ids}
+    until = rows.shifted(await db.now(at), lease_s)
     kept = await db.connection.fetch(sql, list(by_key), owner, until, owner + mark if mark else None)
     return [by_key[key] for (key,) in kept]
 

@@ -26,7 +26,8 @@ def available(db: QueueSession, now: datetime, also_leased: bool = False) -> tup
 
 def where(filter_: Filter) -> tuple[str, list[Any]]:
     """Return the condition of a filter, and its parameters."""
-    status, recipient = filter_["status"], filter_["recipient_id"]
+    status = filter_["status"]
+    recipient = filter_["recipient_id"]
     conditions = {
         "status = ${}": None if status is None else rows.key(status),
         "recipient_id = ${}": None if recipient is None else rows.key(recipient),

@@ -87,7 +87,8 @@ async def open_tables(db: Session, was_open: bool) -> tuple[int, str]:
 
     Returns a number that identifies the queue, and a search path on which no new schema can come before it.
     """
-    connection, name = db.connection, str(db.url)
+    connection = db.connection
+    name = str(db.url)
     if (queue := _choose(db, await connection.fetch(_FIND))) is None:
         if db.read_only:
             raise NoQueue(f"there is no queue in {name}")

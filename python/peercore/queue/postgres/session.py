@@ -33,11 +33,13 @@ _EXTEND_LEASES = """UPDATE peercore_messages SET lease_until = now() + interval 
 class QueueSession(Session):
     """One of an engine's connections. Only the one that `writes` migrates and repairs the tables."""
 
-    _serial_key, _sequence_remedy = "peercore_messages_pkey", "open the queue once as the owner"
+    _serial_key = "peercore_messages_pkey"
+    _sequence_remedy = "open the queue once as the owner"
 
     def __init__(self, server: Server, options: QueueOptions, *, writes: bool) -> None:
         super().__init__(server, _WRITER_SETTINGS if writes else _READER_SETTINGS, options.busy_timeout)
-        self.options, self._writes = options, writes
+        self.options = options
+        self._writes = writes
         self.queue_id = 0
         self.counted: Counter[str] = Counter()  # by the current operation
         self.unreadable: dict[int, str] = {}  # message ids by row id

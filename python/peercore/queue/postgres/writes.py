@@ -52,7 +52,8 @@ async def complete(db: QueueSession, batch: list[tuple[str, str, int | None]]) -
 
 async def mark_failed(db: QueueSession, batch: list[tuple[str, str, str, int | None, float, bool]]) -> list[Verdict]:
     verdicts: list[Verdict] = []
-    retries, dead = [], []
+    retries = []
+    dead = []
     async with db.transaction():
         found = await _lock_messages(db, [call[0] for call in batch])
         now = await db.now(batch[-1][3])
@@ -132,7 +133,8 @@ async def set_peer(db: QueueSession, peer: str, online: bool, at: int | None) ->
 async def cleanup(db: QueueSession, max_age_us: int, at: int | None, after_row: int, limit: int) -> Deleted:
     """Needs no cursor, because each kind has an index that leads straight to its rows."""
     now = await db.now(at)
-    cutoff, is_old = rows.shifted(now, -max_age_us / 1e6), "coalesce(delivered_at, failed_at, created_at) < $1"
+    cutoff = rows.shifted(now, -max_age_us / 1e6)
+    is_old = "coalesce(delivered_at, failed_at, created_at) < $1"
     kinds = [
         ("cleaned_expired", "status = 'pending' AND expires_at < $1", now),
         ("cleaned_delivered", f"status IN ('delivered', 'failed') AND delivered_at IS NOT NULL AND {is_old}", cutoff),
@@ -173,7 +175,8 @@ async def _delete(db: QueueSession, condition: str, values: list[Any], limit: in
 
 async def replay(db: QueueSession, filter_: Filter, expires_us: int, at: int | None) -> int:
     condition, values = reads.where(filter_)
-    now, expiry = f"${len(values) + 1}", f"${len(values) + 2}"
+    now = f"${len(values) + 1}"
+    expiry = f"${len(values) + 2}"
     sql = f"""UPDATE peercore_messages SET status = 'pending', retry_count = 0, next_retry_at = {now}, failed_at = NULL,
         delivered_at = NULL, error_message = NULL,
         expires_at = CASE WHEN expires_at < {expiry} THEN {expiry} ELSE expires_at END

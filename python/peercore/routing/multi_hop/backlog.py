@@ -19,7 +19,9 @@ logger = get_logger("services.multi_hop_router")
 
 MESSAGE_TYPE = "multi_hop"
 _BATCH = 500
-_DELIVERED, _FAILED, _CANCELLED = "delivered", "failed", "cancelled"
+_DELIVERED = "delivered"
+_FAILED = "failed"
+_CANCELLED = "cancelled"
 _SECONDS_PER_HOUR = 3600
 _RETRY_S = 1.0
 

@@ -44,7 +44,8 @@ class HopDispatcher:
             self._forwarding.release_all()
             self._paused.clear()
         self._cancel_timer()
-        self._serve, self._after_tick = serve, after_tick
+        self._serve = serve
+        self._after_tick = after_tick
         self._loop, self._pid = asyncio.get_running_loop(), os.getpid()
         for hop in list(self._paused):  # their timers may be on a loop that no longer runs
             self._resume(hop)
@@ -52,7 +53,8 @@ class HopDispatcher:
 
     def wake(self) -> None:
         """Start a task for each lane that is due. Callable from any thread; does nothing before `start`."""
-        loop, serve = self._loop, self._serve
+        loop = self._loop
+        serve = self._serve
         if loop is None or serve is None:
             return
         if asyncio._get_running_loop() is not loop:

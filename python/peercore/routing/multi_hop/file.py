@@ -127,11 +127,14 @@ class HopFile:
                 logger.error("%s cannot be written: %s", self.path, error)
             self._errno = error.errno
             return
-        self._saved_version, self._errno = version, 0
+        self._saved_version = version
+        self._errno = 0
 
     async def _serialize(self) -> bytes:
         """Return the file's text. What changes between two slices changes the version too, and is saved next time."""
-        text, separator, end = io.BytesIO(), b"", time.monotonic() + _SLICE_S
+        text = io.BytesIO()
+        separator = b""
+        end = time.monotonic() + _SLICE_S
         text.write(b'{"messages": [')
         for message_id in self._forwarding.message_ids():
             if stored := self._forwarding.stored_message(message_id):
@@ -173,7 +176,8 @@ class HopFile:
 def _entries(path: Path) -> Iterator[Any]:
     """Yield the entries of a file's `messages`. Raises OSError, and ValueError that names the line."""
     with path.open("rb") as file:
-        stream, found = JsonStream(file), False
+        stream = JsonStream(file)
+        found = False
         try:
             for _ in stream.members("{", "}"):
                 key = stream.value()

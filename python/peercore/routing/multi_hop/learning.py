@@ -46,8 +46,11 @@ class RouteLearner:
         wake: Callable[[], None],
     ) -> None:
         assert options.learn_routes is not None
-        self._entity_id, self._forwarding, self._options = entity_id, forwarding, options
-        self._send, self._wake = send, wake
+        self._entity_id = entity_id
+        self._forwarding = forwarding
+        self._options = options
+        self._send = send
+        self._wake = wake
         self._signatures = Signatures(options.signer, options.verifier)
         self._interval = options.learn_routes
         self._core = _core.RouteLearner(forwarding, _LIFETIME_INTERVALS * self._interval)
@@ -74,7 +77,8 @@ class RouteLearner:
         Any other may be a replay.
         """
         try:
-            sender, signed = data["sender"], datetime.fromisoformat(data["timestamp"]).timestamp()
+            sender = data["sender"]
+            signed = datetime.fromisoformat(data["timestamp"]).timestamp()
             if abs(signed - self._options.clock()) > _MAX_CLOCK_SKEW_S or signed <= self._signed_at.get(sender, 0.0):
                 return False
         except (KeyError, TypeError, ValueError, OverflowError):
@@ -112,7 +116,8 @@ class RouteLearner:
             except Exception:
                 logger.exception("The callable `neighbours` failed")
                 return []
-        node, routes = self._options.transport, self._forwarding.routes()
+        node = self._options.transport
+        routes = self._forwarding.routes()
         return dict.fromkeys([*(node.peers if node is not None else ()), *(route[1] for route in routes)])
 
     async def _advertise(self, neighbour: str) -> None:

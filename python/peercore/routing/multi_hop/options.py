@@ -14,7 +14,8 @@ _DEFAULT_MAX_SENDS = 3
 DEFAULT_MAX_PAYLOAD_BYTES = 4 * 2**20
 _MAX_ONION_PAYLOAD_BYTES = 2_000_000
 """Leaves room in one onion request for the ids that travel with the payload."""
-_REMEMBERED_S, _SIGNED_REMEMBERED_S = 3600, 7 * 86400
+_REMEMBERED_S = 3600
+_SIGNED_REMEMBERED_S = 7 * 86400
 """How long a router remembers the ids that it has seen, unless `default_ttl` is longer. It keeps at most 100,000."""
 
 Resolver = Callable[[str], "str | Awaitable[str | None] | None"]

@@ -147,7 +147,8 @@ class MultiHopRouter(_core.HopRouter):
         config = chosen.forwarding(max_queue_size, default_ttl)
         self._forwarding = _core.HopForwarding(entity_id, config, clock, chosen.max_payload_bytes)
         self._forwarding.direct = not chosen.needs_python
-        self._max_queue_size, self._disk_full = self._forwarding.max_queue_size, False
+        self._max_queue_size = self._forwarding.max_queue_size
+        self._disk_full = False
         self._message_handlers: dict[Any, Handler] = {}
         self._refusal_throttle = LogThrottle(10, 60.0)
         self._trace = HopTrace(chosen)
@@ -336,7 +337,8 @@ class MultiHopRouter(_core.HopRouter):
         if isinstance(destination, str) and self._prepare_route(destination):
             message_id, reason = await self._submitter.submit(destination, payload, seconds, confirmation)
         else:
-            message_id, reason = None, "no_route"
+            message_id = None
+            reason = "no_route"
         if reason:
             self._warn_refused(destination, reason)
         else:

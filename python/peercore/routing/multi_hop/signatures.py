@@ -38,7 +38,8 @@ class Signatures:
         """Sign a message that was submitted just now."""
         if self._signer is not None and (stored := forwarding.stored_message(message_id)):
             message = json.loads(stored)  # as others read it: keys that were numbers are sorted as texts
-            sender, destination = message["original_sender"], message["final_destination"]
+            sender = message["original_sender"]
+            destination = message["final_destination"]
             text = signed_text(message_id, sender, destination, message["expires_at"], message["payload"])
             forwarding.sign(message_id, base64.b64encode(self._signer.sign(text)).decode())
 

@@ -86,7 +86,8 @@ class DeliveryConfirmation:
     def settle(self, delivered: bool, reason: str | None) -> None:
         """Set the result, and wake the tasks that wait for it. Only the first call has an effect."""
         if self.delivered is None:
-            self.delivered, self.reason = delivered, reason
+            self.delivered = delivered
+            self.reason = reason
             waiting, self._waiting = self._waiting, []
             for future in waiting:
                 with contextlib.suppress(RuntimeError):  # the waiter's loop has closed
@@ -181,5 +182,6 @@ def _restore(forwarding: _core.HopForwarding, stored: Any, max_retries: int) -> 
     created = datetime.fromisoformat(stored["created_at"].replace("Z", "+00:00"))
     created = created if created.tzinfo else created.replace(tzinfo=timezone.utc)
     created_us = int(created.timestamp() * 1_000_000)
-    status, retries = stored.get("status", "pending"), stored.get("retry_count", 0)
+    status = stored.get("status", "pending")
+    retries = stored.get("retry_count", 0)
     return bool(forwarding.restore(wire, status, created_us, retries, max_retries))

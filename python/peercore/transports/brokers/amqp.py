@@ -38,7 +38,8 @@ class _AmqpClient(Client):
         async def create(*_: object, **__: object) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
             return reader, writer
 
-        user, password = login.user or "guest", login.password or "guest"
+        user = login.user or "guest"
+        password = login.password or "guest"
         url = make_url(host=broker.host, port=broker.port, login=user, password=password)
         self._connection = aio_pika.Connection(url.with_path("/" + broker.virtual_host))
         self._connection.kwargs["transport_factory"] = SimpleNamespace(create=create)

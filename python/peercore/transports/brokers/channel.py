@@ -43,9 +43,13 @@ class Channel:
         self.stream = stream
         self.find: tuple[str, bytes] | None = None
         """A dialer's subject and message that ask whether its listener has been started anew."""
-        self._inbox, self._publish, self._counts = inbox, publish, counts
+        self._inbox = inbox
+        self._publish = publish
+        self._counts = counts
         self._channels = channels  # all that share the budget; a channel removes itself when it ends
-        self._peer, self._id, self._subject = first.sender, first.stream, inbox_subject(first.sender)
+        self._peer = first.sender
+        self._id = first.stream
+        self._subject = inbox_subject(first.sender)
         self._loop = asyncio.get_running_loop()
         self._timer: asyncio.TimerHandle | None = None
         self._is_closing = self._has_ended = False
@@ -171,16 +175,19 @@ class Channel:
     def _send_data(self) -> None:
         if self._has_ended:
             return
-        acked, written = self._acked, self._acked + len(self._buffer)
+        acked = self._acked
+        written = self._acked + len(self._buffer)
         window = min(self._limit - acked, self._size * (1 if self._losses > 1 else _FRAMES_IN_FLIGHT))
         end = min(written, acked + window)
         while self._sent < end:
             stop = min(end, self._sent + self._size)
             if stop - self._sent > self._trial_size:
-                self._trial_size, self._trial_end = stop - self._sent, stop
+                self._trial_size = stop - self._sent
+                self._trial_end = stop
             kind = DATA
             if stop - max(self._polled, acked) >= window // 4:
-                kind, self._polled = POLL, stop
+                kind = POLL
+                self._polled = stop
             self.send(kind, self._buffer[self._sent - acked : stop - acked])
             self._sent, self._max_sent = stop, max(self._max_sent, stop)
         if self._is_closing and self._sent == written:

@@ -31,7 +31,10 @@ class Connection:
     """Connects when it is first used. Its streams end when the broker fails, so that links take another address."""
 
     def __init__(self, host: Host, broker: Broker, login: Login, kind: type[Client], counts: Counter[str]) -> None:
-        self._host, self._broker, self._login, self._kind = host, broker, login, kind
+        self._host = host
+        self._broker = broker
+        self._login = login
+        self._kind = kind
         self._streams = Multiplexer(host.peer_id, self._publish, counts)
         self._names: list[str] = []
         self._queue: deque[tuple[str, bytes]] = deque(maxlen=_MAX_QUEUED)
@@ -120,7 +123,9 @@ class Connection:
 
     async def _watch(self, client: Client) -> None:
         """Connect, and then notice a broker that is silent or has forgotten our subscription."""
-        streams, inbox, timeout = self._streams, inbox_subject(self._streams.inbox), self._host.connection_timeout
+        streams = self._streams
+        inbox = inbox_subject(self._streams.inbox)
+        timeout = self._host.connection_timeout
         await wait_for(client.connect(self._broker, self._login), timeout)
         streams.max_message_bytes = client.max_message_bytes or streams.max_message_bytes
         client.spawn(self._write(client))
@@ -168,7 +173,8 @@ class Connection:
 
     def _finish_attempt(self, result: Client | OSError) -> None:
         self._attempt.set_result(result)
-        self._attempt, self._is_wanted = self._loop.create_future(), False
+        self._attempt = self._loop.create_future()
+        self._is_wanted = False
 
     def _publish(self, subject: str, message: bytes) -> None:
         self._queue.append((subject, message))

@@ -99,7 +99,8 @@ class Multiplexer:
             channel.abort(error)
 
     async def _ask(self, subject: str, request: Callable[[bytes, int], bytes]) -> Frame:
-        request_id, attempts = randomness.token(ID_BYTES), itertools.count()
+        request_id = randomness.token(ID_BYTES)
+        attempts = itertools.count()
         response: asyncio.Future[Frame] = asyncio.get_running_loop().create_future()
         self.waiters[request_id] = response
         try:
@@ -132,7 +133,8 @@ class Multiplexer:
 
     def _on_find(self, frame: Frame) -> None:
         """End a stream in the name of our predecessor, whose inbox nobody reads since it was killed."""
-        inbox, tag = frame.data[:ID_BYTES], frame.data[ID_BYTES:]
+        inbox = frame.data[:ID_BYTES]
+        tag = frame.data[ID_BYTES:]
         if self.accept is not None and inbox != self.inbox and self._is_meant(frame, tag):
             self.publish(inbox_subject(frame.sender), encode(CLOSE, inbox, frame.stream))
 

@@ -60,7 +60,8 @@ class Tokens:
 
     def first_id(self, source: Address, initial: Initial, now: float) -> bytes | None:
         """Return the `first_id` of a token that this source got in the last 30 to 60 s; else None."""
-        first_id, period = initial.token[_MAC_BYTES:], int(now // _TOKEN_LIFE_S)
+        first_id = initial.token[_MAC_BYTES:]
+        period = int(now // _TOKEN_LIFE_S)
         valid = (self._token(source, first_id, initial.destination_id, each) for each in (period, period - 1))
         return first_id if any(hmac.compare_digest(initial.token, token) for token in valid) else None
 

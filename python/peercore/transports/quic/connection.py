@@ -23,7 +23,8 @@ from peercore.transports.stream import Stream
 if TYPE_CHECKING:
     from peercore.transports.quic.endpoint import Endpoint
 
-PAUSE_AT_BYTES, MAX_UNREAD_BYTES = 256 << 10, 16 << 20
+PAUSE_AT_BYTES = 256 << 10
+MAX_UNREAD_BYTES = 16 << 20
 """Arrivals for a link that does not read, at which the peer is asked to pause, and at which it is cut off."""
 KEEP_ALIVE_S = 15.0
 """NATs forget a UDP mapping after 30 s."""
@@ -33,11 +34,13 @@ MOVE_TIMEOUT_S = 1.0
 """How long both sides wait for a new path to work, before the link has to resume on a new connection."""
 
 _LINK_STREAM = 0
-_PAUSE, _RESUME = b"\1", b"\0"
+_PAUSE = b"\1"
+_RESUME = b"\0"
 _MAX_UNSENT_BYTES = 256 << 10
 _MAX_PATHS = 4
 """qh3 2.1 follows a peer to three further addresses, and never back to one. It then keeps sending to the last."""
-_PINGS_AFTER_MOVE, _MOVE_PING_S = 4, 0.02
+_PINGS_AFTER_MOVE = 4
+_MOVE_PING_S = 0.02
 _STRAGGLERS_S = 0.25
 """After a move, datagrams from the old address may still arrive."""
 _LINGER_S = 5.0
@@ -63,10 +66,12 @@ class Connection:
         self._local = local  # a listener sends from the address that was dialled; a dialer only watches its own
         self._source = remote  # of the last datagram, which qh3 may not have believed
         self._paths: set[Address | str] = {local if self.is_dialer else remote}  # where the dialer has been
-        self._has_route, self._pings_wanted = True, 0
+        self._has_route = True
+        self._pings_wanted = 0
         self._sent_id = b""
         self._is_open = self._is_closing = self._has_ended = False
-        self._is_writing, self._is_held = True, False
+        self._is_writing = True
+        self._is_held = False
         self._unread: int | None = None  # a number while the link does not read
         self._has_asked_to_pause = self._is_expecting = False
         self._heard_at = clock.monotonic()
@@ -124,7 +129,8 @@ class Connection:
         if due is not None and (self._timer is None or due < self._timer_at):  # an early one is set again
             if self._timer is not None:
                 self._timer.cancel()
-            self._timer, self._timer_at = self._loop.call_later(due - now, self._on_timer), due
+            self._timer = self._loop.call_later(due - now, self._on_timer)
+            self._timer_at = due
         if is_writing != self._is_writing:
             self._is_writing = is_writing
             (self.stream.resume_writing if is_writing else self.stream.pause_writing)()
@@ -210,7 +216,8 @@ class Connection:
                 self._endpoint.send_all(datagrams, self._dialled)
             else:
                 if address[:2] not in self._paths:
-                    self.remote, self._moved_at = address[:2], now
+                    self.remote = address[:2]
+                    self._moved_at = now
                     self._paths.add(self.remote)
                 self._endpoint.send_all(datagrams, address[:2], self._local)
 
@@ -218,7 +225,8 @@ class Connection:
         return path not in self._paths and len(self._paths) < _MAX_PATHS
 
     def _follow(self, source: Address, now: float) -> None:
-        is_new, self._source = source != self._source, source
+        is_new = source != self._source
+        self._source = source
         if source == self.remote:
             return
         if not self._can_move_to(source):
@@ -256,7 +264,8 @@ class Connection:
                 self._watch_in(MOVE_TIMEOUT_S)
 
     def _handle_events(self) -> None:
-        arrived, has_finished = [], False
+        arrived = []
+        has_finished = False
         while (event := self._quic.next_event()) is not None and not self._has_ended:
             if isinstance(event, events.StreamDataReceived):
                 if event.stream_id == _LINK_STREAM:

@@ -81,7 +81,8 @@ class QuicTransport(Transport):
         return await self._endpoint_toward(target[0]).dial(target, punching=False)
 
     def _endpoint_toward(self, ip: str) -> Endpoint:
-        source, wildcard = routes.source_toward(ip), "::" if ":" in ip else "0.0.0.0"
+        source = routes.source_toward(ip)
+        wildcard = "::" if ":" in ip else "0.0.0.0"
         for endpoint in self.host.quic_endpoints:
             if endpoint.address[0] in (source, wildcard, "::"):
                 return endpoint

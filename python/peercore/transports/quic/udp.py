@@ -20,7 +20,11 @@ Arrival = tuple[list[bytes], Address, str]
 """Datagrams, their source, and the local IP address to which they were sent, if that is not the bound one."""
 
 # Linux's numbers, which the module `socket` has only from Python 3.12 or 3.14 on.
-_UDP_SEGMENT, _UDP_GRO, _IP_PKTINFO, _IP_RECVERR, _IPV6_RECVERR = 103, 104, 8, 11, 25
+_UDP_SEGMENT = 103
+_UDP_GRO = 104
+_IP_PKTINFO = 8
+_IP_RECVERR = 11
+_IPV6_RECVERR = 25
 _MAPPED = "::ffff:"
 _BUFFER_BYTES = 4 << 20
 _MAX_RUN = 50
@@ -44,7 +48,8 @@ class UdpSocket:
         if not hasattr(select, "epoll"):
             raise OSError(errno.ENOSYS, "QUIC needs select.epoll, which gevent has removed")
         self._loop = asyncio.get_running_loop()
-        self._on_arrivals, self._on_refused = on_arrivals, on_refused
+        self._on_arrivals = on_arrivals
+        self._on_refused = on_refused
         self._is_ipv6 = ":" in address[0]
         self._may_segment = True
         self._socket = socket.socket(socket.AF_INET6 if self._is_ipv6 else socket.AF_INET, socket.SOCK_DGRAM)
@@ -141,7 +146,8 @@ class UdpSocket:
             except OSError as error:
                 has_failed = not isinstance(error, BlockingIOError)
                 break
-            datagrams, local = [data], ""
+            datagrams = [data]
+            local = ""
             for level, kind, value in options:
                 if level == socket.SOL_UDP:
                     size = struct.unpack("i", value)[0]

@@ -19,7 +19,8 @@ if TYPE_CHECKING:
     from tests.sim.mesh.program.app import App, Step
     from tests.sim.mesh.program.host import Host
 
-_CALM_START_S, _LONGEST_ACT_S = 6.0, 40.0
+_CALM_START_S = 6.0
+_LONGEST_ACT_S = 40.0
 _ARRIVAL_S = 20.0
 """A joiner that has not been seen running holds its name for so long."""
 
@@ -41,8 +42,12 @@ class Act(Operation):
 
     def __init__(self, step: Step, method: str, argument: str | None, options: dict[str, Any]) -> None:
         super().__init__(step, f"{method} of {argument!s:.20} with {options}")
-        self.method, self.argument, self.options, self.result = method, argument, options, None
-        members, latest = step.mesh.members, step.app.program.latest
+        self.method = method
+        self.argument = argument
+        self.options = options
+        self.result = None
+        members = step.mesh.members
+        latest = step.app.program.latest
         self.target = members[argument].peer_id if method == "remove" and argument in members else None
         self.known = {each.peer_id for each in members.values() if each.is_lasting or each.is_living}
         self.hubs = [latest[each.peer_id].host for each in members.values() if each.is_hub and each.peer_id in latest]
@@ -55,7 +60,8 @@ class Act(Operation):
 
 def judge_act(act: Act) -> Iterator[Finding]:
     """Judge an act to which its admin has the right, and which has just ended."""
-    app, error = act.app, act.error
+    app = act.app
+    error = act.error
     if not hits(app.host, (*STILL, SLOW_DISK), act.begun, act.ended):
         yield "admin-acts", act.ended < act.begun + _LONGEST_ACT_S, act
     if error is None:
@@ -106,7 +112,8 @@ def _is_out_of_reach(admitter: Host, joiner: Host, since: float) -> bool:
 
 def judge_start(app: App, ticket: Ticket | None, name: str, begun: float) -> Iterator[Finding]:
     """Judge a start that has just returned. name: the one on the ticket, or else the joiner's wish."""
-    host, mesh = app.host, app.mesh
+    host = app.host
+    mesh = app.mesh
     if host.removed_at < now() or mesh.is_removed:
         return
     about = f"{app} has started as {mesh.name} since {begun:.3f}, with {mesh.members}"

@@ -35,7 +35,8 @@ class AttemptRules:
         self._jobs = jobs
 
     def judge(self, job: Job) -> Iterator[Finding]:
-        jobs, kept = self._jobs, [each for each in job.attempts if not self._may_be_lost(each)]
+        jobs = self._jobs
+        kept = [each for each in job.attempts if not self._may_be_lost(each)]
         starts = 1 + jobs.fresh_starts(job) + self._count_rival_owners(job)
         retries = min(sum(each.uses_a_retry for each in kept), job.retries * starts)
         postponements = sum(each.failure == POSTPONES for each in kept)
@@ -102,10 +103,13 @@ class AttemptRules:
 
     def _had_another_worker(self, failed: list[Attempt], retry: Attempt) -> bool:
         """Return whether a retry surely had a suitable worker on which its job had not failed."""
-        job, since, until = retry.job, failed[0].run.begun - ROLL_CALL_S, retry.run.begun
+        job = retry.job
+        since = failed[0].run.begun - ROLL_CALL_S
+        until = retry.run.begun
         if self._jobs.has_moved(job) or job.app.ended_at < until or not all(each.failure for each in failed):
             return False
-        used, failed_at = {each.run.app.peer_id for each in failed}, failed[-1].run.ended
+        used = {each.run.app.peer_id for each in failed}
+        failed_at = failed[-1].run.ended
         return any(
             service.admits(job.app, app)
             and not service.is_outdated
@@ -119,7 +123,9 @@ class AttemptRules:
         )
 
     def _judge_end(self, attempt: Attempt, has_rival: bool) -> Iterator[Finding]:
-        job, run, app = attempt.job, attempt.run, attempt.run.app
+        job = attempt.job
+        run = attempt.run
+        app = attempt.run.app
         grace_ends = app.stopping_at + self._jobs.services[app, job.kind].grace
         if not hits(app.host, STILL, run.begun - 0.1, run.ended):
             if job.timeout < math.inf:
@@ -141,8 +147,11 @@ class AttemptRules:
 
     def _is_evident_death(self, attempt: Attempt) -> bool:
         """Return whether a worker has died under an attempt, and was soon back with its folder to say so."""
-        job, run, host = attempt.job, attempt.run, attempt.run.app.host
-        since, until = run.begun, run.ended + _VERDICT_S
+        job = attempt.job
+        run = attempt.run
+        host = attempt.run.app.host
+        since = run.begun
+        until = run.ended + _VERDICT_S
         if run.outcome != KILLED or not host.folder or run.app.removed_at < until or self._jobs.has_moved(job):
             return False
         faults = [each for each in host.faults if each.begun < until and since < recovered_at(each)]
@@ -151,13 +160,16 @@ class AttemptRules:
 
     def _stored_by(self, attempt: Attempt) -> float:
         """Return when an attempt's outcome no longer depended on its worker."""
-        job, at = attempt.job, attempt.run.ended
+        job = attempt.job
+        at = attempt.run.ended
         while at < now() and self._jobs.is_hindered(job, attempt.run.app, at, at + TRAVEL_S):
             at += TRAVEL_S
         return min(at + TRAVEL_S, max(job.final_at, attempt.run.ended + 0.001) if self._jobs.outcome_of(job) else now())
 
     def _may_be_lost(self, attempt: Attempt) -> bool:
-        run, app, stored_by = attempt.run, attempt.run.app, self._stored_by(attempt)
+        run = attempt.run
+        app = attempt.run.app
+        stored_by = self._stored_by(attempt)
         if app.is_killed and app.ended_at < stored_by:
             return True
         if app.stopping_at < stored_by:
@@ -169,7 +181,9 @@ class AttemptRules:
 
     def _may_seem_dead(self, attempt: Attempt) -> bool:
         """Return whether an owner may have taken the worker for dead or removed while that had the attempt."""
-        app, since, until = attempt.run.app, attempt.run.begun, self._stored_by(attempt)
+        app = attempt.run.app
+        since = attempt.run.begun
+        until = self._stored_by(attempt)
         for owner in self._jobs.owners(attempt.job, since, until):
             faults = between(owner.host, app.host, since, until, APART)
             is_at_a_start = faults and hits(owner.host, DOWN, since - ROLL_CALL_S, until)

@@ -20,11 +20,17 @@ if TYPE_CHECKING:
     from tests.sim.mesh.program.program import Program
 
 OWN_CODE = 7
-_NOT_ALLOWED, _NOT_FOUND, _INTERNAL = -32600, -32601, -32603
-_DEFAULT_GRACE_S, _AFTER_A_KILL_S, _SURVIVED_S = 2.0, 3.0, 7.0
+_NOT_ALLOWED = -32600
+_NOT_FOUND = -32601
+_INTERNAL = -32603
+_DEFAULT_GRACE_S = 2.0
+_AFTER_A_KILL_S = 3.0
+_SURVIVED_S = 7.0
 _TRAVEL_S = 1.0
 """A message needs less on lines without a fault, even if it has to make a link first."""
-_MAX_UNREAD_BYTES, _LOW_SCORE, _LAST_CHOICE_S = 5 << 20, 0.6, 15.0
+_MAX_UNREAD_BYTES = 5 << 20
+_LOW_SCORE = 0.6
+_LAST_CHOICE_S = 15.0
 _ERRORS_TO_EJECT = 5
 _MAX_EJECTION_S = 60.0
 
@@ -48,10 +54,13 @@ class Call(Operation):
         self.name = to and step.mesh.members.get(to.peer_id, to).name
         self.target = f"{self.name}:{agent}" if to else f"can-{agent}"
         super().__init__(step, f"call of {self.target}", script)
-        self.agent, self.to, self.is_stream = agent, to, agent == "flow"
+        self.agent = agent
+        self.to = to
+        self.is_stream = agent == "flow"
         self.method = "work" if self.is_stream else step.dice.choice(("work", "refuse"))
         self.timeout = self.prefer = self.leaves_after = self.result = None
-        self.needs_gpu, self.calls_back = False, 0
+        self.needs_gpu = False
+        self.calls_back = 0
         self.calls_back_to = step.app
         self.item_lengths: list[int] = []
         self.yielded: list[float] = []
@@ -133,7 +142,8 @@ class CallRules(Rules):
         yield from self._judge_searches()
 
     def _judge_response(self, call: Call) -> Iterator[Finding]:
-        error, run = call.error, call.runs[0] if call.runs else None
+        error = call.error
+        run = call.runs[0] if call.runs else None
         if call.is_stream and not call.was_given_up:
             yield "stream-complete", len(call.read) == len(call.item_lengths), call
         if error is None:
@@ -165,7 +175,8 @@ class CallRules(Rules):
             yield "call-timeout", isinstance(call.error, RpcError) and waits[-1] > call.timeout - 0.001, call
 
     def _judge_run(self, call: Call, run: Run) -> Iterator[Finding]:
-        host, offer = run.app.host, self._offer_at(run.app, call.agent, run.begun)
+        host = run.app.host
+        offer = self._offer_at(run.app, call.agent, run.begun)
         is_meant = not call.to or host is call.to.host or run.app.name == call.name
         yield "call-target", is_meant and host.seat.gpus >= call.needs_gpu and offer, call
         if offer and offer.allowed is not None:
@@ -193,7 +204,8 @@ class CallRules(Rules):
 
     def _judge_loss(self, call: Call, run: Run) -> Iterator[Finding]:
         """Judge the failure of a call that has reached its agent."""
-        app, offer = run.app, self._offer_at(run.app, call.agent, run.begun)
+        app = run.app
+        offer = self._offer_at(run.app, call.agent, run.begun)
         faults = between(call.app.host, app.host, call.begun, call.ended, APART)
         if app.removed_at < call.ended or (app.is_killed and app.ended_at < call.ended):
             return
@@ -228,7 +240,8 @@ class CallRules(Rules):
     def _judge_choices(self) -> Iterator[Finding]:
         last: dict[tuple[App, str], tuple[list[App], App] | None] = {}
         for call in (each for each in self.calls if each.to is None):
-            before, last[call.app, call.agent] = last.get((call.app, call.agent)), None
+            before = last.get((call.app, call.agent))
+            last[call.app, call.agent] = None
             if call.runs and (best := self._best_providers(call)):
                 choice = best, call.runs[0].app
                 last[call.app, call.agent] = None if call.prefer else choice

@@ -15,10 +15,25 @@ if TYPE_CHECKING:
     from tests.sim.mesh.program.host import Host
     from tests.sim.mesh.world import World
 
-JOIN, STOP, KILL, POWER, MOVE, RESTORE = "join", "stop", "kill", "power", "move", "restore"
-FREEZE, SUSPEND, CUT, PARTITION, ONE_WAY = "freeze", "suspend", "cut", "partition", "one-way"
-RESET, REFUSE, SLOW_LINE, LOSSY_LINE = "reset", "refuse", "slow", "lossy"
-FULL_DISK, SLOW_DISK, STEP, SPLIT = "full-disk", "slow-disk", "step", "split"
+JOIN = "join"
+STOP = "stop"
+KILL = "kill"
+POWER = "power"
+MOVE = "move"
+RESTORE = "restore"
+FREEZE = "freeze"
+SUSPEND = "suspend"
+CUT = "cut"
+PARTITION = "partition"
+ONE_WAY = "one-way"
+RESET = "reset"
+REFUSE = "refuse"
+SLOW_LINE = "slow"
+LOSSY_LINE = "lossy"
+FULL_DISK = "full-disk"
+SLOW_DISK = "slow-disk"
+STEP = "step"
+SPLIT = "split"
 
 DOWN = JOIN, STOP, KILL, POWER
 """Each lasts from the beginning of a life's end until the next life has started."""
@@ -30,7 +45,8 @@ APART = *UNREACHABLE, SLOW_LINE, LOSSY_LINE
 DISK_RETRY_S = 12.0
 _NEWS_S = 3.0
 """Until all have heard that a member has started, or that it lives after a short silence."""
-_UNNOTICED_S, _RETRY_S = 2.0, 20.0
+_UNNOTICED_S = 2.0
+_RETRY_S = 20.0
 """After a longer silence a member may be taken for dead, and the others retry such a member every 15 s."""
 
 
@@ -102,7 +118,8 @@ def may_seem_dead(
     faults = [each for each in between(one, other, since, until, kinds) if since - _NEWS_S <= each.ended]
     silence = counted_until = 0.0
     for fault in sorted(faults, key=lambda each: each.begun):
-        begun, counted_until = max(fault.begun, counted_until), max(min(fault.ended, until), counted_until)
+        begun = max(fault.begun, counted_until)
+        counted_until = max(min(fault.ended, until), counted_until)
         silence += max(counted_until - begun, 0)
     return silence > survived_s or any(each.kind == REFUSE for each in faults)
 
@@ -118,7 +135,8 @@ def _needs_a_retry(fault: Fault, far: Host) -> bool:
     if far.seat.listens or far is fault.host or fault.kind not in DOWN:
         return False
     thirds = (host for host in far.program.hosts if host not in (far, fault.host) and host.removed_at > fault.ended)
-    since, until = fault.ended - _RETRY_S, fault.ended + _NEWS_S
+    since = fault.ended - _RETRY_S
+    until = fault.ended + _NEWS_S
     return all(host.faults[0].begun > until or hits(host, (STOP, KILL, POWER, *APART), since, until) for host in thirds)
 
 

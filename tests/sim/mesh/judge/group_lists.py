@@ -22,7 +22,9 @@ if TYPE_CHECKING:
 
 VIEWER, MEMBER, ADMIN, OWNER = ROLES = "viewer", "member", "admin", "owner"
 HINDRANCES = *DOWN, *APART, SLOW_DISK, FULL_DISK, RESTORE
-_SETTLE_S, _GOSSIP_S, _TRAVEL_S = 2.0, 12.0, 1.0
+_SETTLE_S = 2.0
+_GOSSIP_S = 12.0
+_TRAVEL_S = 1.0
 Roles = dict[str, str]
 
 
@@ -65,10 +67,15 @@ class Change(Operation):
     def __init__(self, step: Step, chat: Chat, target: str, role: str | None, token: Token | None = None) -> None:
         whom = step.app.program.latest.get(target, "a token")
         super().__init__(step, f"{'join' if token and role else 'change'} of {whom} to {role} in group {chat.id}")
-        self.chat, self.target, self.role, self.token, self.is_join = chat, target, role, token, bool(token and role)
+        self.chat = chat
+        self.target = target
+        self.role = role
+        self.token = token
+        self.is_join = bool(token and role)
         self.author = token.inviter if self.is_join else step.app
         self.before = self.after = chat.roles_at(step.app)
-        self.timeout, self.settled_at = 30.0, math.inf
+        self.timeout = 30.0
+        self.settled_at = math.inf
 
     @property
     def may_count(self) -> bool:
@@ -95,7 +102,9 @@ class Chat(Operation):
         super().__init__(step, "creation of a group")
         self.program: Program = step.app.program
         self.first = {each.peer_id: MEMBER for each in members} | {step.app.peer_id: OWNER}
-        self.group_id, self.is_steady, self.is_for_work = "", is_steady, True
+        self.group_id = ""
+        self.is_steady = is_steady
+        self.is_for_work = True
         self.changes: list[Change] = []
         self.messages: list[Message] = []
 
@@ -190,7 +199,8 @@ class Chat(Operation):
             yield "group-returns", change.ended - change.begun < _SETTLE_S + 0.5, change
 
     def _judge_join(self, join: Change) -> Iterator[Finding]:
-        token, inviter = join.token, join.author
+        token = join.token
+        inviter = join.author
         joins = [each for each in self.changes if each.is_join and each.token is token and each.may_count]
         concerned = {token.text, inviter.peer_id, join.target, *(each.target for each in joins)}
         news = [each for each in self.unsettled(token.made_at, join.ended) if each.target in concerned]

@@ -20,7 +20,8 @@ if TYPE_CHECKING:
     from tests.sim.mesh.program.app import App, Step
     from tests.sim.mesh.program.program import Program
 
-_TRAVEL_S, _RETRY_S = 1.5, 20.0
+_TRAVEL_S = 1.5
+_RETRY_S = 20.0
 _FLUSH_S = 6.0
 """Within it, a member has its copies on disk."""
 
@@ -35,7 +36,8 @@ class Message(Operation):
 
     def __init__(self, step: Step, chat: Chat, script: Script | None = None, length: int = 0) -> None:
         super().__init__(step, f"message to group {chat.id}", script, length)
-        self.chat, self.sender = chat, step.app.peer_id
+        self.chat = chat
+        self.sender = step.app.peer_id
         self.before = self.after = chat.roles_at(step.app)
         self.actor: App | None = None
         self.recipients: list[str] = []
@@ -105,7 +107,8 @@ class GroupRules(Rules):
 
     def _can_pass_on(self, holder: App, message: Message, to: App) -> bool:
         """A copy must leave no gap before it, so the recipient must have and remember all earlier messages."""
-        chat, runs = message.chat, message.runs_at(holder.peer_id)
+        chat = message.chat
+        runs = message.runs_at(holder.peer_id)
         if not runs or message.may_fail_for(holder.peer_id, now()):
             return False
         earlier = [each for each in chat.messages if each.sender == message.sender and each.begun < message.begun]
@@ -154,7 +157,8 @@ class GroupRules(Rules):
                 yield from self._judge_lane(sorted(runs, key=lambda run: run.begun))
 
     def _judge_send(self, message: Message) -> Iterator[Finding]:
-        chat, lists = message.chat, (message.before, message.after)
+        chat = message.chat
+        lists = (message.before, message.after)
         may_send = [rank(roles.get(message.sender)) >= rank(MEMBER) for roles in lists]
         if isinstance(message.error, NotPermitted) or is_of_a_full_disk(message):
             yield "group-no-effect", not message.runs, message

@@ -39,7 +39,8 @@ _SUSPICION_S = 60.0
 
 class Deadlines:
     def __init__(self, jobs: Jobs) -> None:
-        self._jobs, self._program = jobs, jobs.program
+        self._jobs = jobs
+        self._program = jobs.program
         self._broken_since: dict[tuple[object, ...], float] = {}
 
     def look(self) -> Iterator[Finding]:
@@ -53,7 +54,8 @@ class Deadlines:
 
     def can_end(self, job: Job) -> bool:
         """Return whether the members that run now are enough for a job."""
-        owner, inputs = self.owner_of(job), [self._jobs.outcome_of(each) for each in job.after]
+        owner = self.owner_of(job)
+        inputs = [self._jobs.outcome_of(each) for each in job.after]
         if self._jobs.is_given_up(job):
             return any(self._workers_for(job, heir) for heir in self.heirs_of(job))
         if owner is None:
@@ -91,7 +93,8 @@ class Deadlines:
         return app.is_running and app.removed_at == math.inf and not faults
 
     def _cases(self) -> Iterator[Finding]:
-        jobs, well = self._jobs, [app for app in self._present() if self._is_well(app)]
+        jobs = self._jobs
+        well = [app for app in self._present() if self._is_well(app)]
         for wait in jobs.waits:
             if wait.app in well and (owner := self.owner_of(wait.job)) in well and self._is_resumed(wait.job, owner):
                 yield from self._judge_wait(wait, owner, well)
@@ -115,7 +118,8 @@ class Deadlines:
         return not (is_read or is_late or is_missing or self._jobs.has_moved(job, since))
 
     def _judge_wait(self, wait: Wait, owner: App, well: list[App]) -> Iterator[Finding]:
-        job, shown = wait.job, (wait.handle.status, wait.handle.progress)
+        job = wait.job
+        shown = (wait.handle.status, wait.handle.progress)
         heard = [each for each in job.attempts if not hits(each.run.app.host, _SILENT, now(), now())]
         if running := [each for each in heard if each.run.outcome is None]:
             if len(running) == 1 and running[0].run.app in well:
@@ -187,7 +191,8 @@ class Deadlines:
         ]
 
     def _has_room(self, worker: App, job: Job) -> bool:
-        working, service = [each.job for each in self._jobs.working(worker)], self._jobs.services[worker, job.kind]
+        working = [each.job for each in self._jobs.working(worker)]
+        service = self._jobs.services[worker, job.kind]
         if job.kind == "Bill" and now() < service.since + _REFUSAL_S:
             return False
         recent = [each for each in self._program.faults if each.ended > now() - _SUSPICION_S]

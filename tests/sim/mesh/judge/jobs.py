@@ -16,17 +16,25 @@ if TYPE_CHECKING:
     from tests.sim.mesh.program.host import Host
     from tests.sim.mesh.program.program import Program
 
-NO_DATABASE, FAILOVER = "loss of the database", "failover"
+NO_DATABASE = "loss of the database"
+FAILOVER = "failover"
 OFF_THE_DATABASE = NO_DATABASE, kinds.CUT, kinds.SUSPEND
 UNREACHABLE = "the database of jobs cannot be reached"
 SCALE = 32
 """The limits of results and inputs are so many times lower than the real ones."""
-MAX_FIELDS, MAX_RESULT, MAX_INPUTS, MAX_ERROR = 1 << 20, (16 << 20) // SCALE, (56 << 20) // SCALE, 16_000
+MAX_FIELDS = 1 << 20
+MAX_RESULT = (16 << 20) // SCALE
+MAX_INPUTS = (56 << 20) // SCALE
+MAX_ERROR = 16_000
 TRAVEL_S = 2.0
 """Without a fault, news of a job reaches its worker or its store sooner."""
 ROLL_CALL_S = 9.0
 """After a start or a takeover, an owner may need so long to hear from all workers."""
-RAISES, EXITS, OVERFLOWS, RETURNS_JUNK, TIMES_OUT = "Provoked", "SystemExit", "ValueError", "TypeError", "TimeoutError"
+RAISES = "Provoked"
+EXITS = "SystemExit"
+OVERFLOWS = "ValueError"
+RETURNS_JUNK = "TypeError"
+TIMES_OUT = "TimeoutError"
 POSTPONES = "RetryLater"
 GIVES_UP = "DoNotRetry"
 KILLS = "WorkerDied"
@@ -67,9 +75,11 @@ class Job(Operation):
 
     def __init__(self, step: Step, kind: str, script: Script, **options: Any) -> None:
         super().__init__(step, f"job {kind}", script)
-        self.kind, self.options = kind, options
+        self.kind = kind
+        self.options = options
         self.key: str | None = None
-        self.hook, self.result_length = Script(), 0
+        self.hook = Script()
+        self.result_length = 0
         self.hook_kills = self.is_abandoned = False
         self.stored_at = self.given_up_at = math.inf
         self.mishaps: list[str] = []

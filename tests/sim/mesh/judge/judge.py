@@ -67,7 +67,8 @@ class Judge:
 
 def is_own_doing(operation: Operation) -> bool:
     """Return whether an error is one that any use of the mesh gets on a member that stops or was removed."""
-    app, error = operation.app, operation.error
+    app = operation.app
+    error = operation.error
     if app.removed_at < operation.ended and (isinstance(error, NotPermitted | NotAllowed) or "removed" in str(error)):
         return True
     return isinstance(error, NodeClosed) and meets_own_stop(operation)

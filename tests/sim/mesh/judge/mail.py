@@ -32,8 +32,10 @@ if TYPE_CHECKING:
     from tests.sim.mesh.program.program import Program
 
 UNSYNCED_S = 5.2
-_DEFAULT_GRACE_S, _COMMIT_S = 5.0, 0.1
-_WARNING_S, _WARNINGS_A_MINUTE = 12.0, 10
+_DEFAULT_GRACE_S = 5.0
+_COMMIT_S = 0.1
+_WARNING_S = 12.0
+_WARNINGS_A_MINUTE = 10
 
 
 class MailRules(Rules):
@@ -46,7 +48,9 @@ class MailRules(Rules):
 
     def on_arrival(self, run: Run, handler: str, got: MailMessage) -> Iterator[Finding]:
         """Judge what a handler gets."""
-        app, message, sender = run.app, run.operation, run.operation.app
+        app = run.app
+        message = run.operation
+        sender = run.operation.app
         if len(message.runs) == 1 and not message.to.host.folder and app.name == message.address:
             message.receiver = app.peer_id
         is_own_type = message.type in self.post.handlers[app]
@@ -71,7 +75,8 @@ class MailRules(Rules):
         return any(each.name == app.name and each.host is not app.host for each in self.program.latest.values())
 
     def at_rest(self) -> Iterator[Finding]:
-        post, present = self.post, {app.peer_id: app for app in self.program.present()}
+        post = self.post
+        present = {app.peer_id: app for app in self.program.present()}
         are_hubs_up = all(hub.app.is_running for hub in post.hubs() if hub.removed_at == math.inf)
         may_wait = []
         for message in post.messages:
@@ -109,7 +114,8 @@ class MailRules(Rules):
 
     def _must_be_dropped(self, message: Message) -> bool:
         # The removal of one run of a program without a folder can leave its earlier runs alone.
-        ends, present = (message.app.peer_id, message.receiver), self.program.present()
+        ends = (message.app.peer_id, message.receiver)
+        present = self.program.present()
         is_removed = any(app.mesh.members.is_removed(each) for app in present for each in ends)
         if is_removed or message.to.host.folder:
             return is_removed
@@ -141,7 +147,8 @@ class MailRules(Rules):
             if run.outcome == RAISED and delay is None:
                 yield "mail-logs", app.has_logged(repr(run.error), run.ended, logging.ERROR), run
         if kills := [app for app, killer in self.post.killers.items() if killer is message]:
-            host, last = message.to.host, kills[-1].ended_at
+            host = message.to.host
+            last = kills[-1].ended_at
             if not hits(host, (STOP, POWER, RESTORE), kills[0].ended_at, last):
                 # Counting begins with a life in which no earlier message has got its handler at last.
                 firsts = [self._runs[message.app.peer_id, app][0].operation for app in kills[1:]]
@@ -166,7 +173,8 @@ class MailRules(Rules):
 
     def _may_be_forgotten(self, run: Run, until: App) -> bool:
         """Return whether a later life may not know that a run has ended."""
-        app, host = run.app, run.app.host
+        app = run.app
+        host = run.app.host
         if until is app:
             return False
         if may_be_unstored(run) and not may_drop_if_unstored(run):
@@ -178,7 +186,8 @@ class MailRules(Rules):
         if hits(host, [RESTORE], run.ended, noted_at) or (is_last and app.is_killed and app.ended_at < noted_at):
             return True
         for life in host.lives[app.number : until.number]:
-            since, end = max(run.ended, life.started_at), life.ended_at
+            since = max(run.ended, life.started_at)
+            end = life.ended_at
             starts = (since, end - UNSYNCED_S) if since + UNSYNCED_S < end else ()
             if any(not hits(host, STILL + BAD_DISK, at, at + UNSYNCED_S) for at in starts):
                 return False
@@ -197,7 +206,8 @@ class MailRules(Rules):
             has_two = not each.to.host.seat.is_hub and len(post.willing_hubs(each, each.ended + TRAVEL_S)) == 2
             return each.hubs == message.hubs and (len(each.hubs) == 1 or has_two) and post.is_at_a_hub(each, run.begun)
 
-        post, sender = self.post, message.app
+        post = self.post
+        sender = message.app
         overtaken = [*filter(is_overtaken, post.beside(message))]
         yield "mail-order", not overtaken, message, *overtaken[:2]
         if not sender.host.folder and sender.ended_at < run.app.begun_at:
@@ -211,7 +221,9 @@ class MailRules(Rules):
         """Stored mail goes on soon after the last thing that has held it up."""
         if not message.runs or self.post.is_undone(message):
             return
-        post, run, host = self.post, message.runs[0], message.app.host
+        post = self.post
+        run = message.runs[0]
+        host = message.app.host
         faults = between(host, run.app.host, message.begun, run.begun)
         faults += [each for end in (host, run.app.host) for each in hits(end, BAD_DISK, message.begun, run.begun)]
         ahead = [each.ended for each in self._runs[message.app.peer_id, run.app] if each.begun < run.begun]
@@ -221,7 +233,10 @@ class MailRules(Rules):
             yield "mail-prompt", run.begun < ready + RETRY_S + TRAVEL_S, message
 
     def _judge_warnings(self, message: Message) -> Iterator[Finding]:
-        post, sender, to, due = self.post, message.app, message.to, message.ended + _WARNING_S
+        post = self.post
+        sender = message.app
+        to = message.to
+        due = message.ended + _WARNING_S
         app = post.receiver_at(message, message.begun)
         if app and due < post.handler_since(app, message) and post.is_calm(sender.host, to.host, message.begun, due):
             is_busy = any(run.begun < due and message.ended < run.ended for run in self._runs[sender.peer_id, app])

@@ -19,7 +19,8 @@ if TYPE_CHECKING:
 HANDLER = "mail handler"
 BAD_DISK = FULL_DISK, SLOW_DISK
 MAX_CRASHES = 5
-TRAVEL_S, RETRY_S = 1.5, 5.0
+TRAVEL_S = 1.5
+RETRY_S = 5.0
 """Without a fault, a message gets to another disk within the first, and a holder tries again within the second."""
 _ENVELOPE_BYTES = 3000
 RETRIED = "retried"
@@ -84,8 +85,13 @@ class Message(Operation):
 
     def __init__(self, step: Step, to: App, kind: str, script: Script, length: int = 0) -> None:
         super().__init__(step, f"{kind} mail of {length} B to {to}", script, length)
-        self.to, self.type, self.address, self.receiver = to, kind, to.peer_id, to.peer_id
-        self.kills, self.cancels_itself, self.status = 0.0, False, None
+        self.to = to
+        self.type = kind
+        self.address = to.peer_id
+        self.receiver = to.peer_id
+        self.kills = 0.0
+        self.cancels_itself = False
+        self.status = None
         self.seemed_gone = False  # its receiver, to the sender, when the call returned
         self.hubs: list[Host] = []
         self.copies: list[int] = []
@@ -126,7 +132,9 @@ class Post:
 
     def __init__(self, program: Program) -> None:
         self.program = program
-        self.max_messages, self.max_bytes, self.expiry_s = 10_000, 256 << 20, 3600.0
+        self.max_messages = 10_000
+        self.max_bytes = 256 << 20
+        self.expiry_s = 3600.0
         self.messages: list[Message] = []
         self.by_host: defaultdict[Host, list[Message]] = defaultdict(list)  # of the receiver
         self.catch_ups: list[CatchUp] = []
@@ -159,7 +167,8 @@ class Post:
 
     def beside(self, message: Message) -> list[Message]:
         """Return the other messages between the same two members, in the order of their calls."""
-        pair, others = (message.app.peer_id, message.receiver), self.by_host[message.to.host]
+        pair = (message.app.peer_id, message.receiver)
+        others = self.by_host[message.to.host]
         return [each for each in others if (each.app.peer_id, each.receiver) == pair and each is not message]
 
     def handler_since(self, app: App, message: Message) -> float:

@@ -10,7 +10,9 @@ from tests.sim.mesh.judge.faults import APART, DOWN, FULL_DISK, STILL, between, 
 from tests.sim.mesh.judge.judge import Finding, is_of_a_full_disk, is_own_doing, meets_own_stop
 from tests.sim.mesh.judge.mail_records import BAD_DISK, RETRY_S, TRAVEL_S, CatchUp, Message, Post
 
-_HANDLER_S, _HUB_S, _NEWS_S = 3.0, 5.0, 2.0
+_HANDLER_S = 3.0
+_HUB_S = 5.0
+_NEWS_S = 2.0
 """How long `send` waits for the handler, for a hub, and for a name."""
 _BYTES_A_ROUND_TRIP = 50_000
 
@@ -59,8 +61,11 @@ def _time_in_line(post: Post, message: Message) -> float:
 
 
 def _judge_wait(post: Post, message: Message) -> Iterator[Finding]:
-    host, begun, ended = message.app.host, message.begun, message.ended
-    is_clear, travel_s = _meets_no_obstacle(post, message), TRAVEL_S + _time_in_line(post, message)
+    host = message.app.host
+    begun = message.begun
+    ended = message.ended
+    is_clear = _meets_no_obstacle(post, message)
+    travel_s = TRAVEL_S + _time_in_line(post, message)
     if is_clear and not post.may_hurry(message):
         yield "mail-prompt", message.runs and message.runs[0].begun < begun + travel_s, message
         has_waited = ended > min(message.handled_at, begun + _HANDLER_S - TRAVEL_S / 3)
@@ -83,7 +88,8 @@ def _judge_wait(post: Post, message: Message) -> Iterator[Finding]:
 
 def _judge_storage(post: Post, message: Message) -> Iterator[Finding]:
     """Judge a call that has returned before its message was handled."""
-    ended, later = message.ended, message.ended + TRAVEL_S
+    ended = message.ended
+    later = message.ended + TRAVEL_S
     if not post.may_hurry(message) and post.willing_hubs(message, ended):
         yield "mail-at-hub", message.copies[0], message
         if (
@@ -108,7 +114,11 @@ def _shares_its_name(message: Message) -> bool:
 
 
 def _judge_error(post: Post, message: Message) -> Iterator[Finding]:
-    error, host, to, begun, ended = message.error, message.app.host, message.to, message.begun, message.ended
+    error = message.error
+    host = message.app.host
+    to = message.to
+    begun = message.begun
+    ended = message.ended
     if isinstance(error, UnknownPeer):
         yield "mail-error", message.status is None or message.removed_at < ended or _has_gone(message), message
     elif isinstance(error, MailboxFull):
@@ -137,7 +147,9 @@ def _should_be_handled(post: Post, message: Message) -> bool:
 
 def judge_catch_up(post: Post, call: CatchUp) -> Iterator[Finding]:
     """Judge a call of `catch_up` that has ended. Programs make it straight after their start."""
-    app, begun, ended = call.app, call.begun, call.ended
+    app = call.app
+    begun = call.begun
+    ended = call.ended
     partners = post.program.hosts if "spaces.db" in str(call.error) else ()
     if app.removed_at < ended or is_own_doing(call) or is_of_a_full_disk(call, partners):
         return

@@ -18,8 +18,12 @@ if TYPE_CHECKING:
     from peercore.mesh.member_list import Member
     from tests.sim.mesh.program.app import App
 
-_STARTED_S, _KILLED_S, _SILENT_S, _HARMLESS_PAUSE_S = 3.0, 1.3, 10.0, 3.0
-_KEPT_S, _FORGOTTEN_S = 29.0, 60.0
+_STARTED_S = 3.0
+_KILLED_S = 1.3
+_SILENT_S = 10.0
+_HARMLESS_PAUSE_S = 3.0
+_KEPT_S = 29.0
+_FORGOTTEN_S = 60.0
 SCORE_HALF_LIFE_S = 60.0
 
 
@@ -28,7 +32,8 @@ class View:
 
     def __init__(self, app: App, views: dict[App, View]) -> None:
         self.presences: list[tuple[float, dict[str, Any]]] = [(now(), {})]
-        self._app, self._views = app, views
+        self._app = app
+        self._views = views
         self._looked_at = math.inf
         self._seen: dict[str, tuple[Member, float]] = {}  # by peer id: a copy and the score, at the last look
         self._reports: dict[str, tuple[float, Member]] = {}  # by peer id: the last from `on_member`
@@ -36,7 +41,8 @@ class View:
 
     def judge_report(self, member: Member) -> Iterator[Finding]:
         """Judge what `on_member` has just passed to a callback."""
-        app, other = self._app, self._app.program.latest.get(member.peer_id)
+        app = self._app
+        other = self._app.program.latest.get(member.peer_id)
         _, last = self._reports.get(member.peer_id, (0, None))
         self._reports[member.peer_id] = now(), member
         if not (app.is_running and other) or now() < app.started_at + TRAVEL_S:  # reports wait during the start
@@ -54,12 +60,14 @@ class View:
 
     def judge_list(self) -> Iterator[Finding]:
         """Judge `mesh.members` as it is now."""
-        app, members = self._app, self._app.mesh.members
+        app = self._app
+        members = self._app.mesh.members
         yield "member-facts", members[app.name].peer_id == app.peer_id and app.mesh.name == app.name, app, members
         for member in self._unreported:
             reported_at, _ = self._reports.get(member.peer_id, (0, None))
             yield "on-member", reported_at > self._looked_at, f"{app} was not told", member
-        seen, self._unreported = {}, []
+        seen = {}
+        self._unreported = []
         for other in app.program.latest.values():
             member = members.get(other.peer_id)
             if other.removed_at > now():
@@ -94,7 +102,8 @@ class View:
             yield from self._judge_score(other, member)
 
     def _judge_running(self, other: App, member: Member | None) -> Iterator[tuple[str, object]]:
-        app, host = self._app, other.host
+        app = self._app
+        host = other.host
         if other is app or must_know(app, host, other.started_at, _STARTED_S):
             yield "status-living", member and member.is_living
             since = now() - _SILENT_S
@@ -111,7 +120,9 @@ class View:
                 yield "status-dead", not member or member.status == "dead"
 
     def _judge_ended(self, other: App, member: Member | None) -> Iterator[tuple[str, object]]:
-        app, host, age = self._app, other.host, now() - other.ended_at
+        app = self._app
+        host = other.host
+        age = now() - other.ended_at
         since = min(other.stopping_at, other.ended_at) - _STARTED_S
         if (
             other.started_at < since

@@ -15,7 +15,10 @@ from tests.sim.mesh.world import ORIGIN
 if TYPE_CHECKING:
     from tests.sim.mesh.program.app import App, Step
 
-RETURNED, RAISED, CANCELLED, KILLED = "returned", "raised", "cancelled", "killed"
+RETURNED = "returned"
+RAISED = "raised"
+CANCELLED = "cancelled"
+KILLED = "killed"
 _MAX_DEPTH = 3
 
 _last = 0.0
@@ -60,7 +63,9 @@ class Span:
     """Something that one life does for a while. outcome: None until it has ended. Times are infinite until then."""
 
     def __init__(self, app: App) -> None:
-        self.app, self.begun, self.ended = app, math.inf, math.inf
+        self.app = app
+        self.begun = math.inf
+        self.ended = math.inf
         self.outcome: str | None = None
         self.error: BaseException | None = None
         self.pauses_until = 0.0  # meanwhile the program sleeps, and does not wait for the mesh
@@ -69,7 +74,8 @@ class Span:
     def recording(self) -> Iterator[None]:
         """Record when and how the block ends."""
         self.app.check_alive()
-        self.begun, self.app.under_way[self] = now(), None
+        self.begun = now()
+        self.app.under_way[self] = None
         self.app.program.world.note(f"{self}")
         try:
             yield
@@ -82,7 +88,9 @@ class Span:
     def end(self, outcome: str, error: BaseException | None = None) -> None:
         """Record the end, unless a kill has done so."""
         if self.outcome is None:
-            self.ended, self.outcome, self.error = now(), outcome, error if outcome == RAISED else None
+            self.ended = now()
+            self.outcome = outcome
+            self.error = error if outcome == RAISED else None
             del self.app.under_way[self]
             self.app.program.world.trace(outcome.encode())
             self.app.program.world.note(f"{self}")
@@ -98,7 +106,10 @@ class Operation(Span):
 
     def __init__(self, step: Step, what: str, script: Script | None = None, length: int = 0) -> None:
         super().__init__(step.app)
-        self.what, self.step, self.script, self.length = what, step, script or Script(), length
+        self.what = what
+        self.step = step
+        self.script = script or Script()
+        self.length = length
         self.id = f"#{len(step.app.program.operations)}"
         self.runs: list[Run] = []
         step.app.program.operations[self.id] = self
@@ -131,7 +142,8 @@ class Run(Span):
 
     def __init__(self, app: App, operation: Operation, kind: str) -> None:
         super().__init__(app)
-        self.operation, self.kind = operation, kind
+        self.operation = operation
+        self.kind = kind
 
     def __str__(self) -> str:
         return f"{self.operation.id} {self.kind} on {self.app}, {self._course()}"

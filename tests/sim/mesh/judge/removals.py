@@ -79,7 +79,8 @@ class RemovalRules(Rules):
         def knew(app: App, removed: App) -> bool:
             return self.learned[app].get(removed.peer_id, math.inf) < operation.begun
 
-        sender, receiver = operation.app, run.app
+        sender = operation.app
+        receiver = run.app
         if sender.host is receiver.host:
             return False
         # A removed member's subscriptions stay, since a void admission can be renewed.

@@ -40,7 +40,8 @@ def identify(copy: Copy, event: Event) -> Append:
 
 
 def history_of(copy: Copy) -> dict[Append, Event]:
-    operations, events = copy.app.program.operations, copy.space.history()
+    operations = copy.app.program.operations
+    events = copy.space.history()
     history = {operations[event.payload["id"]]: event for event in events}
     copy.app.check("event-once", len(history) == len(events), copy)
     return history
@@ -48,7 +49,10 @@ def history_of(copy: Copy) -> dict[Append, Event]:
 
 def judge_history(copy: Copy, history: dict[Append, Event]) -> Iterator[Finding]:
     """Judge the order, the forks and the age of what a copy holds now."""
-    by_number, passed, parents, early = defaultdict(set), set(), set(), []
+    by_number = defaultdict(set)
+    passed = set()
+    parents = set()
+    early = []
     whole_since = copy.room.pruned_until()
     for append, event in history.items():
         by_number[append.app.peer_id, event.seq].add(event)
@@ -57,7 +61,8 @@ def judge_history(copy: Copy, history: dict[Append, Event]) -> Iterator[Finding]
         early += [append] if event.id in parents else []
         parents.update(event.parents)
     yield "event-order", not early, copy, *early[:3]
-    forks, listed = {frozenset(each) for each in by_number.values() if len(each) > 1}, copy.space.forks()
+    forks = {frozenset(each) for each in by_number.values() if len(each) > 1}
+    listed = copy.space.forks()
     if forks or listed:
         yield "event-forks", forks == set(map(frozenset, listed)), copy, forks, listed
     last = next((each for each in reversed(copy.uses["open"]) if each.keep is not None), None)
@@ -94,7 +99,8 @@ class Ack(Use):
 
     def __init__(self, reading: Reading, covers: list[Append]) -> None:
         super().__init__(reading.step, reading.copy, "ack")
-        self.query, self.covers = reading.query, covers
+        self.query = reading.query
+        self.covers = covers
 
 
 class Reading(Use):
@@ -103,7 +109,9 @@ class Reading(Use):
     def __init__(self, step: Step, copy: Copy, query: Query) -> None:
         self._earlier = [each for each in copy.uses["read"] if query.consumer and each.query == query]
         super().__init__(step, copy, "read")
-        self.what, self.query, self.losses = f"{self.what} with {query}", query, 0
+        self.what = f"{self.what} with {query}"
+        self.query = query
+        self.losses = 0
         self.yielded: dict[Append, Event] = {}
         self._name = step.mesh.name
         self._acknowledged = {each for ack in self._acks() if ack.is_on_disk for each in ack.covers}
@@ -111,7 +119,8 @@ class Reading(Use):
 
     def take(self, event: Event) -> None:
         """Enter an event that the reader has yielded."""
-        app, append = self.app, identify(self.copy, event)
+        app = self.app
+        append = identify(self.copy, event)
         app.check("event-filter", self._wants(append, event.author), self, append)
         app.check("event-once", append not in self.yielded, self, append)
         app.check("event-order", append not in self._passed, self, append)
@@ -124,7 +133,8 @@ class Reading(Use):
     def take_loss(self) -> None:
         """Enter an `EventsPruned`. Each one needs a further pruned event."""
         self.losses += 1
-        room, until = self.copy.room, self.copy.room.pruned_until()
+        room = self.copy.room
+        until = self.copy.room.pruned_until()
         told = self.losses + sum(each.losses for each in self._earlier if each.is_on_disk and each.ended < self.begun)
         is_due = self.query.consumer and told <= sum(each.begun < until for each in room.appends)
         self.app.check("consumer-told-once", is_due, self)
@@ -132,14 +142,16 @@ class Reading(Use):
     def lacking(self, until: float) -> list[Append]:
         """Return the events that its copy had by a time, and that it has yet to yield."""
         done = {*self.yielded, *(each for ack in self._acks() for each in ack.covers)}
-        since, has = self.copy.room.pruned_until(), self.copy.has
+        since = self.copy.room.pruned_until()
+        has = self.copy.has
         return [each for each in self._wanted() if each not in done and since < each.begun and has[each] < until]
 
     def missed(self) -> list[Append]:
         """Return the events that have come and gone since this consumer last read."""
         if not (self.copy.pruned_until() and any(each.is_on_disk and each.yielded for each in self._earlier)):
             return []
-        since, history = max(each.ended for each in self._earlier), history_of(self.copy)
+        since = max(each.ended for each in self._earlier)
+        history = history_of(self.copy)
         return [each for each in self._wanted() if since < each.begun and each not in history]
 
     def _acks(self) -> list[Ack]:

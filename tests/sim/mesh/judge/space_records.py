@@ -32,7 +32,8 @@ class Room:
     """One space with all its copies. writes: by collection and writer. latest_clock: of any writer so far."""
 
     def __init__(self, name: str, members: Iterable[str] = ()) -> None:
-        self.name, self.members = name, tuple(sorted(members)) or None
+        self.name = name
+        self.members = tuple(sorted(members)) or None
         self.copies: dict[App, Copy] = {}
         self.writes: defaultdict[tuple[str, App], list[Write]] = defaultdict(list)
         self.additions: list[Entry] = []
@@ -64,7 +65,9 @@ class Copy:
     """
 
     def __init__(self, room: Room, app: App, former: Copy | None) -> None:
-        self.room, self.app, self.former = room, app, former
+        self.room = room
+        self.app = app
+        self.former = former
         self.space: Space | None = None
         self.opened_at = math.inf
         self.uses: defaultdict[str, list[Any]] = former.uses if former else defaultdict(list)
@@ -95,7 +98,8 @@ class Copy:
 
     def pruned_until(self) -> float:
         """As `Room.pruned_until`, for this member."""
-        until, in_force_until = 0.0, now()
+        until = 0.0
+        in_force_until = now()
         for opening in reversed(self.uses["open"]):
             if opening.keep is not None:
                 is_early = opening.keep < math.inf and restarts_with_a_wrong_clock(self.app.host)
@@ -130,7 +134,10 @@ class Use(Operation):
     def __init__(self, step: Step, copy: Copy, verb: str, length: int = 0) -> None:
         step.app.check_alive()
         super().__init__(step, f"{verb} in {copy.room}", length=length)
-        self.copy, self.verb, self.was_removed, self.may_pass_quota = copy, verb, step.mesh.is_removed, False
+        self.copy = copy
+        self.verb = verb
+        self.was_removed = step.mesh.is_removed
+        self.may_pass_quota = False
         self.living = {each.peer_id for each in step.mesh.members.values() if each.is_living}
         copy.uses[verb].append(self)
 
@@ -175,7 +182,9 @@ class Write(Entry):
 
     def __init__(self, step: Step, copy: Copy, collection: str, length: int = 0) -> None:
         super().__init__(step, copy, "write", length)
-        self.collection, self.script, self.handler_host = collection, Script.draw(step, 2.0), step.peer().host
+        self.collection = collection
+        self.script = Script.draw(step, 2.0)
+        self.handler_host = step.peer().host
         self.key: str | None = None
         self.value: object = None
         self.replaces: list[Write] = []
@@ -187,6 +196,8 @@ class Append(Entry):
 
     def __init__(self, step: Step, copy: Copy, kind: str, to: list[str], length: int) -> None:
         super().__init__(step, copy, "append", length)
-        self.kind, self.to, self.follows = kind, to, frozenset(copy.events())
+        self.kind = kind
+        self.to = to
+        self.follows = frozenset(copy.events())
         self.event: Event | None = None
         copy.room.appends.append(self)

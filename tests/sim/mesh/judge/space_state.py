@@ -12,10 +12,13 @@ from tests.sim.mesh.judge.judge import Finding
 from tests.sim.mesh.judge.records import now
 from tests.sim.mesh.judge.space_records import Copy, Entry, Write
 
-MAP, SET, COUNTER = "map", "set", "counter"
+MAP = "map"
+SET = "set"
+COUNTER = "counter"
 """The types, and also the names of the three collections to which all members write."""
 KEYS = "a", "b", "c"
-_CLOCK_TICK_S, _DEFAULT_GRACE_S = 0.002, 5.0
+_CLOCK_TICK_S = 0.002
+_DEFAULT_GRACE_S = 5.0
 _UNHANDLED = "on_change has not handled"
 
 Content = dict[tuple[str, str, str | None], Any]
@@ -36,7 +39,8 @@ def content_of(space: Space) -> Content:
 
 def received_by(copy: Copy) -> list[Entry]:
     """Return the changes that an open copy shows. It reads single keys, which leaves pending writes pending."""
-    views, total = {MAP: copy.space.map(MAP), SET: copy.space.set(SET)}, copy.space.counter(COUNTER).value
+    views = {MAP: copy.space.map(MAP), SET: copy.space.set(SET)}
+    total = copy.space.counter(COUNTER).value
     received = [each for bit, each in enumerate(copy.room.additions) if total >> bit & 1]
     for (collection, _), writes in copy.room.writes.items():
         count = next((count for count in range(len(writes), 0, -1) if writes[count - 1].id in views[collection]), 0)
@@ -72,8 +76,11 @@ class Watcher:
     """
 
     def __init__(self, copy: Copy, *, is_first: bool) -> None:
-        self.copy, self.since, self.until = copy, now(), math.inf
-        self.mirror, self.heard = content_of(copy.space), set[Write]()
+        self.copy = copy
+        self.since = now()
+        self.until = math.inf
+        self.mirror = content_of(copy.space)
+        self.heard = set[Write]()
         self.too_old: set[Entry] = set()
         self.busy_until = 0.0
         self.is_busy = self.has_raised = self.may_skip = False
@@ -88,7 +95,8 @@ class Watcher:
 
     def hear(self, change: Change) -> Write | None:
         """Enter a change. If it is a new mark, return its write."""
-        app, place = self.copy.app, (change.type, change.name, change.key)
+        app = self.copy.app
+        place = (change.type, change.name, change.key)
         app.check("change-in-turn", not self.is_busy, self)
         if change.deleted:
             self.mirror.pop(place, None)
@@ -122,7 +130,8 @@ class Watcher:
 
     def _unheard(self) -> list[Write]:
         """Return its own member's writes that it still lacks. Those of others may have been merged on their way."""
-        app, writes = self.copy.app, self.copy.room.writes
+        app = self.copy.app
+        writes = self.copy.room.writes
         own = [] if self.may_skip and self._has_skipped() else writes[MAP, app] + writes[SET, app]
         return [each for each in own if self.since < each.begun < app.stopping_at and each not in self.heard]
 

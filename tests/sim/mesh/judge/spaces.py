@@ -24,8 +24,10 @@ if TYPE_CHECKING:
 
 SPREAD_S = 8.0
 """Enough to fetch an entry in some twenty round trips, after a pull from a silent member has given way."""
-_PROMPT_S, _MIN_SAMPLES = 0.04, 20
-_KEY_BYTES, _OVERHEAD_BYTES = 200, 600
+_PROMPT_S = 0.04
+_MIN_SAMPLES = 20
+_KEY_BYTES = 200
+_OVERHEAD_BYTES = 600
 """What the quota counts for a key, and at most for the signature and the parents of an entry."""
 
 
@@ -52,7 +54,9 @@ class SpaceRules(Rules):
 
     def judge_opened(self, copy: Copy) -> Iterator[Finding]:
         """Judge what a program finds: all that was saved, and all that has come while the space was not open."""
-        room, history, since = copy.room, history_of(copy), copy.pruned_until()
+        room = copy.room
+        history = history_of(copy)
+        since = copy.pruned_until()
         found = {*history, *(received := received_by(copy))}
         lost = [each for each in _unpruned(copy.has, since) if each not in found]
         if copy.has:
@@ -81,7 +85,8 @@ class SpaceRules(Rules):
 
     def judge_sync(self, sync: Use, names: list[str]) -> Iterator[Finding]:
         """Judge a `sync` as it returns."""
-        own, room = sync.copy, sync.copy.room
+        own = sync.copy
+        room = sync.copy.room
         others = [room.copy_of(app) for app in self.program.latest.values() if app is not sync.app]
         yield "space-private", all(map(room.lists, names)), sync, names
         yield "sync-names", names == sorted(set(names)), sync, names
@@ -100,7 +105,10 @@ class SpaceRules(Rules):
 
     def _reachable(self, use: Use) -> list[Copy]:
         """Return the other copies that no fault has kept from a member since it began something."""
-        room, host, since, until = use.copy.room, use.app.host, use.begun, now()
+        room = use.copy.room
+        host = use.app.host
+        since = use.begun
+        until = now()
         copies = [
             copy
             for copy in self._present(room)
@@ -134,7 +142,9 @@ class SpaceRules(Rules):
     def at_rest(self) -> Iterator[Finding]:
         sizes: defaultdict[App, list[list[int]]] = defaultdict(list)
         for room in self.rooms:
-            copies, contents, histories = self._present(room), {}, {}
+            copies = self._present(room)
+            contents = {}
+            histories = {}
             yield from _judge_tree(copies)
             for source, target in itertools.permutations(copies, 2):
                 if target.is_open and _can_link(source, target):
@@ -178,12 +188,14 @@ class SpaceRules(Rules):
         """sizes: of the keys and events in each of its open copies."""
         with app.loop.entered():
             stats = app.mesh.get_stats()
-        copies, held = [room.copy_of(app) for room in self.rooms], stats["spaces_held"]
+        copies = [room.copy_of(app) for room in self.rooms]
+        held = stats["spaces_held"]
         due = [each for each in copies if each.is_held_since(now()) or self._is_due_at_hub(each)]
         yield "space-held", held >= len(due), f"{app} holds {held} spaces", *due
         yield "space-private", held <= sum(each.may_be_held for each in copies), f"{app} holds {held} spaces"
         yield "space-valid", not stats["spaces_invalid"], app
-        least, writers = sum(map(sum, sizes)), sum(len(room.copies) for room in self.rooms)
+        least = sum(map(sum, sizes))
+        writers = sum(len(room.copies) for room in self.rooms)
         most = least + _OVERHEAD_BYTES * (writers + sum(map(len, sizes))) if len(sizes) == held else math.inf
         yield "space-quota", least <= stats["spaces_bytes"] <= most, app, (least, stats["spaces_bytes"], most)
 
@@ -213,7 +225,8 @@ class SpaceRules(Rules):
                 )
 
     def _is_excused(self, use: Use) -> bool:
-        error, says = use.error, str(use.error)
+        error = use.error
+        says = str(use.error)
         if isinstance(error, NotPermitted) and "does not list" in says:
             return not use.copy.room.lists(use.app.mesh.name)
         if isinstance(error, ValueError) and "space_quota" in says:
@@ -237,7 +250,8 @@ def _news_links(copies: list[Copy]) -> dict[App, list[App]]:
 
 def _path_delays(links: dict[App, list[App]], author: App) -> dict[App, float]:
     """Return the holders that an author's news reaches, and how long the lines on the way take."""
-    delays, senders = {author: 0.0}, [author]
+    delays = {author: 0.0}
+    senders = [author]
     for sender in senders:
         for app in links.get(sender, ()):
             if app not in delays:
@@ -250,7 +264,8 @@ def _judge_tree(copies: list[Copy]) -> Iterator[Finding]:
     """Judge the links that carry news. Digests would hide a gap among them, and nothing else shows a circle."""
     links = _news_links(copies)
     if len(links) > overlay.FEW + 1 and all(app.host.seat.listens for app in links):
-        reached, count = len(_path_delays(links, next(iter(links)))), sum(map(len, links.values())) / 2
+        reached = len(_path_delays(links, next(iter(links))))
+        count = sum(map(len, links.values())) / 2
         found = f"{count:g} links reach {reached} of {len(links)} holders"
         yield "space-tree", reached == len(links) == count + 1, copies[0].room, found
 

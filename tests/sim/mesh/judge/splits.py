@@ -48,9 +48,11 @@ def _sides_of(apps: list[App]) -> dict[App, set[App]]:
         passes = not app.loop.is_frozen and app.program.network.passes(app.host.name, other.host.name)
         return passes and other.peer_id in app.mesh._membership.neighbours
 
-    by_id, sides = {app.peer_id: app for app in apps}, {}
+    by_id = {app.peer_id: app for app in apps}
+    sides = {}
     for first in (app for app in apps if app not in sides):
-        side, unvisited = {first}, [first]
+        side = {first}
+        unvisited = [first]
         while unvisited:
             sides[one := unvisited.pop()] = side
             for other in filter(None, map(by_id.get, one.mesh._membership.neighbours)):

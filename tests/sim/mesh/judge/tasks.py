@@ -36,7 +36,8 @@ if TYPE_CHECKING:
     from tests.sim.mesh.program.program import Program
 
 HOOK_GRACE_S = 2.0
-_HOOK_STARTS, _SILENT_S = 4, 29.0
+_HOOK_STARTS = 4
+_SILENT_S = 29.0
 
 
 class Request(Operation):
@@ -44,7 +45,8 @@ class Request(Operation):
 
     def __init__(self, step: Step, verb: str, job: Job) -> None:
         super().__init__(step, f"{verb} of {job.id}")
-        self.verb, self.job = verb, job
+        self.verb = verb
+        self.job = job
         self.seen: Outcome | None = None
 
 
@@ -112,7 +114,8 @@ class TaskRules(Rules):
                 return "job-after", True
         if kind == KILLS:
             was_alone = any(each.number >= 3 and not self._attempts.beside(each) for each in attempts)
-            deaths, is_last_unseen = self._attempts.count_deaths(job), self._attempts.may_have_died_unseen(job, at)
+            deaths = self._attempts.count_deaths(job)
+            is_last_unseen = self._attempts.may_have_died_unseen(job, at)
             return "job-worker-died", (was_alone and deaths >= 3) or (is_last_unseen and deaths >= 2)
         if kind == "LookupError":
             return "job-kept", any(each < job.stored_at for each in self.jobs.losses(job))
@@ -149,7 +152,8 @@ class TaskRules(Rules):
         """Return whether a hook has finished, and its member has had the time to store that."""
         if run in job.postponed_hooks:
             return False
-        app, until = run.app, run.ended + TRAVEL_S
+        app = run.app
+        until = run.ended + TRAVEL_S
         if was_postponed(run) or app.removed_at < until or (app.is_killed and app.ended_at < until):
             return False
         if self.jobs.store_faults(app.host, run.begun, until):
@@ -164,7 +168,8 @@ class TaskRules(Rules):
 
     def _judge_takeovers(self, job: Job) -> Iterator[Finding]:
         for (_, old_id), (at, new_id) in itertools.pairwise([] if self.jobs.losses(job) else self.jobs.tenures(job)):
-            old, new = self.jobs.life_of(old_id, at), self.jobs.life_of(new_id, at)
+            old = self.jobs.life_of(old_id, at)
+            new = self.jobs.life_of(new_id, at)
             if new:
                 yield "takeover-needs-class", self.jobs.knows(new, job.kind), job
             if old and new and new_id != job.app.peer_id:
@@ -177,7 +182,9 @@ class TaskRules(Rules):
     # -- requests
 
     def _judge_failure(self, request: Request) -> Iterator[Finding]:
-        job, error, losses = request.job, request.error, self.jobs.losses(request.job)
+        job = request.job
+        error = request.error
+        losses = self.jobs.losses(request.job)
         if isinstance(error, KeyError):
             yield "job-kept", job.stored_at > request.begun or any(at < job.stored_at for at in losses), request, job
         elif request.verb == "repeat" and isinstance(error, ValueError):
@@ -188,11 +195,13 @@ class TaskRules(Rules):
             yield "job-submit", self._is_excused(request), request
 
     def _is_hindered(self, request: Request) -> bool:
-        app, span = request.app, (request.begun, request.ended)
+        app = request.app
+        span = (request.begun, request.ended)
         return bool(self.jobs.store_faults(app.host, *span)) or self.jobs.is_hindered(request.job, app, *span)
 
     def _judge_effect(self, request: Request) -> Iterator[Finding]:
-        job, seen = request.job, request.seen
+        job = request.job
+        seen = request.seen
         if (
             request.has_succeeded
             and request.verb != "map"
@@ -208,11 +217,14 @@ class TaskRules(Rules):
         if len(queue) < 5:
             return
         runs = sorted((job.attempts[0].run for job in queue), key=lambda run: run.begun)
-        since, until, worker = queue[0].begun, runs[-1].begun, runs[0].app
+        since = queue[0].begun
+        until = runs[-1].begun
+        worker = runs[0].app
         if self.jobs.is_hindered(queue[0], worker, since, until) or any(run.app is not worker for run in runs):
             return
         for earlier, later in itertools.combinations(runs, 2):
-            one, other = earlier.operation, later.operation
+            one = earlier.operation
+            other = later.operation
             if other.stored_at + 1 < earlier.begun:
                 yield "job-priority", one.options["priority"] <= other.options["priority"], one, other
         if not any(hits(host, APART, since, until) for host in self.program.hosts):

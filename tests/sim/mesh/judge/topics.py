@@ -31,8 +31,11 @@ FILTERS = {
     "$own/#": ("$own/front",),
 }
 """What each one matches, written out so that the judge shares no logic with the product."""
-_MAX_WAIT_S, _KEPT_S = 5.0, 115.0
-_TRAVEL_S, _REPAIR_S, _AT_ONCE_S = 1.0, 8.0, 0.05
+_MAX_WAIT_S = 5.0
+_KEPT_S = 115.0
+_TRAVEL_S = 1.0
+_REPAIR_S = 8.0
+_AT_ONCE_S = 0.05
 
 
 class Publication(Operation):
@@ -41,7 +44,10 @@ class Publication(Operation):
     def __init__(self, step: Step, topic: str, *, qos: int = 0, retain: bool = False, deletes: bool = False) -> None:
         kind = "deletion" if deletes else "retained message" if retain else "message"
         super().__init__(step, f"{kind} on {topic} with qos {qos}", Script())
-        self.topic, self.qos, self.retain, self.deletes = topic, qos, retain, deletes
+        self.topic = topic
+        self.qos = qos
+        self.retain = retain
+        self.deletes = deletes
         self.result: bool | None = None
         self.actor: App | None = None
         self.meets_guest = False  # which may have confirmed it, and keeps no records
@@ -68,7 +74,9 @@ class Listener(Operation):
 
     def __init__(self, step: Step, filter: str, *, is_plain: bool = True) -> None:
         super().__init__(step, f"subscription to {filter}")
-        self.filter, self.topics, self.is_plain = filter, FILTERS.get(filter, (filter,)), is_plain
+        self.filter = filter
+        self.topics = FILTERS.get(filter, (filter,))
+        self.is_plain = is_plain
         self.cancelled_at = math.inf
         self.arrivals: list[Arrival] = []
         self.got: dict[Publication, float] = {}
@@ -114,7 +122,8 @@ class TopicRules(Rules):
                     yield "retained-agrees", each.value(topic) is value, *last
                 yield from self._judge_current(topic, value, present)
         for app in present:
-            stats, own = app.mesh.topics.get_stats(), [each for each in self.listeners if each.app is app]
+            stats = app.mesh.topics.get_stats()
+            own = [each for each in self.listeners if each.app is app]
             arrivals = [arrival for each in own for arrival in each.arrivals]
             made = [each for each in itertools.chain(*self.publications.values()) if each.app is app]
             expected = {
@@ -167,7 +176,9 @@ class TopicRules(Rules):
                             yield from self._judge_delivery(each, listener, calm)
 
     def _judge_call(self, publication: Publication, calm: Calm) -> Iterator[Finding]:
-        app, begun, ended = publication.app, publication.begun, publication.ended
+        app = publication.app
+        begun = publication.begun
+        ended = publication.ended
         for run in publication.runs:
             yield from judge_period("topic-grace", run, 1.0)
             if run.outcome == RAISED and run.ended + _AT_ONCE_S < end_of(run.app):
@@ -235,13 +246,17 @@ class TopicRules(Rules):
             yield "retained-first", is_right, listener, last, *listener.values[topic][:3]
 
     def _judge_delivery(self, publication: Publication, listener: Listener, calm: Calm) -> Iterator[Finding]:
-        app, ended = publication.app, publication.ended
+        app = publication.app
+        ended = publication.ended
         if app is listener.app:
-            rule, due = "topic-arrives", ended
+            rule = "topic-arrives"
+            due = ended
         elif self._spreads_calmly(publication, calm):
-            rule, due = "topic-arrives", ended + _TRAVEL_S
+            rule = "topic-arrives"
+            due = ended + _TRAVEL_S
         else:
-            rule, due = "topic-repaired", math.inf
+            rule = "topic-repaired"
+            due = math.inf
             for holder, since in ((app, ended), *((run.app, run.begun) for run in publication.runs)):
                 met = Calm([holder.host, listener.app.host]).after(since, _REPAIR_S)
                 if met < min(due, end_of(holder), publication.begun + _KEPT_S):
@@ -251,7 +266,9 @@ class TopicRules(Rules):
 
     def _spreads_calmly(self, publication: Publication, calm: Calm) -> bool:
         """A clean stop of the publisher is no excuse, since it hands its last messages over."""
-        app, begun, until = publication.app, publication.begun, publication.ended + _TRAVEL_S
+        app = publication.app
+        begun = publication.begun
+        until = publication.ended + _TRAVEL_S
         if app.removed_at < until or not calm.lasts(begun, publication.ended):
             return False
         if until < app.stopping_at or app.is_killed:

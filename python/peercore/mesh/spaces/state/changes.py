@@ -61,9 +61,11 @@ class Subscription:
     """Calls one handler with one change at a time. A handler that lags far behind gets only each key's latest."""
 
     def __init__(self, frame: Frame, handler: Callable[[Change], object]) -> None:
-        self._frame, self.handler = frame, handler
+        self._frame = frame
+        self.handler = handler
         self._backlog: deque[EncodedChange] = deque()
-        self._bytes, self._max_bytes = 0, _MAX_BACKLOG_BYTES
+        self._bytes = 0
+        self._max_bytes = _MAX_BACKLOG_BYTES
         self.is_due = self._may_be_early = self._was_cut_short = False
         self._task: asyncio.Task[None] | None = None  # while the handler is awaited
         self._log = LogThrottle(10, 60.0)

@@ -8,13 +8,17 @@ from peercore.base import clock
 from peercore.mesh.spaces.part import MAX_ITEM_BYTES
 from peercore.signed import FromLaterRelease
 
-MAP, SET, COUNTER = "m", "s", "c"
+MAP = "m"
+SET = "s"
+COUNTER = "c"
 """A collection of the store is one of these letters and then the name. Other letters are kept but not shown."""
 TYPE_NAMES = {MAP: "map", SET: "set", COUNTER: "counter"}
 
-START_BYTES, WRITER_BYTES = 8, 40
+START_BYTES = 8
+WRITER_BYTES = 40
 """A writer's id is a random start and then its public key."""
-MAX_NAME_BYTES, MAX_KEY_BYTES = 1 << 10, 64 << 10
+MAX_NAME_BYTES = 1 << 10
+MAX_KEY_BYTES = 64 << 10
 _VERSION = 1  # the first byte of a record
 
 

@@ -20,7 +20,8 @@ Delta = tuple[bytes, int, list[int], list[StateBatch]]
 """A writer, how many of its dots the source has seen, the edges of the live ones, and the batches that are new."""
 
 _FAN_OUT = 4
-_MAX_SPLITS, _MAX_WRITERS = 1 << 20, 1 << 22
+_MAX_SPLITS = 1 << 20
+_MAX_WRITERS = 1 << 22
 
 
 @dataclass(slots=True)
@@ -51,7 +52,9 @@ class Pull:
     """Collects a delta and leaves the store alone: half of one could delete a value without bringing its successor."""
 
     def __init__(self, space_id: bytes, store: DotStore, source: Source) -> None:
-        self._space_id, self._source, self._own = space_id, source, Snapshot(store)
+        self._space_id = space_id
+        self._source = source
+        self._own = Snapshot(store)
         self._token = b""
         self._queries: list[tuple[list[int], Callable[[Any], None]]] = []  # each with what takes its result
         self._writers: dict[bytes, _Writer] = {}

@@ -26,7 +26,8 @@ class Entries(Protocol):
 
 class _View:
     def __init__(self, state: Entries, collection: str) -> None:
-        self._state, self._collection = state, collection
+        self._state = state
+        self._collection = collection
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self._collection[1:]!r}>"

@@ -14,9 +14,11 @@ from peercore.signed import fields
 
 WRITERS, EDGES, BATCHES = range(3)
 """The kinds of query."""
-SAME, SPLIT = False, True
+SAME = False
+SPLIT = True
 """The results for a range that is equal on both sides, and for one that differs and is too full to list."""
-MAX_LISTED_WRITERS, MAX_LISTED_EDGES = 16, 64
+MAX_LISTED_WRITERS = 16
+MAX_LISTED_EDGES = 64
 MAX_QUERIES = 256
 TOKEN_BYTES = 8
 ALL_WRITERS = 1 << 56
@@ -25,7 +27,8 @@ ALL_WRITERS = 1 << 56
 _FIELD_COUNTS = {WRITERS: 4, EDGES: 5, BATCHES: 3}
 _RESPONSE_BYTES = 256 << 10
 _SIGNATURE_COST_BYTES = 1024  # bounds the time for which one response keeps the other side busy
-_MAX_SNAPSHOTS, _IDLE_S = 64, 60.0
+_MAX_SNAPSHOTS = 64
+_IDLE_S = 60.0
 
 
 class Snapshot:
@@ -42,7 +45,8 @@ class Snapshot:
 
     def results_of(self, queries: list[list[Any]]) -> list[Any]:
         """Return the results of as many queries as fit in a response, and at least of one."""
-        results, room = [], _RESPONSE_BYTES
+        results = []
+        room = _RESPONSE_BYTES
         for query in queries[:MAX_QUERIES]:
             results.append(result := self._result_of(query, room))
             room -= sum(map(_cost_of, result)) if query[0] == BATCHES else len(cbor.encode(result))
@@ -84,7 +88,8 @@ class Snapshot:
         records = []
         while room > 0 and (batch := self.writers[index].batch_after(seq)):
             records.append(batch.record)
-            seq, room = batch.end, room - _cost_of(records[-1])
+            seq = batch.end
+            room = room - _cost_of(records[-1])
         return records
 
 
@@ -101,7 +106,8 @@ class Snapshots:
         snapshot = self._remove(token) if token else Snapshot(self._store)
         if snapshot is None or not queries:
             return None
-        token, results = token or randomness.token(TOKEN_BYTES), snapshot.results_of(queries)
+        token = token or randomness.token(TOKEN_BYTES)
+        results = snapshot.results_of(queries)
         self._open[token] = snapshot, asyncio.get_running_loop().call_later(_IDLE_S, self._remove, token)
         if len(self._open) > _MAX_SNAPSHOTS:
             self._remove(next(iter(self._open)))

@@ -40,7 +40,8 @@ class State:
     def __init__(self, frame: Frame, budget: Budget | None = None) -> None:
         start = randomness.token(START_BYTES)  # so that a restored folder uses no dot again
         self.counter_key = start.hex()
-        self._frame, self._writer = frame, start + frame.identity.public_key
+        self._frame = frame
+        self._writer = start + frame.identity.public_key
         self._store = DotStore(frame.space_id, self._writer, frame.identity.sign)
         self._storage, self._snapshots = Storage(frame, self._store), Snapshots(self._store)
         self._was_behind_at_stop = False

@@ -21,7 +21,8 @@ TABLES = (
 
 _Rows = dict[tuple[bytes, int], StateBatch | None]
 
-_SAVE_DELAY_S, _MAX_RETRY_DELAY_S = 0.1, 5.0
+_SAVE_DELAY_S = 0.1
+_MAX_RETRY_DELAY_S = 5.0
 _ROWS_AT_ONCE = 128  # each statement has to win the GIL back from a busy loop
 
 
@@ -29,7 +30,8 @@ class Storage:
     """Saves in the background. Each save is one transaction, so the disk always has a state that once was in memory."""
 
     def __init__(self, frame: Frame, store: DotStore) -> None:
-        self._frame, self._store = frame, store
+        self._frame = frame
+        self._store = store
         self._unsaved: _Rows = {}
         self._saved_ends: dict[bytes, int] = {}  # of each writer's last row
         self._saving = asyncio.Lock()
@@ -42,7 +44,8 @@ class Storage:
             "SELECT writer, next_seq, checksum, record FROM state_batches "
             "WHERE space = ? AND (writer, next_seq) > (?, ?) ORDER BY writer, next_seq LIMIT ?"
         )
-        writer, end = b"", 0
+        writer = b""
+        end = 0
         while rows := await self._frame.read(query, self._frame.number, writer, end, _ROWS_AT_ONCE):
             for writer, end, checksum, record in rows:
                 # Skipping the row would look like a delete of its keys, and that would spread.
@@ -110,7 +113,8 @@ def _write(space: int, rows: _Rows, db: sqlite3.Connection) -> None:
 
 
 def _row_of(space: int, batch: StateBatch) -> tuple[object, ...]:
-    writer, record = batch.writer, batch.record
+    writer = batch.writer
+    record = batch.record
     return space, writer, batch.end, _checksum(writer, record), record
 
 

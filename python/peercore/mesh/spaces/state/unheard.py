@@ -29,9 +29,11 @@ class Unheard:
 
     def __init__(self, budget: Budget) -> None:
         self.authors: dict[tuple[str, str | None], str | None] = {}
-        self.is_collecting, self.is_offered = True, False
+        self.is_collecting = True
+        self.is_offered = False
         self.skipped = 0  # changes for which there was no room
-        self._budget, self._bytes = budget, 0
+        self._budget = budget
+        self._bytes = 0
 
     def add(self, changes: Iterable[EncodedChange]) -> None:
         """Note changes, as far as there is room."""
@@ -47,7 +49,8 @@ class Unheard:
     def end(self) -> None:
         """Forget all, and collect no more."""
         self._budget.left += self._bytes
-        self.authors, self._bytes = {}, 0
+        self.authors = {}
+        self._bytes = 0
         self.is_collecting = self.is_offered = False
 
 
@@ -62,7 +65,8 @@ class Offers:
     @contextmanager
     def opening(self) -> Iterator[None]:
         """Enclose the running task's wait for a space."""
-        loop, opener = asyncio.get_running_loop(), asyncio.current_task()
+        loop = asyncio.get_running_loop()
+        opener = asyncio.current_task()
         self._openings += 1
         if self._ending:
             self._ending.cancel()

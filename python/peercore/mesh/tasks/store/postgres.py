@@ -46,13 +46,15 @@ _MISSING_GRANT = """SELECT format('GRANT USAGE ON SEQUENCE %s TO %I', sequence, 
 """Returns the statement that this role needs to insert jobs, if an earlier release made the table with bigserial."""
 # A member that freezes within a transaction holds locks on the rows that its successor needs.
 _BEGIN = "SET LOCAL idle_in_transaction_session_timeout = {:.0f}"
-_IDLE_MS, _READER_IDLE_MS = 3000, 60_000
+_IDLE_MS = 3000
+_READER_IDLE_MS = 60_000
 _MIN_BYTES_PER_MS = 50
 """To the server a session is idle until a whole statement has arrived, and as soon as the response has left."""
 # The number of jobs changes faster than the planner's statistics.
 _SETTINGS = {"enable_seqscan": "off", "plan_cache_mode": "force_custom_plan"}
 _LOCK_TIMEOUT_S = 5.0
-_DEADLOCK, _IDLE_TOO_LONG = "40P01", "25P03"
+_DEADLOCK = "40P01"
+_IDLE_TOO_LONG = "25P03"
 _MAX_TRIES = 5
 _READER_UNUSED_S = 180.0
 """Then the second connection is closed. Some gateways forget a silent one after four minutes."""
@@ -63,7 +65,8 @@ _READER_PAUSE_S = 60.0
 class _JobSession(Session):
     has_reached_commit = False
     response_size = 0
-    _serial_key, _sequence_remedy = "peercore_jobs_pkey", "start one member as the table's owner"
+    _serial_key = "peercore_jobs_pkey"
+    _sequence_remedy = "start one member as the table's owner"
 
     async def transact(self, statements: Sequence[Statement], has_extra: bool, response_size: int = 0) -> list[Any]:
         """Return the rows of the last statement. `response_size` is what they took in an earlier try."""
@@ -73,7 +76,8 @@ class _JobSession(Session):
             self.has_reached_commit, self.response_size = True, _size_of(results[-1])
             return [tuple(row) for row in results[-1]]
 
-        self.has_reached_commit, self.response_size = False, response_size
+        self.has_reached_commit = False
+        self.response_size = response_size
         size = _size_of(values for _, values in statements) + response_size
         if all(sql.startswith("SELECT") for sql, _ in statements):
             return list(await self.run(fetch(), size, _READER_IDLE_MS if self.backend.is_shared else 0))
@@ -122,7 +126,8 @@ class Postgres:
     """A `Backend` with a connection for `run`, and one for `read`. They need their own kind of loop, in a thread."""
 
     exists = has_returning = True
-    has_extra, connections = False, 0
+    has_extra = False
+    connections = 0
 
     def __init__(self, url: str) -> None:
         check_text(tasks_url=url)
@@ -184,7 +189,8 @@ class Postgres:
             await poll_until(lambda: not self._thread.is_alive())  # at the program's exit no executor takes work
 
     def _serve(self, loop: Loop) -> None:
-        sessions, following = (self._session, self._reader), loop.create_task(self._server.follow_name())
+        sessions = (self._session, self._reader)
+        following = loop.create_task(self._server.follow_name())
         loop.run_forever()
         for task in (tasks := asyncio.all_tasks(loop) | {following}):
             task.cancel()

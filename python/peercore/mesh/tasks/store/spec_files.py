@@ -26,7 +26,8 @@ class SpecFiles:
     """A file is on disk before the row that refers to it. Calls use the database's thread, and raise OSError."""
 
     def __init__(self, backend: Sqlite, folder: Path) -> None:
-        self._transact, self._folder = backend.transact, folder / "jobs"
+        self._transact = backend.transact
+        self._folder = folder / "jobs"
         self._new: set[Path] = set()  # their rows may be yet to come
 
     @staticmethod

@@ -29,11 +29,14 @@ def _add_extra(db: sqlite3.Connection) -> None:
 class Sqlite:
     """A `Backend` whose file is made when it is first needed."""
 
-    has_extra, has_returning, connections = True, False, 0
+    has_extra = True
+    has_returning = False
+    connections = 0
     may_move_times = False  # only the running member may, since its clock would not follow a command's move
 
     def __init__(self, folder: Path | None) -> None:
-        self.folder, self._path = folder, folder / "jobs.db" if folder else None
+        self.folder = folder
+        self._path = folder / "jobs.db" if folder else None
         self._database = Database(self._path, VERSION, [table.format_map(_DIALECT) for table in TABLES])
         self._is_open = False
         self._opening = asyncio.Lock()

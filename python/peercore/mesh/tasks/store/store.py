@@ -72,8 +72,10 @@ class JobStore:
     """
 
     def __init__(self, folder: Path | None, url: str | None) -> None:
-        self._backend, self.is_shared = backend_for(folder, url), url is not None
-        self.folder, self._connections = folder, 0
+        self._backend = backend_for(folder, url)
+        self.is_shared = url is not None
+        self.folder = folder
+        self._connections = 0
         self._too_large = math.inf  # the size of a change for which the disk has no room
         self.is_in_memory = folder is None and url is None
         self._unwanted: list[str] = []
@@ -94,7 +96,9 @@ class JobStore:
 
         Raises OSError only for PostgreSQL. A full disk must not keep a member from starting.
         """
-        self._table, self._owner, self.scope = JobTable(self._backend, mesh_id, peer_id), owner, peer_id
+        self._table = JobTable(self._backend, mesh_id, peer_id)
+        self._owner = owner
+        self.scope = peer_id
         self.schedules = ScheduleTable(self._table)
         self._takeover = Takeover(self._table, owner.is_living, owner.knows)
         self._is_open, self._loop = True, asyncio.get_running_loop()
@@ -293,7 +297,8 @@ class JobStore:
 
     async def _write_changes(self) -> None:
         # After a failure the smallest change goes first, so that a large one holds up no other.
-        count, has_settled = MAX_ROWS, False
+        count = MAX_ROWS
+        has_settled = False
         while self._changes:
             jobs: Iterable[Record] = (job for job, _ in self._changes.values())
             jobs = jobs if count == MAX_ROWS else heapq.nsmallest(count, jobs, key=_size_of)
@@ -327,7 +332,8 @@ class JobStore:
         """
         if self._is_unconfirmed_for(KEEP_S):
             raise OSError("it is not yet known whether another member has finished this member's jobs")
-        owners, restored = await self._table.owners_of(sorted(ids)), []
+        owners = await self._table.owners_of(sorted(ids))
+        restored = []
         for job_id in sorted(ids):
             job = None if job_id in owners else self._owner.recall(job_id)
             if job and not await self._table.insert([job[0]], {job_id: job[1]}):
@@ -375,7 +381,8 @@ class JobStore:
 
     def _plan_reloads(self) -> None:
         """Look for what a failed write has done, because it may have been committed all the same."""
-        self._needs_reload, self._rounds_since_failure = True, 0
+        self._needs_reload = True
+        self._rounds_since_failure = 0
 
     async def _round(self) -> None:
         self._rounds_since_failure += 1
@@ -509,7 +516,8 @@ def split_by_size(sizes: dict[str, int]) -> Iterator[list[str]]:
     for job_id, size in sizes.items():
         if len(ids) == MAX_ROWS or (ids and total + size > _MAX_LOAD_BYTES):
             yield ids
-            ids, total = [], 0
+            ids = []
+            total = 0
         ids.append(job_id)
         total += size
     if ids:

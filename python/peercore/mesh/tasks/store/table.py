@@ -90,7 +90,9 @@ class JobTable:
     """The jobs as the member `owner` sees them. Every call may raise OSError."""
 
     def __init__(self, backend: Backend, mesh_id: bytes, owner: str) -> None:
-        self.backend, self.mesh, self.owner = backend, mesh_id[:8].hex(), owner
+        self.backend = backend
+        self.mesh = mesh_id[:8].hex()
+        self.owner = owner
         self._files = SpecFiles(backend, backend.folder) if isinstance(backend, Sqlite) and backend.folder else None
 
     async def insert(self, records: Sequence[Record], inputs: Mapping[str, Sequence[str]]) -> dict[str, Record]:
@@ -109,13 +111,16 @@ class JobTable:
     async def _insert(
         self, records: Sequence[Record], specs: list[bytes], inputs: Mapping[str, Sequence[str]]
     ) -> list[Any]:
-        batch, ids = randomness.source.getrandbits(62), [each.id for each in records]
+        batch = randomness.source.getrandbits(62)
+        ids = [each.id for each in records]
         origin = self.mesh, self.owner, batch
         rows: list[tuple[Any, ...]]
         rows = [(*origin, job.id, job.kind, spec, job.state) for job, spec in zip(records, specs, strict=True)]
         column = mark = ""
         if self.backend.has_extra and any(job.extra for job in records):
-            column, mark, rows = ", extra", ", ?", [(*row, job.extra) for row, job in zip(rows, records, strict=True)]
+            column = ", extra"
+            mark = ", ?"
+            rows = [(*row, job.extra) for row, job in zip(rows, records, strict=True)]
         edges = [(self.mesh, each, job) for job in inputs for each in inputs[job]]
         query = f"SELECT {_COLUMNS} FROM peercore_jobs WHERE id IN ({marks(ids)}) AND mesh = ? AND batch <> ?"
         older = query, [*ids, self.mesh, batch]

@@ -69,8 +69,11 @@ class Takeover:
     """Silence is counted in this member's own successful rounds, so neither clocks nor an outage make anybody gone."""
 
     def __init__(self, table: JobTable, is_living: Callable[[str], bool], knows: Callable[[str], bool]) -> None:
-        self._run, self._mesh, self._own_id = table.backend.run, table.mesh, table.owner
-        self._is_living, self._knows = is_living, knows
+        self._run = table.backend.run
+        self._mesh = table.mesh
+        self._own_id = table.owner
+        self._is_living = is_living
+        self._knows = knows
         self._silent_rounds: dict[tuple[str, int], int] = {}  # by owner and heartbeat
         self._living: list[str] = []  # the owners that lived at the last heartbeat
         self._epoch: int | None = None
@@ -123,10 +126,12 @@ class Takeover:
         return taken
 
     async def _take_from(self, owner: str, heartbeat: int) -> list[str]:
-        gone, taken = (self._mesh, owner), []
+        gone = (self._mesh, owner)
+        taken = []
         wanted: list[str] = []
         if owner == NOBODY:
-            wanted, self.wanted = list(islice(self.wanted, MAX_MOVED)), {}
+            wanted = list(islice(self.wanted, MAX_MOVED))
+            self.wanted = {}
         columns = f"kind, bool_or({_IS_TO_CANCEL}), bool_or(NOT {_IS_GIVEN_UP})"
         query = f"SELECT {columns} FROM peercore_jobs WHERE {_ITS_JOBS} GROUP BY kind"
         if not (kinds := await self._run((query, gone))):
