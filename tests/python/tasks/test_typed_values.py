@@ -268,6 +268,8 @@ async def use(mesh: Mesh, other: SyncMesh) -> Job:
     assert_type((other.tasks.submit(Async()).result(), list(other.tasks.map([Plain()]))), tuple[str, list[int]])
     assert_type(other.run(lambda inner: inner.find_agents("a")), list[str])
     other.tasks.submit(Plain(), retrys=1)  # type: ignore[call-overload]
+    mesh.tasks.map([Plain()], retrys=1)  # type: ignore[call-overload]
+    mesh.tasks.map([Plain()], delay="1")  # type: ignore[call-overload]
     SyncMesh(None, hub="yes")  # type: ignore[arg-type]
     return await mesh.tasks.submit(Plain(), after=[await mesh.tasks.submit(Async())])
 """

@@ -44,6 +44,29 @@ class Task(BaseTask):
         In `process`, the results of the jobs that were given as ``after=``, in their order.
     cancelled
         Whether the attempt should end. A plain `process` has to check this attribute. An async `process` is cancelled.
+
+    Examples
+    --------
+    .. code-block:: python
+
+        import asyncio
+
+        from peercore import Mesh
+        from peercore.tasks import Task
+
+        class CountWords(Task):
+            text: str
+
+            def process(self) -> int:
+                return len(self.text.split())
+
+        async def main() -> None:
+            async with Mesh("state/tasks", create=True, listen=None) as mesh:
+                mesh.tasks.serve(CountWords)
+                job = await mesh.tasks.submit(CountWords("one two"))
+                print(await job.result())  # 2
+
+        asyncio.run(main())
     """
 
     mesh: Mesh

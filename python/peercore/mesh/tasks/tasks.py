@@ -9,7 +9,7 @@ from collections.abc import AsyncGenerator, Callable, Iterable, Iterator, Mappin
 from contextlib import AsyncExitStack, nullcontext, suppress
 from datetime import timedelta
 from itertools import chain, count, islice
-from typing import Any, Generic, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Generic, TypedDict, TypeVar, overload
 
 from peercore.base.backoff import backoff_delay
 from peercore.base.eager_task import start_eagerly
@@ -38,6 +38,9 @@ from peercore.mesh.tasks.worker import Service, Worker
 from peercore.node.errors import NodeClosed
 from peercore.node.gate import HandlerKind
 
+if TYPE_CHECKING:
+    from typing_extensions import Unpack
+
 _Returned = TypeVar("_Returned")
 
 _COUNTERS = ("submitted", "done", "failed", "cancelled", "attempts", "wait_ms", "run_ms")
@@ -47,6 +50,22 @@ _OWNER_POLL_S = 0.1
 _OWNER_TIMEOUT_S = 30.0
 _CANCEL_AGAIN_S = 1.0
 """A failover may lose a request to cancel, and a takeover may lose the owner's own cancellation."""
+
+
+class JobOptions(TypedDict, total=False):
+    """The keyword arguments that `Tasks.submit`, `Tasks.map` and `Tasks.schedule` share."""
+
+    priority: int
+    retries: int
+    retry_delay: float
+    timeout: float | None
+    needs: Mapping[str, float] | None
+    where: Callable[[Member], object] | Iterable[str] | None
+
+
+class _MapOptions(JobOptions, total=False):
+    delay: float
+    after: Iterable[Job]
 
 
 class Job(Generic[Result]):
@@ -494,12 +513,12 @@ class Tasks:
 
     @overload
     def map(
-        self, tasks: Iterable[AsyncTaskOf[_Returned]], *, window: int = 256, **options: Any
+        self, tasks: Iterable[AsyncTaskOf[_Returned]], *, window: int = 256, **options: Unpack[_MapOptions]
     ) -> AsyncGenerator[_Returned, None]: ...
 
     @overload
     def map(
-        self, tasks: Iterable[TaskOf[_Returned]], *, window: int = 256, **options: Any
+        self, tasks: Iterable[TaskOf[_Returned]], *, window: int = 256, **options: Unpack[_MapOptions]
     ) -> AsyncGenerator[_Returned, None]: ...
 
     async def map(self, tasks: Iterable[Any], *, window: int = 256, **options: Any) -> AsyncGenerator[Any, None]:

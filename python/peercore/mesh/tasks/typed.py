@@ -38,13 +38,21 @@ RESULT = "return"
 
 
 class TaskOf(Protocol[Result]):
-    """For type checkers: a task whose plain `process` returns `Result`."""
+    """For type checkers: a task whose synchronous `process` returns `Result`."""
 
     def process(self) -> Result:
         """As `Task.process`."""
 
 
-AsyncTaskOf = TaskOf[Awaitable[Result]]
+class AsyncTaskOf(Protocol[Result]):
+    """For type checkers: a task whose async `process` returns `Result`.
+
+    This cannot be an alias of ``TaskOf[Awaitable[Result]]``. If the overloads of `Tasks.submit` share one protocol,
+    pyright rejects every synchronous task.
+    """
+
+    def process(self) -> Awaitable[Result]:
+        """As `Task.process`."""
 
 
 class Misfit(TypeError):
