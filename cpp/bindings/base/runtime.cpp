@@ -53,6 +53,15 @@ pybind11::dict native_paths() {
   return paths;
 }
 
+// The library that Python has loaded is used, and it may be older than the one that this module was built with.
+void require_supported_sqlite() {
+  constexpr int kOldestSqlite = 3'034'000;
+  if (storage::sqlite_version_number() < kOldestSqlite) {
+    throw pybind11::import_error(std::string("peercore needs SQLite 3.34 or later, but this Python has loaded ") +
+                                 storage::sqlite_version());
+  }
+}
+
 }  // namespace
 
 [[gnu::cold]] void register_runtime(pybind11::module_& module) {
@@ -62,6 +71,7 @@ pybind11::dict native_paths() {
     throw pybind11::import_error("peercore needs the GIL: start Python without PYTHON_GIL=0 and without -X gil=0");
   }
 #endif
+  require_supported_sqlite();
   const char* const assertions = std::getenv("PEERCORE_ASSERTIONS");
   assertions_enabled = assertions != nullptr && std::string_view(assertions) == "1";
   module.attr("ASSERTIONS_ENABLED") = assertions_enabled;

@@ -6,7 +6,10 @@
 #include <unistd.h>
 
 #include <algorithm>
+#include <array>
 #include <cerrno>
+#include <climits>
+#include <cstdio>
 #include <random>
 #include <thread>
 #include <utility>
@@ -46,6 +49,8 @@ Errc code_of(int status) noexcept {
 }  // namespace
 
 const char* sqlite_version() noexcept { return sqlite3_libversion(); }
+
+int sqlite_version_number() noexcept { return sqlite3_libversion_number(); }
 
 void create_private_file(const std::string& path) {
   if (path == ":memory:" || path.starts_with("file:")) {
@@ -113,7 +118,7 @@ Database::~Database() {
 }
 
 Result<Database> Database::open(const std::string& path, OpenMode mode, const std::string& vfs) {
-  int flags = SQLITE_OPEN_NOMUTEX | SQLITE_OPEN_EXRESCODE;
+  int flags = SQLITE_OPEN_NOMUTEX;
   flags |= mode == OpenMode::read ? SQLITE_OPEN_READONLY : SQLITE_OPEN_READWRITE;
   flags |= mode == OpenMode::create ? SQLITE_OPEN_CREATE : 0;
   sqlite3* handle = nullptr;
@@ -122,6 +127,7 @@ Result<Database> Database::open(const std::string& path, OpenMode mode, const st
   if (handle == nullptr) {
     return Errc::out_of_memory;
   }
+  sqlite3_extended_result_codes(handle, 1);
   Database database(handle, path);
   if (status != SQLITE_OK) {
     return database.error();
@@ -164,9 +170,9 @@ Result<std::int64_t> Database::query_int(const char* sql) {
 
 bool Database::in_transaction() const noexcept { return sqlite3_get_autocommit(handle_) == 0; }
 
-std::int64_t Database::changes() const noexcept { return sqlite3_changes64(handle_); }
+std::int64_t Database::changes() const noexcept { return sqlite3_changes(handle_); }
 
-std::int64_t Database::total_changes() const noexcept { return sqlite3_total_changes64(handle_); }
+std::int64_t Database::total_changes() const noexcept { return sqlite3_total_changes(handle_); }
 
 bool Database::moved() const noexcept {
   int moved = 0;
@@ -179,8 +185,13 @@ void Database::reserve_journal(std::int64_t bytes) const noexcept {
   if (name == nullptr || *name == '\0') {
     return;
   }
+  // Not sqlite3_filename_journal: the module must load on an older SQLite in order to report that it is too old.
+  std::array<char, PATH_MAX> journal{};
+  if (std::snprintf(journal.data(), journal.size(), "%s-journal", name) >= PATH_MAX) {
+    return;
+  }
   // SQLite takes no lock on a journal, so closing it drops none. Its length and content stay as they are.
-  const int file = ::open(sqlite3_filename_journal(name), O_WRONLY | O_CLOEXEC | O_NOFOLLOW);
+  const int file = ::open(journal.data(), O_WRONLY | O_CLOEXEC | O_NOFOLLOW);
   if (file < 0) {
     return;
   }

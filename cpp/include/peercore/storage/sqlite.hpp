@@ -20,6 +20,8 @@ namespace peercore::storage {
 
 /// Version of the SQLite library that is linked, such as "3.40.1".
 [[nodiscard]] const char* sqlite_version() noexcept;
+/// The same version as a number, such as 3040001.
+[[nodiscard]] int sqlite_version_number() noexcept;
 
 /// A limit as SQL has it: negative where there is none.
 [[nodiscard]] inline std::int64_t sql_limit(std::size_t limit) noexcept {
@@ -65,7 +67,7 @@ class Database {
   /// Has the file system set blocks aside for the rollback journal, if there is one, so that small transactions still
   /// fit when the disk is full. Sets aside less, or nothing, where it cannot have `bytes`. Only for the default VFS.
   void reserve_journal(std::int64_t bytes) const noexcept;
-  /// Rows changed since the connection was opened.
+  /// Rows changed since the connection was opened. It wraps around at 32 bits, so compare it only for equality.
   [[nodiscard]] std::int64_t total_changes() const noexcept;
 
   /// What the last call that failed reported.
