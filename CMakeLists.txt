@@ -4,7 +4,7 @@ cmake_minimum_required(VERSION 3.25)
 file(STRINGS "${CMAKE_CURRENT_SOURCE_DIR}/pyproject.toml" version_line REGEX "^version *= *\"")
 string(REGEX REPLACE "^version *= *\"([0-9.]+)[^\"]*\".*" "\\1" PEERCORE_VERSION "${version_line}")
 set_property(DIRECTORY APPEND PROPERTY CMAKE_CONFIGURE_DEPENDS pyproject.toml)
-project(peercore VERSION ${PEERCORE_VERSION} LANGUAGES CXX)
+project(peercore VERSION ${PEERCORE_VERSION} LANGUAGES NONE)
 
 if(NOT CMAKE_SYSTEM_NAME STREQUAL "Linux")
   message(FATAL_ERROR "peercore needs Linux (epoll, eventfd, timerfd), not ${CMAKE_SYSTEM_NAME}: "
@@ -12,9 +12,15 @@ if(NOT CMAKE_SYSTEM_NAME STREQUAL "Linux")
 endif()
 
 list(APPEND CMAKE_MODULE_PATH "${CMAKE_CURRENT_SOURCE_DIR}/cpp/cmake")
-include(Options)
 include(RequirePackage)
+include(Compiler)
+include(Options)
+include(Dependencies)
 include(Unity)
+
+include(MemoryLimit)
+available_memory(memory /)
+limit_jobs_by_memory("${memory}")
 
 add_subdirectory(cpp)
 if(PEERCORE_TESTS OR PEERCORE_FUZZ)

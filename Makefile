@@ -10,7 +10,8 @@
 #   make SANITIZED=tests/python/node sanitize-python
 
 PYTHON ?= python3
-export CLANG ?= 14
+# The default version of Debian 12, or of Debian 13.
+export CLANG ?= $(if $(filter 13.%,$(file </etc/debian_version)),19,14)
 export JOBS ?= $(shell nproc)
 FUZZ_S ?= 60
 SOAK_S ?= 1800

@@ -1,6 +1,5 @@
 # One program per benchmarks/cpp/<name>_bench.cpp, put straight into the build folder, where `python -m peercore bench`
 # and a reader find it.
-require_package(benchmark DEBIAN libbenchmark-dev)
 file(GLOB sources CONFIGURE_DEPENDS cpp/*_bench.cpp)
 foreach(source IN LISTS sources)
   cmake_path(GET source STEM name)
@@ -20,7 +19,6 @@ foreach(source IN LISTS sources)
 endforeach()
 
 # The server that benchmarks of the connection pool ask: quicker than what they measure.
-require_package(OpenSSL DEBIAN libssl-dev 3.0 COMPONENTS Crypto)
 add_executable(epoll_server cpp/epoll_server.cpp)
 target_link_libraries(epoll_server PRIVATE OpenSSL::Crypto peercore_flags)
 set_target_properties(epoll_server PROPERTIES RUNTIME_OUTPUT_DIRECTORY "${CMAKE_BINARY_DIR}")

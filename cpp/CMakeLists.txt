@@ -10,19 +10,8 @@ add_component(base)
 target_include_directories(peercore_base PUBLIC include)
 target_link_libraries(peercore_base PRIVATE peercore_flags)
 
-# The shared libcrypto, the one that Python's own ssl and hashlib modules use. A portable build has a copy inside, as it
-# has of zlib and zstd; `bindings` hides their symbols.
-if(PEERCORE_PORTABLE)
-  set(OPENSSL_USE_STATIC_LIBS ON)
-  set(ZLIB_USE_STATIC_LIBS ON)
-  set(zstd_library zstd::libzstd_static)
-else()
-  set(zstd_library zstd::libzstd_shared)
-endif()
-require_package(OpenSSL DEBIAN libssl-dev 3.0 COMPONENTS Crypto)
-require_package(sodium DEBIAN libsodium-dev)
 add_component(crypto)
-target_link_libraries(peercore_crypto PUBLIC peercore_base PRIVATE OpenSSL::Crypto sodium peercore_flags)
+target_link_libraries(peercore_crypto PUBLIC peercore_base OpenSSL::Crypto PRIVATE sodium peercore_flags)
 
 add_component(crdt)
 target_link_libraries(peercore_crdt PUBLIC peercore_base PRIVATE peercore_crypto peercore_flags)
@@ -43,25 +32,19 @@ add_component(routing)
 target_link_libraries(peercore_routing PUBLIC peercore_base peercore_crypto
                       PRIVATE peercore_queue peercore_wire peercore_flags)
 
-# SQLite is linked as the shared library that Python's own sqlite3 module uses, never a copy of our own: two copies in
-# one process undo each other's POSIX locks on a file that both open (decision 6).
-require_package(SQLite3 DEBIAN libsqlite3-dev 3.37)
-require_package(Threads DEBIAN libc6-dev)
 add_component(storage)
 target_link_libraries(peercore_storage PUBLIC peercore_queue Threads::Threads PRIVATE SQLite::SQLite3 peercore_flags)
 
-# Sans-I/O codecs of what goes over a connection. zlib and zstd are the shared ones; Python has the former too.
-require_package(ZLIB DEBIAN zlib1g-dev 1.2)
-require_package(zstd DEBIAN libzstd-dev 1.5 CONFIG)
+# Sans-I/O codecs of what goes over a connection.
 add_component(wire)
 target_link_libraries(peercore_wire PUBLIC peercore_base
-                      PRIVATE peercore_crypto ZLIB::ZLIB ${zstd_library} peercore_flags)
+                      PRIVATE peercore_crypto ZLIB::ZLIB zstd peercore_flags)
 
 add_component(bandwidth)
 target_link_libraries(peercore_bandwidth PUBLIC peercore_base PRIVATE peercore_flags)
 
 add_component(link)
-target_link_libraries(peercore_link PUBLIC peercore_bandwidth peercore_crypto PRIVATE ${zstd_library} peercore_flags)
+target_link_libraries(peercore_link PUBLIC peercore_bandwidth peercore_crypto PRIVATE zstd peercore_flags)
 
 add_component(members)
 target_link_libraries(peercore_members PUBLIC peercore_base PRIVATE peercore_link peercore_flags)
@@ -73,11 +56,6 @@ add_component(onion)
 target_link_libraries(peercore_onion PUBLIC peercore_base peercore_crypto PRIVATE peercore_flags)
 
 # The I/O runtime: performers only. asio and OpenSSL stay inside its sources.
-require_package(OpenSSL DEBIAN libssl-dev 3.0 COMPONENTS Crypto SSL)
-find_path(ASIO_INCLUDE_DIR asio.hpp)
-if(NOT ASIO_INCLUDE_DIR)
-  message(FATAL_ERROR "asio was not found. On Debian: apt-get install libasio-dev")
-endif()
 add_component(net)
 target_include_directories(peercore_net SYSTEM PRIVATE ${ASIO_INCLUDE_DIR})
 target_compile_definitions(peercore_net PRIVATE ASIO_STANDALONE ASIO_NO_DEPRECATED)

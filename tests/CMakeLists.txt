@@ -1,7 +1,6 @@
 # One test program per component: every .cpp under tests/cpp/<component>, linked to peercore_<component>. A new test
 # file needs no entry here. Fuzzers and simulations live beside them; fuzzers run their regressions as tests.
 if(PEERCORE_TESTS)
-  require_package(GTest DEBIAN "libgtest-dev libgmock-dev")
   include(GoogleTest)
 
   # Most of a build is these programs. Their own code is not optimised (the libraries under test are), and what
@@ -38,13 +37,10 @@ if(PEERCORE_TESTS)
   endforeach()
 
   # The tests look at files with SQLite itself, and put a file system of their own below it.
-  require_package(SQLite3 DEBIAN libsqlite3-dev)
   target_link_libraries(storage_tests PRIVATE SQLite::SQLite3)
 
   # What is decoded has to be encoded first.
-  require_package(ZLIB DEBIAN zlib1g-dev)
-  require_package(zstd DEBIAN libzstd-dev CONFIG)
-  target_link_libraries(wire_tests PRIVATE ZLIB::ZLIB zstd::libzstd_shared)
+  target_link_libraries(wire_tests PRIVATE ZLIB::ZLIB zstd)
 
   # Published vectors, and those of the wire format. One small source knows where they are: the others are the same in
   # every clone.
@@ -56,7 +52,6 @@ if(PEERCORE_TESTS)
   endforeach()
 
   # The tests make their own certificates, and look into the judgement on them.
-  require_package(OpenSSL DEBIAN libssl-dev 3.0 COMPONENTS Crypto SSL)
   target_link_libraries(net_tests PRIVATE OpenSSL::SSL)
   target_include_directories(net_tests PRIVATE ../cpp/src)
 

@@ -1,7 +1,4 @@
 set(PYBIND11_FINDPYTHON ON)
-set(Python_FIND_UNVERSIONED_NAMES FIRST)  # the `python3` of the PATH, not the newest one
-require_package(Python DEBIAN python3-dev 3.10 COMPONENTS Interpreter Development.Module)
-
 include(RequirePybind11)
 require_pybind11()
 
@@ -22,7 +19,7 @@ target_include_directories(c_api_bindings PUBLIC .)
 target_link_libraries(
   c_api_bindings PUBLIC peercore_ratelimit peercore_storage peercore_crypto peercore_registry peercore_pool
                         peercore_routing peercore_wire peercore_net peercore_node peercore_onion peercore_dht
-                        peercore_members peercore_spaces peercore_flags pybind11::module)
+                        peercore_members peercore_spaces peercore_flags OpenSSL::SSL pybind11::module)
 # Here and not in a header: whichever include reaches Python.h first, pybind11's too, has to find it defined.
 target_compile_definitions(c_api_bindings PUBLIC PY_SSIZE_T_CLEAN)
 target_precompile_headers(
@@ -65,4 +62,7 @@ if(PEERCORE_PORTABLE)
   endforeach()
   install(FILES "${pybind11_DIR}/../../../../pybind11-${pybind11_VERSION}.dist-info/licenses/LICENSE"
           DESTINATION peercore/lib/licences RENAME pybind11.txt)
+else()
+  # The loader does not search a prefix such as /opt/zstd by itself. CMake leaves the system's directories out.
+  set_target_properties(_core PROPERTIES INSTALL_RPATH_USE_LINK_PATH ON)
 endif()

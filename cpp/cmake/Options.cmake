@@ -24,6 +24,7 @@ endif()
 set(CMAKE_CXX_STANDARD 20)
 set(CMAKE_CXX_STANDARD_REQUIRED ON)
 set(CMAKE_CXX_EXTENSIONS OFF)
+set(CMAKE_CXX_SCAN_FOR_MODULES OFF)  # there are none, and the scan defeats the compiler cache
 set(CMAKE_POSITION_INDEPENDENT_CODE ON)
 set(CMAKE_CXX_VISIBILITY_PRESET hidden)
 set(CMAKE_VISIBILITY_INLINES_HIDDEN ON)
@@ -61,8 +62,8 @@ if(PEERCORE_WERROR)
 endif()
 
 if(PEERCORE_FUZZ AND NOT (CMAKE_CXX_COMPILER_ID MATCHES "Clang" AND PEERCORE_SANITIZE STREQUAL "address"))
-  message(FATAL_ERROR "PEERCORE_FUZZ needs clang (Debian package clang-14) and its sanitizers: "
-                      "-DCMAKE_CXX_COMPILER=clang++-14 -DPEERCORE_SANITIZE=address")
+  message(FATAL_ERROR "PEERCORE_FUZZ needs clang and its sanitizers: "
+                      "-DCMAKE_CXX_COMPILER=clang++ -DPEERCORE_SANITIZE=address")
 endif()
 if(PEERCORE_SANITIZE STREQUAL "address")
   set(sanitizers -fsanitize=address,undefined -fno-sanitize-recover=all -fno-omit-frame-pointer)
@@ -95,7 +96,7 @@ endif()
 # The hot path runs from the binding through three libraries; inlining across them is worth a quarter of its time. Unit
 # tests alone do without: their code would be generated anew at every link, which no compiler cache can spare.
 # Guided by a profile of the benchmark some calls were up to a tenth quicker, others not; that takes two builds.
-if((PEERCORE_PYTHON OR PEERCORE_BENCHMARKS) AND NOT sanitizers
+if((PEERCORE_PYTHON OR PEERCORE_BENCHMARKS) AND CMAKE_CXX_COMPILER_LOADED AND NOT sanitizers
    AND NOT PEERCORE_COVERAGE AND CMAKE_BUILD_TYPE MATCHES "^(Release|RelWithDebInfo)$")
   include(CheckIPOSupported)
   check_ipo_supported(RESULT ipo_supported OUTPUT ipo_output LANGUAGES CXX)

@@ -54,6 +54,4 @@ if(NOT PEERCORE_FUZZ)
 endif()
 
 # What is decoded has to be encoded first.
-require_package(ZLIB DEBIAN zlib1g-dev)
-require_package(zstd DEBIAN libzstd-dev CONFIG)
-peercore_add_fuzzer(content_decoder peercore_wire ZLIB::ZLIB zstd::libzstd_shared)
+peercore_add_fuzzer(content_decoder peercore_wire ZLIB::ZLIB zstd)

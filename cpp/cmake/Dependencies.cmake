@@ -1,0 +1,33 @@
+# Everything that the build needs from the system, with the oldest supported versions: those of Ubuntu 22.04 and RHEL 9.
+
+# An ordinary build shares these libraries with Python and the system. A portable build has its own copies, whose
+# symbols `bindings` hides.
+if(PEERCORE_PORTABLE)
+  set(OPENSSL_USE_STATIC_LIBS ON)
+  set(ZLIB_USE_STATIC_LIBS ON)
+  set(zstd_USE_STATIC_LIBS ON)
+endif()
+require_package(OpenSSL MINIMUM 3.0 APT libssl-dev DNF openssl-devel COMPONENTS Crypto SSL)
+require_package(ZLIB APT zlib1g-dev DNF zlib-devel)
+require_package(zstd MINIMUM 1.4.8 APT libzstd-dev DNF libzstd-devel MODULE)
+
+# Always the shared library, which Python's sqlite3 module usually uses too (decision 6). The import checks the version
+# again, in bindings/base/runtime.cpp.
+require_package(SQLite3 MINIMUM 3.34 APT libsqlite3-dev DNF sqlite-devel)
+
+require_package(sodium MINIMUM 1.0.18 APT libsodium-dev DNF libsodium-devel MODULE)
+require_package(asio APT libasio-dev DNF asio-devel MODULE)
+
+if(PEERCORE_PYTHON)
+  set(Python_FIND_UNVERSIONED_NAMES FIRST)  # the `python3` of the PATH, not the newest one
+  require_package(Python APT python3-dev DNF python3-devel 3.10 COMPONENTS Interpreter Development.Module)
+endif()
+if(PEERCORE_TESTS)
+  require_package(GTest APT "libgtest-dev libgmock-dev" DNF "gtest-devel gmock-devel")
+endif()
+if(PEERCORE_BENCHMARKS)
+  require_package(benchmark APT libbenchmark-dev DNF google-benchmark-devel)
+endif()
+
+fail_if_unmet()
+find_package(Threads REQUIRED)
