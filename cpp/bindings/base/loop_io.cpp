@@ -8,7 +8,7 @@
 #include "base/errors.hpp"
 #include "base/gil.hpp"
 #include "base/loop_future.hpp"
-#include "peercore/net/io_thread.hpp"
+#include "peercore/net/blocking_pool.hpp"
 
 namespace peercore::bindings {
 namespace {
@@ -318,7 +318,7 @@ std::shared_ptr<LoopIo> running_io() {
 }
 
 [[gnu::cold]] void register_loop_io(pybind11::module_& module) {
-  module.def("close_io_threads", &net::IoThread::close_shared, pybind11::call_guard<ReleasedGil>(),
+  module.def("close_io_threads", &net::BlockingPool::close_shared, pybind11::call_guard<ReleasedGil>(),
              "Stop the DNS threads. The next lookup starts them again.");
   pybind11::class_<ManualClock, std::shared_ptr<ManualClock>>(module, "ManualClock", "A clock that a simulation sets.")
       .def(pybind11::init<>())

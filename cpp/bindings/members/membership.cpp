@@ -64,7 +64,7 @@ py::object object_of(const RecordPtr& record) {
 
 Membership make_membership(const py::object& own, double now, const py::object& host) {
   return {{[host](std::string_view bytes) { return record_from(host.attr("open")(py::bytes(bytes))); },
-           [host](std::uint64_t rival) { return record_from(host.attr("sign")(rival)); },
+           [host](std::uint64_t other_rank) { return record_from(host.attr("sign")(other_rank)); },
            [host](const Id& id) { return host.attr("keeps")(id).cast<bool>(); }},
           record_from(own),
           Seconds{now}};
@@ -124,7 +124,7 @@ py::dict counters(const Membership& self) {
       .def("set_disconnected", &Membership::set_disconnected, peer, py::arg("is_disconnected"))
       .def("is_disconnected", &Membership::is_disconnected, peer)
       .def("is_in_contact", &Membership::is_in_contact, peer)
-      .def("rival", [](const Membership& self) { return object_of(self.rival()); })
+      .def("rival", [](const Membership& self) { return object_of(self.newer_run()); })
       .def("predecessor", [](const Membership& self) { return object_of(self.predecessor()); })
       .def("has_twin", [](const Membership& self) { return self.own().state.has_twin; })
       .def("resume", &Membership::resume)

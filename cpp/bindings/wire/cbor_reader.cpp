@@ -72,7 +72,7 @@ class PythonValues {
     }
     return made;
   }
-  /// Of fewer bytes than the table's longest.
+  /// Returns the string for a map key, which must be shorter than the table's limit.
   PyObject* key(std::string_view name) noexcept {
     if (PyObject* const known = keys_.find_known(name); known != nullptr) [[likely]] {
       return known;

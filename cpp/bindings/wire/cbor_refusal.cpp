@@ -47,7 +47,7 @@ std::string CborRefusal::text_of(const Step& step) {
   if (step.key == nullptr) {
     return step.index == kKey ? ".keys()" : "[" + std::to_string(step.index) + "]";
   }
-  // Of a long one the beginning will do.
+  // A long key is truncated.
   const Ref text = Ref::steal(is_plain(step.key) ? PyUnicode_FromFormat("[%.60R]", step.key) : nullptr);
   const char* const bytes = text ? PyUnicode_AsUTF8(text.get()) : nullptr;
   if (bytes == nullptr) {

@@ -59,7 +59,7 @@ class CborScalars {
       static_cast<void>(PyLong_AsLongLongAndOverflow(number, &sign));
       return careful() && big(number, sign < 0);
     }
-    // Of a negative one, the complement is what is written.
+    // CBOR encodes a negative integer as its complement.
     const bool negative = small < 0;
     head(negative ? Major::negative : Major::positive, static_cast<std::uint64_t>(negative ? ~small : small));
     return true;
@@ -71,7 +71,7 @@ class CborScalars {
     return true;
   }
 
-  /// Of a bytearray or memoryview.
+  /// Writes a bytearray or memoryview.
   bool buffer(PyObject* object);
 
   bool text(PyObject* text) {

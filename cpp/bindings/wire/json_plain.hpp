@@ -8,17 +8,17 @@
 namespace peercore::bindings {
 
 /// Sixteen characters that are compared at once, in any processor's vectors.
-using Sixteen [[gnu::vector_size(16)]] = signed char;
+using Bytes16 [[gnu::vector_size(16)]] = signed char;
 /// The same bits. In an array they would pass through memory, and wait there.
 using TwoWords [[gnu::vector_size(16)]] = std::uint64_t;
 
 /// Which of them json.dumps escapes: control characters, DEL, quotes, backslashes, and all beyond ASCII, which are
 /// negative.
-[[nodiscard]] inline Sixteen not_plain(Sixteen text) noexcept {
+[[nodiscard]] inline Bytes16 needs_escape(Bytes16 text) noexcept {
   return (text < ' ') | (text == '"') | (text == '\\') | (text == '\x7f');
 }
 
-[[nodiscard]] inline bool any(Sixteen found) noexcept {
+[[nodiscard]] inline bool any(Bytes16 found) noexcept {
   const auto words = std::bit_cast<TwoWords>(found);
   return (words[0] | words[1]) != 0;
 }
@@ -32,15 +32,15 @@ using TwoWords [[gnu::vector_size(16)]] = std::uint64_t;
     std::memcpy(out + at, &word, sizeof word);
   };
   // A last word may share characters with the one before.
-  if (size >= sizeof(Sixteen)) {
-    Sixteen word{};
-    Sixteen found{};
+  if (size >= sizeof(Bytes16)) {
+    Bytes16 word{};
+    Bytes16 found{};
     for (std::size_t at = 0; at + sizeof word < size; at += sizeof word) {
       copy(at, word);
-      found |= not_plain(word);
+      found |= needs_escape(word);
     }
     copy(size - sizeof word, word);
-    return !any(found | not_plain(word));
+    return !any(found | needs_escape(word));
   }
   std::uint64_t first = kSpaces;
   std::uint64_t last = kSpaces;
@@ -59,7 +59,7 @@ using TwoWords [[gnu::vector_size(16)]] = std::uint64_t;
       out[i] = text[i];
     }
   }
-  return !any(not_plain(std::bit_cast<Sixteen>(TwoWords{first, last})));
+  return !any(needs_escape(std::bit_cast<Bytes16>(TwoWords{first, last})));
 }
 
 }  // namespace peercore::bindings

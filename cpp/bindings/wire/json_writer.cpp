@@ -341,7 +341,7 @@ class Writer {
 
   std::ptrdiff_t gap_;  ///< bytes of a separator
   Output<Bytes> out_;
-  // Of the keys that were written last, by place. No Python code runs, so each stays the same text.
+  // The most recently written keys, by position. No Python code runs meanwhile, so the pointers stay valid.
   std::array<PyObject*, kKeys> names_{};
   std::array<Key, kKeys> keys_;  // where they stand; of those that have a name
 };

@@ -16,7 +16,7 @@ constexpr std::uintptr_t round_up(std::uintptr_t value, std::size_t page = kLarg
   return (value + page - 1) / page * page;
 }
 
-// Of the pages that lie inside. Where the kernel does not know the advice all stays as it is.
+// Applies to the whole pages inside the range. A kernel that does not know the advice changes nothing.
 void advise(void* memory, std::size_t size, std::size_t page, int advice) noexcept {
   const auto address = reinterpret_cast<std::uintptr_t>(memory);
   const std::uintptr_t first = round_up(address, page);

@@ -27,7 +27,7 @@ Membership::Membership(Host host, const RecordPtr& own, Seconds now)
 void Membership::advance(Seconds now) {
   const Seconds step = now - std::exchange(driver_time_, now);
   now_ += std::clamp(step, Seconds{0}, kMaxStep);
-  if (step > kLongPause && !rival_) {
+  if (step > kLongPause && !newer_run_) {
     doubt_all();
   }
 }
@@ -35,7 +35,7 @@ void Membership::advance(Seconds now) {
 Effects Membership::poll() {
   const bool is_tick = now_ + kBatch / 4 >= tick_due_;  // a timer may fire a little early
   tick_due_ = is_tick ? now_ + kTick : tick_due_;
-  if (!rival_ && own().state.status != Status::left) {
+  if (!newer_run_ && own().state.status != Status::left) {
     if (is_tick) {
       start_probes();
       expire_suspicions();

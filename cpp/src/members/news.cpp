@@ -53,7 +53,7 @@ void Membership::leave() {
 }
 
 void Membership::resume() {
-  if (std::exchange(rival_, nullptr)) {
+  if (std::exchange(newer_run_, nullptr)) {
     retries_.clear();
     doubt_all();
   }
@@ -77,7 +77,7 @@ bool Membership::on_news(const Id& from, const Item& news) {
   if (news.id == id_ && record->rank < own().state.rank) {
     predecessor_ = record;
   } else if (news.id == id_) {
-    on_rival(from, record, news.state);
+    on_newer_run(from, record, news.state);
   } else {
     take_record(from, record, news.state);
   }
@@ -192,7 +192,7 @@ void Membership::on_own_news(const Id& from, const State& state) {
 }
 
 // The run that joins last wins, whatever the clocks say.
-void Membership::on_rival(const Id& from, const RecordPtr& record, State state) {
+void Membership::on_newer_run(const Id& from, const RecordPtr& record, State state) {
   if (!has_joined_ || !is_living(state.status)) {
     has_joined_ |= is_living(state.status);  // two new runs must not outbid each other for ever
     predecessor_ = record;
@@ -201,7 +201,7 @@ void Membership::on_rival(const Id& from, const RecordPtr& record, State state) 
     tell(from, id_, true);
     return;
   }
-  rival_ = record;
+  newer_run_ = record;
   state.has_twin = true;
   send(from, {Kind::news, 0, id_, state});
   while (!contacts_.empty()) {

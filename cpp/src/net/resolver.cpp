@@ -60,7 +60,7 @@ struct Resolver::Core {
     Seconds until;
   };
 
-  const std::shared_ptr<IoThread> threads;
+  const std::shared_ptr<BlockingPool> threads;
   const Clock& clock;
   const ResolverConfig config;
   const Lookup lookup;
@@ -68,7 +68,7 @@ struct Resolver::Core {
   std::unordered_map<std::string, Known> names PEERCORE_GUARDED_BY(mutex);
   std::unordered_map<std::string, std::vector<Waiter>> waiting PEERCORE_GUARDED_BY(mutex);
 
-  Core(std::shared_ptr<IoThread> threads_, const Clock& clock_, const ResolverConfig& config_, Lookup lookup_)
+  Core(std::shared_ptr<BlockingPool> threads_, const Clock& clock_, const ResolverConfig& config_, Lookup lookup_)
       : threads(std::move(threads_)), clock(clock_), config(config_), lookup(std::move(lookup_)) {}
 
   std::optional<Result<Addresses>> find(const std::string& name) PEERCORE_EXCLUDES(mutex);
@@ -116,7 +116,7 @@ bool Resolver::Core::wait(const std::string& name, Waiter waiter, const std::sha
     found->second.push_back(std::move(waiter));
     return true;
   }
-  if (waiting.size() >= config.max_names || !threads->block([self, name] { self->look_up(name); })) {
+  if (waiting.size() >= config.max_names || !threads->submit([self, name] { self->look_up(name); })) {
     return false;
   }
   waiting[name].push_back(std::move(waiter));
@@ -173,7 +173,7 @@ Resolver::Query::~Query() {
 
 // ---- Resolver
 
-Resolver::Resolver(std::shared_ptr<IoThread> threads, const Clock& clock, ResolverConfig config, Lookup lookup)
+Resolver::Resolver(std::shared_ptr<BlockingPool> threads, const Clock& clock, ResolverConfig config, Lookup lookup)
     : core_(std::make_shared<Core>(std::move(threads), clock, config, std::move(lookup))) {}
 
 Resolver::~Resolver() {
@@ -191,9 +191,9 @@ std::shared_ptr<Resolver> Resolver::shared() {
   };
   // Never destroyed, because the destruction order at exit is unspecified.
   static Shared* const state = new Shared;
-  const std::shared_ptr<IoThread> threads = IoThread::shared();
+  const std::shared_ptr<BlockingPool> threads = BlockingPool::shared();
   const MutexLock lock(state->mutex);
-  // A fork or IoThread::close_shared replaces the threads.
+  // A fork or BlockingPool::close_shared replaces the threads.
   if (state->resolver == nullptr || state->resolver->guard_.forked() || state->resolver->core_->threads != threads) {
     state->resolver = std::make_shared<Resolver>(threads, state->clock);
   }

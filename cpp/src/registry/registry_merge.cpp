@@ -259,7 +259,7 @@ void Registry::restamp(Slot slot, crdt::EntryView state, std::int64_t now_us) {
   replace(slot, state);
 }
 
-// Of two states with equal keys: stores their join. False if that changes nothing.
+// Stores the join of two states with equal keys. False if that changes nothing.
 bool Registry::join_equal_keys(Slot slot, const crdt::EntryView& theirs) {
   crdt::Entry& entry = table_.value(slot).entry;
   const crdt::EntryView before = entry.view();

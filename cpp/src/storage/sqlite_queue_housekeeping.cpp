@@ -65,7 +65,7 @@ Result<void> for_each_id(const Filter& filter, Run&& run) {
   return {};
 }
 
-// Of columns id, recipient_id, bytes of the payload: what is to be known of a message that makes room.
+// Describes a message that is evicted to make room. The row holds its id, recipient_id and payload size.
 MessageState dropped_state(const Statement& row) {
   MessageState state;
   state.row = row.integer(0);

@@ -13,15 +13,15 @@ TEST_F(MembershipTest, TheHighestIncarnationIsRefutedWithANewRecord) {
 TEST_F(MembershipTest, ANewRunOutbidsAPredecessorWithAFastClock) {
   hear(record_of(0, 50));
   EXPECT_EQ(member.own().state.rank, 51U);
-  EXPECT_FALSE(member.rival());
+  EXPECT_FALSE(member.newer_run());
 }
 
 TEST_F(MembershipTest, ARunThatHasJoinedStandsByUntilItsSuccessorEnds) {
   join();
   hear(record_of(0, 50));
-  EXPECT_TRUE(member.rival() && !member.is_in_contact(id_of(1)));
+  EXPECT_TRUE(member.newer_run() && !member.is_in_contact(id_of(1)));
   hear(record_of(0, 50), Status::left);
-  EXPECT_FALSE(member.rival());
+  EXPECT_FALSE(member.newer_run());
   EXPECT_EQ(member.own().state.rank, 51U);
 }
 

@@ -38,16 +38,17 @@ inline RecordPtr open_plain(std::string_view bytes) {
                    bytes[4] != 0, bytes.size());
 }
 
-inline RecordPtr next_record(const Record& last, std::uint64_t rival = 0) {
-  return record_of(last.id[3], rival == 0 ? last.rank : rival + 1, last.version + 1, last.listens);
+inline RecordPtr next_record(const Record& last, std::uint64_t other_rank = 0) {
+  return record_of(last.id[3], other_rank == 0 ? last.rank : other_rank + 1, last.version + 1, last.listens);
 }
 
 /// A decider with such records.
 struct PlainMember : Membership {
   explicit PlainMember(const RecordPtr& record, Seconds now = {}, decltype(Host::open) open = open_plain)
-      : Membership({std::move(open), [this](std::uint64_t rival) { return next_record(*own().record, rival); },
-                    [](const Id&) { return false; }},
-                   record, now) {}
+      : Membership(
+            {std::move(open), [this](std::uint64_t other_rank) { return next_record(*own().record, other_rank); },
+             [](const Id&) { return false; }},
+            record, now) {}
   PlainMember(const PlainMember&) = delete;
   PlainMember& operator=(const PlainMember&) = delete;
   ~PlainMember() = default;

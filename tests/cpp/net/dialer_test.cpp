@@ -51,7 +51,7 @@ class DialerTest : public ::testing::Test {
   FailingCalls calls_;
   LoopRunner loop_{calls_};
   SystemClock clock_;
-  std::shared_ptr<IoThread> threads_ = std::make_shared<IoThread>();
+  std::shared_ptr<BlockingPool> threads_ = std::make_shared<BlockingPool>();
   std::vector<Address> addresses_;  ///< of every name
   LookupsEnded lookups_;
   std::shared_ptr<Resolver> resolver_ = std::make_shared<Resolver>(

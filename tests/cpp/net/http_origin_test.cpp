@@ -324,7 +324,7 @@ TEST_F(HttpOriginTest, NewConnectionsTakeTheAddressesOfANameInTurn) {
   const Listener second(*Address::numeric("127.0.0.2", listener.port()));
   const Resolver::Addresses addresses{listener.address(), second.address(), *Address::numeric("127.0.0.3", 0)};
   const auto lookup = [addresses](const std::string& /*host*/) { return Result<Resolver::Addresses>(addresses); };
-  const auto resolver = std::make_shared<Resolver>(IoThread::shared(), loop.clock, ResolverConfig{}, lookup);
+  const auto resolver = std::make_shared<Resolver>(BlockingPool::shared(), loop.clock, ResolverConfig{}, lookup);
   HttpLoop named(*loop.driver, Dialer(*loop.driver, resolver));
   HttpOriginSettings settings;
   settings.target.host = "replicas.test";

@@ -50,7 +50,7 @@ class ResolverTest : public ::testing::Test {
   std::promise<void> system_gone_;
   std::shared_ptr<FakeSystem> system_ = std::make_shared<FakeSystem>(system_gone_);
   ResolverConfig config_{};
-  std::shared_ptr<IoThread> threads_ = std::make_shared<IoThread>();
+  std::shared_ptr<BlockingPool> threads_ = std::make_shared<BlockingPool>();
   std::unique_ptr<Resolver> resolver_;
   std::vector<std::string> answers_;
 
@@ -244,7 +244,7 @@ TEST_F(ResolverTest, AChildIsToldAndTheSharedOneIsMadeAnew) {
   int status = -1;
   ASSERT_EQ(::waitpid(child, &status, 0), child);
   EXPECT_EQ(status, 0);
-  IoThread::close_shared();
+  BlockingPool::close_shared();
   EXPECT_NE(Resolver::shared(), shared);
 }
 

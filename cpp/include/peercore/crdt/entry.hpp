@@ -119,7 +119,7 @@ class ClockView {
   [[nodiscard]] std::string_view bytes() const noexcept { return bytes_; }
   /// Zero when absent.
   [[nodiscard]] std::int64_t count_of(std::string_view node) const noexcept;
-  /// Of all counts; saturates.
+  /// The sum of all counts. It saturates instead of overflowing.
   [[nodiscard]] std::int64_t sum() const noexcept;
   friend bool operator==(const ClockView& a, const ClockView& b) noexcept { return a.bytes_ == b.bytes_; }
 

@@ -24,7 +24,7 @@ class NoiseXX {
   enum class Role : std::uint8_t { initiator, responder };
   static constexpr std::string_view kName = "Noise_XX_25519_AESGCM_SHA256";
   static constexpr std::string_view kPskName = "Noise_XXpsk0_25519_AESGCM_SHA256";
-  /// Of a whole message (section 3).
+  /// The maximum size of a whole message (section 3).
   static constexpr std::size_t kMaxMessage = 65535;
 
   /// `static_key` outlives the handshake. Only tests pass `ephemeral`.

@@ -17,7 +17,7 @@ namespace peercore::dht {
 
 /// Kademlia's k: contacts in a bucket and in a response, and copies of a value.
 inline constexpr std::size_t kReplicas = 20;
-/// Of text or bytes: what fits in the 8,192 bytes that a plain node sends at most.
+/// The largest string or bytes value that fits in the 8,192 bytes that a plain node sends at most.
 inline constexpr std::size_t kMaxValueBytes = 8137;
 
 struct Text {

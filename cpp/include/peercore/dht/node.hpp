@@ -49,7 +49,7 @@ struct Command {
 struct Outcome {
   /// The ticket of an outcome that nobody asked for: a seed has begun to answer, and the node has joined through it.
   static constexpr std::uint64_t kJoined = 0;
-  /// Of another such outcome: the wall clock of `peer` is more than Node::kMaxClockOffset from this node's.
+  /// Marks an outcome which reports that the wall clock of `peer` is more than Node::kMaxClockOffset from ours.
   static constexpr std::uint64_t kClockOffset = ~std::uint64_t{0};
 
   std::uint64_t ticket = 0;
@@ -84,7 +84,7 @@ class Node {
  public:
   static constexpr std::size_t kAmplification = 3;
   static constexpr std::size_t kMaxSeeds = 256;
-  /// Of refreshing buckets and republishing values.
+  /// How often buckets are refreshed and values are republished.
   static constexpr Seconds kRefreshInterval{3600};
   static constexpr Seconds kMaxClockOffset{120};
 

@@ -29,7 +29,7 @@ class ValueStore {
   };
   /// Charged on top of each value, for the indexes.
   static constexpr std::size_t kOverheadBytes = 384;
-  /// Of a plain value, from its last store; as on plain nodes.
+  /// How long a plain value is kept after its last store, as on plain nodes.
   static constexpr Seconds kLifetime{604800};
 
   explicit ValueStore(const Limits& limits) : limits_(limits) {}

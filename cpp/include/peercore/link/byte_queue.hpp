@@ -58,7 +58,7 @@ class BlockPool {
   /// Whether blocks would be freed on return, unless they are retained.
   [[nodiscard]] bool overflows() const noexcept { return blocks_ > kMaxKept && !retains_; }
 
-  /// Of all blocks, free or in use.
+  /// The memory held by all blocks, free or in use.
   [[nodiscard]] std::size_t memory_bytes() const noexcept { return blocks_ * sizeof(Block); }
 
  private:

@@ -30,7 +30,7 @@ struct Effects {
 /// One run of one member: SWIM (Das et al., 2002) with Lifeguard (Dadgar et al., 2018).
 /// See docs/advanced/membership.md.
 ///
-/// It is a decider, and not thread-safe. Call `advance` before a batch of events, and `poll` after it.
+/// It does no I/O, and is not thread-safe. Call `advance` before a batch of events, and `poll` after it.
 ///
 /// Unlike SWIM it runs on reliable links to a few neighbours. So news is flooded once and not repeated, and only
 /// neighbours are probed. Nobody takes another's word that a silent member is dead: each runs the timeout itself.
@@ -39,8 +39,8 @@ class Membership {
   struct Host {
     /// Verifies a record that a peer has sent; null refuses it. It may call `expel`, `remember` and `set_record`.
     std::function<RecordPtr(std::string_view bytes)> open;
-    /// Signs this member's record again, with a higher version, and with a rank above `rival` unless that is 0.
-    std::function<RecordPtr(std::uint64_t rival)> sign;
+    /// Signs this member's record again, with a higher version, and with a rank above `other_rank` unless that is 0.
+    std::function<RecordPtr(std::uint64_t other_rank)> sign;
     /// Whether a member that is not living stays in the table.
     std::function<bool(const Id&)> keeps;
   };
@@ -52,7 +52,7 @@ class Membership {
 
   Membership(Host host, const RecordPtr& own, Seconds now);
 
-  /// Moves the decider's clock, which skips the time for which the driver was blocked.
+  /// Moves the internal clock, which skips the time for which the driver was blocked.
   void advance(Seconds now);
   [[nodiscard]] Effects poll();
 
@@ -74,16 +74,16 @@ class Membership {
 
   /// Whether a greeting could add something: the peer is not known to be alive, or the ring is broken here.
   [[nodiscard]] bool is_worth_greeting(const Id& peer) const;
-  /// Asks a peer to be a neighbour. `insists` ends a disconnection on both sides.
-  void greet(const Id& peer, bool insists = false);
+  /// Asks a peer to be a neighbour. `force` ends a disconnection on both sides.
+  void greet(const Id& peer, bool force = false);
   void set_disconnected(const Id& peer, bool is_disconnected);
   [[nodiscard]] bool is_disconnected(const Id& peer) const { return disconnected_.contains(peer); }
 
   /// The record of a newer run with this key, or null. While there is one, this run stands by without neighbours.
-  [[nodiscard]] const RecordPtr& rival() const noexcept { return rival_; }
+  [[nodiscard]] const RecordPtr& newer_run() const noexcept { return newer_run_; }
   /// The record of the run that this one has displaced, or null.
   [[nodiscard]] const RecordPtr& predecessor() const noexcept { return predecessor_; }
-  /// Ends standing by. If the rival still lives, the first neighbour will say so.
+  /// Ends standing by. If the newer run is still alive, the first neighbour will say so.
   void resume();
 
   [[nodiscard]] const Table& table() const noexcept { return table_; }
@@ -112,20 +112,20 @@ class Membership {
   struct Contact {
     Phase phase = Phase::dialling;
     Probe probe = Probe::none;
-    bool insists = false;
+    bool force = false;
     bool is_wanted = true;
-    std::uint32_t mismatches = 0;  ///< of digests, in a row
-    std::uint32_t serial = 0;      ///< of the ping that awaits its ack
+    std::uint32_t mismatches = 0;  ///< How many digests in a row differed from ours.
+    std::uint32_t serial = 0;      ///< The number of the ping that awaits its ack
     Seconds heard_at{};
     Seconds probed_at{};
-    std::optional<Seconds> pinged_at{};  ///< of the ping that awaits its ack
+    std::optional<Seconds> pinged_at{};  ///< When that ping was sent.
     std::optional<Seconds> round_trip{};
     std::set<Id> askers{};  ///< They wait to hear that it responds.
   };
   struct Outbox {
     std::map<Id, bool> news;  ///< true: with the record
     std::vector<Item> items;
-    RecordPtr predecessor;  ///< of the receiver
+    RecordPtr predecessor;  ///< The run that the receiver has displaced.
     bool is_urgent = false;
     bool has_summary = false;
   };
@@ -148,7 +148,7 @@ class Membership {
   void merge(const Id& from, const Member& known, State state);
   void correct(const Id& from, const Member& known, const State& stale);
   void on_own_news(const Id& from, const State& state);
-  void on_rival(const Id& from, const RecordPtr& record, State state);
+  void on_newer_run(const Id& from, const RecordPtr& record, State state);
   void store(const Member& member);
   void spread(const Id& about, const Id& except, bool with_record);
   void compare_digest(const Id& from, Contact& contact, std::uint32_t digest);
@@ -188,7 +188,7 @@ class Membership {
   std::map<Id, Retry> retries_;
   std::map<Id, bool> suspects_;  ///< true: its address refuses connections
   std::set<Id> disconnected_;
-  RecordPtr rival_;
+  RecordPtr newer_run_;
   RecordPtr predecessor_;
   Effects effects_;
   Counters counters_;

@@ -58,7 +58,7 @@ class HttpConnection final : private Poller::Handler {
   [[nodiscard]] bool undelivered() const noexcept;
 
   [[nodiscard]] pool::PeerSlots::ConnectionId id() const noexcept { return id_; }
-  /// Of the settings that it was opened with.
+  /// The version of the settings that this connection was opened with.
   [[nodiscard]] std::uint64_t version() const noexcept { return version_; }
   /// Null while it is idle.
   [[nodiscard]] HttpExchange* exchange() const noexcept { return exchange_; }

@@ -11,9 +11,9 @@
 #include "peercore/base/clock.hpp"
 #include "peercore/base/result.hpp"
 #include "peercore/net/address.hpp"
+#include "peercore/net/blocking_pool.hpp"
 #include "peercore/net/fork_guard.hpp"
 #include "peercore/net/inbox.hpp"
-#include "peercore/net/io_thread.hpp"
 
 namespace peercore::net {
 
@@ -30,10 +30,10 @@ struct ResolverConfig {
   friend bool operator==(const ResolverConfig&, const ResolverConfig&) = default;
 };
 
-/// A caching, non-blocking resolver: getaddrinfo on an IoThread, one lookup for concurrent queries of a name. Addresses
+/// A caching, non-blocking resolver: getaddrinfo on a BlockingPool, once for concurrent queries of a name. Addresses
 /// are in RFC 6724 order with the families interleaved.
 ///
-/// Thread-safe. Lock order: its own, then IoThread's; no callback runs under either. In a forked child it returns
+/// Thread-safe. Lock order: its own, then BlockingPool's; no callback runs under either. In a forked child it returns
 /// Errc::forked, and `shared` creates a new one.
 class Resolver {
  public:
@@ -64,7 +64,7 @@ class Resolver {
   [[nodiscard]] static std::shared_ptr<Resolver> shared();
 
   /// `clock` outlives the resolver and every lookup that has begun; it is read on other threads.
-  Resolver(std::shared_ptr<IoThread> threads, const Clock& clock, ResolverConfig config = {},
+  Resolver(std::shared_ptr<BlockingPool> threads, const Clock& clock, ResolverConfig config = {},
            Lookup lookup = ask_system);
   ~Resolver();
 

@@ -21,7 +21,7 @@ namespace peercore::net {
 /// bytes read in place may change meanwhile. Each side belongs to one thread.
 class SharedChannel {
  public:
-  /// Of each direction.
+  /// The buffer's size in each direction.
   static constexpr std::size_t kCapacity = std::size_t{128} << 10U;
 
   struct Written {

@@ -27,7 +27,7 @@ class Knocks {
  public:
   /// Precedes the handshake. A link begins with a zero.
   static constexpr char kFirstByte = 'k';
-  /// Of a request, and of a response.
+  /// The size limit for a request, and for a response.
   static constexpr std::size_t kMaxBytes = 16'000;
 
   /// Gets the response, Errc::link_handshake, link_wrong_peer, link_protocol, link_lost or the transport's error.

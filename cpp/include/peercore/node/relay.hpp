@@ -31,7 +31,7 @@ namespace peercore::node {
 /// Not thread-safe. `scheduler` outlives it. Destroying it closes every relayed connection.
 class Relay final {
  public:
-  /// Of every request.
+  /// Every request begins with this byte.
   static constexpr char kFirstByte = 'p';
   /// All that a caller gets if its peer has just closed its reservation, as the end of a process does.
   static constexpr char kGoneByte = 'g';

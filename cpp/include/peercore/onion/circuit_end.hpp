@@ -45,7 +45,7 @@ class CircuitEnd {
 
   crypto::NoiseCipher sender_;
   crypto::NoiseCipher receiver_;
-  /// Of the relays: what they take off there, and add on the way back. Layers of a stream cipher commute.
+  /// The layers that the relays remove on the way out, and add on the way back. Stream cipher layers commute.
   std::vector<crypto::AesCtr> there_;
   std::vector<crypto::AesCtr> back_;
 };

@@ -46,9 +46,9 @@ class PacketReader {
   struct Opened {
     Refusal refusal = Refusal::none;
     Instruction instruction;
-    /// Of an `Instruction::Kind::deliver` or `accept`: a view of `packet`.
+    /// A view of `packet`, set for `Instruction::Kind::deliver` and `accept`.
     std::string_view content;
-    /// Of an `Instruction::Kind::extend` or `accept`.
+    /// Set for `Instruction::Kind::extend` and `accept`.
     CircuitKeys circuit;
   };
   /// Turns a packet, in place, into the one for the next hop. Of an `answer` the payload stays as it came, for

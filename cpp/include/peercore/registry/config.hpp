@@ -30,7 +30,7 @@ struct Config {
   /// Own counters go on from what others remember of this node.
   bool restart_safe = true;
   Limits limits;
-  /// Of the hash tables whose keys others choose; random, against hash flooding.
+  /// Seeds the hash tables whose keys peers choose. It is random, to prevent hash flooding.
   crypto::HashKey hash_key;
 
   /// Refuses negative times and limits that admit nothing or that the table cannot name.

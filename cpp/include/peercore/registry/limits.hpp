@@ -10,7 +10,7 @@ namespace peercore::registry {
 /// Bounds on what others can make a registry hold or do. Exceeding one refuses the entry and counts it.
 struct Limits {
   std::size_t max_entries = 1'000'000;
-  /// Of the texts, capabilities and clocks of all entries together. 1 GB: what a million entries of common size take.
+  /// The limit for all entries' strings, capabilities and clocks together. A million typical entries take 1 GB.
   std::size_t max_bytes = std::size_t{1} << 30U;
   std::size_t max_text_bytes = 2048;         ///< of an id, a name, an endpoint, a signature or a key each
   std::size_t max_capabilities = 256;        ///< of one entry

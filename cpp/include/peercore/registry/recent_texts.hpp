@@ -35,7 +35,7 @@ class RecentTexts {
  private:
   static constexpr unsigned kBits = 8;
 
-  // Of the last characters: names that are numbered differ there.
+  // Hashes the last characters, because numbered names differ there.
   [[nodiscard]] static std::size_t place_of(std::string_view text) noexcept {
     std::uint64_t mixed = text.size();
     std::uint32_t last = 0;

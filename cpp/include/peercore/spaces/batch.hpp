@@ -19,7 +19,7 @@ namespace peercore::spaces {
 inline constexpr std::size_t kStartBytes = 8;
 inline constexpr std::size_t kWriterBytes = kStartBytes + 32;
 inline constexpr std::size_t kMaxLeaves = 256;
-/// Of all leaves of a batch together.
+/// The size limit for all leaves of a batch together.
 inline constexpr std::size_t kMaxBatchBytes = std::size_t{2} << 20U;
 
 /// The number of a write among those of its writer, from 0. A writer and a number are a *dot*.

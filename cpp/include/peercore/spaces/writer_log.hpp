@@ -20,7 +20,7 @@ struct WriterSnapshot {
   std::uint64_t fingerprint = 0;
   std::vector<BatchPtr> batches;
 
-  /// Of the live dots.
+  /// Returns the edges of the live dots.
   [[nodiscard]] Edges edges() const;
   /// The first batch that ends after `seq`, or null.
   [[nodiscard]] BatchPtr batch_after(Seq seq) const;

@@ -1,4 +1,4 @@
-#include "peercore/net/io_thread.hpp"
+#include "peercore/net/blocking_pool.hpp"
 
 #include <gtest/gtest.h>
 #include <sys/wait.h>
@@ -36,32 +36,32 @@ std::size_t thread_count() {
 struct WithThreads {
   WithThreads() {
     std::promise<void> there;
-    io.block([&] { there.set_value(); });
+    pool.submit([&] { there.set_value(); });
     there.get_future().wait();
   }
-  IoThread io;
+  BlockingPool pool;
 };
 
-TEST(IoThread, NoThreadIsStartedBeforeTheFirstWork) {
+TEST(BlockingPool, NoThreadIsStartedBeforeTheFirstWork) {
   const WithThreads others;
   const std::size_t before = thread_count();
-  { IoThread io; }
-  IoThread io;
+  { BlockingPool pool; }
+  BlockingPool pool;
   EXPECT_EQ(thread_count(), before);
   std::promise<void> ran;
-  io.block([&] { ran.set_value(); });
+  pool.submit([&] { ran.set_value(); });
   ran.get_future().wait();
   EXPECT_EQ(thread_count(), before + 1);
-  io.close();
+  pool.close();
 }
 
-TEST(IoThread, BlockingCallsDoNotHoldUpEachOther) {
-  IoThread io;
+TEST(BlockingPool, BlockingCallsDoNotHoldUpEachOther) {
+  BlockingPool pool;
   std::promise<void> gate;
   const std::shared_future<void> opened = gate.get_future().share();
-  std::vector<std::promise<void>> begun(IoThread::kBlockingThreads);
+  std::vector<std::promise<void>> begun(BlockingPool::kBlockingThreads);
   for (auto& promise : begun) {
-    EXPECT_TRUE(io.block([&promise, opened] {
+    EXPECT_TRUE(pool.submit([&promise, opened] {
       promise.set_value();
       opened.wait();
     }));
@@ -70,48 +70,48 @@ TEST(IoThread, BlockingCallsDoNotHoldUpEachOther) {
     promise.get_future().wait();
   }
   std::promise<void> queued;  // all threads are taken: it has its turn later
-  io.block([&] { queued.set_value(); });
+  pool.submit([&] { queued.set_value(); });
   gate.set_value();
   queued.get_future().wait();
 }
 
-TEST(IoThread, AThreadIsUsedAgain) {
+TEST(BlockingPool, AThreadIsUsedAgain) {
   const WithThreads others;
-  IoThread io;
+  BlockingPool pool;
   const std::size_t before = thread_count();
   for (int i = 0; i < 20; ++i) {
     std::promise<void> ran;
-    io.block([&] { ran.set_value(); });
+    pool.submit([&] { ran.set_value(); });
     ran.get_future().wait();
     std::this_thread::sleep_for(std::chrono::milliseconds{2});  // for it to say that it is free
   }
   EXPECT_LE(thread_count(), before + 2);
 }
 
-TEST(IoThread, ClosedItTakesNothing) {
-  IoThread io;
-  io.block([] {});
-  io.close();
-  io.close();
-  EXPECT_FALSE(io.block([] {}));
+TEST(BlockingPool, ClosedItTakesNothing) {
+  BlockingPool pool;
+  pool.submit([] {});
+  pool.close();
+  pool.close();
+  EXPECT_FALSE(pool.submit([] {}));
 }
 
-TEST(IoThread, WhatHasNotBegunIsDestroyedWithoutHavingRun) {
+TEST(BlockingPool, WhatHasNotBegunIsDestroyedWithoutHavingRun) {
   auto held = std::make_shared<int>(0);
   auto gate = std::make_shared<std::promise<void>>();
   auto opened = std::make_shared<std::shared_future<void>>(gate->get_future().share());
   {
-    IoThread io;
-    for (std::size_t i = 0; i < IoThread::kBlockingThreads; ++i) {
+    BlockingPool pool;
+    for (std::size_t i = 0; i < BlockingPool::kBlockingThreads; ++i) {
       std::promise<void> begun;
-      io.block([&begun, opened] {
+      pool.submit([&begun, opened] {
         begun.set_value();
         opened->wait();
       });
       begun.get_future().wait();
     }
-    io.block([held] { ++*held; });
-    io.close();
+    pool.submit([held] { ++*held; });
+    pool.close();
   }
   gate->set_value();
   while (held.use_count() > 1) {
@@ -120,10 +120,10 @@ TEST(IoThread, WhatHasNotBegunIsDestroyedWithoutHavingRun) {
   EXPECT_EQ(*held, 0);
 }
 
-TEST(IoThread, SignalsDoNotReachIt) {
-  IoThread io;
+TEST(BlockingPool, SignalsDoNotReachIt) {
+  BlockingPool pool;
   std::promise<bool> blocked;
-  io.block([&] {
+  pool.submit([&] {
     sigset_t mask;
     pthread_sigmask(SIG_SETMASK, nullptr, &mask);
     blocked.set_value(sigismember(&mask, SIGINT) == 1);
@@ -131,39 +131,39 @@ TEST(IoThread, SignalsDoNotReachIt) {
   EXPECT_TRUE(blocked.get_future().get());
 }
 
-TEST(IoThread, TheSharedOneIsMadeAnewAfterItWasClosed) {
-  const auto first = IoThread::shared();
-  EXPECT_EQ(IoThread::shared(), first);
-  IoThread::close_shared();
-  EXPECT_FALSE(first->block([] {}));
-  const auto second = IoThread::shared();
+TEST(BlockingPool, TheSharedOneIsMadeAnewAfterItWasClosed) {
+  const auto first = BlockingPool::shared();
+  EXPECT_EQ(BlockingPool::shared(), first);
+  BlockingPool::close_shared();
+  EXPECT_FALSE(first->submit([] {}));
+  const auto second = BlockingPool::shared();
   EXPECT_NE(second, first);
-  EXPECT_TRUE(second->block([] {}));
-  IoThread::close_shared();
-  IoThread::close_shared();
+  EXPECT_TRUE(second->submit([] {}));
+  BlockingPool::close_shared();
+  BlockingPool::close_shared();
 }
 
-TEST(IoThread, AChildMakesItsOwn) {
-  auto ours = IoThread::shared();
+TEST(BlockingPool, AChildMakesItsOwn) {
+  auto ours = BlockingPool::shared();
   std::promise<void> running;
-  ours->block([&] { running.set_value(); });
+  ours->submit([&] { running.set_value(); });
   running.get_future().wait();
   const pid_t child = ::fork();
   if (child == 0) {
-    const bool refused = !ours->block([] {}) && IoThread::shared() != ours;
+    const bool refused = !ours->submit([] {}) && BlockingPool::shared() != ours;
     std::promise<void> ran;
-    const bool taken = IoThread::shared()->block([&] { ran.set_value(); });
+    const bool taken = BlockingPool::shared()->submit([&] { ran.set_value(); });
     ran.get_future().wait();
     ours->close();
-    IoThread::close_shared();
+    BlockingPool::close_shared();
     ours.reset();
     ::_exit(refused && taken ? 0 : 1);
   }
   int status = -1;
   ASSERT_EQ(::waitpid(child, &status, 0), child);
   EXPECT_EQ(status, 0);
-  EXPECT_TRUE(ours->block([] {}));
-  IoThread::close_shared();
+  EXPECT_TRUE(ours->submit([] {}));
+  BlockingPool::close_shared();
 }
 
 }  // namespace

@@ -1,4 +1,4 @@
-#include "peercore/net/io_thread.hpp"
+#include "peercore/net/blocking_pool.hpp"
 
 #include <asio/executor_work_guard.hpp>
 #include <asio/io_context.hpp>
@@ -13,7 +13,7 @@
 namespace peercore::net {
 
 /// Shared with the threads, so that a blocking call may outlive the pool. Lock order: `mutex`, then asio's.
-struct IoThread::Core {
+struct BlockingPool::Core {
   using WorkGuard = asio::executor_work_guard<asio::io_context::executor_type>;
 
   asio::io_context blocking;
@@ -21,18 +21,18 @@ struct IoThread::Core {
 
   Mutex mutex;
   Condition changed;
-  std::size_t helpers PEERCORE_GUARDED_BY(mutex) = 0;
+  std::size_t threads PEERCORE_GUARDED_BY(mutex) = 0;
   std::size_t queued PEERCORE_GUARDED_BY(mutex) = 0;  ///< not yet started
   std::size_t busy PEERCORE_GUARDED_BY(mutex) = 0;    ///< running
   bool closed PEERCORE_GUARDED_BY(mutex) = false;
 
-  bool start_helper(const std::shared_ptr<Core>& self) PEERCORE_REQUIRES(mutex);
+  bool start_thread(const std::shared_ptr<Core>& self) PEERCORE_REQUIRES(mutex);
   void run_blocking(const Work& work) PEERCORE_EXCLUDES(mutex);
 };
 
 // Starts another thread if all are busy. Fails only if there is none at all.
-bool IoThread::Core::start_helper(const std::shared_ptr<Core>& self) {
-  if (queued + busy < helpers || helpers == kBlockingThreads) {
+bool BlockingPool::Core::start_thread(const std::shared_ptr<Core>& self) {
+  if (queued + busy < threads || threads == kBlockingThreads) {
     return true;
   }
   const SignalsBlocked blocked;
@@ -40,18 +40,18 @@ bool IoThread::Core::start_helper(const std::shared_ptr<Core>& self) {
     std::thread([self] {
       self->blocking.run();
       const MutexLock lock(self->mutex);
-      --self->helpers;
+      --self->threads;
       self->changed.notify_all();
     }).detach();
   } catch (const std::system_error&) {
-    return helpers > 0;
+    return threads > 0;
   }
-  ++helpers;
+  ++threads;
   return true;
 }
 
 // After `close`, queued work is discarded.
-void IoThread::Core::run_blocking(const Work& work) {
+void BlockingPool::Core::run_blocking(const Work& work) {
   {
     const MutexLock lock(mutex);
     --queued;
@@ -66,9 +66,9 @@ void IoThread::Core::run_blocking(const Work& work) {
   changed.notify_all();
 }
 
-IoThread::IoThread() : core_(std::make_shared<Core>()) {}
+BlockingPool::BlockingPool() : core_(std::make_shared<Core>()) {}
 
-IoThread::~IoThread() {
+BlockingPool::~BlockingPool() {
   if (guard_.forked()) {
     // asio's locks may be held forever in the child.
     leak_in_child(std::move(core_));
@@ -77,12 +77,12 @@ IoThread::~IoThread() {
   close();
 }
 
-bool IoThread::block(Work work) {
+bool BlockingPool::submit(Work work) {
   if (guard_.forked()) {
     return false;
   }
   const MutexLock lock(core_->mutex);
-  if (core_->closed || !core_->start_helper(core_)) {
+  if (core_->closed || !core_->start_thread(core_)) {
     return false;
   }
   ++core_->queued;
@@ -90,7 +90,7 @@ bool IoThread::block(Work work) {
   return true;
 }
 
-void IoThread::close() {
+void BlockingPool::close() {
   if (guard_.forked()) {
     return;
   }
@@ -99,7 +99,7 @@ void IoThread::close() {
     return;
   }
   core_->blocking_guard.reset();
-  while (core_->helpers > core_->busy) {
+  while (core_->threads > core_->busy) {
     core_->changed.wait(core_->mutex);
   }
 }
@@ -108,7 +108,7 @@ namespace {
 
 struct Shared {
   Mutex mutex;
-  std::shared_ptr<IoThread> thread PEERCORE_GUARDED_BY(mutex);
+  std::shared_ptr<BlockingPool> pool PEERCORE_GUARDED_BY(mutex);
 };
 
 // Never destroyed, because the destruction order at exit is unspecified.
@@ -119,24 +119,24 @@ Shared& shared_state() {
 
 }  // namespace
 
-std::shared_ptr<IoThread> IoThread::shared() {
+std::shared_ptr<BlockingPool> BlockingPool::shared() {
   Shared& state = shared_state();
   const MutexLock lock(state.mutex);
-  if (state.thread == nullptr || state.thread->forked()) {
-    state.thread = std::make_shared<IoThread>();
+  if (state.pool == nullptr || state.pool->forked()) {
+    state.pool = std::make_shared<BlockingPool>();
   }
-  return state.thread;
+  return state.pool;
 }
 
-void IoThread::close_shared() {
-  std::shared_ptr<IoThread> thread;
+void BlockingPool::close_shared() {
+  std::shared_ptr<BlockingPool> pool;
   {
     Shared& state = shared_state();
     const MutexLock lock(state.mutex);
-    thread = std::exchange(state.thread, nullptr);
+    pool = std::exchange(state.pool, nullptr);
   }
-  if (thread != nullptr) {
-    thread->close();
+  if (pool != nullptr) {
+    pool->close();
   }
 }
 

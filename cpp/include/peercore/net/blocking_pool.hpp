@@ -11,8 +11,8 @@ namespace peercore::net {
 /// A small thread pool for blocking calls, such as name lookups. Its threads start on demand, block all signals and
 /// never take the GIL.
 ///
-/// Thread-safe. In a forked child `block` returns false, and `shared` creates a new pool.
-class IoThread {
+/// Thread-safe. In a forked child `submit` returns false, and `shared` creates a new pool.
+class BlockingPool {
  public:
   using Work = std::function<void()>;
 
@@ -20,17 +20,17 @@ class IoThread {
   static constexpr std::size_t kBlockingThreads = 4;
 
   /// The process-wide pool, created on first use.
-  [[nodiscard]] static std::shared_ptr<IoThread> shared();
+  [[nodiscard]] static std::shared_ptr<BlockingPool> shared();
   /// Closes that pool at interpreter exit. The next `shared` creates another.
   static void close_shared();
 
-  IoThread();
-  IoThread(const IoThread&) = delete;
-  IoThread& operator=(const IoThread&) = delete;
-  ~IoThread();
+  BlockingPool();
+  BlockingPool(const BlockingPool&) = delete;
+  BlockingPool& operator=(const BlockingPool&) = delete;
+  ~BlockingPool();
 
   /// Runs `work`, which must not throw, on a pool thread. False if closed, forked or no thread can be started.
-  bool block(Work work);
+  bool submit(Work work);
 
   /// Discards queued work and waits for idle threads. A running call is not awaited, so it must own what it uses.
   void close();
