@@ -6,9 +6,25 @@
 from __future__ import annotations
 
 import math
+import sys
 from collections.abc import Collection
 from datetime import timedelta
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
+
+# ``**options: Unpack[SomeTypedDict]`` lets type checkers check options too. The name must also exist at run time, or
+# `typing.get_type_hints` would fail, but typing_extensions is not a dependency.
+if TYPE_CHECKING:
+    from typing_extensions import Unpack as Unpack
+elif sys.version_info >= (3, 11):
+    from typing import Unpack as Unpack
+else:
+
+    class Unpack:
+        """A stand-in for Python 3.10, on which ``Unpack[...]`` evaluates to `Any`."""
+
+        def __class_getitem__(cls, keywords: type) -> Any:
+            return Any
+
 
 _Choice = TypeVar("_Choice")
 

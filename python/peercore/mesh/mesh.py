@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, TypeVar, overload
 from peercore import cbor
 from peercore.agents.slots import MAX_CALLS
 from peercore.base.monitored import monitored
-from peercore.base.options import check_int, check_seconds, check_text, read_flag
+from peercore.base.options import Unpack, check_int, check_seconds, check_text, read_flag
 from peercore.base.task_group import TaskGroup
 from peercore.base.url import parse_url, scheme_of
 from peercore.groups import Groups
@@ -53,6 +53,7 @@ from peercore.node.arguments import check_handler, read_addresses
 from peercore.node.connector import Allow
 from peercore.node.errors import UnknownPeer
 from peercore.node.handlers import Handler
+from peercore.node.options import NodeKeywords
 from peercore.node.protocol import Protocol
 from peercore.outbox.sender import call_hook
 from peercore.topics import Topics
@@ -161,6 +162,27 @@ class Mesh(Participant):
         The ticket is damaged.
     TypeError, ValueError, OSError
         An argument is invalid, the folder belongs to no mesh, or the folder cannot be created.
+
+    Examples
+    --------
+    Each member usually has its own process. Here Bob joins Alice and calls her agent in a single program.
+
+    .. code-block:: python
+
+        import asyncio
+
+        from peercore import Mesh
+
+        async def add(method, params):
+            return sum(params)
+
+        async def main() -> None:
+            async with Mesh("state/alice", create=True, listen="tcp://127.0.0.1:0") as alice:
+                alice.register_agent("calculator", add)
+                async with Mesh(None, join=await alice.invite("bob"), listen=None) as bob:
+                    print(await bob.call("calculator", "add", [1, 2]))  # 3
+
+        asyncio.run(main())
     """
 
     tasks: Tasks
@@ -191,8 +213,9 @@ class Mesh(Participant):
         grace: float | None = None,
         max_calls: int = MAX_CALLS,
         max_backlog: int = DEFAULT_MAX_MESSAGES,
-        **options: Any,
+        **options: Unpack[NodeKeywords],
     ) -> None:
+        _reject_unknown_options(options)
         self._may_found = read_flag("create", create)
         hub = read_flag("hub", hub)
         self._listen = [] if listen is None else read_addresses(listen)
@@ -208,7 +231,7 @@ class Mesh(Participant):
         max_backlog = check_int("max_backlog", max_backlog)
         self._grace = None if grace is None else check_seconds("grace", grace, allow_zero=True, allow_infinite=True)
         home = Folder(folder, may_be_new=self._may_found or ticket is not None)
-        super().__init__(home, home.identity, ticket, name, options)
+        super().__init__(home, home.identity, ticket, name, dict(options))
         self._section = description
         self._membership.own_addresses = lambda: self.addresses
         self._door = Door(self.node, self._access, self.members, home, self._sync, hub)
@@ -678,6 +701,14 @@ class Mesh(Participant):
 
     def __repr__(self) -> str:
         return f"<Mesh {self.name}, one of {len(self.members)}>" if self.running else "<Mesh, not running>"
+
+
+def _reject_unknown_options(names: Iterable[str]) -> None:
+    """Raise a TypeError that names `Mesh`. Python's own would name `Node`, which the caller has never used."""
+    for name in names:
+        # `Participant` rejects ``allow`` with advice on what to use instead.
+        if name not in NodeKeywords.__optional_keys__ and name != "allow":
+            raise TypeError(f"Mesh() got an unexpected keyword argument {name!r}")
 
 
 def _has_dual_stack() -> bool:

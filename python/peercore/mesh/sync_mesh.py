@@ -69,6 +69,16 @@ class SyncMesh:
         The `SyncTasks` object, which submits and serves tasks.
     topics
         The `SyncTopics` object, which publishes.
+
+    Examples
+    --------
+    .. code-block:: python
+
+        from peercore import SyncMesh
+
+        with SyncMesh("state/alice", create=True, listen=None) as mesh:
+            mesh.register_agent("calculator", lambda method, params: sum(params))
+            print(mesh.call("calculator", "add", [1, 2]))  # 3
     """
 
     tasks: SyncTasks

@@ -9,21 +9,18 @@ from contextlib import suppress
 from datetime import timedelta
 from functools import partial
 from itertools import islice
-from typing import TYPE_CHECKING, Any, Generic, TypedDict, TypeVar, cast, overload
+from typing import Any, Generic, TypeVar, cast, overload
 
-from peercore.base.options import check_int
+from peercore.base.options import Unpack, check_int
 from peercore.mesh.member_list import Member
 from peercore.mesh.spaces.events import Event
 from peercore.mesh.spaces.space import Space
 from peercore.mesh.spaces.state import SharedCounter, SharedMap, SharedSet
 from peercore.mesh.tasks.base_task import BaseTask
-from peercore.mesh.tasks.tasks import Job, Tasks
+from peercore.mesh.tasks.tasks import Job, JobOptions, Tasks
 from peercore.mesh.tasks.typed import AsyncTaskOf, Result, TaskOf
 from peercore.node.errors import NodeClosed
 from peercore.topics import Topics
-
-if TYPE_CHECKING:
-    from typing_extensions import Unpack
 
 __all__ = ["SyncItems", "SyncJob", "SyncSpace", "SyncTasks", "SyncTopics"]
 
@@ -33,16 +30,7 @@ _Item = TypeVar("_Item")
 _END = object()
 
 
-class _JobOptions(TypedDict, total=False):
-    priority: int
-    retries: int
-    retry_delay: float
-    timeout: float | None
-    needs: Mapping[str, float] | None
-    where: Callable[[Member], object] | Iterable[str] | None
-
-
-class _Options(_JobOptions, total=False):
+class _Options(JobOptions, total=False):
     delay: float
     after: Iterable[SyncJob]
 
@@ -148,7 +136,7 @@ class SyncTasks:
         every: float | timedelta | None = None,
         cron: str | None = None,
         timezone: str | None = None,
-        **options: Unpack[_JobOptions],
+        **options: Unpack[JobOptions],
     ) -> None:
         """Submit a task periodically, as `Tasks.schedule` does. It applies to each start, also in a fork."""
         self._schedule(task, id=id, every=every, cron=cron, timezone=timezone, **options)

@@ -17,6 +17,7 @@ from peercore.base.eager_task import start_eagerly
 from peercore.base.fork import reset_after_fork
 from peercore.base.monitored import monitored
 from peercore.base.native import native
+from peercore.base.options import Unpack
 from peercore.base.task_group import TaskGroup
 from peercore.compat import V1_2
 from peercore.pool.attempts import perform, perform_traced
@@ -25,7 +26,7 @@ from peercore.pool.breaker import CircuitBreaker, apply_settings, breaker_for, s
 from peercore.pool.call import Call, read_call
 from peercore.pool.config import CircuitState, ConnectionMetrics, PeerConnectionPool
 from peercore.pool.connection import PeerConnection
-from peercore.pool.options import DEFAULT_MAX_ANSWER_BYTES, HttpPoolOptions
+from peercore.pool.options import DEFAULT_MAX_ANSWER_BYTES, HttpPoolOptions, PeerKeywords
 from peercore.pool.peer import Peer
 from peercore.pool.peer_defaults import NO_DEFAULTS, PeerDefaults, read_defaults
 from peercore.pool.pool_metrics import breaker_figures, http_metrics
@@ -107,6 +108,23 @@ class PooledConnectionManager(_core.HttpPool):
     ------
     ValueError
         An option is out of range.
+
+    Examples
+    --------
+    This program calls a server that listens on port 8001 and responds with JSON.
+
+    .. code-block:: python
+
+        import asyncio
+
+        from peercore.services.connection_pool import PooledConnectionManager
+
+        async def main() -> None:
+            async with PooledConnectionManager() as pool:
+                pool.register_peer("bob", "http://127.0.0.1:8001", total_timeout=10)
+                print(await pool.get("bob", "/health"))  # {'ok': True}
+
+        asyncio.run(main())
     """
 
     def __init__(
@@ -191,7 +209,7 @@ class PooledConnectionManager(_core.HttpPool):
 
     # -- peers
 
-    def register_peer(self, peer_id: str, base_url: str, **kwargs: Any) -> PeerConnectionPool:
+    def register_peer(self, peer_id: str, base_url: str, **kwargs: Unpack[PeerKeywords]) -> PeerConnectionPool:
         """Register a peer, or give a registered peer new settings. The call needs no running event loop.
 
         A peer that is registered again keeps its statistics. It also keeps the state of its circuit breaker, unless the

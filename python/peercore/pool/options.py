@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple
+import os
+from collections.abc import Iterable, Mapping
+from typing import Any, NamedTuple, TypedDict
 
 from peercore.compat import V1_2, check_compat, side
 
@@ -11,6 +13,30 @@ DEFAULT_MAX_ANSWER_BYTES = 64 << 20
 
 MAX_SPIN_S = 0.01
 """Seconds for which a request may block its event loop."""
+
+
+class PeerKeywords(TypedDict, total=False):
+    """The keyword arguments of `PooledConnectionManager.register_peer`, for type checkers."""
+
+    max_connections: int
+    max_keepalive: int
+    keepalive_timeout: float
+    connect_timeout: float | None
+    total_timeout: float | None
+    max_retries: int
+    failure_threshold: int
+    recovery_timeout: float
+    half_open_max_calls: int
+
+    verify: bool | None
+    ca_file: str | os.PathLike[str] | None
+    client_cert: str | os.PathLike[str] | None
+    client_key: str | os.PathLike[str] | None
+    spki_pins: str | bytes | Iterable[str | bytes | bytearray | memoryview] | None
+
+    # The keys are `Any` because a mapping is invariant in them, and aiohttp's header names are a subclass of str.
+    headers: Mapping[Any, str] | Iterable[tuple[str, str] | list[str]] | None
+    read_timeout: float | None
 
 
 class HttpPoolOptions(NamedTuple):

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import functools
-import inspect
 import os
 import sqlite3
 import threading
@@ -24,8 +23,8 @@ from peercore.queue import codec, engines
 from peercore.queue.engine import Call, Deleted, Engine
 from peercore.queue.errors import is_write_failure
 from peercore.queue.file_engine import FileEngine
-from peercore.queue.location import DEFAULT_PATH, server_url
-from peercore.queue.options import QueueOptions, keyword_parameters
+from peercore.queue.location import server_url
+from peercore.queue.options import QueueOptions
 
 logger = get_logger("services.persistent_offline_queue")
 
@@ -47,11 +46,8 @@ class QueueHandle:
     Thread-safe; each call waits on its own event loop.
     """
 
-    def __init__(self, db_path: str = DEFAULT_PATH, **options: Any) -> None:
-        unknown = [name for name in options if name not in QueueOptions.__dataclass_fields__]
-        if unknown:
-            raise TypeError(f"{type(self).__name__}() got an unexpected keyword argument {unknown[0]!r}")
-        self._options = QueueOptions(**options)
+    def __init__(self, db_path: str, options: QueueOptions) -> None:
+        self._options = options
         self._url = server_url(db_path)
         self.db_path = Path(user_path("db_path", db_path) if self._url is None else str(self._url))
         self._initialized = False
@@ -338,11 +334,3 @@ def _add_counters(before: dict[str, int], more: dict[str, int]) -> dict[str, int
         name: max(before[name], count) if name == "largest_batch" else before[name] + count
         for name, count in more.items()
     }
-
-
-def _signature() -> inspect.Signature:
-    path = inspect.Parameter("db_path", inspect.Parameter.POSITIONAL_OR_KEYWORD, default=DEFAULT_PATH)
-    return inspect.Signature([path, *keyword_parameters()])
-
-
-QueueHandle.__signature__ = _signature()  # type: ignore[attr-defined]

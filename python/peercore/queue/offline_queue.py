@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import Hashable
+from collections.abc import Callable, Hashable
 from typing import Any
 
 from peercore.base.monitored import monitored
@@ -15,7 +15,14 @@ from peercore.queue.handle import logger
 from peercore.queue.inspection import QueueInspection
 from peercore.queue.location import DEFAULT_PATH
 from peercore.queue.messages import QueuedMessage, QueueStats
-from peercore.queue.options import RETRY_LIMIT, new_owner
+from peercore.queue.options import (
+    DEFAULT_MAX_MESSAGES,
+    DEFAULT_MAX_PAYLOAD_BYTES,
+    DEFAULT_MAX_PER_RECIPIENT,
+    RETRY_LIMIT,
+    QueueOptions,
+    new_owner,
+)
 
 
 @monitored
@@ -75,10 +82,77 @@ class PersistentOfflineQueue(QueueInspection):
         An option has the wrong type or is out of range, or the URL has another scheme.
     ModuleNotFoundError
         `db_path` is a URL, and the extra ``postgres`` is not installed.
+
+    Examples
+    --------
+    .. code-block:: python
+
+        import asyncio
+
+        from peercore.services.persistent_offline_queue import PersistentOfflineQueue
+
+        async def main() -> None:
+            async with PersistentOfflineQueue("data/queue.db") as queue:
+                await queue.enqueue("alice", "bob", "note", {"text": "hello"})
+                for message in await queue.mark_peer_online("bob"):
+                    print(message.payload)  # {'text': 'hello'}
+                    await queue.mark_delivered(message.message_id)
+
+        asyncio.run(main())
     """
 
-    def __init__(self, db_path: str = DEFAULT_PATH, **options: Any) -> None:
-        super().__init__(db_path, **options)
+    def __init__(
+        self,
+        db_path: str = DEFAULT_PATH,
+        *,
+        precise_created_at: bool = False,
+        text_timestamps: bool = False,
+        return_expired: bool = False,
+        respect_backoff: bool = False,
+        lease_seconds: float | None = None,
+        online_batch: int = 100,
+        keep_failed: bool = False,
+        journal_mode: str | None = None,
+        busy_timeout: float = 5.0,
+        retry_jitter: float = 0.1,
+        strict_close: bool = False,
+        raise_on_corrupt: bool = False,
+        compact_json: bool = False,
+        max_payload_bytes: int | None = DEFAULT_MAX_PAYLOAD_BYTES,
+        max_messages_per_recipient: int | None = DEFAULT_MAX_PER_RECIPIENT,
+        max_bytes_per_recipient: int | None = None,
+        max_messages: int | None = DEFAULT_MAX_MESSAGES,
+        max_bytes: int | None = None,
+        on_full: str = "error",
+        read_only: bool = False,
+        clock: Callable[[], float] | None = None,
+        compat: str | None = None,
+    ) -> None:
+        options = QueueOptions(
+            precise_created_at=precise_created_at,
+            text_timestamps=text_timestamps,
+            return_expired=return_expired,
+            respect_backoff=respect_backoff,
+            lease_seconds=lease_seconds,
+            online_batch=online_batch,
+            keep_failed=keep_failed,
+            journal_mode=journal_mode,
+            busy_timeout=busy_timeout,
+            retry_jitter=retry_jitter,
+            strict_close=strict_close,
+            raise_on_corrupt=raise_on_corrupt,
+            compact_json=compact_json,
+            max_payload_bytes=max_payload_bytes,
+            max_messages_per_recipient=max_messages_per_recipient,
+            max_bytes_per_recipient=max_bytes_per_recipient,
+            max_messages=max_messages,
+            max_bytes=max_bytes,
+            on_full=on_full,
+            read_only=read_only,
+            clock=clock,
+            compat=compat,
+        )
+        super().__init__(db_path, options)
         self._lease_s = float(self._options.lease_seconds or 0.0)
         self._lease_owner = new_owner() if self._options.lease_seconds is not None else ""
 

@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-import inspect
 import math
 import os
 from collections.abc import Callable
-from dataclasses import dataclass, fields
+from dataclasses import dataclass
 from typing import Any
 
 from peercore import _core
@@ -93,12 +92,6 @@ class QueueOptions:
     def for_engine(self) -> dict[str, Any]:
         """Return the dict from which `_core.QueueEngine` picks its options."""
         return {**vars(self), "reopen_final": self.v1_2, "shared_file": self.v1_2, "vfs": ""}
-
-
-def keyword_parameters() -> list[inspect.Parameter]:
-    """Return the options as the parameters of a signature."""
-    kind = inspect.Parameter.KEYWORD_ONLY
-    return [inspect.Parameter(each.name, kind, default=each.default) for each in fields(QueueOptions)]
 
 
 def new_owner() -> str:

@@ -5,9 +5,11 @@ from __future__ import annotations
 import math
 import re
 import weakref
-from typing import Any
+from collections.abc import Callable
+from typing import Any, TypedDict
 
 from peercore.base import life_cycle
+from peercore.base.options import Unpack
 from peercore.compat import check_compat
 from peercore.ratelimit.config import RateLimitConfig, new_config
 from peercore.ratelimit.limiter import TokenBucketRateLimiter, logger
@@ -28,6 +30,22 @@ def default_burst(requests_per_minute: int) -> int:
     return max(1, int(requests_per_minute // 6)) if math.isfinite(requests_per_minute) else 1
 
 
+class LimiterKeywords(TypedDict, total=False):
+    """The keyword arguments that `EndpointRateLimiter` passes on to `TokenBucketRateLimiter`, for type checkers."""
+
+    cleanup_interval: float
+    max_buckets: int | None
+    clock: Callable[[], float] | None
+    integer_retry_after: bool
+    enforce_window: bool
+    max_waiters: int
+    compat: str | None
+    store: str | None
+    name: str | None
+    on_store_error: str
+    store_timeout: float
+
+
 class EndpointRateLimiter:
     """Limits requests with one token bucket for each client and path. Each path can have a limit of its own.
 
@@ -45,7 +63,7 @@ class EndpointRateLimiter:
 
     _has_templates = False
 
-    def __init__(self, default_rpm: int = 60, default_burst: int = 10, **options: Any) -> None:
+    def __init__(self, default_rpm: int = 60, default_burst: int = 10, **options: Unpack[LimiterKeywords]) -> None:
         self._validate = not check_compat(options.get("compat"))
         self.default_config = RateLimitConfig(default_rpm, default_burst, validate=self._validate)
         self._endpoint_configs: dict[str, RateLimitConfig] = {}

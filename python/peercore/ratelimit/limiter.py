@@ -91,6 +91,17 @@ class TokenBucketRateLimiter(_core.RateLimiter):
         The file of an ``shm://`` store cannot be opened.
     ModuleNotFoundError
         The store is Redis, and redis-py is not installed.
+
+    Examples
+    --------
+    .. code-block:: python
+
+        from peercore.services.rate_limiter import RateLimitConfig, TokenBucketRateLimiter
+
+        limiter = TokenBucketRateLimiter(RateLimitConfig(requests_per_minute=1, burst_size=1))
+        print(limiter.allow_now("alice"))  # True
+        print(limiter.allow_now("alice"))  # False
+        print(limiter.allow_now("bob"))  # True
     """
 
     __slots__ = (
@@ -111,7 +122,7 @@ class TokenBucketRateLimiter(_core.RateLimiter):
     def __init__(
         self,
         default_config: RateLimitConfig | None = None,
-        cleanup_interval: int = 300,
+        cleanup_interval: float = 300,
         *,
         max_buckets: int | None = DEFAULT_MAX_BUCKETS,
         clock: Callable[[], float] | None = None,

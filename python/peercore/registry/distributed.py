@@ -98,6 +98,23 @@ class DistributedRegistry(_core.DistributedRegistry):
         system clock.
     compat
         ``"v1.2"`` selects v1.2's behaviour for the options that are left at None.
+
+    Examples
+    --------
+    This registry has no other nodes. With ``transport=``, it would gossip its entries to them.
+
+    .. code-block:: python
+
+        import asyncio
+
+        from peercore.services.distributed_registry import DistributedRegistry
+
+        async def main() -> None:
+            async with DistributedRegistry("node-a") as registry:
+                await registry.register_local("alice", "Alice", "http://127.0.0.1:8001", ["sum"])
+                print(registry.find_by_capability("sum")[0].entity_id)  # alice
+
+        asyncio.run(main())
     """
 
     def __init__(

@@ -71,6 +71,17 @@ class ServiceRegistry:
         The folder cannot be created.
     ValueError
         `data_dir` is the address of a server.
+
+    Examples
+    --------
+    .. code-block:: python
+
+        from peercore.services.registry import ServiceRegistry
+
+        registry = ServiceRegistry("data/agents")
+        registry.register("alice", "Alice", "http://127.0.0.1:8001", ["sum", "chat"])
+        for agent in registry.find_by_capability("sum"):
+            print(agent.entity_id)  # alice
     """
 
     def __init__(

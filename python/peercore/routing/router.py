@@ -81,6 +81,27 @@ class MessageRouter(_core.MessageRouter):
     ------
     ValueError
         An option is out of range.
+
+    Examples
+    --------
+    .. code-block:: python
+
+        import asyncio
+
+        from peercore.services.message_router import MessageRouter
+
+        class PeerService:
+            peers = {"bob": "http://127.0.0.1:8001"}
+
+            async def send_message(self, peer, message_type, payload):
+                return True  # a real service sends the message here
+
+        async def main() -> None:
+            router = MessageRouter(PeerService())
+            result = await router.route_message({"text": "hello"}, target="bob")
+            print(result.recipients)  # ['bob']
+
+        asyncio.run(main())
     """
 
     __slots__ = ("_added_peers", "_message_handlers", "_options", "_registry", "_round_robins")

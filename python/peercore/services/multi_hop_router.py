@@ -5,9 +5,11 @@ Importing it configures no logging, opens no file and starts no thread.
 
 from __future__ import annotations
 
-from typing import Any, Optional
+from typing import Optional
 
 from peercore.base.logs import get_logger
+from peercore.base.options import Unpack
+from peercore.routing.multi_hop.options import HopKeywords
 from peercore.routing.multi_hop.router import MultiHopRouter
 from peercore.routing.multi_hop.types import (
     DeliveryConfirmation,
@@ -37,7 +39,7 @@ _multi_hop_router: Optional[MultiHopRouter] = None  # noqa: UP045
 def init_multi_hop_router(
     entity_id: str,
     storage_path: Optional[str] = None,  # noqa: UP045
-    **options: Any,
+    **options: Unpack[HopKeywords],
 ) -> MultiHopRouter:
     """Create a `MultiHopRouter` with these arguments, and return it.
 

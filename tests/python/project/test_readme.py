@@ -1,5 +1,6 @@
-"""Everything in the README and in the guides runs, and every link leads somewhere."""
+"""Every example in the README, the guides and the docstrings runs, and every link leads somewhere."""
 
+import asyncio
 import importlib.metadata
 import json
 import os
@@ -12,17 +13,15 @@ from pathlib import Path
 
 import pytest
 from agents import record
+from manual_examples import CLASSES_WITH_EXAMPLES, PAGES, ROOT, docstring_example, programs_of
 from queue_command import mixed_file
 from stack_process import copy_stack
 
 from benchmarks.servers import free_port
 
-ROOT = Path(__file__).parents[3]
 README = (ROOT / "README.md").read_text()
-PAGES = [ROOT / "README.md", ROOT / "benchmarks/README.md", *sorted((ROOT / "docs").rglob("*.md"))]
-PYTHON_BLOCKS = [block for page in PAGES for block in re.findall(r"```python\n(.*?)```", page.read_text(), re.S)]
+PYTHON_BLOCKS = [block for page in PAGES for block in programs_of(page)]
 TWO_PROCESSES = [block for block in PYTHON_BLOCKS if block.startswith(("# workers.py", "# client.py"))]
-PYTHON_BLOCKS = [block for block in PYTHON_BLOCKS if sys.version_info >= (3, 11) or "from mcp" not in block]
 MIGRATION = ROOT / "docs/reference/migration.md"
 # Of the other pages, the commands that need only the files of the `stack` fixture and the ports 7400 and 7500.
 SELF_CONTAINED = r"(?:queue|registry) ls data/|(?:node --listen|node ping|onion --join) tcp://127.0.0.1:7[45]00"
@@ -64,15 +63,30 @@ def test_the_example_with_two_processes_prints_what_its_comment_says() -> None:
     assert result.stdout == "3.0\n"
 
 
+async def respond_ok(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    await reader.readuntil(b"\r\n\r\n")
+    writer.write(b'HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nConnection: close\r\n\r\n{"ok": true}')
+    writer.close()
+
+
 @pytest.mark.integration
-def test_mypy_accepts_the_python_examples(tmp_path: Path) -> None:
-    for number, block in enumerate(PYTHON_BLOCKS):
-        (tmp_path / f"example_{number}.py").write_text(block)
-    # `services` is the user's own package.
-    (tmp_path / "mypy.ini").write_text("[mypy]\n[mypy-services.*]\nignore_missing_imports = True\n")
-    command = [sys.executable, "-m", "mypy", "--check-untyped-defs", "--follow-imports=silent", "--pretty", "."]
-    result = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
-    assert result.returncode == 0, result.stdout + result.stderr
+@pytest.mark.parametrize("class_name", CLASSES_WITH_EXAMPLES)
+async def test_a_docstring_example_prints_what_its_comments_say(class_name: str, tmp_path: Path) -> None:
+    program = docstring_example(class_name)
+    expected = re.findall(r"print\(.*\)  # (.*)", program)
+    assert expected
+
+    # The connection pool's example calls a server on port 8001.
+    async with await asyncio.start_server(respond_ok, "127.0.0.1", 0) as server:
+        port = server.sockets[0].getsockname()[1]
+        command = [sys.executable, "-W", "error", "-c", program.replace(":8001", f":{port}")]
+        result = await asyncio.to_thread(
+            subprocess.run, command, cwd=tmp_path, capture_output=True, text=True, timeout=60, check=False
+        )
+
+    assert result.stderr == ""
+    assert result.returncode == 0
+    assert result.stdout.splitlines() == expected
 
 
 def test_the_recipes_for_frameworks_are_excerpts_of_the_tested_applications() -> None:

@@ -52,7 +52,8 @@ def test_decision_options_are_keyword_only_and_come_after_those_of_v1_2():
 
 
 def test_decision_options_that_do_not_exist_are_named(queue_path):
-    with pytest.raises(TypeError, match=r"^PersistentOfflineQueue\(\) got an unexpected keyword argument 'lease'$"):
+    expected = r"^PersistentOfflineQueue\.__init__\(\) got an unexpected keyword argument 'lease'$"
+    with pytest.raises(TypeError, match=expected):
         PersistentOfflineQueue(str(queue_path), lease=3)
 
 

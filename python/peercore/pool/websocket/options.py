@@ -5,7 +5,7 @@ from __future__ import annotations
 import dataclasses
 import math
 from collections.abc import Callable, Mapping
-from typing import Any
+from typing import Any, TypedDict
 
 from peercore.base.options import check_int
 from peercore.compat import check_compat, side
@@ -49,6 +49,19 @@ class WebSocketPoolOptions:
             self.flush_on_accept = False
             self.max_queued_per_peer = self.queue_ttl = self.max_messages_per_minute = None
             self.queue_unknown_peers = self.ignore_unknown_options = True
+
+
+class WebSocketPeerKeywords(TypedDict, total=False):
+    """The keyword arguments of `WebSocketConnectionPool.register_peer`, for type checkers."""
+
+    reconnect_interval: float
+    max_reconnect_attempts: float  # may be `math.inf`
+    heartbeat_interval: float | None
+    connection_timeout: float | None
+    failure_threshold: int
+    recovery_timeout: float
+    half_open_max_calls: int
+    max_messages_per_minute: int | None
 
 
 def apply_options(config: WebSocketConnectionConfig, given: Mapping[str, Any], ignore_unknown: bool) -> None:

@@ -20,6 +20,7 @@ from peercore.base import life_cycle
 from peercore.base.backoff import backoff_delay
 from peercore.base.eager_task import start_eagerly
 from peercore.base.monitored import monitored
+from peercore.base.options import Unpack
 from peercore.base.task_group import TaskGroup
 from peercore.base.url import scheme_of, url_for_log
 from peercore.base.waiting import wait_for
@@ -32,7 +33,12 @@ from peercore.pool.refusals import CircuitBreakerOpenError, PeerNotRegisteredErr
 from peercore.pool.websocket.link import Heartbeat, Link, Redial, cancel, is_running, running_loop, wait_for_tasks
 from peercore.pool.websocket.offline import FAILED, LIVE, Message
 from peercore.pool.websocket.opening import Headers, open_websocket
-from peercore.pool.websocket.options import DEFAULT_MESSAGES_PER_MINUTE, WebSocketPoolOptions, apply_options
+from peercore.pool.websocket.options import (
+    DEFAULT_MESSAGES_PER_MINUTE,
+    WebSocketPeerKeywords,
+    WebSocketPoolOptions,
+    apply_options,
+)
 from peercore.pool.websocket.peer import CONNECTED, DISCONNECTED, MessageHandler, Peer
 from peercore.pool.websocket.table import FieldView, PeerTable, QueuesView
 
@@ -211,7 +217,7 @@ class WebSocketConnectionPool:
         peer_id: str,
         endpoint_url: str,
         message_handler: Optional[MessageHandler] = None,  # noqa: UP045
-        **kwargs: Any,
+        **kwargs: Unpack[WebSocketPeerKeywords],
     ) -> WebSocketConnectionConfig:
         """Register a peer and return its configuration, which you may change later.
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass, replace
-from typing import Any, Protocol
+from typing import Any, Protocol, TypedDict
 
 from peercore.compat import V1_2, check_compat, side
 
@@ -31,6 +31,32 @@ class Signer(Protocol):
 
 Verifier = Callable[[str, bytes, bytes], "bool | Awaitable[bool]"]
 """(sender id, signed bytes, signature) -> whether the signature is that sender's."""
+
+
+class HopKeywords(TypedDict, total=False):
+    """The fields of `HopOptions` as keyword arguments, for type checkers."""
+
+    transport: Any
+    privacy: str | None
+    resolver: Resolver | None
+    endpoint: str | None
+    queue: Any
+    max_retries: int | None
+    confirm_timeout: float
+    route_max_age: float
+    clamp_incoming: bool | None
+    keep_forwarded: bool | None
+    save_on_stop_only: bool | None
+    save_delay: float
+    max_payload_bytes: int
+    signer: Signer | None
+    verifier: Verifier | None
+    last_result: Callable[[str, str], Any] | None
+    trace: int
+    learn_routes: float | None
+    neighbours: Callable[[], Iterable[str]] | None
+    clock: Callable[[], float]
+    compat: str | None
 
 
 @dataclass(frozen=True)

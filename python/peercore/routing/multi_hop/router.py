@@ -28,13 +28,14 @@ from peercore.base.log_throttle import LogThrottle
 from peercore.base.logs import get_logger
 from peercore.base.monitored import monitored
 from peercore.base.native import native
+from peercore.base.options import Unpack
 from peercore.originals import Originals
 from peercore.routing.multi_hop.asgi import HopApplication, OnMessage
 from peercore.routing.multi_hop.backlog import Backlog
 from peercore.routing.multi_hop.dispatch import HopDispatcher
 from peercore.routing.multi_hop.learning import RouteLearner
 from peercore.routing.multi_hop.links import HopLinks, PrivateHops
-from peercore.routing.multi_hop.options import HopOptions
+from peercore.routing.multi_hop.options import HopKeywords, HopOptions
 from peercore.routing.multi_hop.receiver import HopReceiver, destination_of
 from peercore.routing.multi_hop.sender import ACCEPTED, HopSender
 from peercore.routing.multi_hop.signatures import Signatures
@@ -137,7 +138,7 @@ class MultiHopRouter(_core.HopRouter):
         storage_path: Optional[str] = None,  # noqa: UP045
         max_queue_size: int = 1000,
         default_ttl: int = 3600,
-        **options: Any,
+        **options: Unpack[HopKeywords],
     ) -> None:
         chosen = HopOptions(**options).resolved()
         self._options = chosen
