@@ -1,13 +1,15 @@
-"""Which jobs a worker gets, and how a job is stored."""
+"""Which jobs a worker gets, and how a job is sent and stored."""
 
 import random
 
 import pytest
 
+from peercore import cbor
 from peercore.mesh.tasks.backlog import Backlog
 from peercore.mesh.tasks.job_state import JobState, Placement, Spec
 from peercore.mesh.tasks.room import Room
 from peercore.mesh.tasks.store import Record
+from peercore.mesh.tasks.wire import RunRequest
 
 CAPACITY = Room({"A.process": 1, "B.process": 1}, {"gpu": 2})
 
@@ -93,3 +95,28 @@ def test_a_job_of_format_1_is_read_and_written():
     assert delayed.spec.encode_extra() == extra
     with pytest.raises(ValueError, match="format 2"):
         JobState.read(Record("b", "A", b"\x81\x02"))
+    with pytest.raises(ValueError, match="a state of 8 fields, got 1"):
+        job.load(Record("b", "A", spec, "running", b"\x81\x07"))
+
+
+def test_a_run_request_keeps_its_order_on_the_wire():
+    required = [["b", 7, 3], "A.process", {"gpu": 1}, False, 1.5, b"\xa0", [b"\x01"]]
+    extra = [[b"r", []], "t", "m"]
+    request = RunRequest(
+        key=("b", 7, 3),
+        route="A.process",
+        needs={"gpu": 1},
+        is_alone=False,
+        timeout=1.5,
+        fields=b"\xa0",
+        inputs=[b"\x01"],
+        signature=[b"r", []],
+        trace="t",
+        origin="m",
+    )
+    assert cbor.encode(request.to_wire(accepts_extra_fields=True)) == cbor.encode(required + extra)
+    assert cbor.encode(request.to_wire(accepts_extra_fields=False)) == cbor.encode(required)
+    assert RunRequest.from_wire([*required, *extra, "from a later release"]) == request
+    assert RunRequest.from_wire(required) == request._replace(signature=None, trace=None, origin=None)
+    with pytest.raises(ValueError, match="malformed item"):
+        RunRequest.from_wire(required[:-1])

@@ -160,7 +160,7 @@ class Attempt:
         """Send the status, the progress, the outcome and any retry advice."""
         for session in () if self._doubt else sessions:
             item: tuple[object, ...] = ("report", self.key, self.status, self._progress, self.outcome)
-            if self.retry_advice is not None and session.takes_more:
+            if self.retry_advice is not None and session.accepts_extra_fields:
                 item += (self.retry_advice,)
             session.send(*item, size=len(self.outcome))
 

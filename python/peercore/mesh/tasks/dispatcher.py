@@ -43,6 +43,7 @@ from peercore.mesh.tasks.wire import (
     TO_SUBMITTER,
     TO_WORKER,
     Key,
+    RunRequest,
     Wire,
     check_unknown,
     encode_exception,
@@ -285,8 +286,8 @@ class Dispatcher:
         # With the secret itself, one worker could read and drop the results that the others hold.
         scope = hashlib.sha256((store.scope + peer_id).encode()).hexdigest() if store.is_shared else ""
         # The record that names this run also says what it understands. The worker's record of this member may be old.
-        worker.takes_more = peer_id == self._wire.node.peer_id or self._members.understands(peer_id, TASKS_2)
-        worker.send("hello", run, scope, *((True,) if worker.takes_more else ()))
+        worker.accepts_extra_fields = peer_id == self._wire.node.peer_id or self._members.understands(peer_id, TASKS_2)
+        worker.send("hello", run, scope, *((True,) if worker.accepts_extra_fields else ()))
         return worker
 
     def _describe(self, worker: RemoteWorker, member: Member, routes: list[str]) -> None:
@@ -399,19 +400,38 @@ class Dispatcher:
         for job in choice.jobs:
             # The job may have been cancelled or lost while its placement was written.
             if job.placement and job.placement.peer_id == worker.peer_id:
-                spec = job.spec
-                demand = job.demand()
-                inputs = [each.outcome or b"" for each in job.inputs]
-                terms = demand.route, spec.needs or {}, demand.is_alone, spec.timeout
-                signature = None if job.foreign_author is None else spec.signature or []
-                more = (signature, spec.trace, spec.origin) if worker.takes_more else ()
-                inputs = inputs if worker.takes_more else list(map(as_plain, inputs))
-                worker.send("run", job.key(), *terms, spec.fields, inputs, *more, size=job.size())
+                request = _run_request(job, worker)
+                worker.send("run", *request.to_wire(worker.accepts_extra_fields), size=job.size())
         worker.is_wanted = choice.has_more
         worker.send("pass", choice.has_more, choice.claim)
         if ask_again:
             self._ask(worker, *self.backlog.lanes)
         worker.flush()
+
+
+def _run_request(job: JobState, worker: RemoteWorker) -> RunRequest:
+    """Return the request that starts a job's current attempt on `worker`."""
+    spec = job.spec
+    demand = job.demand()
+    inputs = []
+    for dependency in job.inputs:
+        result = dependency.outcome or b""
+        inputs.append(result if worker.accepts_extra_fields else as_plain(result))
+    signature = None
+    if job.foreign_author is not None:
+        signature = spec.signature or []
+    return RunRequest(
+        key=job.key(),
+        route=demand.route,
+        needs=spec.needs or {},
+        is_alone=demand.is_alone,
+        timeout=spec.timeout,
+        fields=spec.fields,
+        inputs=inputs,
+        signature=signature,
+        trace=spec.trace,
+        origin=spec.origin,
+    )
 
 
 def _checked(status: str, outcome: bytes) -> tuple[str, bytes]:

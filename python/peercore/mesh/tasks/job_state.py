@@ -39,8 +39,7 @@ _MAX_BACKOFF_S = 300.0
 _VERSION = 1
 _LARGE_BYTES = 100_000
 _SPEC_FIELDS = 7
-_STATE_FIELDS = 8
-"""0.7.0 shares the store, and refuses longer lists. So the later fields of a `Spec` lie in the column `extra`."""
+"""How many fields of a `Spec` are in the `spec` column. 0.7.0 rejects a longer list, so the rest are in `extra`."""
 _HOOK = 0
 """Stands in `JobState.deaths` for a repeated start of the hook that has come to no end."""
 
@@ -82,6 +81,31 @@ class Placement(NamedTuple):
     peer_id: str
     run: bytes
     attempt: int
+
+
+class StoredState(NamedTuple):
+    """The list in the `state` column, in stored order. `JobState` describes the fields.
+
+    0.7.0 may share the store, and rejects a longer list.
+    """
+
+    generation: int
+    failures: int
+    last_failed: int
+    deaths: Sequence[int]
+    delay: float
+    due_at: float
+    allowed: list[str] | None
+    placement: Sequence[Any] | None  # the fields of a `Placement`
+
+    @classmethod
+    def decode(cls, stored: bytes) -> StoredState:
+        """Read the column, and skip the fields of a later release. Raises ValueError."""
+        values = cbor.decode(stored)
+        expected = len(cls._fields)
+        if len(values) < expected:
+            raise ValueError(f"expected a state of {expected} fields, got {len(values)}")
+        return cls(*values[:expected])
 
 
 class JobState:
@@ -146,13 +170,26 @@ class JobState:
 
     def load(self, record: Record) -> None:
         """Take what can change from a record."""
-        self.status, self.outcome, self.attempt = record.status, record.outcome, record.attempt
-        self.worker, self.progress, self.is_final = record.worker, record.progress, record.status in FINAL
-        *history, allowed, placement = cbor.decode(record.state)[:_STATE_FIELDS]
-        self.generation, self.failures, self.last_failed, self.deaths, self.delay, self.due_at = history
-        self.allowed = None if allowed is None else frozenset(allowed)
-        self.placement = placement and Placement(*placement[: len(Placement._fields)])
-        if self.worker and self.failures and self.attempt == self.last_failed:
+        self.status = record.status
+        self.outcome = record.outcome
+        self.attempt = record.attempt
+        self.worker = record.worker
+        self.progress = record.progress
+        self.is_final = record.status in FINAL
+
+        state = StoredState.decode(record.state)
+        self.generation = state.generation
+        self.failures = state.failures
+        self.last_failed = state.last_failed
+        self.deaths = state.deaths
+        self.delay = state.delay
+        self.due_at = state.due_at
+        self.allowed = None if state.allowed is None else frozenset(state.allowed)
+        self.placement = Placement(*state.placement[: len(Placement._fields)]) if state.placement else None
+
+        # `failed_on` is not stored, but the record names the worker of the latest attempt.
+        has_latest_attempt_failed = self.failures and self.attempt == self.last_failed
+        if self.worker and has_latest_attempt_failed:
             self.failed_on = (self.worker,)
 
     def count_failure(self, peer_id: str, attempt: int, now: float) -> None:
@@ -167,12 +204,29 @@ class JobState:
 
     def record(self, *, has_spec: bool = False, is_settled: bool = False) -> Record:
         """Return what the store keeps. A change needs no spec."""
-        spec, extra = (self.spec.encode(), self.spec.encode_extra()) if has_spec else (b"", None)
-        history = self.generation, self.failures, self.last_failed, self.deaths, self.delay, self.due_at
-        state = cbor.encode([*history, None if self.allowed is None else sorted(self.allowed), self.placement])
-        latest = self.outcome, self.attempt, self.worker, self.progress
-        kind = self.kind + TYPED if self.shape.is_typed else self.kind
-        return Record(self.id, kind, spec, self.status, state, *latest, is_settled, extra=extra)
+        state = StoredState(
+            generation=self.generation,
+            failures=self.failures,
+            last_failed=self.last_failed,
+            deaths=self.deaths,
+            delay=self.delay,
+            due_at=self.due_at,
+            allowed=None if self.allowed is None else sorted(self.allowed),
+            placement=self.placement,
+        )
+        return Record(
+            id=self.id,
+            kind=self.kind + TYPED if self.shape.is_typed else self.kind,
+            spec=self.spec.encode() if has_spec else b"",
+            extra=self.spec.encode_extra() if has_spec else None,
+            status=self.status,
+            state=cbor.encode(state),
+            outcome=self.outcome,
+            attempt=self.attempt,
+            worker=self.worker,
+            progress=self.progress,
+            is_settled=is_settled,
+        )
 
     @property
     def hook_restarts(self) -> int:
@@ -256,8 +310,15 @@ def _demand(kind: str, needs: tuple[tuple[str, float], ...], is_alone: bool) -> 
 def describe(record: Record) -> dict[str, Any]:
     """Return a stored job's fields and options, and its `result` or `error`. Raises ValueError."""
     job = JobState.read(record)
-    details = job.spec._asdict() | {"fields": plain_fields(job.spec.fields), "retry_delay": job.spec.first_retry_delay}
-    del details["has_hooks"], details["signature"], details["trace"], details["has_worker_list"], details["origin"]
+    details: dict[str, Any] = {
+        "fields": plain_fields(job.spec.fields),
+        "priority": job.spec.priority,
+        "retries": job.spec.retries,
+        "timeout": job.spec.timeout,
+        "needs": job.spec.needs,
+        "after": job.spec.after,
+        "retry_delay": job.spec.first_retry_delay,
+    }
     if job.status == "done":
         details["result"] = decode_result(job.outcome or b"")
     elif job.outcome:

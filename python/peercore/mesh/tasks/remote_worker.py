@@ -81,7 +81,7 @@ class RemoteWorker(Session):
         refusal = self.refusals.get(lane) if self.refusals else None
         if refusal and self._wire.loop.time() < refusal[0] + PAUSE_S:
             return False
-        return (self.takes_more or not lane.shape.is_typed) and lane.suits(self.names, self.capacity)
+        return (self.accepts_extra_fields or not lane.shape.is_typed) and lane.suits(self.names, self.capacity)
 
     def is_worth_waiting_for(self, lane: Lane) -> bool:
         """Return whether it is reachable and admits the jobs of a lane, as far as is known. It may be busy."""
@@ -105,7 +105,7 @@ class RemoteWorker(Session):
             if self.is_ready:
                 self.send("want")  # only then does the response have a verdict
             self.expect_response()
-        if not self.takes_more:  # 0.7.0 gives no verdict
+        if not self.accepts_extra_fields:  # 0.7.0 gives no verdict
             return list(filter(self.is_worth_waiting_for, suitable))
         return [each for each in suitable if self.verdicts.admit(each, self._wire.loop.time())]
 

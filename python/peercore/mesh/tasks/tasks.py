@@ -680,11 +680,11 @@ def _new_job(
     cls = type(task)
     fields, shape = encode_fields(task)
     spec = Spec(
-        fields,
-        check_int("priority", priority, minimum=0),
-        check_int("retries", retries, minimum=0),
-        None if timeout is None else check_seconds("timeout", timeout, allow_infinite=True),
-        None if needs is None else dict(read_needs(needs)) or None,
+        fields=fields,
+        priority=check_int("priority", priority, minimum=0),
+        retries=check_int("retries", retries, minimum=0),
+        timeout=None if timeout is None else check_seconds("timeout", timeout, allow_infinite=True),
+        needs=None if needs is None else dict(read_needs(needs)) or None,
         has_hooks=has_hooks(cls),
         origin=classes.origin_of(cls),
         retry_delay=None if retry_delay == DEFAULT_RETRY_DELAY_S else _check_retry_delay(retry_delay),

@@ -7,11 +7,12 @@ import traceback
 from collections import deque
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
-from typing import Any
+from typing import Any, NamedTuple
 
 from peercore import cbor
 from peercore.members import Members
 from peercore.mesh.member_list import MemberList, logger
+from peercore.mesh.tasks.room import Demand, read_needs
 from peercore.node.errors import NodeError
 from peercore.node.node import Node
 from peercore.node.ordered import OrderedStream
@@ -31,9 +32,55 @@ _BATCH_BYTES = 60_000
 _ITEM_BYTES = 100
 _MAX_ERROR_CHARACTERS = 16_000
 _MAX_TRACEBACK_PART_CHARACTERS = 2000
+_RUN_FIELD_TYPES = (str, dict, bool, bytes, list)
 
 Key = tuple[str, int, int]
 """Names an attempt: the job's id, its generation, and the attempt's number."""
+
+
+class RunRequest(NamedTuple):
+    """The "run" item, with which a submitter starts an attempt on a worker.
+
+    The fields are in wire order. Append a new one with a default, because older submitters do not send it.
+    """
+
+    key: Key
+    route: str
+    needs: dict[str, float]
+    is_alone: bool  # the worker must run nothing else, because the job is suspected of crashing workers
+    timeout: float | None
+    fields: bytes  # the task's serialized fields
+    inputs: list[bytes]  # the serialized results of the jobs in `after`
+    signature: list[Any] | None = None  # None for the sender's own job, and empty if the author is unknown
+    trace: object = None  # the tracing context, not validated here
+    origin: object = None  # the module of the task's class, not validated here
+
+    def to_wire(self, accepts_extra_fields: bool) -> tuple[Any, ...]:
+        """Return the values that follow the item's name. 0.7.0 rejects the fields that have defaults."""
+        return self if accepts_extra_fields else self[:_REQUIRED_RUN_FIELDS]
+
+    @classmethod
+    def from_wire(cls, values: Sequence[Any]) -> RunRequest:
+        """Validate the values that follow the item's name, and skip those of a later release. Raises ValueError."""
+        if len(values) < _REQUIRED_RUN_FIELDS:
+            raise ValueError("malformed item")
+        run = cls(read_key(values[0]), *values[1:_KNOWN_RUN_FIELDS])
+        types = (type(run.route), type(run.needs), type(run.is_alone), type(run.fields), type(run.inputs))
+        if types != _RUN_FIELD_TYPES:
+            raise ValueError("malformed item")
+        if run.timeout is not None and not (isinstance(run.timeout, float) and run.timeout > 0):
+            raise ValueError("a timeout must be a float above zero")
+        if run.signature is not None and not isinstance(run.signature, list):
+            raise ValueError("an author's signature must be a list")
+        return run
+
+    def demand(self) -> Demand:
+        """Return the capacity that the attempt occupies. Raises ValueError if `needs` is invalid."""
+        return Demand(self.route, read_needs(self.needs) if self.needs else (), self.is_alone)
+
+
+_KNOWN_RUN_FIELDS = len(RunRequest._fields)
+_REQUIRED_RUN_FIELDS = _KNOWN_RUN_FIELDS - len(RunRequest._field_defaults)
 
 
 class Wire(Protocol):
@@ -91,7 +138,7 @@ class Wire(Protocol):
 class Session:
     """One end of a session. The items of one turn of the loop share a frame."""
 
-    takes_more: bool  # the peer skips the fields that it does not know, which 0.7.0 refuses
+    accepts_extra_fields: bool  # the peer skips the fields that it does not know, which 0.7.0 refuses
 
     def __init__(self, wire: Wire, peer_id: str, direction: int, token: bytes) -> None:
         self._wire = wire

@@ -41,7 +41,7 @@ from peercore.mesh.tasks.base_task import BaseTask, kind_of
 from peercore.mesh.tasks.exits import RunMark
 from peercore.mesh.tasks.failure_log import FailureLog
 from peercore.mesh.tasks.host import Host
-from peercore.mesh.tasks.room import Claim, Demand, Room, amounts_in, read_needs
+from peercore.mesh.tasks.room import Claim, Demand, Room, amounts_in
 from peercore.mesh.tasks.run import Run, job_span
 from peercore.mesh.tasks.store.table import KEEP_S
 from peercore.mesh.tasks.values import Unfit, encode_result
@@ -51,6 +51,7 @@ from peercore.mesh.tasks.wire import (
     TO_SUBMITTER,
     TO_WORKER,
     Key,
+    RunRequest,
     Session,
     Wire,
     check_unknown,
@@ -62,7 +63,6 @@ if TYPE_CHECKING:  # few workers need them
     from peercore.mesh.tasks.children import Children
 
 _ITEMS = ("hello", "want", "run", "pass", "watch", "drop", "ping")
-_RUN_TYPES = str, dict, bool, bytes, list
 _OFFER_S = 0.25
 """How long, beyond two round trips, the others wait for a submitter that does not respond to an offer."""
 _LAST_REPORTS_S = 2.0
@@ -83,19 +83,6 @@ class Service(NamedTuple):
     grace: float
     place: Place | None  # with processes=True
     max_tasks_per_child: int | None
-
-
-class _Order(NamedTuple):
-    """What a "run" item asks for. `signature` is None for a job of its sender, and empty for an unknown author."""
-
-    key: Key
-    demand: Demand
-    timeout: float | None
-    fields: bytes
-    inputs: list[bytes]
-    signature: list[Any] | None
-    trace: object
-    origin: object
 
 
 class _Client(Session):
@@ -236,12 +223,12 @@ class Worker:
         client = self._clients[peer_id] = _Client(self._wire, peer_id, TO_SUBMITTER, token)
         client.member = member
         client.scope = ("shared", shared) if shared else ("member", peer_id)
-        client.takes_more = more[:1] == [True]
+        client.accepts_extra_fields = more[:1] == [True]
         client.paused_until = {}
         for (scope, key), attempt in self._held.items():
             if scope == client.scope:
                 client.send("held", key, attempt.status == "done")
-        client.send("ready", *((self._mark.crashed,) if client.takes_more else ()))
+        client.send("ready", *((self._mark.crashed,) if client.accepts_extra_fields else ()))
         return True
 
     def _close(self, client: _Client) -> None:
@@ -251,16 +238,8 @@ class Worker:
 
     def _on_item(self, client: _Client, item: Any) -> None:
         match item:
-            case ["run", key, route, needs, is_alone, timeout, fields, inputs, *more]:
-                signature, trace, origin = [*more, None, None, None][:3]
-                if (type(route), type(needs), type(is_alone), type(fields), type(inputs)) != _RUN_TYPES:
-                    raise ValueError("malformed item")
-                if timeout is not None and not (isinstance(timeout, float) and timeout > 0):
-                    raise ValueError("a timeout must be a float above zero")
-                if signature is not None and not isinstance(signature, list):
-                    raise ValueError("an author's signature must be a list")
-                demand = Demand(route, read_needs(needs) if needs else (), is_alone)
-                self._start(client, _Order(read_key(key), demand, timeout, fields, inputs, signature, trace, origin))
+            case ["run", *values]:
+                self._start(client, RunRequest.from_wire(values))
             case ["drop", key, *_]:
                 self._drop(client.scope, read_key(key), client)
             case ["want", *_]:
@@ -274,7 +253,7 @@ class Worker:
                 self._watch(client, read_key(key))
             case ["ping", *_]:
                 client.has_seen_room = False  # claims and the verdicts of `allow` change with time
-                if client.takes_more and client.wants:
+                if client.accepts_extra_fields and client.wants:
                     denied = [route for route in self._services if not self._allows(client, route)]
                     client.send("ping", denied, self._revision)
                 client.ping()
@@ -361,9 +340,9 @@ class Worker:
 
     # -- attempts
 
-    def _start(self, client: _Client, order: _Order) -> None:
-        key = order.key
-        demand = order.demand
+    def _start(self, client: _Client, request: RunRequest) -> None:
+        key = request.key
+        demand = request.demand()
         client.room = client.room or self._room_for(client)
         if (client.scope, key) in self._held:
             self._watch(client, key)
@@ -372,20 +351,22 @@ class Worker:
         else:
             assert not (demand.is_alone and self.working), "a task that has killed workers starts alone"
             assert self._count_working(demand.route) < self._services[demand.route].concurrency, "`concurrency` holds"
-            attempt = Attempt(key, demand, order.timeout, client, self._wire.loop, self._log_failure)
+            attempt = Attempt(key, demand, request.timeout, client, self._wire.loop, self._log_failure)
             self._held[client.scope, key] = attempt
             self._demands[demand] += 1
             client.room.take(demand)
-            self.working[attempt] = self._context.run(self._wire.loop.create_task, self._work(client, attempt, order))
+            self.working[attempt] = self._context.run(self._wire.loop.create_task, self._work(client, attempt, request))
 
     def _count_working(self, route: str) -> int:
         return sum(count for demand, count in self._demands.items() if demand.route == route)
 
-    async def _perform(self, client: _Client, attempt: Attempt, order: _Order, trace: str) -> bytes:
-        author = self._admit_author(client, order)  # first, since building a task runs its code
-        service = self._services[route := order.demand.route]
-        classes.report_stand_in(service.cls, order.origin)
-        run = Run(order.key[0], order.key[2], author, order.fields, order.inputs, client.takes_more)
+    async def _perform(self, client: _Client, attempt: Attempt, request: RunRequest, trace: str) -> bytes:
+        author = self._admit_author(client, request)  # first, since building a task runs its code
+        route = request.route
+        service = self._services[route]
+        classes.report_stand_in(service.cls, request.origin)
+        job_id, _, attempt_number = request.key
+        run = Run(job_id, attempt_number, author, request.fields, request.inputs, client.accepts_extra_fields)
         if service.place:
             with self._threads[route].lease() as thread:
                 return await attempt.process_in_child(self._children_for(route, service.place), thread, run, trace)
@@ -401,22 +382,24 @@ class Worker:
             self._children[route] = (service, Children(place, service.max_tasks_per_child))
         return self._children[route][1]
 
-    def _admit_author(self, client: _Client, order: _Order) -> str:
+    def _admit_author(self, client: _Client, request: RunRequest) -> str:
         """Return what `Task.submitter` says. Raises `Unfit`, or ValueError for a signature that does not hold."""
-        if order.signature is None:
+        if request.signature is None:
             return client.member.name
-        route = order.demand.route
+        route = request.route
         peer_id = authors.UNKNOWN
         name = None
-        if order.signature:
-            peer_id, name = authors.verify(self._host, order.signature, order.key[0], kind_of(route), order.fields)
+        if request.signature:
+            peer_id, name = authors.verify(
+                self._host, request.signature, request.key[0], kind_of(route), request.fields
+            )
         if not self._admits(route, peer_id, name):
             raise Unfit(f"its allow= does not admit their author, {name or peer_id or 'who is unknown'}")
         return name or peer_id or client.member.name
 
-    async def _work(self, client: _Client, attempt: Attempt, order: _Order) -> None:
-        with job_span("process", kind_of(order.demand.route), order.key[0], order.trace) as trace:
-            await attempt.run(partial(self._perform, client, attempt, order, trace))
+    async def _work(self, client: _Client, attempt: Attempt, request: RunRequest) -> None:
+        with job_span("process", kind_of(request.route), request.key[0], request.trace) as trace:
+            await attempt.run(partial(self._perform, client, attempt, request, trace))
         assert attempt.status != "running", "every attempt ends with a report"
         del self.working[attempt]
         self._demands[attempt.demand] -= 1
@@ -424,8 +407,8 @@ class Worker:
             del self._demands[attempt.demand]
         if attempt.status == "refused":
             self._drop(client.scope, attempt.key)
-            if not client.takes_more:
-                client.paused_until[order.demand.route] = self._wire.loop.time() + _PAUSE_S
+            if not client.accepts_extra_fields:
+                client.paused_until[request.route] = self._wire.loop.time() + _PAUSE_S
         # The outcome counts against its submitter, which gets no more room while it leaves too much here.
         if self._held.get((client.scope, attempt.key)) is attempt:
             payer, size = self._charges[attempt] = client.member.peer_id, len(attempt.outcome) + _KEPT_OVERHEAD_BYTES
