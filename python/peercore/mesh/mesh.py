@@ -1,4 +1,11 @@
-"""peercore.Mesh: one member of a mesh, with all that runs on it."""
+"""`Mesh`, the object through which an application takes part in a mesh.
+
+A member consists of many parts, such as mail, spaces and tasks, that share one `Node` and must start and stop in order.
+`Mesh` validates the options, builds the parts, and presents them as one API. Most of its methods delegate to a part.
+
+The base class `Participant` has what the command line needs too: `start`, `stop`, joining, calls and invitations.
+`Mesh` overrides some of its steps in order to listen for connections, create a new mesh, and shut down gracefully.
+"""
 
 from __future__ import annotations
 
@@ -70,17 +77,21 @@ _Callback = TypeVar("_Callback", bound=Callable[[Member], object])
 _Handler = TypeVar("_Handler", bound=Handler)
 
 _MAX_DESCRIPTION_BYTES = 4096
-_PORT = re.compile(r"([\w+.-]+://[^/]*:)(\d+)(/.*|)")
+"""The limit for the encoded region and labels, and separately for the presence. Every member receives both."""
+_ADDRESS_WITH_PORT = re.compile(r"(?P<prefix>[\w+.-]+://[^/]*:)(?P<port>\d+)(?P<path>/.*|)")
+_SCHEMES_WITH_LOCAL_PORT = ("tcp", "tls", "quic", "ws", "wss")
+"""With any other scheme, a port other than 0 may belong to a message broker instead of this member."""
+
+# How many addresses of each family `_ipv4_first` puts at the front. A ticket keeps only a member's first eight.
 _MAX_LEADING_IPV4 = 4
 _MAX_LEADING_IPV6 = 2
-_WITH_OWN_PORT = ("tcp", "tls", "quic", "ws", "wss")  # a port other than 0 of another scheme may be a broker's
 
 
-class _Everywhere(str):
-    """The default of ``listen``. Unlike the same text from a caller, it includes IPv6."""
+class _DefaultListen(str):
+    """Marks the default of ``listen``, which includes IPv6. The same string from a caller means IPv4 only."""
 
 
-_EVERYWHERE = _Everywhere("tcp://0.0.0.0:0")
+_DEFAULT_LISTEN = _DefaultListen("tcp://0.0.0.0:0")
 
 
 @monitored
@@ -93,53 +104,53 @@ class Mesh(Participant):
     Parameters
     ----------
     folder
-        The folder that holds this member's key and all its state. Only one `Mesh` can run on a folder at a time. With
-        None, the member keeps nothing on disk.
+        The state directory, which holds this member's key and all its data. Only one `Mesh` can use it at a time. With
+        None, the member is ephemeral and keeps nothing on disk.
     create
-        Create a new mesh. It is ignored once the folder belongs to a mesh.
+        Create a new mesh. It is ignored once `folder` belongs to a mesh.
     join
-        A ticket from `invite`, with which this member joins a mesh. Once the folder belongs to that mesh, the ticket
+        A ticket from `invite`, with which this member joins a mesh. Once `folder` belongs to that mesh, the ticket
         only supplies addresses of other members.
     name
-        This member's name, if the folder is new and the ticket sets no name. The default is the machine's name.
+        This member's name, if `folder` is new and the ticket sets no name. The default is the machine's name.
     listen
         The address or addresses to listen on, as for a `Node`. By default the member listens on all interfaces, also on
         IPv6 where that exists. With None, the member only dials. By default, or if the first address has port 0,
-        the member takes the port that it had last time. With the extra ``quic``, the member also listens on QUIC at the
+        the member takes the port that it had last time. With the ``quic`` extra, the member also listens on QUIC at the
         port of each TCP address, unless you list a QUIC address yourself.
     advertise
         Addresses at which others reach this member from outside, such as a port that Docker publishes.
     hub
-        Make this member a hub. A hub relays links to members that cannot be dialled, keeps messages for absent members,
-        and redeems tickets that have no limit of uses.
+        Make this member a hub. A hub relays links to members that cannot be dialled, stores messages for offline
+        members, and redeems tickets that have unlimited uses.
     region
         The name of this member's region. A call prefers providers in the caller's region.
     labels
         Facts by which others can choose this member, such as ``{"gpu": 2}``. The region and the labels together may
         take 4 KiB.
     space_quota
-        How many bytes this member's spaces may hold before its own writes are refused.
+        How many bytes this member's spaces may hold before its own writes are rejected.
     coupling_half_life
         The seconds in which the value of `coupling` falls to half.
     tasks_url
-        The URL of a PostgreSQL database that keeps the jobs in place of the folder. Members with the same URL share
-        their jobs.
+        The URL of a PostgreSQL database that keeps the jobs instead of the state directory. Members with the same URL
+        share their jobs.
     wake
         A Web Push subscription that was made for `push_key`, in the form that a browser returns. Hubs push to it when a
         message waits for this member.
     push_origins
         The push services to which this hub may post, such as ``["https://ntfy.example"]``.
     grace
-        The seconds in which running calls, handlers and hooks may finish at a stop. They all share this period, in
-        which the member accepts only callbacks from other members' agents. By default each kind gets a few seconds in
-        turn. Tasks have the ``grace`` of `Tasks.serve`.
+        The seconds that running calls, handlers and hooks get to finish during a graceful shutdown. They all share this
+        period, in which the member accepts only callbacks from other members' agents. By default each kind gets a few
+        seconds in turn. Tasks have the ``grace`` of `Tasks.serve`.
     max_calls
         How many calls, and separately how many streams, one caller may run at this member. Further ones wait. The calls
-        that agents make count apart from the calls that they serve.
+        that agents make are counted separately from the calls that they serve.
     max_backlog
         How many undelivered messages this member holds for one receiver, as their sender or as a hub.
     **options
-        Further options for the `Node`. Its option ``allow`` is not accepted.
+        Further options for the `Node`. Its ``allow`` option is not accepted.
 
     Attributes
     ----------
@@ -161,7 +172,7 @@ class Mesh(Participant):
     InvalidTicket
         The ticket is damaged.
     TypeError, ValueError, OSError
-        An argument is invalid, the folder belongs to no mesh, or the folder cannot be created.
+        An argument is invalid, or the state directory belongs to no mesh or cannot be created.
 
     Examples
     --------
@@ -200,7 +211,7 @@ class Mesh(Participant):
         create: bool = False,
         join: str | None = None,
         name: str | None = None,
-        listen: str | Iterable[str] | None = _EVERYWHERE,
+        listen: str | Iterable[str] | None = _DEFAULT_LISTEN,
         advertise: str | Iterable[str] | None = None,
         hub: bool = False,
         region: str | None = None,
@@ -216,53 +227,85 @@ class Mesh(Participant):
         **options: Unpack[NodeKeywords],
     ) -> None:
         _reject_unknown_options(options)
-        self._may_found = read_flag("create", create)
+        self._may_create = read_flag("create", create)
         hub = read_flag("hub", hub)
         self._listen = [] if listen is None else read_addresses(listen)
-        self._adds_ipv6 = isinstance(listen, _Everywhere)
+        self._adds_ipv6 = isinstance(listen, _DefaultListen)
         self._advertise = _read_advertise(advertise)
         if not self._listen and (hub or self._advertise):
-            raise ValueError(f"{'a hub' if hub else 'a member with advertise='} must listen, but listen is {listen}")
+            role = "a hub" if hub else "a member with advertise="
+            raise ValueError(f"{role} must listen, but listen is {listen}")
+
         ticket = None if join is None else Ticket.read(join)
-        description = _describe(region, labels)
+        description = _read_description(region, labels)
         half_life = check_seconds("coupling_half_life", coupling_half_life, allow_infinite=True)
         origins = read_origins(push_origins)
         max_calls = check_int("max_calls", max_calls)
         max_backlog = check_int("max_backlog", max_backlog)
         self._grace = None if grace is None else check_seconds("grace", grace, allow_zero=True, allow_infinite=True)
-        home = Folder(folder, may_be_new=self._may_found or ticket is not None)
+
+        home = Folder(folder, may_be_new=self._may_create or ticket is not None)
         super().__init__(home, home.identity, ticket, name, dict(options))
-        self._section = description
+        self._section = description  # published in this member's membership record
         self._membership.own_addresses = lambda: self.addresses
+
+        # The door redeems the tickets of new members. Visitors are ephemeral members.
         self._door = Door(self.node, self._access, self.members, home, self._sync, hub)
         self.hubs = Hubs(self.node, self.members, hub)
         visitors = Visitors(self.node, self._roster, self.members, home)
         self.mail = Mail(self.node, self.members, self.hubs, home.part("mail"), hub, visitors, max_backlog)
+        # Web Push has two sides: the waker sends pushes from a hub, and the sleeper subscribes to them.
         self._waker = Waker(self.node, self.mail, home.path and home.path / "wake.db", origins, hub)
         self._sleeper = Sleeper(self.node, self.mail, wake)
         self.topics = MeshTopics(self.node, self.members)
         self.groups = MeshGroups(self.node, home.part("groups"), self.members, self.mail.find)
         self._spaces = Spaces(self.node, self.members, self._roster, home, space_quota)
+
         self._coupling = Coupling(self.node, self.members, home, half_life)
         self.agents.set_max_calls(max_calls)
         self.agents.set_coupling(self._coupling)
         self.mail.dispatcher.on_success = self._coupling.count
-        is_running, is_removed = lambda: self.running, lambda: self.is_removed
+
+        def is_running() -> bool:
+            return self.running
+
+        def is_removed() -> bool:
+            return self.is_removed
+
         self.tasks = Tasks(Host(self.node, self.members, is_running, is_removed, self), JobStore(home.path, tasks_url))
         self._overview = Overview(self.node, self.members, self.tasks, self._spaces)
-        served = self.node, self.members, self.agents, self.topics, self._overview
-        backend = Backend(*served, self.call, is_running, is_removed, self)
-        self._gateways, self._servers = Gateways(backend, home.path), Servers(self.agents, self.members)
-        self._parts = [self._spaces, CommandServer(self.node, self.members, self._spaces), self._coupling, self.agents]
-        self._parts += [visitors, self._door, self.hubs, self.topics, self.groups, self.mail, self._waker]
-        self._parts += [self._sleeper, self._overview, self.tasks, self._gateways, self._servers]
-        self._callbacks = TaskGroup()
+        backend = Backend(
+            self.node, self.members, self.agents, self.topics, self._overview, self.call, is_running, is_removed, self
+        )
+        self._gateways = Gateways(backend, home.path)
+        self._servers = Servers(self.agents, self.members)
+
+        # `Participant` starts the parts in this order, and stops them in reverse.
+        self._parts = [
+            self._spaces,
+            CommandServer(self.node, self.members, self._spaces),
+            self._coupling,
+            self.agents,
+            visitors,
+            self._door,
+            self.hubs,
+            self.topics,
+            self.groups,
+            self.mail,
+            self._waker,
+            self._sleeper,
+            self._overview,
+            self.tasks,
+            self._gateways,
+            self._servers,
+        ]
+        self._callbacks = TaskGroup()  # the `on_member` callbacks that are running
         self._presence: dict[str, Any] = {}
 
     @property
     def addresses(self) -> list[str]:
         """The addresses at which the other members are told to reach this member."""
-        # Tickets and peers keep only the first few, and QUIC mostly repeats the hosts of TCP.
+        # QUIC goes last: tickets and peers keep only the first few addresses, and it mostly repeats the hosts of TCP.
         own = sorted(self._membership.advertised_addresses(), key=lambda each: each.startswith("quic:"))
         if self._adds_ipv6:
             own = _ipv4_first(own)
@@ -272,7 +315,7 @@ class Mesh(Participant):
     def push_key(self) -> str:
         """The public key with which to make the Web Push subscription for ``wake=``, in base64url.
 
-        A member with a folder has the same key at every start.
+        A member with a state directory has the same key at every start.
         """
         return self._sleeper.public_key()
 
@@ -339,6 +382,7 @@ class Mesh(Participant):
 
     @cached_property
     def _catalog(self) -> Catalog:
+        """The combined MCP catalog of all members. It is imported late because it needs the ``mcp`` extra."""
         from peercore.mesh.gateway.catalog import Catalog
 
         return Catalog(self.agents)
@@ -377,16 +421,16 @@ class Mesh(Participant):
         return await self._servers.load_config(path)
 
     def asgi_app(self, *, token: str | None = None, origins: str | Iterable[str] = ()) -> Gateway:
-        """Return the gateway, an ASGI application that serves MCP, A2A, topics, metrics and the mesh's page.
+        """Return the gateway, an ASGI application that serves MCP, A2A, topics, metrics and the dashboard.
 
         The gateway's callers act as this member. The application must run on the mesh's event loop. If the mesh is not
-        running yet, the ASGI lifespan starts and stops it. The gateway needs the extra ``gateway``.
+        running yet, the ASGI lifespan starts and stops it. The gateway needs the ``gateway`` extra.
 
         Parameters
         ----------
         token
-            The secret that callers send as ``Authorization: Bearer``. The default is the variable
-            ``PEERCORE_HTTP_TOKEN``. Without that variable, the member generates a token and keeps it in its folder.
+            The secret that callers send as ``Authorization: Bearer``. The default is the environment variable
+            ``PEERCORE_HTTP_TOKEN``. Without it, the member generates a token and keeps it in its state directory.
         origins
             The web applications that may call the gateway, such as ``"https://app.example"``. The gateway also accepts
             their hosts in the ``Host`` header.
@@ -401,7 +445,7 @@ class Mesh(Participant):
     # -- messages and spaces
 
     async def send(self, name: str, message_type: str, payload: Any = None) -> None:
-        """Send a message to a member. If the member is absent, the message waits for it.
+        """Send a message to a member. If the member is offline, the message waits for it.
 
         The call returns when the receiver's handler has run. Failing that, it returns when the message is on a hub's
         disk, or else on this member's disk. docs/mesh/messages.md has the details.
@@ -422,12 +466,12 @@ class Mesh(Participant):
         NotAllowed
             This member was removed from the mesh.
         MailboxFull, MailboxError
-            The message could not be stored, or the receiver has refused it.
+            The message could not be stored, or the receiver has rejected it.
         MessageTooLarge, TypeError, ValueError
             The payload is too large, or cannot be encoded.
         ConnectionError
-            This member has no folder, and neither the receiver nor a hub has confirmed the message. The message may
-            still arrive. Or runs without a folder share the name, and the last of them has left.
+            This member is ephemeral, and neither the receiver nor a hub has confirmed the message. The message may
+            still arrive. The error is also raised if ephemeral members share the name, and all of them have left.
         """
         await self.mail.send(name, message_type, payload)
 
@@ -461,8 +505,8 @@ class Mesh(Participant):
     ) -> Any:
         """Set the handler for messages of one type. Without a handler argument, this method returns a decorator.
 
-        The handler may be plain or async, and receives a `MailMessage` whose ``sender`` is a member's name. The handler
-        for the type ``"*"`` receives every type that has no handler of its own.
+        The handler may be synchronous or async, and receives a `MailMessage` whose ``sender`` is a member's name. The
+        handler for the type ``"*"`` receives every type that has no handler of its own.
 
         A handler can raise `RetryLater` to postpone its message without using up a retry, or `DoNotRetry` to fail at
         once. A message that has finally failed is kept in `dead_letters`.
@@ -491,7 +535,8 @@ class Mesh(Participant):
     async def replay(self, message_ids: Iterable[str] | None = None) -> int:
         """Pass dead letters to their handlers again, and return their number without waiting for the handlers.
 
-        Each message takes its sender's turn, gets its retries anew, and stays stored until its handler succeeds.
+        Each message is handled in turn with its sender's other messages. Its retry count is reset, and it stays stored
+        until its handler succeeds.
 
         Parameters
         ----------
@@ -518,9 +563,9 @@ class Mesh(Participant):
         return await self.mail.discard(message_ids)
 
     async def space(self, name: str, *, members: Iterable[str] | None = None, keep: float | None = None) -> Space:
-        """Open a space. From then on, this member keeps a copy of the space and serves it to the others.
+        """Open a space. From then on, this member keeps a replica of the space and serves it to the others.
 
-        A new copy starts empty and fills in the background. `Space.sync` waits until it is filled.
+        A new replica starts empty and fills in the background. `Space.sync` waits until it is filled.
 
         Parameters
         ----------
@@ -530,7 +575,7 @@ class Mesh(Participant):
             The names of the members of a private space, in any order. This member is always included. The same name
             with other members is a different space.
         keep
-            This member prunes each event that it has held for this many seconds. The folder remembers the setting, and
+            This member prunes each event that it has held for this many seconds. The setting is persistent, and
             `math.inf` turns pruning off.
 
         Raises
@@ -538,7 +583,7 @@ class Mesh(Participant):
         TypeError, ValueError
             An argument is invalid, or this member already holds 4,096 spaces.
         OSError
-            The folder cannot be used.
+            The state directory cannot be used.
         NodeClosed
             The mesh is not running.
         """
@@ -558,7 +603,7 @@ class Mesh(Participant):
         TimeoutError
             No hub has responded within `timeout` seconds, or the other steps have taken longer. The message says which.
         NotAllowed
-            This member was removed, or every hub has refused the subscription. In the second case the other steps are
+            This member was removed, or every hub has rejected the subscription. In the second case the other steps are
             done.
         OSError
             A space could not be synchronized, as in `Space.sync`.
@@ -570,16 +615,19 @@ class Mesh(Participant):
     def on_member(self, callback: _Callback) -> _Callback:
         """Add a callback that receives a copy of a `Member` whenever that member changes.
 
-        The callback may be plain or async. This method also works as a decorator.
+        The callback may be synchronous or async. This method also works as a decorator.
         """
 
         async def call(member: Member) -> None:
             await self._gate.until_parts_work()
-            if not self._gate.is_closed and (error := await call_hook(callback, member)):
+            if self._gate.is_closed:
+                return
+            if error := await call_hook(callback, member):
                 logger.error("A callback of on_member failed", exc_info=error)
 
         def call_soon(member: Member) -> None:
-            if self._address_book.running and self._gate.takes_more:  # what it loads before it runs is no change
+            # While the address book starts, it loads the members that it has saved. Those are not changes.
+            if self._address_book.running and self._gate.takes_more:
                 self._callbacks.keep(self._guard.spawn(call(copy.copy(member))))
 
         check_handler(callback)
@@ -599,11 +647,12 @@ class Mesh(Participant):
         self._check_running()
         merged = {key: value for key, value in (self._presence | fields).items() if value is not None}
         presence = _bounded_copy("the fields of presence", merged)
+
         self._membership.set_section(PRESENCE, presence)
         self._presence = presence
         self._membership.announce()
         self.members.refresh(self._own_id)
-        await asyncio.sleep(0)  # or a loop of updates would keep the member from responding
+        await asyncio.sleep(0)  # otherwise a caller that updates in a loop would starve the event loop
 
     def coupling(self, name: str) -> float:
         """Return how much this member has lately worked with the named member, from 0 to 1.
@@ -626,48 +675,70 @@ class Mesh(Participant):
         self._check_running()
         statuses = Counter(dict.fromkeys(("alive", "suspect", "dead", "left"), 0))
         statuses.update(member.status for name in self.members if (member := self.members.get(name)))
-        parts = {name: getattr(self, name).get_stats() for name in ("agents", "topics", "groups", "mail", "hubs")}
-        parts |= {"members": {**self._membership.get_stats(), **statuses}, "door": self._door.get_stats()}
-        parts["spaces"] = self._spaces.get_stats()
-        parts["wake"] = self._waker.get_stats()
-        parts["tasks"] = self.tasks.get_stats()
+
+        parts = {
+            "agents": self.agents.get_stats(),
+            "topics": self.topics.get_stats(),
+            "groups": self.groups.get_stats(),
+            "mail": self.mail.get_stats(),
+            "hubs": self.hubs.get_stats(),
+            "members": {**self._membership.get_stats(), **statuses},
+            "door": self._door.get_stats(),
+            "spaces": self._spaces.get_stats(),
+            "wake": self._waker.get_stats(),
+            "tasks": self.tasks.get_stats(),
+        }
         return {f"{part}_{key}": value for part, stats in parts.items() for key, value in stats.items()}
 
-    # -- the start
+    # -- steps of `Participant.start`
 
     async def _start_node(self, settings: dict[str, Any]) -> None:
+        """Start listening. If any port will do, try the port of the previous start first.
+
+        Tickets and other members still have that port. `settings` holds what the state directory has saved.
+        """
         if base_task.is_child_importing:
             raise RuntimeError('a child of processes=True imports this module: start the mesh only in "__main__"')
-        first = _PORT.fullmatch(self._listen[0]) if self._listen else None
-        port = settings.get("port")
-        if first and first[2] == "0" and port:
+
+        first = _ADDRESS_WITH_PORT.fullmatch(self._listen[0]) if self._listen else None
+        saved_port = settings.get("port")
+        if first and first["port"] == "0" and saved_port:
+            previous_address = f"{first['prefix']}{saved_port}{first['path']}"
             try:
-                return await self._listen_at([f"{first[1]}{port}{first[3]}", *self._listen[1:]])
+                return await self._listen_at([previous_address, *self._listen[1:]])
             except OSError as error:
                 logger.warning("This member moves to another port, and its open tickets lead nowhere: %s", error)
         await self._listen_at(self._listen)
-        is_own = first and (first[2] == "0" or scheme_of(first[1]) in _WITH_OWN_PORT)
-        if is_own and (bound := _PORT.fullmatch(self.node.addresses[0])) and int(bound[2]) != port:
-            with suppress(OSError):  # a full disk must not keep a member from starting
-                await self._folder.set(port=int(bound[2]))
+
+        has_local_port = first and (first["port"] == "0" or scheme_of(first["prefix"]) in _SCHEMES_WITH_LOCAL_PORT)
+        if has_local_port:
+            bound = _ADDRESS_WITH_PORT.fullmatch(self.node.addresses[0])
+            if bound and int(bound["port"]) != saved_port:
+                with suppress(OSError):  # a full disk must not keep a member from starting
+                    await self._folder.set(port=int(bound["port"]))
 
     async def _listen_at(self, addresses: list[str]) -> None:
+        """Start the node on these addresses. With the default ``listen``, add IPv6 where the host allows it."""
         if self._adds_ipv6 and _has_dual_stack():
             with suppress(OSError):  # the port may be free for IPv4 alone
                 return await self._listen_only_at([addresses[0].replace("0.0.0.0", "[::]")])
+
         await self._listen_only_at(addresses)
         if self._adds_ipv6:
-            with suppress(OSError):  # it works where a listener on [::] takes no IPv4
+            # A second listener on the same port works on hosts where [::] does not accept IPv4.
+            with suppress(OSError):
                 async with Protocol(self.node) as protocol:
                     protocol.add_listener(self.node.addresses[0].replace("0.0.0.0", "[::]"))
 
     async def _listen_only_at(self, addresses: list[str]) -> None:
+        """Start the node without adding IPv6. QUIC accompanies TCP unless a QUIC address is listed."""
         schemes = set(map(scheme_of, addresses))
         self._door.set_listen(addresses, with_quic="tcp" in schemes and "quic" not in schemes)
         await self.node.start()
 
     async def _settle(self) -> None:
-        if not self._may_found:
+        """Initialize a new state directory: create a mesh if ``create=`` was given, or else join one."""
+        if not self._may_create:
             return await super()._settle()
         if self._ticket is not None:
             raise ValueError("a new member either creates a mesh or joins one: give create= or a ticket, not both")
@@ -675,14 +746,16 @@ class Mesh(Participant):
         self.has_founded = True
 
     async def _meet(self, hints: Contacts, timeout: float) -> None:
+        """Search for the other members, and then wait for the first attempts to connect to the hubs."""
         await super()._meet(hints, timeout)
-        self._door.has_searched.set()
+        self._door.has_searched.set()  # the door waits for this before it redeems a ticket
         await self.hubs.first_attempts()
 
-    # -- the stop
+    # -- steps of `Participant.stop`
 
     async def _end_user_code(self) -> None:
-        if self.node._runtime.has_outlived_its_loop():
+        """Let the application's tasks, calls and handlers finish while all parts still work."""
+        if self.node._runtime.has_outlived_its_loop():  # nothing can finish on a closed event loop
             return await super()._end_user_code()
         shutdown = Shutdown(
             gate=self._gate,
@@ -719,29 +792,50 @@ def _has_dual_stack() -> bool:
 
 
 def _ipv4_first(addresses: list[str]) -> list[str]:
-    """Keep IPv6 from crowding out IPv4: a host often has many temporary addresses, and ::1 adds nothing."""
+    """Order the addresses so that the first few include both IPv4 and IPv6.
+
+    A host often has many temporary IPv6 addresses, which would crowd IPv4 out of a ticket. ``::1`` is dropped, because
+    it adds nothing to the IPv4 loopback address.
+    """
     ipv6 = [each for each in addresses if each.startswith(("tcp://[", "quic://["))]
     others = [each for each in addresses if each not in ipv6]
     ipv6 = [each for each in ipv6 if "://[::1]:" not in each]
-    # Two go before the loopback address, which is the last of TCP, and among the first that a ticket keeps.
-    leading = [each for each in ipv6 if each.startswith("tcp:")][:_MAX_LEADING_IPV6]
-    first = others[:_MAX_LEADING_IPV4]
-    at = next((index for index, each in enumerate(first) if each.startswith("tcp://127.")), len(first))
-    return [*others[:at], *leading, *others[at:], *(each for each in ipv6 if each not in leading)]
+    leading_ipv6 = [each for each in ipv6 if each.startswith("tcp:")][:_MAX_LEADING_IPV6]
+    remaining_ipv6 = [each for each in ipv6 if each not in leading_ipv6]
+
+    # The leading IPv6 addresses also go before the loopback address, which is the last TCP address.
+    position = 0
+    for address in others[:_MAX_LEADING_IPV4]:
+        if address.startswith("tcp://127."):
+            break
+        position += 1
+    return [*others[:position], *leading_ipv6, *others[position:], *remaining_ipv6]
 
 
 def _read_advertise(given: str | Iterable[str] | None) -> list[str]:
+    """Validate the ``advertise`` option, and return its addresses in the form that other members get."""
     addresses = [] if given is None else [public_form(each) for each in read_addresses(given)]
     for address in addresses:
-        with suppress(ValueError):
-            url = parse_url(address)
-            if url.host and not is_wildcard(address) and (url.port or url.scheme not in ("tcp", "tls", "quic", "http")):
-                continue
-        raise ValueError(f'advertise needs an address that others can dial, such as "tcp://host:7400", not {address!r}')
+        if not _is_dialable(address):
+            raise ValueError(
+                f'advertise needs an address that others can dial, such as "tcp://host:7400", not {address!r}'
+            )
     return addresses
 
 
-def _describe(region: object, labels: object) -> dict[str, Any]:
+def _is_dialable(address: str) -> bool:
+    """Return whether an address names a specific host, and also a port if its scheme needs one."""
+    try:
+        url = parse_url(address)
+        if not url.host or is_wildcard(address):
+            return False
+        return bool(url.port) or url.scheme not in ("tcp", "tls", "quic", "http")
+    except ValueError:
+        return False
+
+
+def _read_description(region: object, labels: object) -> dict[str, Any]:
+    """Validate the ``region`` and ``labels`` options, and return them as fields of the membership record."""
     if not isinstance(region, str | None):
         raise TypeError(f"region must be a str, not {type(region).__name__}")
     labels = {} if labels is None else labels
@@ -751,6 +845,8 @@ def _describe(region: object, labels: object) -> dict[str, Any]:
 
 
 def _bounded_copy(what: str, fields: dict[str, Any]) -> dict[str, Any]:
-    if len(encoded := cbor.encode(fields)) > _MAX_DESCRIPTION_BYTES:
+    """Check the encoded size, and return a copy as other members will decode it. `what` names it in the error."""
+    encoded = cbor.encode(fields)
+    if len(encoded) > _MAX_DESCRIPTION_BYTES:
         raise ValueError(f"{what} take {len(encoded)} bytes, and the limit is {_MAX_DESCRIPTION_BYTES}")
-    return dict(cbor.decode(encoded))  # a copy, as the others will read it
+    return dict(cbor.decode(encoded))

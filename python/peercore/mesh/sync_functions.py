@@ -1,4 +1,9 @@
-"""Runs the plain agents and handlers of a `SyncMesh` on threads, where they may block and use that `SyncMesh`."""
+"""Runs the synchronous agents and message handlers of a `SyncMesh` on worker threads.
+
+On the mesh's event loop, a function that blocks would stall the whole member, and it could not call the `SyncMesh`.
+`SyncMesh` therefore wraps each such function here before it registers it. The wrapper is async: it leases a thread,
+runs the function there, and awaits the result.
+"""
 
 from __future__ import annotations
 
@@ -17,88 +22,114 @@ from peercore.mesh.member_list import logger
 from peercore.node.arguments import check_handler
 from peercore.node.handlers import Handler
 
+_FIRST_RETRY_DELAY_S = 0.05
+_MAX_RETRY_DELAY_S = 2.0
 _END = object()
-_POOL: ContextVar[ReusedThreads | None] = ContextVar("peercore.mesh.pool", default=None)
+"""Marks the end of a generator, because StopIteration cannot pass through a coroutine."""
+_CURRENT_POOL: ContextVar[ReusedThreads | None] = ContextVar("peercore.mesh.pool", default=None)
+"""The pool of the function that is running. Its thread sees this in a copy of the calling task's context."""
 
 
-class PlainFunctions:
-    """Each function has its own threads, so a busy one does not multiply the connections of another."""
+class SyncFunctions:
+    """Wraps the synchronous functions of one `SyncMesh`, and keeps track of their thread pools.
+
+    Each function has its own pool, because libraries such as Django keep a database connection for each thread. In a
+    shared pool, a busy function would add threads on which another function then opens more connections.
+
+    A cancelled call waits for its function to return, unless `has_stopped` says that the mesh has stopped.
+    """
 
     def __init__(self, has_stopped: Callable[[], bool]) -> None:
         self._has_stopped = has_stopped
         self._pools: WeakSet[ReusedThreads] = WeakSet()
 
     @property
-    def is_current(self) -> bool:
-        """Whether the caller is one of these functions."""
-        return _POOL.get() in self._pools
+    def is_caller(self) -> bool:
+        """Whether the calling code runs inside one of the wrapped functions."""
+        return _CURRENT_POOL.get() in self._pools
 
     def as_agent(self, name: str, agent: Any) -> Any:
-        """Return what to register with the `Mesh`."""
+        """Wrap a synchronous function for `Mesh.register_agent`. Return any other kind of agent unchanged."""
         is_async = inspect.iscoroutinefunction(agent) or inspect.isasyncgenfunction(agent)
         if is_async or not callable(agent) or isinstance(agent, type):
             return agent
-        return _PlainAgent(name, agent, self._new_pool("peercore-agent"))
+        return _SyncAgent(name, agent, self._new_pool("peercore-agent"))
 
     def as_handler(self, handler: Handler) -> Handler:
-        """Return what to give to `Mesh.on`. Raises TypeError."""
+        """Wrap a handler for `Mesh.on`, unless it is async. Raises TypeError if it is not a valid handler."""
         check_handler(handler)
         if inspect.iscoroutinefunction(handler):
             return handler
-        return partial(_handle, self._new_pool("peercore-handler"), handler)
+        return partial(_handle_message, self._new_pool("peercore-handler"), handler)
 
     def end_idle_threads(self) -> None:
-        """Call this when the mesh's loop has ended."""
+        """End the unused threads. Call this when the event loop, whose timers would expire them, has ended."""
         for pool in list(self._pools):
             pool.end_idle()
 
     def _new_pool(self, name: str) -> ReusedThreads:
-        self._pools.add(pool := ReusedThreads(name, self._has_stopped))
+        pool = ReusedThreads(name, self._has_stopped)
+        self._pools.add(pool)
         return pool
 
 
-class _PlainAgent(FunctionAgent):
+class _SyncAgent(FunctionAgent):
+    """An agent whose function runs on a thread. A generator keeps the same thread for all its items."""
+
     def __init__(self, name: str, function: Callable[[str, Any], Any], pool: ReusedThreads) -> None:
         super().__init__(name, function)
         self._function = function
         self._pool = pool
 
     async def call(self, method: str, params: Any) -> Any:
-        return await _call(self._pool, self._function, method, params)
+        return await _call_on_thread(self._pool, self._function, method, params)
 
     async def stream(self, method: str, params: Any, writer: Writer) -> None:
-        _POOL.set(self._pool)
+        _CURRENT_POOL.set(self._pool)
         with self._pool.lease() as thread:
-            if isinstance(items := await thread.call(_guarded, self._function, method, params), Generator):
+            items = await thread.call(_call_guarded, self._function, method, params)
+            if isinstance(items, Generator):
                 try:
-                    return await writer.run(_step_through(items, thread), shares_frames=True)
+                    return await writer.run(_iterate_on_thread(items, thread), shares_frames=True)
                 finally:
+                    # The generator's cleanup runs on its thread too. A mesh that has stopped does not wait for it.
                     if self._pool.may_abandon():
                         thread.submit(items.close)
                     else:
-                        await thread.call(_guarded, items.close)
+                        await thread.call(_call_guarded, items.close)
+
+        # Any other result is treated like that of an async agent.
         await self._send(items, writer)
 
 
-async def _handle(pool: ReusedThreads, handler: Handler, message: object) -> Any:
-    """Wait while the process is at its limit of threads, since an error would count the message as handled."""
-    async for attempt in Attempts(0.05, 2.0):
+async def _handle_message(pool: ReusedThreads, handler: Handler, message: object) -> Any:
+    """Run a message handler on a thread, and retry with backoff while the process cannot start one.
+
+    Raising that error would count as a failure of the handler, although it has never seen the message.
+    """
+    async for attempt in Attempts(_FIRST_RETRY_DELAY_S, _MAX_RETRY_DELAY_S):
         try:
-            return await _call(pool, handler, message)
+            return await _call_on_thread(pool, handler, message)
         except NoThread as error:
             if not attempt.failures:
                 logger.warning("A message waits, because its handler gets no thread: %s", error)
 
 
-async def _call(pool: ReusedThreads, function: Callable[..., Any], *arguments: Any) -> Any:
-    _POOL.set(pool)
+async def _call_on_thread(pool: ReusedThreads, function: Callable[..., Any], *arguments: Any) -> Any:
+    _CURRENT_POOL.set(pool)
     with pool.lease() as thread:
-        result = await thread.call(_guarded, function, *arguments)
-    return await result if inspect.isawaitable(result) else result  # from an async def behind a plain decorator
+        result = await thread.call(_call_guarded, function, *arguments)
+    if inspect.isawaitable(result):  # an async function behind a synchronous decorator
+        return await result
+    return result
 
 
-def _guarded(function: Callable[..., Any], *arguments: Any) -> Any:
-    """On the loop, gevent's `Timeout` or a Rust library's panic would get no response, and its mail would repeat."""
+def _call_guarded(function: Callable[..., Any], *arguments: Any) -> Any:
+    """Call a function, and convert an unusual `BaseException` into a RuntimeError.
+
+    Examples are gevent's `Timeout` and a Rust library's panic. The code on the event loop does not handle them, so a
+    call would get no response, and a message would be redelivered.
+    """
     try:
         return function(*arguments)
     except (Exception, SystemExit, KeyboardInterrupt):
@@ -107,6 +138,6 @@ def _guarded(function: Callable[..., Any], *arguments: Any) -> Any:
         raise RuntimeError(f"the function has raised {error!r}") from error
 
 
-async def _step_through(items: Generator[Any, None, object], thread: Lease) -> AsyncGenerator[Any, None]:
-    while (item := await thread.call(_guarded, next, items, _END)) is not _END:
+async def _iterate_on_thread(items: Generator[Any, None, object], thread: Lease) -> AsyncGenerator[Any, None]:
+    while (item := await thread.call(_call_guarded, next, items, _END)) is not _END:
         yield item

@@ -1,4 +1,15 @@
-"""peercore.SyncMesh: a member of a mesh for code that does not await."""
+"""`SyncMesh`, a blocking interface to `Mesh` for programs that do not use asyncio, such as Django applications.
+
+A `Mesh` may be used only from its event loop. `SyncMesh` runs that loop on a background thread, and each method passes
+its call to that thread through `_run` and waits for the result. `sync_parts` does the same for tasks, topics and
+spaces. In the other direction, `sync_functions` moves the application's blocking handlers off the loop.
+
+Servers such as gunicorn may import the application and then fork, and a child does not inherit the thread. So
+`SyncMesh` records its arguments and registrations, and builds a new `Mesh` from them in the child.
+
+There are two locks. "start" lets concurrent callers of `start` share one attempt. "thread" guards replacing the thread
+and the `Mesh`, and is held throughout a shutdown. Code that needs both takes "start" first.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +30,7 @@ from peercore.mesh.mail.dead_letters import DeadLetter
 from peercore.mesh.mail.retries import DEFAULT_RETRY_DELAY_S, RetryPolicy
 from peercore.mesh.member_list import Member
 from peercore.mesh.mesh import Mesh
-from peercore.mesh.sync_functions import PlainFunctions
+from peercore.mesh.sync_functions import SyncFunctions
 from peercore.mesh.sync_parts import MemberCopies, SyncItems, SyncSpace, SyncTasks, SyncTopics
 from peercore.node.connector import Allow
 from peercore.node.errors import NodeClosed
@@ -27,13 +38,13 @@ from peercore.node.handlers import Handler
 
 _Arguments = ParamSpec("_Arguments")
 _Result = TypeVar("_Result")
-# With a bound that a coroutine meets too, both overloads of `run` would match, and its result would have no type.
-_Plain = TypeVar("_Plain", bound="float | Collection[Any] | Callable[..., Any] | Member | None")
+# The bound must exclude coroutines. Otherwise both overloads of `run` would match, and its result would have no type.
+_NotAwaitable = TypeVar("_NotAwaitable", bound="float | Collection[Any] | Callable[..., Any] | Member | None")
 _Handler = TypeVar("_Handler", bound=Handler)
 _Self = TypeVar("_Self", bound="SyncMesh")
 
 
-def _with_arguments_of(
+def _with_signature_of(
     source: Callable[Concatenate[Any, _Arguments], None],
 ) -> Callable[[Callable[..., None]], Callable[Concatenate[Any, _Arguments], None]]:
     """Give a method another's signature, for type checkers and for `help`."""
@@ -49,7 +60,7 @@ def _not_running() -> NodeClosed:
     return NodeClosed("the mesh is not running: use `with SyncMesh(…)`, or call mesh.start()")
 
 
-def _evaluated(message_ids: object) -> object:
+def _materialize(message_ids: object) -> object:
     """Read a lazy iterable on the caller's thread. It may block, as a Django query does."""
     if isinstance(message_ids, Iterable) and not isinstance(message_ids, str):
         return list(message_ids)
@@ -84,58 +95,71 @@ class SyncMesh:
     tasks: SyncTasks
     topics: SyncTopics
 
-    @_with_arguments_of(Mesh.__init__)
+    @_with_signature_of(Mesh.__init__)
     def __init__(self, *arguments: Any, **options: Any) -> None:
         self._new_mesh = partial(Mesh, *arguments, **options)
         self._mesh = self._new_mesh()
-        self._pid = os.getpid()
-        self._thread: LoopThread | None = None
+        self._pid = os.getpid()  # the process that created `_mesh`
+        self._thread: LoopThread | None = None  # None while the mesh is stopped
         self._locks: dict[object, threading.RLock] = {}
-        self._start_error: Exception | None = None
-        self._registrations: dict[tuple[str, str], Callable[[Mesh], object]] = {}  # by kind and name
-        self._functions = PlainFunctions(lambda: self._thread is None or self._mesh._gate.is_closed)
+        self._start_error: Exception | None = None  # why the last failed start failed
+        # The functions that repeat each registration on the new mesh after a fork, by kind and name.
+        self._registrations: dict[tuple[str, str], Callable[[Mesh], object]] = {}
+        self._functions = SyncFunctions(lambda: self._thread is None or self._mesh._gate.is_closed)
         self.tasks = SyncTasks(self._run, lambda: self._mesh.tasks, self._serve, self._schedule)
         self.topics = SyncTopics(self._run, lambda: self._mesh.topics)
 
     def start(self) -> None:
-        """Start the mesh as `Mesh.start` does, unless it runs. It then runs until `stop`, or until the program exits.
+        """Start the mesh as `Mesh.start` does, if it is not running. It runs until `stop` or the program's exit.
 
-        Threads that call this at the same time share one attempt, and its error. A later call tries anew. In the child
-        of a fork this starts a new `Mesh`, which has only what `register_agent`, `on`, ``tasks.serve`` and
+        Threads that call this at the same time share one attempt, and its error. A later call tries again. In a forked
+        child, this starts a new `Mesh`, which has only what `register_agent`, `on`, ``tasks.serve`` and
         ``tasks.schedule`` were given.
         """
         self._check_thread()
         earlier_error = self._start_error
-        if self._is_running():  # without a lock, since a stop may be waiting for the caller
+        # This check takes no lock. The caller may be a handler for which a shutdown waits while it holds one.
+        if self._is_running():
             return
+
         with self._lock("start"):
             if self._is_running():
                 return
             if self._start_error is not None and self._start_error is not earlier_error:
-                raise self._start_error
+                raise self._start_error  # another thread's attempt failed while this one waited for the lock
+
             with self._lock("thread"):
                 self._renew_after_fork()
-                thread = self._thread = self._thread or LoopThread("peercore-mesh", _not_running)
+                if self._thread is None:
+                    self._thread = LoopThread("peercore-mesh", _not_running)
+                thread = self._thread
+
             try:
-                contextvars.Context().run(thread.call, self._mesh.start)  # or handlers would be in the caller's trace
+                # An empty context keeps the handlers out of the caller's trace.
+                contextvars.Context().run(thread.call, self._mesh.start)
             except BaseException as error:
                 self._stop()
                 self._start_error = error if isinstance(error, Exception) else None
                 raise
-            atexit.register(self.stop)  # only now, so that it comes before the exit of what the start has loaded
+
+            # Exit handlers run in reverse order. Registering this one last makes the mesh stop before the handlers
+            # of the modules that the start has imported.
+            atexit.register(self.stop)
 
     def stop(self) -> None:
         """Stop the mesh as `Mesh.stop` does, and end the thread. You can call this method at any time.
 
-        In a plain agent or handler it only begins the stop, which then waits for that function as for any other.
+        When a synchronous agent or handler calls it, it only begins the shutdown and returns. The shutdown then waits
+        for that function as for any other.
         """
         self._check_thread()
-        if self._functions.is_current:
+        if self._functions.is_caller:
             threading.Thread(target=self._stop, name="peercore-stop", daemon=True).start()
         else:
             self._stop()
 
     def _stop(self) -> None:
+        """Stop the mesh and its thread, unless they are stopped already or belong to the parent process."""
         with self._lock("thread"):
             if (thread := self._thread) is None or thread.is_inherited:
                 return
@@ -159,12 +183,12 @@ class SyncMesh:
     def run(self, function: Callable[[Mesh], Awaitable[_Result]]) -> _Result: ...
 
     @overload
-    def run(self, function: Callable[[Mesh], _Plain]) -> _Plain: ...
+    def run(self, function: Callable[[Mesh], _NotAwaitable]) -> _NotAwaitable: ...
 
     def run(self, function: Callable[[Mesh], Any]) -> Any:
-        """Call ``function(the_mesh)`` on the mesh's thread, and return its result. The function may be async or plain.
+        """Call ``function(the_mesh)`` on the mesh's thread, and return its result.
 
-        This reaches all of `Mesh` that has no method here.
+        The function may be async or synchronous. Use it for the features of `Mesh` that have no method here.
         """
         if not callable(function):
             raise TypeError(f"run takes a function of the Mesh, not {function!r:.100}")
@@ -189,15 +213,15 @@ class SyncMesh:
         allow: Allow = None,
         roots: bool | None = None,
     ) -> None:
-        """Offer an agent, as `Mesh.register_agent` does. It holds for each start, also in a fork.
+        """Offer an agent, as `Mesh.register_agent` does. The registration survives restarts and forks.
 
-        A plain function or generator runs on a thread, where it may block and use this `SyncMesh`.
+        A synchronous function or generator runs on a thread, where it may block and use this `SyncMesh`.
         """
 
         def register(mesh: Mesh, **options: Any) -> None:
             mesh.register_agent(name, self._functions.as_agent(name, agent), **options)
 
-        if isinstance(agent, SyncSpace):  # it belongs to the running mesh, so a fork cannot have it
+        if isinstance(agent, SyncSpace):  # a space belongs to the running mesh, so it is not recorded for forks
             self.run(lambda mesh: mesh.register_agent(name, agent._space, capabilities, allow=allow, roots=roots))
         else:
             self._register("agent", name, register, capabilities=capabilities, allow=allow, roots=roots)
@@ -230,9 +254,9 @@ class SyncMesh:
         retries: int | None = None,
         retry_delay: float = DEFAULT_RETRY_DELAY_S,
     ) -> Any:
-        """Set the handler for messages of one type, as `Mesh.on` does. It holds for each start, also in a fork.
+        """Set the handler for messages of one type, as `Mesh.on` does. It survives restarts and forks.
 
-        A plain handler runs on a thread, where it may block and use this `SyncMesh`.
+        A synchronous handler runs on a thread, where it may block and use this `SyncMesh`.
         """
         check_text(message_type=message_type)
         RetryPolicy.checked(retries, retry_delay)
@@ -254,11 +278,11 @@ class SyncMesh:
 
     def replay(self, message_ids: Iterable[str] | None = None) -> int:
         """Pass dead letters to their handlers again and return their number, as `Mesh.replay` does."""
-        return cast(int, self._run(self._mesh.replay, _evaluated(message_ids)))
+        return cast(int, self._run(self._mesh.replay, _materialize(message_ids)))
 
     def discard(self, message_ids: Iterable[str]) -> int:
         """Delete dead letters and return their number, as `Mesh.discard` does."""
-        return cast(int, self._run(self._mesh.discard, _evaluated(message_ids)))
+        return cast(int, self._run(self._mesh.discard, _materialize(message_ids)))
 
     def call(
         self,
@@ -308,8 +332,11 @@ class SyncMesh:
         self._register("schedule", options["id"], lambda mesh, **given: mesh.tasks.schedule(task, **given), **options)
 
     def _register(self, kind: str, name: str, register: Callable[..., object], **options: Any) -> None:
-        """Call ``register(the_mesh, **options)`` whether or not that runs, and again for the new mesh of a fork."""
-        options = {key: list(each) if isinstance(each, Iterator) else each for key, each in options.items()}
+        """Call ``register(the_mesh, **options)`` now, even if the mesh is stopped, and record it for forks."""
+        # An iterator would be exhausted when the registration is repeated.
+        for key, value in options.items():
+            if isinstance(value, Iterator):
+                options[key] = list(value)
 
         def apply() -> None:
             register(self._mesh, **options)
@@ -317,8 +344,10 @@ class SyncMesh:
 
         if self._pid == os.getpid():
             with suppress(NodeClosed):
-                self._run(apply)  # without a lock, as in `start`
+                self._run(apply)  # without a lock, for the same reason as in `start`
                 return
+
+        # The mesh is stopped, or this is a forked child. Another thread may start it before this one gets the lock.
         with self._lock("thread"):
             self._renew_after_fork()
             if self._thread is None:
@@ -327,23 +356,37 @@ class SyncMesh:
                 self._run(apply)
 
     def _renew_after_fork(self) -> None:
-        if self._pid != os.getpid():
-            mesh = self._new_mesh()
-            for (kind, name), register in self._registrations.items():
-                if kind != "agent" or name in self._mesh.list_agents():
-                    register(mesh)
-            self._mesh, self._thread, self._pid = mesh, None, os.getpid()
+        """In a forked child, replace the parent's `Mesh` with a new one. The caller holds the "thread" lock."""
+        if self._pid == os.getpid():
+            return
+
+        mesh = self._new_mesh()
+        for (kind, name), register in self._registrations.items():
+            was_unregistered = kind == "agent" and name not in self._mesh.list_agents()
+            if not was_unregistered:
+                register(mesh)
+
+        pid = os.getpid()
+        self._mesh = mesh
+        self._thread = None
+        self._pid = pid
 
     def _is_running(self) -> bool:
+        """Return whether the mesh has finished starting in this process, and still runs application code."""
         if (thread := self._thread) is None or thread.is_inherited:
             return False
         return self._mesh.running and not (self._mesh._gate.is_starting or self._mesh._gate.is_closed)
 
     def _lock(self, name: str) -> threading.RLock:
-        """Return a lock that is new after a fork, and after gevent's patches. A signal handler may enter it again."""
+        """Return the lock with this name. It is reentrant, because a signal handler may need it again.
+
+        The key includes the process id, because a lock may have been held during a fork. It includes `threading.Lock`,
+        which gevent's monkey patching replaces, so that a patched process gets new locks too.
+        """
         return self._locks.setdefault((name, os.getpid(), threading.Lock), threading.RLock())
 
     def _run(self, function: Callable[..., Any], *arguments: Any) -> Any:
+        """Call a function on the mesh's thread, await its result there if necessary, and return it."""
         if (thread := self._thread) is None:
             raise _not_running()
         if thread.is_inherited:
@@ -352,6 +395,7 @@ class SyncMesh:
         return thread.call(function, *arguments)
 
     def _check_thread(self) -> None:
+        """Reject a call from the mesh's own thread, which would deadlock."""
         if (thread := self._thread) is not None and thread.is_current and not thread.is_inherited:
             raise RuntimeError("a SyncMesh cannot wait on its own thread: await the Mesh that `run` gives you instead")
 

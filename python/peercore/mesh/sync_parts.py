@@ -1,4 +1,9 @@
-"""The parts of a `SyncMesh`. Each method hands its work to the mesh's thread, and waits for it."""
+"""Blocking wrappers for the tasks, jobs, topics, spaces and streams of a `SyncMesh`.
+
+The objects of a `Mesh` may be used only on its event loop, but a synchronous application calls from any thread. Each
+wrapper therefore gets a ``run`` function from `SyncMesh`, which makes a call on the loop's thread and waits for the
+result. `SyncTasks` and `SyncTopics` look up the wrapped object for every call, because a fork replaces the `Mesh`.
+"""
 
 from __future__ import annotations
 
@@ -24,25 +29,30 @@ from peercore.topics import Topics
 
 __all__ = ["SyncItems", "SyncJob", "SyncSpace", "SyncTasks", "SyncTopics"]
 
-Run = Callable[..., Any]
+RunOnLoop = Callable[..., Any]
 """Calls a function with arguments on the mesh's thread, and returns its awaited result."""
 _Item = TypeVar("_Item")
 _END = object()
+"""Marks the end of an iterator."""
 
 
-class _Options(JobOptions, total=False):
+class _MapOptions(JobOptions, total=False):
+    """The options of `SyncTasks.map`. They differ from those of `Tasks.map` only in the class of the jobs."""
+
     delay: float
     after: Iterable[SyncJob]
 
 
-class _SubmitOptions(_Options, total=False):
+class _SubmitOptions(_MapOptions, total=False):
+    """The options of `SyncTasks.submit`."""
+
     id: str | None
 
 
 class SyncJob(Generic[Result]):
     """The handle of a task that a `SyncMesh` has submitted. It works like `Job`."""
 
-    def __init__(self, run: Run, job: Job[Result]) -> None:
+    def __init__(self, run: RunOnLoop, job: Job[Result]) -> None:
         self._run = run
         self._job = job
 
@@ -67,7 +77,7 @@ class SyncJob(Generic[Result]):
         Raises
         ------
         TimeoutError
-            The job has not ended within `timeout` seconds. It goes on.
+            The job has not ended within `timeout` seconds. It is not cancelled.
         """
         return cast(Result, self._run(self._job.result, timeout))
 
@@ -88,13 +98,14 @@ class SyncTasks:
 
     def __init__(
         self,
-        run: Run,
+        run: RunOnLoop,
         tasks: Callable[[], Tasks],
         serve: Callable[..., None] | None = None,
         schedule: Callable[..., None] | None = None,
     ) -> None:
         self._run = run
         self._tasks = tasks
+        # `SyncMesh` passes its own `serve` and `schedule`, which also work before the start and are repeated in forks.
         self._serve = serve or (lambda cls, **options: run(partial(tasks().serve, cls, **options)))
         self._schedule = schedule or (lambda task, **options: run(partial(tasks().schedule, task, **options)))
 
@@ -108,7 +119,7 @@ class SyncTasks:
         processes: bool = False,
         max_tasks_per_child: int | None = None,
     ) -> None:
-        """Make this member a worker for one class, as `Tasks.serve` does. It holds for each start, also in a fork."""
+        """Make this member a worker for one class, as `Tasks.serve` does. This survives restarts and forks."""
         self._serve(
             cls,
             concurrency=concurrency,
@@ -126,7 +137,7 @@ class SyncTasks:
 
     def submit(self, task: Any, **options: Unpack[_SubmitOptions]) -> SyncJob[Any]:
         """Submit a task, and return its job once that is on disk. The options are those of `Tasks.submit`."""
-        return SyncJob(self._run, self._run(partial(self._tasks().submit, task, **_with_plain_jobs(options))))
+        return SyncJob(self._run, self._run(partial(self._tasks().submit, task, **_unwrap_jobs(options))))
 
     def schedule(
         self,
@@ -138,7 +149,7 @@ class SyncTasks:
         timezone: str | None = None,
         **options: Unpack[JobOptions],
     ) -> None:
-        """Submit a task periodically, as `Tasks.schedule` does. It applies to each start, also in a fork."""
+        """Submit a task periodically, as `Tasks.schedule` does. The schedule survives restarts and forks."""
         self._schedule(task, id=id, every=every, cron=cron, timezone=timezone, **options)
 
     def get(self, id: str) -> SyncJob[Any]:
@@ -147,16 +158,16 @@ class SyncTasks:
 
     @overload
     def map(
-        self, tasks: Iterable[AsyncTaskOf[_Item]], *, window: int = 256, **options: Unpack[_Options]
+        self, tasks: Iterable[AsyncTaskOf[_Item]], *, window: int = 256, **options: Unpack[_MapOptions]
     ) -> Generator[_Item, None, None]: ...
 
     @overload
     def map(
-        self, tasks: Iterable[TaskOf[_Item]], *, window: int = 256, **options: Unpack[_Options]
+        self, tasks: Iterable[TaskOf[_Item]], *, window: int = 256, **options: Unpack[_MapOptions]
     ) -> Generator[_Item, None, None]: ...
 
     def map(
-        self, tasks: Iterable[Any], *, window: int = 256, **options: Unpack[_Options]
+        self, tasks: Iterable[Any], *, window: int = 256, **options: Unpack[_MapOptions]
     ) -> Generator[Any, None, None]:
         """Submit many tasks, and yield their results in order, as `Tasks.map` does.
 
@@ -164,18 +175,26 @@ class SyncTasks:
         """
         source = iter(tasks)
         if not isinstance(tasks, list | tuple):
-            source = map(copy.deepcopy, source)  # it may refill a list for its next task
-        ahead: deque[BaseTask] = deque(islice(source, check_int("window", window)))
-        read: Any = iter(lambda: ahead.popleft() if ahead else _END, _END)
-        for result in SyncItems[Any](self._run, self._tasks().map(read, window=window, **_with_plain_jobs(options))):
+            # Tasks are read before they are submitted, and a generator may reuse a mutable value for its next task.
+            source = map(copy.deepcopy, source)
+
+        # The event loop reads only this buffer. `Tasks.map` takes one window of tasks, and then one for each result,
+        # so the buffer runs out only when `source` has.
+        prefetched: deque[BaseTask] = deque(islice(source, check_int("window", window)))
+
+        def next_task() -> Any:
+            return prefetched.popleft() if prefetched else _END
+
+        results = self._tasks().map(iter(next_task, _END), window=window, **_unwrap_jobs(options))
+        for result in SyncItems[Any](self._run, results):
             yield result
-            ahead.extend(islice(source, 1))  # for the place in the window that has become free
+            prefetched.extend(islice(source, 1))
 
 
 class SyncTopics:
     """Publishes as `Topics` does. Use it as ``mesh.topics`` of a `SyncMesh`."""
 
-    def __init__(self, run: Run, topics: Callable[[], Topics]) -> None:
+    def __init__(self, run: RunOnLoop, topics: Callable[[], Topics]) -> None:
         self._run = run
         self._topics = topics
 
@@ -193,7 +212,7 @@ class SyncSpace:
         The same as those of a `Space`.
     """
 
-    def __init__(self, run: Run, space: Space) -> None:
+    def __init__(self, run: RunOnLoop, space: Space) -> None:
         self._run = run
         self._space = space
         self.name = space.name
@@ -231,13 +250,19 @@ class SyncSpace:
         return repr(self._space).replace("<Space", "<SyncSpace", 1)
 
 
-def _handed_over(name: str) -> Any:
-    """Return a method that runs whole on the mesh's thread, so that no other thread gets between its steps."""
+def _forwarded(name: str) -> Any:
+    """Return a `_Proxy` method that runs entirely on the mesh's thread, which makes even ``setdefault`` atomic."""
     return lambda self, *arguments, **options: self._run(partial(getattr(self._view, name), *arguments, **options))
 
 
 class _Proxy:
-    def __init__(self, run: Run, view: Any) -> None:
+    """A thread-safe stand-in for `view`, which is a map, set or counter of a space.
+
+    Each proxy also inherits from the view's class, for its type and its derived methods. That class is never
+    initialized, so every method that touches its state must be forwarded.
+    """
+
+    def __init__(self, run: RunOnLoop, view: Any) -> None:
         self._run = run
         self._view = view
 
@@ -246,21 +271,33 @@ class _Proxy:
 
 
 class _KeyedProxy(_Proxy):
-    __contains__, __iter__, __len__ = map(_handed_over, ("__contains__", "__iter__", "__len__"))
-    clear, pop = map(_handed_over, ("clear", "pop"))
+    """The methods that maps and sets have in common."""
+
+    __contains__ = _forwarded("__contains__")
+    __iter__ = _forwarded("__iter__")
+    __len__ = _forwarded("__len__")
+    clear = _forwarded("clear")
+    pop = _forwarded("pop")
 
 
 class _Map(_KeyedProxy, SharedMap):
-    __getitem__, __setitem__, __delitem__ = map(_handed_over, ("__getitem__", "__setitem__", "__delitem__"))
-    items, values, popitem, setdefault = map(_handed_over, ("items", "values", "popitem", "setdefault"))
+    __getitem__ = _forwarded("__getitem__")
+    __setitem__ = _forwarded("__setitem__")
+    __delitem__ = _forwarded("__delitem__")
+    items = _forwarded("items")
+    values = _forwarded("values")
+    popitem = _forwarded("popitem")
+    setdefault = _forwarded("setdefault")
 
 
 class _Set(_KeyedProxy, SharedSet):
-    add, discard, remove = map(_handed_over, ("add", "discard", "remove"))
+    add = _forwarded("add")
+    discard = _forwarded("discard")
+    remove = _forwarded("remove")
 
 
 class _Counter(_Proxy, SharedCounter):
-    add = _handed_over("add")
+    add = _forwarded("add")
 
     @property
     def value(self) -> int:
@@ -268,7 +305,7 @@ class _Counter(_Proxy, SharedCounter):
 
 
 class MemberCopies(Mapping[str, Member]):
-    """Copies of the members by name. A peer id works as a key too."""
+    """A snapshot of the members by name, which any thread may read. A peer id works as a key too."""
 
     def __init__(self, members: Mapping[str, Member]) -> None:
         self._by_name = {name: copy.copy(each) for name, each in members.items()}
@@ -284,18 +321,23 @@ class MemberCopies(Mapping[str, Member]):
         return len(self._by_name)
 
     def __repr__(self) -> str:
-        return f"<members: {', '.join(f'{name} ({each.status})' for name, each in self.items())}>"
+        listed = ", ".join(f"{name} ({member.status})" for name, member in self.items())
+        return f"<members: {listed}>"
 
 
 class SyncItems(Iterator[_Item]):
-    """The items of an async iterator on the mesh's thread. If it is dropped, that thread's loop closes the source."""
+    """A blocking iterator over an async iterator that runs on the mesh's thread.
 
-    def __init__(self, run: Run, source: Any) -> None:
+    If it is garbage-collected before its end, the mesh's event loop closes the async iterator.
+    """
+
+    def __init__(self, run: RunOnLoop, source: Any) -> None:
         self._run = run
         self._source = source
 
     def __iter__(self) -> SyncItems[_Item]:
-        return SyncItems(self._run, aiter(self._source))  # by which a stream notices that its loop was left
+        # A ``for`` loop gets its own iterator. When that is dropped, a stream notices that the loop was left early.
+        return SyncItems(self._run, aiter(self._source))
 
     def __next__(self) -> _Item:
         if (item := self._run(anext, self._source, _END)) is _END:
@@ -308,7 +350,11 @@ class SyncItems(Iterator[_Item]):
             self._run(self._source.aclose)
 
 
-def _with_plain_jobs(options: Mapping[str, Any]) -> dict[str, Any]:
-    if isinstance(after := options.get("after", ()), SyncJob):
-        return {**options, "after": after._job}  # for the error that says what to write
-    return {**options, "after": [each._job if isinstance(each, SyncJob) else each for each in after]}
+def _unwrap_jobs(options: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the options with each `SyncJob` in ``after`` replaced by its `Job`."""
+    after = options.get("after", ())
+    if isinstance(after, SyncJob):
+        # A single job is a mistake. It is passed on so that `Tasks` raises its error, which explains the fix.
+        return {**options, "after": after._job}
+    jobs = [job._job if isinstance(job, SyncJob) else job for job in after]
+    return {**options, "after": jobs}
