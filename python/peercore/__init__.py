@@ -1,13 +1,25 @@
-"""Native core for Python agent stacks: drop-in replacements for the Peer Communication Protocol v1.2 services.
+"""Networking for Python agents, on a C++ core. The package contains two products.
 
-In an existing stack, before anything imports a service::
+The *services* are drop-in replacements for those of the "Peer Communication Protocol v1.2", an existing Python package
+named ``services`` that is called *v1.2* here. They are a registry, a message router, a rate limiter, a connection pool
+and a persistent queue. New code imports them from `peercore.services`. An application that is built on v1.2 (a *stack*)
+makes one call before anything imports a service::
 
     import peercore
 
-    peercore.install()                       # every service that exists here; install("rate_limiter") for one
-    from services.rate_limiter import ...    # now the native module, and so is the bare ``rate_limiter``
+    peercore.install()                       # all services; install("rate_limiter") replaces only one
+    from services.rate_limiter import ...    # now peercore's module, and so is the bare ``rate_limiter``
 
-In new code import the service itself: ``from peercore.services.rate_limiter import TokenBucketRateLimiter``.
+The *mesh* connects processes, its *members*, which call each other by name and share messages, state and jobs. Start
+with `Mesh`, or with `SyncMesh` if you do not use asyncio.
+
+Two calls show how the subpackages fit together:
+
+- For ``limiter.check_rate_limit(key)``, the import hook in ``overlay`` has supplied ``services/rate_limiter.py``. That
+  module exports the limiter from ``ratelimit``, which keeps its token buckets in the extension module ``_core``.
+- For ``mesh.call(target, method)``, ``mesh`` chooses among the members that ``members`` reports as alive. ``agents``
+  makes the request, and ``node`` sends it as CBOR over a *link*, an encrypted connection to the other member's `Node`.
+  A node is known by its *peer id*, which is derived from the public key of its `Identity`.
 
 Importing this package configures no logging, opens no file, starts no thread and does not load the native core.
 """
@@ -54,13 +66,13 @@ _CLASSES = {
     "Relay": "peercore.node.relay",
     "SyncMesh": "peercore.mesh.sync_mesh",
 }
-"""Class -> its module."""
+"""The module that defines each lazily imported class."""
 
 __version__: str
 
 
 def __getattr__(name: str) -> Any:
-    """Give ``__version__`` (str), the classes and the modules on first use, so that a plain import stays quick."""
+    """Load ``__version__``, the classes and the submodules on first use, so that ``import peercore`` stays fast."""
     if name == "__version__":
         from peercore import _core
 

@@ -1,1 +1,23 @@
-"""The parts of the message routers; their public names are in `peercore.services`."""
+"""Routers, which decide which peers get a message. Import the classes from `peercore.services`.
+
+An application often knows what it needs done, but not which agent can do it or where that agent runs. `MessageRouter`
+looks the recipients up in a registry, and suppresses duplicates. It replaces the router of v1.2, the original Python
+services. `multi_hop` is a separate router, for peers that can be reached only through other peers.
+
+A message for any one agent with some capability takes these steps:
+
+1. `route_message` in `router` starts in the C++ core, which rejects a message whose id was sent already.
+2. `stack` finds the application's registry, and asks it for the agents with the capability.
+3. `router` ranks these candidates, or `round_robin` rotates them, as the `options` say.
+4. `addresses` copies the candidate's address from the registry to the peer service, which sends the message. After a
+   failure, the router tries the next candidate. `added_peers` removes such peers from a `Node` when their agents leave.
+5. `delivery` turns the outcomes into lists of recipients and errors, which the caller gets as a `result`.
+
+Terms:
+
+- The *peer service* does the sending, since the router opens no connections. It is v1.2's ``PeerService``, a `Node`, or
+  any object with ``peers`` and ``send_message``.
+- A *capability* is a name for something that an agent can do. An *anycast* goes to one agent that has it, and a
+  *multicast* to all that have it. A *broadcast* goes to every peer.
+- A *stack* is an application that is built on v1.2. ``compat="v1.2"`` selects v1.2's behaviour where ours differs.
+"""

@@ -1,7 +1,27 @@
-"""The offline queue on PostgreSQL, with the operations and results of the native engine.
+"""The offline queue's storage on PostgreSQL, so that several machines can share one queue.
 
-The `engine` takes calls from any thread and runs them on a `session`. The operations are in `admission` (enqueue),
-`leases` (what workers need), `writes` and `reads`; `rows` converts between messages and the tables of `schema`.
+The queue must behave the same as on an SQLite file. This package therefore implements `peercore.queue.engine.Engine`
+with the operations and results of the native SQLite engine. A change to one engine needs the same change in the other.
+
+A message takes these steps:
+
+1. `engine` accepts the call to `enqueue` from any thread, and passes it to its own thread and event loop. There it
+   combines waiting calls into a batch, and runs the batch on a `session`.
+2. `admission` checks the queue's size limits and inserts the batch. It notifies the workers of other processes with
+   ``pg_notify``. `rows` converts between messages and the tables that `schema` creates.
+3. A worker claims the message through `leases`. Advisory locks on recipients and ``FOR UPDATE SKIP LOCKED`` keep
+   concurrent workers apart.
+4. `writes` records the delivery, schedules a retry, or marks the message as failed. It also cleans up old rows.
+
+`reads` has the queries that change nothing. They use a separate connection, so they do not wait behind writes.
+
+Terms:
+
+- A *session* is one connection, with the state that the operations on it share.
+- An *operation* is an async function whose first argument, ``db``, is the session. A batched operation takes the
+  arguments of many calls, and returns a result or an exception for each.
+- A *lease* reserves a message for one worker, its *owner*, for a limited time. `peercore.outbox` explains how expired
+  leases and their *marks* reveal a poison message.
 """
 
 from peercore.base.extras import needs_extra
